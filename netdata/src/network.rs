@@ -179,15 +179,17 @@ impl Nodes {
             tracing::info!(mtu, "the link that leads out has another MTU, and so have the pods' ones");
         }
         let (records, pods) = (Records::open(&self.config.run_dir)?, network.pods.first());
+        let mut tried = Vec::new();
         for port in self.links.ports_unlike(network.bridge, mtu).await? {
             let mut all = ips::places(network.pods).filter_map(|place| pods.nth(place));
             let ip = all.find(|ip| names.pod_link(pods, *ip) == port);
             // Whoever has no record is about to go.
             if let Some((ip, record)) = ip.and_then(|ip| Some((ip, records.get(ip)?))) {
-                self.links.resize_pod(&network.pod_link(names, ip, &record.netns)).await?;
+                // One that cannot be changed is in no other's way.
+                tried.push(self.links.resize_pod(&network.pod_link(names, ip, &record.netns)).await);
             }
         }
-        Ok(())
+        tried.into_iter().collect()
     }
 
     /// Brings the routes of one family to what is wanted.
