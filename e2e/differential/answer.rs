@@ -101,12 +101,10 @@ impl Answer {
         // What the original has switched off, and we have not; and numbers that it takes for others.
         let is_other =
             ["stopSignal", "2147483648"].iter().any(|what| request.what.contains(what) || request.example == *what);
-        // As above: it leaves the rules that it did not gather, and a role that gathers no more still has them.
-        let is_gathered = request.method == "GET" && request.what.starts_with("ClusterRole ");
         // What has a wrong type in a custom resource is named once.
         let is_mistyped = expected.causes.iter().any(|cause| cause.ends_with("FieldValueTypeInvalid"));
         let is_brief = is_mistyped && codes == (422, 422) && self.causes.iter().all(|it| expected.causes.contains(it));
-        is_listed || is_gathered || is_brief || is_clients_fault || is_about_ports || is_idle || is_other
+        is_listed || is_brief || is_clients_fault || is_about_ports || is_idle || is_other
     }
 
     pub fn difference(&self, expected: &Answer, request: &Request) -> Option<Difference> {
@@ -130,6 +128,10 @@ impl Answer {
         }
         let (mut paths, mut values) = (Vec::new(), Vec::new());
         objects("", &self.object, &expected.object, &mut paths, &mut values);
+        // As above: it leaves the rules that it did not gather, and a role that gathers no more still has them.
+        if request.method == "GET" && request.what.starts_with("ClusterRole ") {
+            paths.retain(|path| !path.ends_with(".rules"));
+        }
         if paths.is_empty() {
             return None;
         }
