@@ -241,6 +241,25 @@ mod tests {
     }
 
     #[test]
+    fn a_pool_is_apart_from_pods_and_services() {
+        for (pool, wanted) in [
+            ("10.0.0.5-10.0.0.9,fd77::100/120", Ok(" --load-balancer-pool 10.0.0.5-10.0.0.9,fd77::100-fd77::1ff")),
+            ("10.0.0.5,10.244.7.7", Err("--load-balancer-pool 10.244.7.7 overlaps --cluster-cidr 10.244.0.0/16")),
+            ("10.95.0.1-10.97.0.1", Err("overlaps --service-cidr 10.96.0.0/16")),
+            ("10.0.0.5-9", Err("'--load-balancer-pool <RANGE>': must be such as")),
+        ] {
+            let repeated = parsed(&["dev", "--load-balancer-pool", pool]).and_then(|command| match command {
+                Command::Dev(flags) => flags.networks.pool().map(|_| flags.networks.to_repeat()),
+                other => panic!("{other:?}"),
+            });
+            match wanted {
+                Ok(wanted) => assert_eq!(repeated.as_deref(), Ok(wanted)),
+                Err(wanted) => assert!(repeated.as_ref().is_err_and(|why| why.contains(wanted)), "{repeated:?}"),
+            }
+        }
+    }
+
+    #[test]
     fn a_node_has_one_address_of_each_family() {
         for (ips, is_good) in [("10.0.0.1", true), ("fd00::1,10.0.0.1", true), ("10.0.0.1,10.0.0.2", false)] {
             let found = parsed(&["server", "--node", "--node-ip", ips]);

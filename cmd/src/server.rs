@@ -277,6 +277,7 @@ pub struct ControlPlane {
 impl ControlPlane {
     pub async fn start(config: Config) -> Result<ControlPlane> {
         let networks = config.networks;
+        let load_balancer_pool = networks.pool().map_err(anyhow::Error::msg)?;
         let mut settings = apiserver::Config {
             cluster_name: config.cluster_name,
             name: config.node.clone(),
@@ -339,6 +340,7 @@ impl ControlPlane {
         let mut loops = JoinSet::new();
         let controllers = controllers::Config {
             cluster_cidr: networks.cluster_cidr.parse().context("--cluster-cidr")?,
+            load_balancer_pool,
             root_ca_pem: server.ca_pem().to_owned(),
             node_monitor_grace: controllers::NODE_MONITOR_GRACE,
         };
@@ -525,6 +527,7 @@ mod tests {
                 cluster_cidr: "10.244.0.0/16".to_owned(),
                 service_cidr: "10.96.0.0/16".to_owned(),
                 cluster_dns: Ipv4Addr::new(10, 96, 0, 10).into(),
+                load_balancer_pool: Vec::new(),
             },
             encrypt: Vec::new(),
             access: apiserver::Access::default(),

@@ -134,7 +134,8 @@ fn networks(status: &Value) -> String {
     let said = |key: &str| status["networks"][key].as_str().map(str::to_owned);
     let all = || {
         let (cluster_cidr, service_cidr) = (said("clusterCIDR")?, said("serviceCIDR")?);
-        Some(Networks { cluster_cidr, service_cidr, cluster_dns: said("clusterDNS")?.parse().ok()? })
+        let cluster_dns = said("clusterDNS")?.parse().ok()?;
+        Some(Networks { cluster_cidr, service_cidr, cluster_dns, load_balancer_pool: Vec::new() })
     };
     all().map_or_else(String::new, |networks| networks.to_repeat())
 }

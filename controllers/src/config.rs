@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use api::{cidr::Cidr, family::Dual};
 
+use crate::load_balancer::pool::Pool;
+
 /// How long a node may be silent before it counts as lost.
 pub const NODE_MONITOR_GRACE: Duration = Duration::from_secs(40);
 
@@ -11,6 +13,8 @@ pub const NODE_MONITOR_GRACE: Duration = Duration::from_secs(40);
 pub struct Config {
     /// Where nodes' pod addresses come from.
     pub cluster_cidr: Dual<Cidr>,
+    /// Where load balancers' addresses come from.
+    pub load_balancer_pool: Pool,
     /// The certificate that pods verify the API server by, PEM.
     pub root_ca_pem: String,
     /// [`NODE_MONITOR_GRACE`], but for tests.

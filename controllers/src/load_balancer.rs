@@ -1,42 +1,56 @@
-//! The part of a cloud: a service of type `LoadBalancer` is reached at the nodes' own addresses.
+//! The part of a cloud: a service of type `LoadBalancer` is reached at an address of its own from the [`pool`], or, in a
+//! family that the pool does not have, at the nodes' own addresses.
 
-use std::{collections::BTreeSet, sync::Arc};
+pub mod pool;
 
-use client::{Key, object};
-use k8s_openapi::api::{
-    core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Service},
-    discovery::v1::EndpointSlice,
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+
+use client::{
+    Key,
+    load_balancer::{FROM_POOL, given, is_ours, pooled, serves},
+    object,
 };
-use serde_json::{Value, json};
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::{
+        core::v1::{LoadBalancerIngress, Node, Service},
+        discovery::v1::EndpointSlice,
+    },
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+};
+use serde_json::json;
 
 use crate::{
-    endpoints, node,
-    plan::{Face, Note, ObjectRef, Plan, Step, Write, reference, value},
+    endpoints,
+    plan::{Note, Plan, Step, Write, reference},
 };
+use pool::{Pool, Shares};
 
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-
-pub fn is_ours(service: &Service) -> bool {
-    let Some(spec) = &service.spec else { return false };
-    // A class names somebody else who does it.
-    spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
+pub struct Input<'a> {
+    pub service: &'a Service,
+    /// Of the nodes at which it may be reached.
+    pub addresses: &'a [String],
+    /// Why it gets none of those.
+    pub clash: Option<String>,
+    pub shares: Shares,
+    pub now: Timestamp,
 }
 
-/// Whether a service is reached only where its pods are.
-pub fn is_local(service: &Service) -> bool {
-    service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local")
+/// Whether a service wants its ports at the nodes' own addresses.
+pub fn is_at_nodes(service: &Service, pool: &Pool) -> bool {
+    is_ours(service) && endpoints::families(service).into_iter().any(|family| !pool.has(family))
 }
 
-/// The nodes on which a service has an endpoint that is ready.
-pub fn hosts(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
-    let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-    let ready = endpoints.filter(|e| e.conditions.as_ref().is_none_or(|c| c.ready != Some(false)));
-    ready.filter_map(|endpoint| endpoint.node_name.as_deref()).collect()
+/// All addresses of the cluster's nodes and servers, whatever their state.
+pub fn machines(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
+    let servers = servers.iter().flat_map(|slice| slice.endpoints.iter().flatten()).flat_map(|it| &it.addresses);
+    let nodes = nodes.iter().flat_map(|node| &node.status).flat_map(|status| status.addresses.iter().flatten());
+    servers.chain(nodes.map(|it| &it.address)).filter_map(|address| address.parse().ok()).collect()
 }
 
 /// The addresses that services get, in a stable order.
 pub fn addresses(nodes: &[Arc<Node>]) -> Vec<String> {
-    let usable = nodes.iter().filter(|n| node::readiness(n) == "True" && object::label(&***n, EXCLUDED).is_none());
+    let usable = nodes.iter().filter(|node| serves(node));
     let listed = usable.flat_map(|n| n.status.iter().flat_map(|s| s.addresses.iter().flatten()));
     let mut addresses: Vec<String> = listed.filter(|a| a.type_ == "InternalIP").map(|a| a.address.clone()).collect();
     addresses.sort();
@@ -60,80 +74,99 @@ fn ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
 }
 
 /// Whose port a service wants, of those that somebody else has at the same addresses: the cluster, or an older service.
-pub fn clash(service: &Service, others: &[Arc<Service>], own: &BTreeSet<i32>) -> Option<String> {
+pub fn clash(service: &Service, others: &[Arc<Service>], own: &BTreeSet<i32>, pool: &Pool) -> Option<String> {
     if let Some((_, port)) = ports(service).find(|(protocol, port)| *protocol == "TCP" && own.contains(port)) {
         return Some(format!("at port {port} the cluster itself is reached"));
     }
-    let age = |service: &Service| {
-        let created = service.metadata.creation_timestamp.as_ref().map(|created| created.0);
-        (created, object::namespace(service).to_owned(), object::name(service).to_owned())
-    };
-    let mut older = others.iter().filter(|other| is_ours(other) && age(other) < age(service));
+    let mut older = others.iter().filter(|other| is_at_nodes(other, pool) && age(other) < age(service));
     older.find_map(|other| {
         let (protocol, port) = ports(service).find(|wanted| ports(other).any(|has| has == *wanted))?;
         Some(format!("{protocol} port {port} is that of the service {}", Key::of(&**other)))
     })
 }
 
+/// Less for the older one of two.
+fn age(service: &Service) -> (Option<Timestamp>, &str, &str) {
+    let created = service.metadata.creation_timestamp.as_ref().map(|created| created.0);
+    (created, object::namespace(service), object::name(service))
+}
+
 /// The first of some TCP ports at which the nodes answer for a service and nobody else, and that service.
 pub fn holder(services: &[Arc<Service>], wanted: &[i32]) -> Option<(i32, Key)> {
-    let is_reached = |service: &&Arc<Service>| {
-        let at = service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        is_ours(service) && at.is_some_and(|at| !at.is_empty())
-    };
+    let is_reached = |service: &&Arc<Service>| is_ours(service) && given(service).count() > pooled(service).len();
     services.iter().filter(is_reached).find_map(|service| {
         let (_, port) = ports(service).find(|(protocol, port)| *protocol == "TCP" && wanted.contains(port))?;
         Some((port, Key::of(&**service)))
     })
 }
 
-pub fn plan(service: &Service, addresses: &[String], clash: Option<String>) -> Plan {
-    let addresses = if clash.is_some() { &[] } else { addresses };
-    let plan = bring(service, addresses);
-    match clash {
-        Some(why) if is_ours(service) => {
-            plan.tell(reference(service), Note::warning("SyncLoadBalancerFailed", format!("It gets no address: {why}")))
-        }
-        _ => plan,
+pub fn plan(input: &Input<'_>) -> Plan {
+    let Input { service, shares, clash, .. } = input;
+    // The status of a service with a class is somebody else's.
+    if service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some()) {
+        return Plan::nothing();
     }
+    let own: Vec<String> = shares.values().flatten().map(IpAddr::to_string).collect();
+    let mut families = endpoints::families(service);
+    let is_served = is_ours(service) && !object::is_deleting(*service) && clash.is_none();
+    families.retain(|family| is_served && !shares.contains_key(family));
+    let of_nodes = input.addresses.iter().filter(|ip| families.contains(&endpoints::family_of(ip)));
+    let ingress = own.iter().chain(of_nodes).map(|ip| LoadBalancerIngress {
+        ip: Some(ip.clone()),
+        ip_mode: Some("VIP".to_owned()),
+        ..LoadBalancerIngress::default()
+    });
+    let had = service.status.clone().unwrap_or_default();
+    let (had_ingress, had_conditions) = (had.load_balancer.and_then(|it| it.ingress), had.conditions);
+    let conditions = marked(had_conditions.clone().unwrap_or_default(), own.join(","), input.now);
+    let status = |ingress: Vec<LoadBalancerIngress>, conditions: Vec<Condition>| {
+        let (ingress, conditions) =
+            (Some(ingress).filter(|it| !it.is_empty()), Some(conditions).filter(|it| !it.is_empty()));
+        json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions})
+    };
+    let old = status(had_ingress.unwrap_or_default(), had_conditions.unwrap_or_default());
+    let write = Write::status(*service, &old, &status(ingress.collect(), conditions));
+    let refusals: BTreeSet<&String> = shares.values().filter_map(|share| share.as_ref().err()).chain(clash).collect();
+    refusals.into_iter().fold(Plan::nothing().then(Step::together(write.into_iter().collect())), |plan, why| {
+        plan.tell(reference(*service), Note::warning("SyncLoadBalancerFailed", format!("It gets no address: {why}")))
+    })
 }
 
-fn bring(service: &Service, addresses: &[String]) -> Plan {
-    let class = service.spec.as_ref().and_then(|s| s.load_balancer_class.as_ref());
-    let had = service.status.as_ref().and_then(|s| s.load_balancer.clone()).unwrap_or_default();
-    let had_any = had.ingress.as_ref().is_some_and(|i| !i.is_empty());
-    let wanted: Option<Vec<LoadBalancerIngress>> = if is_ours(service) && !object::is_deleting(service) {
-        let families = endpoints::families(service);
-        let addresses = addresses.iter().filter(|ip| families.contains(&endpoints::family_of(ip)));
-        let ingress = addresses.map(|ip| LoadBalancerIngress {
-            ip: Some(ip.clone()),
-            ip_mode: Some("VIP".to_owned()),
-            ..LoadBalancerIngress::default()
+/// The conditions, with the one that names these addresses as the pool's if there are any.
+fn marked(mut conditions: Vec<Condition>, addresses: String, now: Timestamp) -> Vec<Condition> {
+    conditions.retain(|it| it.type_ != FROM_POOL || it.message == addresses);
+    if !addresses.is_empty() && conditions.iter().all(|it| it.type_ != FROM_POOL) {
+        conditions.push(Condition {
+            type_: FROM_POOL.to_owned(),
+            status: "True".to_owned(),
+            reason: "Allocated".to_owned(),
+            message: addresses,
+            last_transition_time: Time(now),
+            observed_generation: None,
         });
-        Some(ingress.collect())
-    } else if class.is_none() && had_any {
-        None
-    } else {
-        return Plan::nothing();
-    };
-    let wanted = LoadBalancerStatus { ingress: wanted.filter(|i| !i.is_empty()) };
-    if wanted.ingress == had.ingress.filter(|i| !i.is_empty()) {
-        return Plan::nothing();
     }
-    let ingress = wanted.ingress.as_ref().map_or(Value::Null, value);
-    let patch = json!({
-        "metadata": { "resourceVersion": service.metadata.resource_version },
-        "status": { "loadBalancer": { "ingress": ingress } },
-    });
-    Plan::nothing().then(Step::together(vec![Write::merge(ObjectRef::of(service), Face::Status, patch)]))
+    conditions
 }
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::core::v1::{NodeAddress, NodeCondition, NodeStatus, ServiceSpec, ServiceStatus};
+    use api::family::Family;
+    use client::load_balancer::hosts;
+    use k8s_openapi::api::core::v1::{
+        LoadBalancerStatus, NodeAddress, NodeCondition, NodeStatus, ServiceSpec, ServiceStatus,
+    };
+    use serde_json::Value;
 
     use super::*;
-    use crate::{plan::Action, testing::meta};
+    use crate::{
+        plan::Action,
+        testing::{Stage, at, meta},
+    };
+
+    /// Without a pool.
+    fn plan(service: &Service, addresses: &[String], clash: Option<String>) -> Plan {
+        super::plan(&Input { service, addresses, clash, shares: Shares::new(), now: at(0) })
+    }
 
     fn service(kind: &str, ingress: &[&str]) -> Service {
         let ingress = ingress.iter().map(|ip| LoadBalancerIngress {
@@ -189,6 +222,43 @@ mod tests {
     }
 
     #[test]
+    fn addresses_of_the_pool_are_marked_and_take_no_ports_of_nodes() {
+        let mut stage = Stage::with(&service("LoadBalancer", &[]));
+        let foreign = json!({"type": "Foreign", "status": "True", "reason": "R", "message": "", "lastTransitionTime": Time(at(0))});
+        let spec = json!({"ipFamilies": ["IPv4", "IPv6"], "ports": [{"port": 80}]});
+        stage.change::<Service>("web", &json!({"spec": spec, "status": {"conditions": [foreign]}}));
+        let addresses = ["10.0.0.1", "fd00::1"].map(str::to_owned);
+        let got = |ip: &str| ip.parse().map(|ip| (Family::of(ip), Ok(ip))).expect("an address");
+        let full = (Family::V4, Err("it is full".to_owned()));
+        for (shares, all, own, holds_port) in [
+            (vec![got("10.0.0.9")], "10.0.0.9 fd00::1", "10.0.0.9", true),
+            (vec![got("10.0.0.9"), got("fd00::9")], "10.0.0.9 fd00::9", "10.0.0.9 fd00::9", false),
+            (vec![full, got("fd00::9")], "fd00::9", "fd00::9", false),
+            (vec![], "10.0.0.1 fd00::1", "", true),
+        ] {
+            let (shares, mut service) = (Shares::from_iter(shares), stage.one::<Service>());
+            let plan = |service: &Service, now| {
+                super::plan(&Input { service, addresses: &addresses, clash: None, shares: shares.clone(), now })
+            };
+            for write in plan(&service, at(1)).writes() {
+                let Action::Merge { patch, .. } = &write.action else { panic!("a patch: {write:?}") };
+                stage.change::<Service>("web", patch);
+            }
+            service = stage.one();
+            let words = |ips: Vec<IpAddr>| ips.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" ");
+            assert_eq!(words(given(&service).collect()), all);
+            assert_eq!(words(pooled(&service).into_iter().collect()), own);
+            assert_eq!(holder(&[Arc::clone(&service)], &[80]).is_some(), holds_port, "{all}");
+            let again = plan(&service, at(2));
+            assert_eq!(
+                (again.writes().count(), again.told.len()),
+                (0, shares.values().filter(|it| it.is_err()).count())
+            );
+        }
+        assert_eq!(crate::plan::value(&*stage.one::<Service>())["status"]["conditions"], json!([foreign]));
+    }
+
+    #[test]
     fn a_port_is_one_service_s() {
         let service = |name: &str, created: i64, port: i32| {
             let mut service = service("LoadBalancer", &[]);
@@ -206,11 +276,13 @@ mod tests {
             (6443, Some("at port 6443 the cluster itself is reached")),
         ] {
             let wants = service("it", 2, port);
-            let clash = clash(&wants, &others, &own);
+            let clash = clash(&wants, &others, &own, &Pool::default());
             assert_eq!(clash.as_deref(), wanted);
             let plan = plan(&wants, &["10.0.0.1".to_owned()], clash);
             assert_eq!((plan.writes().count(), plan.told.len()), if wanted.is_some() { (0, 1) } else { (1, 0) });
         }
+        let pool = Pool { ranges: vec!["10.0.0.9".parse().expect("a range")] };
+        assert_eq!(clash(&service("it", 2, 80), &others, &own, &pool), None, "the older one has an address of its own");
     }
 
     #[test]
@@ -235,8 +307,8 @@ mod tests {
         let endpoints =
             [endpoint("a", true), endpoint("b", false), endpoint("a", true), json!({"addresses": ["1.1.1.1"]})];
         let slice = json!({"metadata": {}, "addressType": "IPv4", "endpoints": endpoints});
-        let slices = [Arc::new(serde_json::from_value(slice).expect("a slice"))];
-        assert_eq!(hosts(&slices), BTreeSet::from(["a"]));
+        let slice = serde_json::from_value(slice).expect("a slice");
+        assert_eq!(hosts(&slice).collect::<Vec<_>>(), ["a", "a"]);
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::kind::{Kind, Text};
-pub use client::events::Note;
 use client::{DeleteOptions, Object, object, request::ResourcePath};
+pub use client::{events::Note, object::reference};
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -289,20 +289,6 @@ pub fn difference(old: &Value, new: &Value) -> Option<Value> {
         }
     }
     Some(Value::Object(patch))
-}
-
-/// Names an object in an event.
-pub fn reference<K: Object>(object: &K) -> ObjectReference {
-    let meta = object.meta();
-    ObjectReference {
-        api_version: Some(K::API_VERSION.to_owned()),
-        kind: Some(K::KIND.to_owned()),
-        namespace: meta.namespace.clone(),
-        name: meta.name.clone(),
-        uid: meta.uid.clone(),
-        resource_version: meta.resource_version.clone(),
-        field_path: None,
-    }
 }
 
 #[cfg(test)]

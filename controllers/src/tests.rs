@@ -1,6 +1,6 @@
 //! All controllers together against a server in memory: what one writes, the next acts upon.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::kinds::secret::{ACCOUNT, ACCOUNT_UID};
 use client::{Client, DeleteOptions, Object, Patch, Propagation, Update, object, storage::SELECTED_NODE};
@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use crate::{
     Config,
     fake::{Fake, State},
+    load_balancer::pool::Pool,
     testing::{at, labels, running, template},
 };
 
@@ -41,6 +42,7 @@ fn world() -> World {
     let mut tasks = JoinSet::new();
     let config = Config {
         cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
+        load_balancer_pool: Pool { ranges: vec!["10.0.0.1-10.0.0.20".parse().expect("a range")] },
         root_ca_pem: "PEM".into(),
         node_monitor_grace: GRACE,
     };
@@ -306,4 +308,30 @@ async fn a_kind_that_cannot_be_listed_holds_up_only_pods_that_need_it() {
     assert!(!chosen(&fake.state()), "there may be a volume");
     fake.state().garbled = "";
     fake.wait("a node for the other", chosen).await;
+}
+
+#[tokio::test]
+async fn no_address_of_the_pool_is_given_twice() {
+    let World { fake, client, tasks: _tasks } = world();
+    fn address(service: &Value) -> Option<&str> {
+        service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str()
+    }
+    let is_shared_out = |state: &State| {
+        let given: Vec<&str> = state.all("services").into_iter().filter_map(address).collect();
+        given.len() == 20 && BTreeSet::from_iter(given).len() == 20
+    };
+    for number in 0..30 {
+        let spec = ServiceSpec { type_: Some("LoadBalancer".into()), ..ServiceSpec::default() };
+        let service = Service { metadata: named(&format!("s{number}")), spec: Some(spec), status: None };
+        client.create(&service).await.expect("a service");
+    }
+    fake.wait("twenty services with addresses", is_shared_out).await;
+    // A write of a former leader comes late.
+    let late = Patch::Merge(json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.7"}]}}}));
+    client.patch_status::<Service>("default", "s29", &late).await.expect("a status");
+    fake.wait("one service at each address", is_shared_out).await;
+    for number in 0..10 {
+        client.delete::<Service>("default", &format!("s{number}"), &DeleteOptions::default()).await.expect("deleted");
+    }
+    fake.wait("addresses for those that waited", is_shared_out).await;
 }

@@ -74,6 +74,7 @@ async fn world() -> World {
     };
     let config = Config {
         cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
+        load_balancer_pool: Default::default(),
         root_ca_pem: server.ca_pem().to_owned(),
         node_monitor_grace: controllers::NODE_MONITOR_GRACE,
     };

@@ -54,6 +54,8 @@ pub struct Cluster {
     pub x: Host,
     pub registry: Registry,
     pub workers: Vec<Worker>,
+    /// Further flags for the server's next start.
+    pub server_flags: Vec<&'static str>,
     families: Families,
     server: Option<Child>,
     pub dir: TempDir,
@@ -111,8 +113,19 @@ impl Cluster {
             hosts.iter().map(|worker| &worker.host).chain([&m, &x]).try_for_each(Host::speak_v6)?;
         }
         let test = test.to_owned();
-        let mut cluster =
-            Cluster { test, m, x, registry, workers: hosts, families, server: None, dir, network, _turn: turn };
+        let mut cluster = Cluster {
+            test,
+            m,
+            x,
+            registry,
+            workers: hosts,
+            server_flags: Vec::new(),
+            families,
+            server: None,
+            dir,
+            network,
+            _turn: turn,
+        };
         cluster.push_images()?;
         fs::write(
             cluster.path("registries.yaml"),
@@ -162,7 +175,7 @@ impl Cluster {
     pub fn start_server(&mut self) -> Result<()> {
         let (data, address) = (self.text("m"), self.address(&self.m));
         let args = ["server", "--data-dir", &data, "--advertise-address", &address];
-        let child = self.spawn(&self.m, "server", &[&args, self.families.flags()].concat())?;
+        let child = self.spawn(&self.m, "server", &[&args, self.families.flags(), &self.server_flags].concat())?;
         self.server = Some(child);
         wait("ready API server", seconds(20), || {
             let answer = self.kubectl(&["get", "--raw", "/readyz"])?;

@@ -18,6 +18,9 @@ pub const HAIRPIN: &str = "hairpin";
 /// The set of endpoints' addresses that are not of the pod network.
 pub const BEYOND: &str = "beyond";
 
+/// The set of addresses that services have from the pool.
+pub const POOLED: &str = "pooled";
+
 /// The chain that counts a call on its way to an endpoint. What is counted is in the set of its name, by where was called; so
 /// it is with the next three.
 pub const CALLED: &str = "called";

@@ -16,7 +16,7 @@ use api::{
     cidr::Cidr,
     family::{Family, OfFamily},
 };
-use client::Key;
+use client::{Key, load_balancer::pooled};
 use k8s_openapi::api::{
     core::v1::{Service, ServicePort, ServiceSpec},
     discovery::v1::{Endpoint, EndpointSlice},
@@ -83,7 +83,8 @@ pub fn service(local: &Local, zone: Option<&str>, service: &Service, slices: &[&
             }
         }
     }
-    rules.own = cluster_ips(spec, family);
+    rules.pooled = pooled(service).into_iter().filter(|ip| ip.family() == family).collect();
+    rules.own = &cluster_ips(spec, family) | &rules.pooled;
     rules.health = health_port(spec).map(|port| Check {
         service: Key::new(
             service.metadata.namespace.clone().unwrap_or_default(),

@@ -9,7 +9,7 @@
 //! Shells: `claims` (what others on this kernel have), `changes` (what the kernel tells of), `records`, `nft`, `passage`
 //! (through the firewalls of others), `netfilter` and over it `conntrack` and `counted`, `figures` and `histogram` (what there
 //! is to tell in numbers), `listeners`, `mutex`, `links`, `fabric`, `sysctl`, `dns`, `health`, `trouble` (what does not work),
-//! `preflight`, `removal`; and the loops `services`, `policies` and `network`.
+//! `preflight`, `removal`; and the loops `services`, `policies`, `announce` and `network`.
 //!
 //! Invariants:
 //! - Whatever this node has in the kernel has its id in its name, and clusters whose addresses would clash do not start
@@ -23,6 +23,7 @@
 //!   it nothing.
 //! - Sockets are opened in the network namespace of the process, except for one per attached pod.
 
+mod announce;
 pub mod batch;
 pub mod changes;
 pub mod claims;
@@ -88,6 +89,7 @@ pub use api::{
 
 pub use crate::error::{Error, Result};
 use crate::{
+    announce::Announcer,
     claims::{Claim, Extent, Held, Home},
     compile::Local,
     fabric::{Fabric, Realm},
@@ -178,6 +180,7 @@ pub struct Netdata {
     gate: Gate,
     services: Arc<Services>,
     policies: Arc<Policies>,
+    announcer: Arc<Announcer>,
     loops: Mutex<JoinSet<()>>,
     /// Links on their way out. Bounded by the pods of a node.
     leaving: Mutex<JoinSet<()>>,
@@ -237,6 +240,8 @@ impl Netdata {
         let families = config.cluster_cidr.families().collect();
         let policies = Arc::new(Policies::new(&client, own, families, (gate.clone(), troubles.clone())));
         loops.spawn(Arc::clone(&policies).run().boxed());
+        let announcer = Arc::new(Announcer::new(&client, Arc::clone(&config), Arc::clone(&links), troubles.clone()));
+        loops.spawn(Arc::clone(&announcer).run().boxed());
         loops.spawn(dns.follow(client.clone()).boxed());
         loops.spawn(
             Nodes::new(&client, Arc::clone(&config), Arc::clone(&links), (network_sender, troubles.clone()))
@@ -253,6 +258,7 @@ impl Netdata {
             gate,
             services,
             policies,
+            announcer,
             loops: Mutex::new(loops),
             leaving: Mutex::default(),
             dns: Mutex::new(Some(dns)),
@@ -366,6 +372,9 @@ impl Netdata {
 
     /// Where a connection would go that begins here or comes here. Nothing is sent for that.
     pub async fn trace(&self, asked: Asked) -> Result<Told> {
+        if let Some(elsewhere) = self.announcer.trace(&asked) {
+            return Ok(elsewhere);
+        }
         let network = *self.network.borrow();
         let Some(Network { pods, .. }) = network else {
             return Ok(Told::wrong("this node has no pod network yet".to_owned()));
@@ -389,6 +398,7 @@ impl Netdata {
         if let Some(dns) = &*lock(&self.dns) {
             dns.figures(&mut page);
         }
+        self.announcer.figures(&mut page);
         let of_rules = spawn_blocking(move || {
             services.figures(&mut page);
             policies.figures(&mut page);

@@ -287,7 +287,7 @@ fn memory(config: &Config) -> PathBuf {
 }
 
 /// Whether a change may have cost us a route, or bring a new neighbourhood. Pods' links come and go without that.
-fn disturbs(message: &RouteNetlinkMessage) -> bool {
+pub(crate) fn disturbs(message: &RouteNetlinkMessage) -> bool {
     match message {
         RouteNetlinkMessage::DelRoute(route) => fabric::is_ours(route),
         // Every link of IPv6 has an address of its own, those of pods too.

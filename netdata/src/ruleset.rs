@@ -15,7 +15,7 @@ use api::cidr::Cidr;
 use client::Key;
 
 use crate::{
-    batch::{BEYOND, Batch, HAIRPIN, Items, MapValue, REFUSE, Rule, SILENT, Slot},
+    batch::{BEYOND, Batch, HAIRPIN, Items, MapValue, POOLED, REFUSE, Rule, SILENT, Slot},
     frontend::{Face, Frontend, Protocol, word},
     health::Check,
 };
@@ -74,6 +74,8 @@ pub struct Rules {
     pub lasting: BTreeSet<SocketAddr>,
     /// Addresses that it was given, and did not choose. There it comes before those who claim them, too.
     pub own: BTreeSet<IpAddr>,
+    /// Those of them that are from the pool: nobody has their other ports.
+    pub pooled: BTreeSet<IpAddr>,
     /// What its health check port tells.
     pub health: Option<Check>,
 }
@@ -82,7 +84,8 @@ impl Rules {
     /// Its elements in sets that all share.
     fn members(&self) -> impl Iterator<Item = Member> {
         let local = self.local.iter().map(|ip| (HAIRPIN, Slot::Itself(*ip)));
-        local.chain(self.beyond.iter().map(|ip| (BEYOND, Slot::Address(*ip))))
+        let pooled = self.pooled.iter().map(|ip| (POOLED, Slot::Address(*ip)));
+        local.chain(self.beyond.iter().map(|ip| (BEYOND, Slot::Address(*ip)))).chain(pooled)
     }
 }
 
@@ -132,6 +135,11 @@ impl Ruleset {
 
     pub fn owners(&self) -> impl Iterator<Item = &Owner> {
         self.owners.keys()
+    }
+
+    /// Whether a service has this address from the pool.
+    pub fn is_pooled(&self, ip: IpAddr) -> bool {
+        self.members.contains_key(&(POOLED, Slot::Address(ip)))
     }
 
     /// What health check ports tell.

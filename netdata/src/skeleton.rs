@@ -11,7 +11,7 @@ use api::{
 };
 
 use crate::{
-    batch::{BARRED, BEYOND, CALLED, HAIRPIN, REFUSE, SILENT, Table, keyword},
+    batch::{BARRED, BEYOND, CALLED, HAIRPIN, POOLED, REFUSE, SILENT, Table, keyword},
     frontend::Face,
     names::{FORMER, Names},
     ruleset::Ruleset,
@@ -100,6 +100,7 @@ fn declare(skeleton: &Skeleton) -> String {
     // What is called under the service network and has no entry is nobody's: the caller is told so at once. By a map, not
     // by a set: of a table that has just been replaced the maps are empty to a packet still underway in it, and the sets
     // are not. One that has missed its service for that reason must not be refused; it misses this map too, and is dropped.
+    // So it is with an address from the pool, for which this host would else ask the link that the packet came by.
     //
     // This host may call its own loopback addresses, too, so what leaves with one may be routed (see `sysctl`). Nobody else
     // gets to what listens there.
@@ -126,6 +127,7 @@ fn declare(skeleton: &Skeleton) -> String {
         "table {table} {{
 {maps}  set {HAIRPIN} {{ type {address} . {address}; }}
   set {BEYOND} {{ type {address}; }}
+  set {POOLED} {{ type {address}; }}
   counter no_such_service {{ }}
   counter not_led {{ }}
   counter invalid {{ }}
@@ -160,6 +162,7 @@ fn declare(skeleton: &Skeleton) -> String {
 {past}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
     {vip} vmap @{vip_map}
     {ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
+    {ip} daddr @{POOLED} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
     fib daddr type local {node} vmap @{node_map}
   }}
   chain raw {{
@@ -187,6 +190,7 @@ fn declare(skeleton: &Skeleton) -> String {
   chain filter-output {{
     type filter hook output priority filter; policy accept;
     {but_dns}{ip} daddr {service_cidr} counter name not_led drop
+    {ip} daddr @{POOLED} meta l4proto {{ tcp, udp, sctp }} counter name not_led drop
   }}
   chain filter-input {{
     type filter hook input priority filter; policy accept;
@@ -195,6 +199,7 @@ fn declare(skeleton: &Skeleton) -> String {
   chain forward {{
     type filter hook forward priority filter; policy accept;
     {ip} daddr {service_cidr} counter name not_led drop
+    {ip} daddr @{POOLED} counter name not_led drop
     {ip} saddr {cluster_cidr} ct state invalid counter name invalid drop
     oifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
     iifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu

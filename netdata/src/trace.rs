@@ -12,7 +12,7 @@ use api::{
     cidr::Cidr,
     family::{Dual, Family},
 };
-use client::{Key, policy::Direction};
+use client::{Key, load_balancer::pooled, policy::Direction};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use serde::{Deserialize, Serialize};
 
@@ -94,7 +94,7 @@ impl Place<'_> {
         };
         let is_outside = !self.is_inside(packet.from) && !self.has(packet.from);
         let outside = || ask(Face::VipOutside).or_else(|| ask(Face::NodeOutside));
-        let nobody = || self.skeleton.service_cidr.contains(ip).then_some(Led::Nobody);
+        let nobody = || (self.skeleton.service_cidr.contains(ip) || ruleset.is_pooled(ip)).then_some(Led::Nobody);
         let led = is_outside.then(outside).flatten().or_else(|| ask(Face::Vip));
         led.or_else(nobody).or_else(|| ask(Face::Node)).unwrap_or(Led::Past)
     }
@@ -329,7 +329,9 @@ impl Known<'_> {
         match self.place.lead(self.ruleset, packet) {
             Led::Past => self.leave(told, packet, false),
             Led::Nobody => {
-                let whose = self.index.by_cluster_ip(to.ip()).and_then(|key| Some((key, self.index.service(key)?)));
+                let has_it = |key: &&Key| self.index.service(key).is_some_and(|it| pooled(it).contains(&to.ip()));
+                let whose = self.index.by_cluster_ip(to.ip()).or_else(|| self.index.services().find(has_it));
+                let whose = whose.and_then(|key| Some((key, self.index.service(key)?)));
                 let called = (to.port(), protocol);
                 told.fail(match whose {
                     Some((key, service)) if port_of(service, called).is_some() => {

@@ -17,6 +17,7 @@ pub enum Part {
     Policies,
     Routes,
     Passage,
+    Announcements,
 }
 
 impl Part {
@@ -26,6 +27,7 @@ impl Part {
             Part::Policies => "network policies",
             Part::Routes => "the routes to other nodes' pods",
             Part::Passage => "pods' ways through this machine's other firewalls",
+            Part::Announcements => "announcements of load balancers' addresses",
         }
     }
 }
@@ -60,9 +62,10 @@ impl Troubles {
 
     /// What does not work, in words; none when all does. A policy that nobody can put in force keeps its pods from starting,
     /// and is no reason to take all others from the node; nor is somebody else's firewall, which may let them through.
+    /// What this node cannot announce, others do.
     pub fn broken(&self) -> Option<String> {
         let now = self.now.borrow();
-        let counts = |part: &Part| !matches!(part, Part::Policies | Part::Passage);
+        let counts = |part: &Part| !matches!(part, Part::Policies | Part::Passage | Part::Announcements);
         let broken = now.iter().filter(|(part, trouble)| trouble.times >= BROKEN && counts(part));
         let all: Vec<String> = broken.map(|(part, t)| format!("{} do not work: {}", part.name(), t.message)).collect();
         (!all.is_empty()).then(|| all.join("; "))

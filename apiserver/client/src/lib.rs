@@ -8,6 +8,7 @@
 //! - [`metadata`]: kinds known only at run time, seen by their metadata
 //! - [`gateway`]: the objects of the Gateway API, once its definitions are there
 //! - [`ingress`]: which ingresses nodes serve
+//! - [`load_balancer`]: which services the cluster balances, and their addresses
 //! - [`devices`]: claims of devices, as pods name them
 //! - [`pod`]: a pod as the control loops see it
 //! - [`policy`]: whom network policies name
@@ -37,6 +38,7 @@ pub mod gateway;
 pub mod informer;
 pub mod ingress;
 mod kind;
+pub mod load_balancer;
 pub mod metadata;
 pub mod object;
 mod objects;

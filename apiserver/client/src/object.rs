@@ -4,6 +4,7 @@ use std::fmt;
 
 use k8s_openapi::{
     ClusterResourceScope, Metadata, NamespaceResourceScope, Resource,
+    api::core::v1::ObjectReference,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -142,6 +143,20 @@ pub fn owner_reference<K: Object>(owner: &K) -> OwnerReference {
         name: name(owner).to_owned(),
         uid: uid(owner).to_owned(),
         ..OwnerReference::default()
+    }
+}
+
+/// Names an object in an event.
+pub fn reference<K: Object>(object: &K) -> ObjectReference {
+    let meta = object.meta();
+    ObjectReference {
+        api_version: Some(K::API_VERSION.to_owned()),
+        kind: Some(K::KIND.to_owned()),
+        namespace: meta.namespace.clone(),
+        name: meta.name.clone(),
+        uid: meta.uid.clone(),
+        resource_version: meta.resource_version.clone(),
+        field_path: None,
     }
 }
 

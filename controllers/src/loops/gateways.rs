@@ -20,14 +20,15 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use tokio::sync::mpsc;
 
 use super::{
+    balancers::lends_other,
     begin::{Begin, lock},
-    network::lends_other,
 };
 use crate::{
+    Config,
     act::Actor,
     caches::{Caches, owned},
     gateway::{self, File, Input, place},
-    load_balancer,
+    load_balancer::{self, pool::Pool},
     plan::Plan,
     queue::Turn,
     runtime::{self, Ask, Controller, Feeds},
@@ -36,8 +37,8 @@ use crate::{
 /// Changes of secrets and config maps that have yet to be looked at.
 const SIGHTINGS: usize = 256;
 
-pub fn start(begin: &mut Begin<'_>) {
-    let actor = begin.actor.clone();
+pub fn start(begin: &mut Begin<'_>, config: &Config) {
+    let (actor, pool) = (begin.actor.clone(), config.load_balancer_pool.clone());
     begin.tasks.spawn(async move {
         let mut catalog = actor.client.catalog();
         loop {
@@ -53,7 +54,7 @@ pub fn start(begin: &mut Begin<'_>) {
                 continue;
             }
             tokio::select! {
-                () = run(&actor, &now) => {}
+                () = run(&actor, &now, pool.clone()) => {}
                 () = others => {}
             }
         }
@@ -77,7 +78,7 @@ fn where_differs<K, T: PartialEq>(change: &Change<K>, part: impl Fn(&K) -> T) ->
     if of(&change.old) == of(&change.new) { Vec::new() } else { everything() }
 }
 
-async fn run(actor: &Actor, served: &[&str]) {
+async fn run(actor: &Actor, served: &[&str], pool: Pool) {
     let gateways = Gateways::follow(&actor.client, served);
     let (mut objects, caches) = (gateways.subscribe(), actor.caches.clone());
     let feeds = Feeds::new()
@@ -87,7 +88,7 @@ async fn run(actor: &Actor, served: &[&str]) {
         })
         .on(&caches.nodes, "a node changed", |change| if lends_other(change) { everything() } else { Vec::new() });
     let (client, named) = (actor.client.clone(), Mutex::default());
-    let controller = Arc::new(Everything { client, caches, gateways, named });
+    let controller = Arc::new(Everything { client, caches, gateways, pool, named });
     let (to, mut files) = mpsc::channel::<(Arc<Kind>, Sighting<Metadata>)>(SIGHTINGS);
     let (asks, names) = (feeds.sender(), Arc::clone(&controller));
     let asking = async move {
@@ -117,6 +118,7 @@ struct Everything {
     client: Client,
     caches: Caches,
     gateways: Gateways,
+    pool: Pool,
     /// What certificates are in, as of the last look.
     named: Mutex<BTreeSet<File>>,
 }
@@ -189,7 +191,7 @@ impl Controller for Everything {
             let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
             for port in ports.filter(|port| port.protocol.as_deref() != Some("UDP")) {
                 taken.extend(port.node_port);
-                taken.extend(Some(port.port).filter(|_| load_balancer::is_ours(service)));
+                taken.extend(Some(port.port).filter(|_| load_balancer::is_at_nodes(service, &self.pool)));
             }
         }
         let own = services.iter().filter_map(|service| {

@@ -1,6 +1,7 @@
 //! The control loops as the runtime knows them: whom a change concerns, what one look sees, and whose plan it is.
 
 mod attachments;
+mod balancers;
 mod begin;
 mod budgets;
 mod definitions;
@@ -50,8 +51,9 @@ pub async fn start(client: Client, config: Config) -> JoinSet<()> {
     taints::start(&mut begin);
     scalers::start(&mut begin);
     network::start(&mut begin, &config);
+    balancers::start(&mut begin, &config);
     ranges::start(&mut begin);
-    gateways::start(&mut begin);
+    gateways::start(&mut begin, &config);
     budgets::start(&mut begin);
     roles::start(&mut begin);
     flows::start(&mut begin);

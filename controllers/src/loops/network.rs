@@ -1,4 +1,4 @@
-//! Endpoints, endpoint slices, load balancers, and whom network policies name.
+//! Endpoints, endpoint slices, ingresses, and whom network policies name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::{family::Family, names::ZONE};
-use client::{Cache, Change, Key, Object, object, pod::Pod, policy};
+use client::{Cache, Change, Key, Object, load_balancer::is_ours, object, pod::Pod, policy};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node},
@@ -14,7 +14,7 @@ use k8s_openapi::api::{
     networking::v1::NetworkPolicy,
 };
 
-use super::begin::Begin;
+use super::{balancers::lends_other, begin::Begin};
 use crate::{
     Config,
     caches::{Caches, matching, mirrored, owned, slice_service},
@@ -57,22 +57,6 @@ pub fn start(begin: &mut Begin<'_>, config: &Config) {
             slices.filter_map(|s| mirrored(s)).collect::<BTreeSet<Key>>().into_iter().collect()
         });
     begin.run(Arc::new(Mirror { caches: caches.clone() }), feeds);
-    let (for_services, for_slices, for_nodes) = (caches.clone(), caches.clone(), caches.clone());
-    let feeds = Feeds::new()
-        .on(&caches.services, "the service changed", move |change| {
-            // What it has no more another one may have waited for.
-            let had = change.old.as_ref().filter(|old| load_balancer::is_ours(old));
-            let gives = had.is_some_and(|old| change.new.as_ref().is_none_or(|new| new.spec != old.spec));
-            let others = if gives { all_balanced(&for_services) } else { Vec::new() };
-            std::iter::once(change.key.clone()).chain(others).collect()
-        })
-        .on(&caches.slices, "a slice changed", move |change| {
-            let services = change.old.iter().chain(&change.new).filter_map(|s| slice_service(s));
-            let is_local = |key: &Key| for_slices.services.by_key(key).is_some_and(|s| load_balancer::is_local(&s));
-            services.filter(is_local).collect::<BTreeSet<Key>>().into_iter().collect()
-        })
-        .on(&caches.nodes, "a node changed", move |change| balanced(&for_nodes, change));
-    begin.run(Arc::new(Balancers { caches: caches.clone() }), feeds);
     let (for_pods, for_namespaces) = (caches.clone(), caches.clone());
     let feeds = Feeds::new()
         .on(&caches.network_policies, "the policy changed", |change| vec![change.key.clone()])
@@ -94,7 +78,7 @@ pub fn start(begin: &mut Begin<'_>, config: &Config) {
             .on(&caches.ingresses, "the ingress changed", |change| vec![change.key.clone()])
             .on(&caches.services, "a service with ports of the nodes changed", move |change| {
                 let mut services = change.old.iter().chain(&change.new);
-                if services.any(|it| load_balancer::is_ours(it)) { all_ingresses(&for_services) } else { Vec::new() }
+                if services.any(|it| is_ours(it)) { all_ingresses(&for_services) } else { Vec::new() }
             })
             .on(&caches.ingress_classes, "a class changed", move |_| all_ingresses(&for_classes))
             .on(&caches.nodes, "a node changed", move |change| {
@@ -319,51 +303,4 @@ impl Controller for Mirror {
         let (service, endpoints) = (service.as_deref(), endpoints.as_deref());
         Ok(mirror::plan(&mirror::Input { service, endpoints, slices: &slices }))
     }
-}
-
-struct Balancers {
-    caches: Caches,
-}
-
-impl Controller for Balancers {
-    const NAME: &'static str = "service-lb-controller";
-    const WORKERS: usize = 4;
-
-    fn keys(&self) -> Vec<Key> {
-        self.caches.services.list().iter().map(|s| Key::of(&**s)).collect()
-    }
-
-    async fn plan(&self, turn: &Turn, _now: Timestamp) -> client::Result<Plan> {
-        let Some(service) = self.caches.services.by_key(&turn.key) else { return Ok(Plan::nothing()) };
-        let mut nodes = self.caches.nodes.list();
-        let clash = match load_balancer::is_ours(&service) {
-            true => {
-                let servers = self.caches.slices.get("default", "kubernetes");
-                let own = load_balancer::own_ports(servers.as_deref(), &nodes);
-                load_balancer::clash(&service, &self.caches.services.list(), &own)
-            }
-            false => None,
-        };
-        if load_balancer::is_local(&service) {
-            let slices = self.caches.slices_of(&turn.key);
-            let hosts = load_balancer::hosts(&slices);
-            nodes.retain(|node| hosts.contains(object::name(&**node)));
-        }
-        Ok(load_balancer::plan(&service, &load_balancer::addresses(&nodes), clash))
-    }
-}
-
-/// Every balanced service, when the addresses that a node lends to them changed.
-fn balanced(caches: &Caches, change: &Change<Node>) -> Vec<Key> {
-    if lends_other(change) { all_balanced(caches) } else { Vec::new() }
-}
-
-pub fn lends_other(change: &Change<Node>) -> bool {
-    let lends = |node: &Option<Arc<Node>>| load_balancer::addresses(node.clone().as_slice());
-    lends(&change.old) != lends(&change.new)
-}
-
-fn all_balanced(caches: &Caches) -> Vec<Key> {
-    let services = caches.services.list();
-    services.iter().filter(|s| load_balancer::is_ours(s)).map(|s| Key::of(&**s)).collect()
 }

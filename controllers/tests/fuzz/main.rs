@@ -82,6 +82,7 @@ async fn world_over(stored: &[(&'static str, String)]) -> World {
     let client = Client::in_process(server.service(apiserver::Identity::master("tester")));
     let config = Config {
         cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
+        load_balancer_pool: Default::default(),
         root_ca_pem: server.ca_pem().to_owned(),
         node_monitor_grace: controllers::NODE_MONITOR_GRACE,
     };

@@ -14,6 +14,7 @@ mod hollow;
 mod kube_rs;
 mod kubectl;
 mod machines;
+mod pool;
 mod python;
 mod resize;
 mod snapshot;

@@ -9,6 +9,7 @@ mod left;
 mod links;
 mod names;
 mod policies;
+mod pool;
 mod rulesets;
 mod support;
 mod told;

@@ -1,0 +1,107 @@
+//! Addresses from the pool: one node answers for each, and another one when that is gone.
+
+use client::load_balancer::FROM_POOL;
+use netdata::{
+    frontend::Protocol,
+    trace::{Asked, Target},
+};
+use serde_json::Value;
+
+use super::*;
+
+const OWN: [&str; 2] = ["192.168.77.240", "fd77::240"];
+
+/// A service with these addresses from the pool.
+fn balanced(name: &str, number: u16, ips: &[&str]) -> Value {
+    let inside = [format!("10.96.{}.{}", 1 + number / 200, number % 200), format!("fd00:10:96::1{number:03}")];
+    let mut balanced = service(name, json!({"type": "LoadBalancer", "clusterIP": inside[0], "clusterIPs": inside}));
+    let mark = json!({"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": ips.join(","),
+        "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let ingress: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip})).collect();
+    balanced["status"] = json!({"loadBalancer": {"ingress": ingress}, "conditions": [mark]});
+    balanced
+}
+
+fn make_ready(lan: &Lan, node: &Node, number: u8) {
+    let mut object = api::node(&node.name, &node.ip, &format!("10.244.{number}.0/24,fd00:10:244:{number}::/64"));
+    object["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+    lan.api.put(NODES, object);
+}
+
+/// Waits until the nodes hold so many addresses.
+fn held(lan: &Lan, wanted: impl Fn(usize, usize) -> bool) {
+    let count = |node: &Node| {
+        let figures = node.with(|netdata| async move { netdata.figures().await });
+        figures.matches("\nminik8s_load_balancer_announced{").count()
+    };
+    eventually("addresses are held", || match (count(&lan.a), count(&lan.b)) {
+        (a, b) if wanted(a, b) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}
+
+fn packet_sockets(node: &Node) -> usize {
+    node.host.netns.exec("cat", "/proc/net/packet").1.lines().count() - 1
+}
+
+#[test]
+fn one_node_answers_for_an_address_of_the_pool() {
+    let lan = Lan::of(&[Family::V4, Family::V6]);
+    let (pod, own) = (Netns::new("pod"), OWN.map(|ip| ip.parse::<IpAddr>().unwrap()));
+    for ip in lan.b.attach_all(&pod, "pod").iter() {
+        pod.serve_at("pod", (ip, 8080).into());
+        lan.api.put(SLICES, slice("web", &[(&ip.to_string(), "node-b")]));
+    }
+    assert_eq!(packet_sockets(&lan.a), 0);
+    make_ready(&lan, &lan.a, 1);
+    lan.api.put(SERVICES, balanced("web", 1, &OWN));
+    // Who calls himself by the address of another one does not get its calls.
+    lan.api.put(SERVICES, service("thief", json!({"clusterIP": "10.96.1.2", "externalIPs": [OWN[0]]})));
+    lan.a.host.netns.serve_at("host", at("[::]:22"));
+    for (ip, holder) in own.into_iter().zip(["192.168.77.1", "fd77::1"]) {
+        assert_eq!(lan.stranger.call_all((ip, 80), &["pod"]), [holder]);
+        lan.b.host.netns.call_all((ip, 80), &["pod"]);
+        for caller in [&lan.stranger, &lan.a.host.netns] {
+            assert_eq!(caller.call((ip, 22)), Err(ErrorKind::ConnectionRefused), "{} {ip}", caller.name);
+        }
+    }
+    let trace = |node: &Node, port| {
+        let (from, to) = ("192.168.77.9".parse().ok(), Target::Address(own[0]));
+        node.with(
+            |netdata| async move { netdata.trace(Asked { from, to, port, protocol: Protocol::Tcp }).await.unwrap() },
+        )
+    };
+    assert_eq!(trace(&lan.b, 80).lines, ["node node-a announces 192.168.77.240"]);
+    assert_eq!(trace(&lan.a, 22).wrong.unwrap(), "service default/web has no port 22/tcp: it has 80/tcp, 80/udp");
+
+    // The holder's cable is pulled. The caller still knows its hardware address, and has to be told of the other's.
+    make_ready(&lan, &lan.b, 2);
+    lan._switch.ip("link set p1 down");
+    held(&lan, |a, b| (a, b) == (0, 2));
+    let hardware = lan.b.host.netns.ip("-br link show uplink").split_whitespace().nth(2).unwrap().to_owned();
+    for (ip, caller) in own.into_iter().zip(["192.168.77.9", "fd77::9"]) {
+        eventually("the caller is told", || match lan.stranger.ip(&format!("neigh show {ip}")) {
+            known if known.contains(&hardware) => Ok(()),
+            known => Err(known),
+        });
+        assert_eq!(lan.stranger.call_all((ip, 80), &["pod"]), [caller]);
+    }
+
+    // With the link split each node holds all of many addresses; when it is whole again they share them.
+    lan._switch.ip("link set p1 nomaster up");
+    let many: Vec<Value> = (3..303).map(|n| balanced(&format!("s{n}"), n, &[&format!("fd77::1:{n}")])).collect();
+    many.iter().for_each(|service| lan.api.put(SERVICES, service.clone()));
+    held(&lan, |a, b| (a, b) == (302, 302));
+    lan._switch.ip("link set p1 master br0");
+    held(&lan, |a, b| a + b == 302 && a.min(b) > 100);
+    assert_eq!(lan.stranger.call(at("[fd77::1:302]:80")), Err(ErrorKind::ConnectionRefused), "it has no endpoints");
+
+    many.into_iter().chain([balanced("web", 1, &OWN)]).for_each(|service| lan.api.delete(SERVICES, service));
+    eventually("nothing is left", || {
+        let groups = lan.a.host.netns.ip("-6 maddr show dev uplink");
+        match packet_sockets(&lan.a) + packet_sockets(&lan.b) {
+            0 if !groups.contains("ff02::1:ff00:240") => Ok(()),
+            sockets => Err(format!("{sockets} {groups}")),
+        }
+    });
+}
