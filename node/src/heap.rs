@@ -22,6 +22,8 @@ const FAST: u8 = 2;
 pub struct Heap;
 
 impl Heap {
+    // Also where all else is built to be small: a call for each allocation was a hundredth of a request.
+    #[inline(always)]
     fn is_small(&self) -> bool {
         match CHOSEN.load(Ordering::Relaxed) {
             NONE => choose() == SMALL,

@@ -1,6 +1,9 @@
 //! Every kind that is served, as of a moment: those that are built in, and those that somebody has defined since.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    collections::HashMap,
+    sync::{Arc, LazyLock},
+};
 
 use serde_json::Value;
 
@@ -12,9 +15,9 @@ pub struct Catalog {
     pub generation: u64,
     /// In the order in which discovery shows them.
     kinds: Vec<Arc<Kind>>,
-    // Invariant: both have the place of every kind in `kinds`, sorted by what they are for.
-    by_plural: Vec<usize>,
-    by_kind: Vec<usize>,
+    // Invariant: both have every kind of `kinds`.
+    by_plural: Names,
+    by_kind: Names,
     remotes: Vec<Arc<Remote>>,
 }
 
@@ -45,25 +48,20 @@ pub fn core(plural: &str) -> &'static Arc<Kind> {
     found.unwrap_or_else(|| panic!("{plural} are not built in"))
 }
 
-/// Its own name, its group and its version. What tells most apart comes first, as this is looked for at every request.
-type Name<'a> = (&'a str, &'a str, &'a str);
+/// The kinds that have a name, in whichever group and version.
+type Names = HashMap<String, Vec<Arc<Kind>>>;
 
-fn plural(kind: &Kind) -> Name<'_> {
-    (&kind.plural, &kind.group, &kind.version)
-}
-
-fn name(kind: &Kind) -> Name<'_> {
-    (&kind.kind, &kind.group, &kind.version)
+fn find<'a>(names: &'a Names, group: &str, version: &str, name: &str) -> Option<&'a Arc<Kind>> {
+    names.get(name)?.iter().find(|kind| kind.group == group && kind.version == version)
 }
 
 impl Catalog {
     fn new(generation: u64, kinds: Vec<Arc<Kind>>) -> Catalog {
-        let sorted = |key: fn(&Kind) -> Name<'_>| {
-            let mut places: Vec<usize> = (0..kinds.len()).collect();
-            places.sort_by(|a, b| key(&kinds[*a]).cmp(&key(&kinds[*b])));
-            places
-        };
-        let (by_plural, by_kind) = (sorted(plural), sorted(name));
+        let (mut by_plural, mut by_kind) = (Names::new(), Names::new());
+        for kind in &kinds {
+            by_plural.entry(kind.plural.to_string()).or_default().push(kind.clone());
+            by_kind.entry(kind.kind.to_string()).or_default().push(kind.clone());
+        }
         Catalog { generation, kinds, by_plural, by_kind, remotes: Vec::new() }
     }
 
@@ -100,18 +98,13 @@ impl Catalog {
 
     /// The kind that a URL names.
     pub fn by_plural(&self, group: &str, version: &str, name: &str) -> Option<&Arc<Kind>> {
-        self.find(&self.by_plural, plural, (name, group, version))
+        find(&self.by_plural, group, version, name)
     }
 
     /// The kind that a body names.
     pub fn by_kind(&self, api_version: &str, kind: &str) -> Option<&Arc<Kind>> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        self.find(&self.by_kind, name, (kind, group, version))
-    }
-
-    fn find(&self, places: &[usize], key: fn(&Kind) -> Name<'_>, wanted: Name<'_>) -> Option<&Arc<Kind>> {
-        let found = places.binary_search_by(|place| key(&self.kinds[*place]).cmp(&wanted));
-        found.ok().map(|at| &self.kinds[places[at]])
+        find(&self.by_kind, group, version, kind)
     }
 }
 
