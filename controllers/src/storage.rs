@@ -10,7 +10,7 @@ use client::{
     resources,
     storage::{
         DEFAULT_CLASS, LOCAL, NODE, PROTECTED, SELECTED_NODE, claim_made_for, class, fits, is_bound, is_classed,
-        is_left, size, suits, volume_name,
+        is_left, needs_more_than_a_directory, size, source, suits, volume_name,
     },
 };
 use jiff::Timestamp;
@@ -86,7 +86,12 @@ pub fn plan_claim(input: &ClaimInput<'_>) -> Plan {
             let plan = grow(volume, claim).or_else(|| complete(claim));
             plan.unwrap_or_else(|| write_status(input, "Bound", Some(&spec)))
         }
-        Some(_) if is_bound(claim) => Plan::nothing(),
+        // A populator waits for this when it has handed the volume on.
+        Some(_) if has_had_volume(claim) => {
+            let said = "Two claims are bound to the same volume, this one is bound incorrectly";
+            let lost = write_status(input, "Lost", None);
+            if is_bound(claim) { lost.tell(reference(claim), Note::warning("ClaimMisbound", said)) } else { lost }
+        }
         // Somebody else has it, and may give it back.
         Some(_) => {
             let said = format!("volume \"{name}\" already bound to a different claim.");
@@ -100,7 +105,11 @@ pub fn plan_claim(input: &ClaimInput<'_>) -> Plan {
     }
 }
 
-/// A directory holds what its disk does: that it is said to be larger is all it takes.
+fn has_had_volume(claim: &PersistentVolumeClaim) -> bool {
+    is_bound(claim) || object::annotation(claim, BIND_COMPLETED).is_some()
+}
+
+/// That a directory is said to be larger is all it takes: its node follows.
 fn grow(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Plan> {
     let wanted = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?;
     let is_own = object::annotation(volume, MADE_BY) == Some(LOCAL);
@@ -174,13 +183,17 @@ fn find(input: &ClaimInput<'_>) -> Plan {
     }
     let tell = |reason, said: &str| Plan::nothing().tell(reference(claim), Note::normal(reason, said));
     let refuse = |said: &str| Plan::nothing().tell(reference(claim), Note::warning("ProvisioningFailed", said));
-    let is_block = claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block");
+    let is_local = input.class.is_some_and(|class| class.provisioner == LOCAL);
+    if let Some(why) = needs_more_than_a_directory(claim).filter(|_| is_local) {
+        return refuse(&format!("volumes of this class are directories: {why}"));
+    }
     match (input.class, node) {
-        (Some(class), _) if class.provisioner == LOCAL && is_block => {
-            refuse("volumes of this class are directories: there is no volumeMode Block")
-        }
-        (Some(class), Some(node)) if class.provisioner == LOCAL => make(claim, class, node),
-        (Some(class), None) if waits || class.provisioner == LOCAL => {
+        (Some(class), Some(node)) if is_local => match source(claim) {
+            // He fills the volume of a claim of his own, and then makes it this one's.
+            Some((group, kind)) => tell("Provisioning", &format!("waiting for the populator of {kind}.{group}")),
+            None => make(claim, class, node),
+        },
+        (Some(_), None) if waits || is_local => {
             tell("WaitForFirstConsumer", "waiting for first consumer to be created before binding")
         }
         (Some(class), _) if !class.provisioner.ends_with("/no-provisioner") => {
@@ -443,7 +456,7 @@ mod tests {
         }
         if plan.steps.is_empty() {
             for volume in &volumes {
-                let claim = claims.first().map(|claim| &**claim);
+                let claim = claims.iter().find(|claim| is_for(volume, claim)).map(|claim| &**claim);
                 let input = VolumeInput { volume, claim, nodes: &nodes, now: at(stage.now) };
                 plan = plan_volume(&input).steps.into_iter().fold(plan, Plan::then);
             }
@@ -489,6 +502,46 @@ mod tests {
         stage.change::<Node>("a", &json!({"metadata": {"labels": {HOLLOW: "t"}}}));
         stage.settle(look);
         assert_eq!(phases(&stage), (Value::Null, Value::Null), "nobody waits for a hollow node");
+    }
+
+    #[test]
+    fn a_claim_that_asks_for_more_gets_no_empty_directory() {
+        let from = |group: &str, kind: &str| json!({"dataSourceRef": {"apiGroup": group, "kind": kind, "name": "x"}});
+        for (spec, expected) in [
+            (from("", "PersistentVolumeClaim"), "ProvisioningFailed"),
+            (from("snapshot.storage.k8s.io", "VolumeSnapshot"), "ProvisioningFailed"),
+            (json!({"selector": {"matchLabels": {"a": "b"}}}), "ProvisioningFailed"),
+            (json!({"volumeMode": "Block"}), "ProvisioningFailed"),
+            (from("example.com", "Hello"), "Provisioning"),
+        ] {
+            let mut stage = stage(true);
+            let change = json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}, "spec": spec});
+            stage.change::<PersistentVolumeClaim>("c", &change);
+            let (claim, class) = (&stage.one::<PersistentVolumeClaim>(), stage.one::<StorageClass>());
+            let (class, nodes) = (Some(&*class), &stage.all::<Node>());
+            let plan =
+                plan_claim(&ClaimInput { claim, volumes: &[], class, usual: None, nodes, pods: &[], now: at(0) });
+            let told: Vec<_> = plan.told.iter().filter_map(|told| Some(told.done.as_ref()?.reason)).collect();
+            assert_eq!((plan.writes().count(), told), (0, vec![expected]), "{spec}");
+        }
+    }
+
+    #[test]
+    fn a_populator_hands_its_volume_on() {
+        let mut stage = stage(true);
+        let mut filled = value(&*stage.one::<PersistentVolumeClaim>());
+        stage.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        stage.settle(look);
+        let source = json!({"apiGroup": "example.com", "kind": "Hello", "name": "x"});
+        let own = json!({"name": "d", "uid": "w", "annotations": {SELECTED_NODE: "a"}});
+        crate::testing::merge(&mut filled, &json!({"metadata": own, "spec": {"dataSourceRef": source}}));
+        stage.add(&from_value::<PersistentVolumeClaim>(filled).expect("a claim"));
+        stage.change::<PersistentVolume>("pvc-u", &json!({"spec": {"claimRef": {"name": "d", "uid": "w"}}}));
+        stage.settle(look);
+        let claims = stage.all::<PersistentVolumeClaim>();
+        let stands = claims.iter().map(|claim| (volume_name(claim), value(&**claim)["status"]["phase"].clone()));
+        assert_eq!(stands.collect::<Vec<_>>(), [(Some("pvc-u"), json!("Lost")), (Some("pvc-u"), json!("Bound"))]);
+        assert_eq!(phases(&stage).1, "Bound");
     }
 
     #[test]

@@ -9,7 +9,8 @@ use api::selector::Selector;
 use client::{
     Cache, Key, object, resources,
     storage::{
-        LOCAL, SELECTED_NODE, bytes, class, driven, fits, is_bound, is_in_zone, open_to, size, suits, volume_name,
+        LOCAL, SELECTED_NODE, bytes, class, driven, fits, is_bound, is_in_zone, needs_more_than_a_directory, open_to,
+        size, suits, volume_name,
     },
 };
 use k8s_openapi::api::{
@@ -225,7 +226,10 @@ impl Volumes {
         volumes.retain(|volume| fits(volume, claim));
         volumes.sort_by_cached_key(|volume| (size(volume), object::name(&**volume).to_owned()));
         let wanted = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
-        let is_made = !class.provisioner.ends_with("/no-provisioner");
+        let is_made = match &*class.provisioner {
+            LOCAL => needs_more_than_a_directory(claim).is_none(),
+            other => !other.ends_with("/no-provisioner"),
+        };
         let made = is_made.then(|| Made { room: self.room(&class), class });
         Open { bytes: bytes(wanted), volumes, made }
     }

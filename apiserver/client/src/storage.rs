@@ -48,6 +48,27 @@ pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
 }
 
+/// Why no new directory of a node will do for a claim.
+pub fn needs_more_than_a_directory(claim: &PersistentVolumeClaim) -> Option<&'static str> {
+    let spec = claim.spec.as_ref()?;
+    match source(claim) {
+        _ if spec.volume_mode.as_deref() == Some("Block") => Some("there is no volumeMode Block"),
+        _ if spec.selector.is_some() => Some("none is made for a claim with spec.selector"),
+        Some(("", "PersistentVolumeClaim")) => Some("they are not cloned, as spec.dataSource asks"),
+        Some(("snapshot.storage.k8s.io", "VolumeSnapshot")) => {
+            Some("they have no snapshots, as spec.dataSource names one")
+        }
+        _ => None,
+    }
+}
+
+/// The group and kind of what a claim's volume is to be filled from.
+pub fn source(claim: &PersistentVolumeClaim) -> Option<(&str, &str)> {
+    // The server keeps `dataSource` the same.
+    let source = claim.spec.as_ref()?.data_source_ref.as_ref()?;
+    Some((source.api_group.as_deref().unwrap_or_default(), &source.kind))
+}
+
 /// The claim that a volume of a pod names, or that is made for it.
 pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     let named = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
