@@ -1,7 +1,8 @@
 #!/bin/bash
 # Boots a virtual machine with Debian's kernel and a cluster of one node, does there what STEPS says, and stops; prints what it
 # said. It needs no /dev/kvm. STEPS finds kubectl ready, and FILES and the images of images.sh beside it. With a file as DISK in the
-# environment, which has an ext4 file system, all that the cluster keeps is there; IMAGE is one that is only made when asked for.
+# environment, which has ext4 or XFS, all that the cluster keeps is there, mounted with DISK_OPTIONS; IMAGE is one that is only
+# made when asked for.
 #   boot.sh MINIK8S STEPS [FILE...]
 set -euo pipefail
 binary=$(realpath "$1") steps=$2; shift 2
@@ -37,5 +38,5 @@ cp "$here/try" "$root/sbin/try"
 rm -r "$root" "$dir/images"
 
 timeout 600 qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 6144 -kernel "$dir"/kernel/boot/vmlinuz-* \
-  -initrd "$dir/initrd" -append 'console=ttyS0 quiet panic=-1' -nographic -no-reboot \
+  -initrd "$dir/initrd" -append "console=ttyS0 quiet panic=-1 disk_options=${DISK_OPTIONS:-}" -nographic -no-reboot \
   -nic user,model=virtio-net-pci ${DISK:+-drive "file=$DISK,format=raw,if=virtio"} </dev/null

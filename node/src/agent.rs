@@ -43,6 +43,7 @@ use crate::{
     storage,
     turns::lock,
     uninstall,
+    volume_stats::{self, Measuring},
 };
 
 /// How long a stop waits for answers of services to those who have asked: most come sooner, and some never end.
@@ -282,6 +283,7 @@ impl Parts {
             pulses: client.pulses().clone(),
             tokens: Arc::new(server::token::Tokens::new(client.clone(), name.clone())),
             network: network.clone(),
+            volumes: Arc::clone(&context.volume_stats),
         };
         let closing = watch::Sender::new(false);
         let ingress = ingress::Settings {
@@ -331,6 +333,7 @@ impl Parts {
             paths: self.paths.clone(),
             drivers: Arc::new(csi::Drivers::new(self.paths.kubelet())),
             devices: Arc::new(Devices::new(self.paths.clone())),
+            volume_stats: Arc::default(),
             services: client.cache(),
             node: NodeView {
                 ips: self.facts.ips.iter().map(|ip| ip.to_string()).collect(),
@@ -395,6 +398,14 @@ impl Parts {
         tasks.spawn(keep(client, ("loop/storage", storage::WITHIN), storage, |(client, node, paths), pulse| {
             storage::run(client, node, paths, pulse)
         }));
+        let measuring = Measuring {
+            stats: Arc::clone(&context.volume_stats),
+            pods: Arc::clone(pods),
+            directories: storage::directories(client, name),
+            events: context.events.clone(),
+            turn: Arc::clone(&context.permits.measures),
+        };
+        tasks.spawn(keep(client, ("loop/volume-stats", volume_stats::WITHIN), Arc::new(measuring), Measuring::run));
         let images = (self.runtime.clone(), Arc::clone(pods));
         tasks.spawn(keep(client, ("loop/images", collect::WITHIN), images, |(runtime, pods), pulse| {
             collect::run(runtime, pods, pulse)

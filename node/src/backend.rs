@@ -8,11 +8,10 @@ use netdata::{Cidr, Dual};
 use tokio::sync::{broadcast, watch};
 
 use crate::{
-    cgroup::Usage,
     image::{Image, ImageError, Progress, PullPolicy, PullSecret},
     runtime::{
         AttachSpec, ContainerId, ContainerSpec, ContainerState, Error, ExecOutput, ExecSession, ExecSpec, ImageMount,
-        Resources, Runtime, RuntimeEvent, Sandbox, SandboxSpec,
+        PodUsage, Resources, Runtime, RuntimeEvent, Sandbox, SandboxSpec,
     },
 };
 
@@ -43,9 +42,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn signal<'a>(&'a self, id: &'a ContainerId, signal: i32) -> Doing<'a, ()>;
     fn remove<'a>(&'a self, id: &'a ContainerId) -> Doing<'a, ()>;
     fn status<'a>(&'a self, pod_uid: &'a str) -> Doing<'a, Vec<ContainerState>>;
-    /// What each running container of a pod uses, by its name.
-    fn usage<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Vec<(String, Usage)>> {
-        Box::pin(std::future::ready(Vec::new()))
+    fn usage<'a>(&'a self, _: &'a str) -> BoxFuture<'a, PodUsage> {
+        Box::pin(std::future::ready(PodUsage::default()))
     }
     /// Where what the container writes to its root file system lies.
     fn writable(&self, _: &ContainerId) -> Option<PathBuf> {
@@ -113,7 +111,7 @@ impl ContainerRuntime for Runtime {
         Box::pin(Runtime::status(self, pod_uid))
     }
 
-    fn usage<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, Vec<(String, Usage)>> {
+    fn usage<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, PodUsage> {
         Box::pin(Runtime::usage(self, pod_uid))
     }
 

@@ -25,8 +25,17 @@ const FROZEN_V1: &str = "FROZEN";
 pub struct Usage {
     /// Since they began, of all CPUs together.
     pub cpu: Duration,
-    /// In bytes, now.
+    /// The working set: in bytes, now, without files that nobody has looked at for long.
     pub memory: u64,
+    /// With those files.
+    pub charged: u64,
+    /// Of that, what is anonymous, and what is files.
+    pub rss: u64,
+    pub cache: u64,
+    /// Periods in which they ran under a limit of CPU, those in which they reached it, and how long they were held back.
+    pub periods: u64,
+    pub throttled_periods: u64,
+    pub throttled: Duration,
 }
 
 /// One mounted hierarchy.
@@ -263,22 +272,28 @@ impl Cgroups {
             fs::read_to_string(self.hierarchies.iter().find(is_it)?.dir(path).join(file)).ok()
         };
         let number = |text: Option<String>| text?.trim().parse::<u64>().ok();
-        let field = |text: Option<String>, name: &str| {
-            text?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok())
+        let field = |text: &str, name: &str| {
+            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok())
         };
-        let (cpu, memory, stat) = match self.unified() {
-            true => {
-                let micros = field(read("cpu", "cpu.stat"), "usage_usec")?;
-                let idle = field(read("memory", "memory.stat"), "inactive_file");
-                (micros.saturating_mul(1000), number(read("memory", "memory.current"))?, idle)
-            }
-            false => {
-                let idle = field(read("memory", "memory.stat"), "total_inactive_file");
-                (number(read("cpuacct", "cpuacct.usage"))?, number(read("memory", "memory.usage_in_bytes"))?, idle)
-            }
+        let (of_cpu, of_memory) = (read("cpu", "cpu.stat").unwrap_or_default(), read("memory", "memory.stat")?);
+        let (cpu, throttled, charged, names) = match self.unified() {
+            true => (
+                Duration::from_micros(field(&of_cpu, "usage_usec")?),
+                field(&of_cpu, "throttled_usec").map(Duration::from_micros),
+                number(read("memory", "memory.current"))?,
+                ["inactive_file", "anon", "file"],
+            ),
+            false => (
+                Duration::from_nanos(number(read("cpuacct", "cpuacct.usage"))?),
+                field(&of_cpu, "throttled_time").map(Duration::from_nanos),
+                number(read("memory", "memory.usage_in_bytes"))?,
+                ["total_inactive_file", "total_rss", "total_cache"],
+            ),
         };
-        // Files that nobody has looked at for long are given back first.
-        Some(Usage { cpu: Duration::from_nanos(cpu), memory: memory.saturating_sub(stat.unwrap_or(0)) })
+        let [idle, rss, cache] = names.map(|name| field(&of_memory, name).unwrap_or(0));
+        let [periods, throttled_periods] = ["nr_periods", "nr_throttled"].map(|name| field(&of_cpu, name).unwrap_or(0));
+        let (memory, throttled) = (charged.saturating_sub(idle), throttled.unwrap_or_default());
+        Some(Usage { cpu, memory, charged, rss, cache, periods, throttled_periods, throttled })
     }
 
     /// How many processes of the group the kernel has killed for want of memory.

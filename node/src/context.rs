@@ -1,6 +1,6 @@
 //! What every pod's worker shares: the outside world behind its seams, and what this node is.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use client::{Cache, Client};
 use k8s_openapi::api::core::v1::Service;
@@ -12,10 +12,12 @@ use crate::{
     devices::Devices,
     env::NodeView,
     events::Events,
+    machine,
     netfiles::ClusterDns,
     paths::Paths,
     rest::Rests,
     runtime::sysctl::Allowed,
+    volume_stats::VolumeStats,
 };
 
 pub struct Context {
@@ -26,6 +28,7 @@ pub struct Context {
     pub paths: Paths,
     pub drivers: Arc<Drivers>,
     pub devices: Arc<Devices>,
+    pub volume_stats: Arc<VolumeStats>,
     pub services: Arc<Cache<Service>>,
     pub node: NodeView,
     pub node_memory: i64,
@@ -54,7 +57,7 @@ impl Default for Permits {
             status_writes: Semaphore::new(16),
             // They take little but the processors' time. With more at once, the first of many new pods would have its
             // container only when all have their sandboxes.
-            sandboxes: Semaphore::new(thread::available_parallelism().map_or(1, usize::from).max(2)),
+            sandboxes: Semaphore::new(machine::cores().max(2)),
             // Beyond a few the kernel's own locks are what new containers wait for, and every pod gets slower.
             starts: Semaphore::new(8),
             // Each may have as many files as it likes, and all have one disk.

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use nix::sys::statvfs::{Statvfs, statvfs};
+
 /// Less than this that is free, in hundredths of the disk, is pressure.
 const LOW: u64 = 5;
 /// And never more than this: so much is enough to go on with, however large the disk.
@@ -14,13 +16,17 @@ pub struct Disk {
     pub total: u64,
 }
 
+impl From<Statvfs> for Disk {
+    fn from(fs: Statvfs) -> Disk {
+        // What is kept back for root is no part of it, as `df` has it.
+        let used = fs.blocks().saturating_sub(fs.blocks_free());
+        Disk { used: used * fs.fragment_size(), total: (used + fs.blocks_available()) * fs.fragment_size() }
+    }
+}
+
 impl Disk {
     pub fn of(dir: &Path) -> std::io::Result<Disk> {
-        let fs = nix::sys::statvfs::statvfs(dir)?;
-        // What is kept back for root is no part of it, as `df` has it.
-        let total = fs.blocks() - fs.blocks_free() + fs.blocks_available();
-        let used = total - fs.blocks_available();
-        Ok(Disk { used: used * fs.fragment_size(), total: total * fs.fragment_size() })
+        Ok(statvfs(dir)?.into())
     }
 
     pub fn above(self, hundredths: u64) -> bool {

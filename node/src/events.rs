@@ -1,6 +1,9 @@
 //! What happens to pods, their containers and the node, for `kubectl describe`.
 
-use client::events::{Note, Recorder};
+use client::{
+    Key,
+    events::{Note, Recorder},
+};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodSpec};
 
 use crate::ephemeral;
@@ -19,6 +22,19 @@ impl Events {
     /// Tells something of a pod, or of one of its containers.
     pub fn pod(&self, pod: &Pod, container: Option<&str>, note: Note) {
         self.recorder.record("kubelet", about(pod, container), note);
+    }
+
+    /// Tells something of a claim of a volume.
+    pub fn claim(&self, claim: &Key, uid: &str, note: Note) {
+        let about = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("PersistentVolumeClaim".to_owned()),
+            namespace: Some(claim.namespace.clone()),
+            name: Some(claim.name.clone()),
+            uid: Some(uid.to_owned()),
+            ..ObjectReference::default()
+        };
+        self.recorder.record("kubelet", about, note);
     }
 
     /// Tells something of this node.

@@ -17,14 +17,14 @@
 //!   vendors; `plugins`: who there is of both; `monitors`: who asks which devices are whose; `grpc`: how all of them are
 //!   spoken to, and speak
 //! - `static_pods`: what runs here by files of the node's own
-//! - `storage`: directories that are volumes, and go when nobody claims them
+//! - `storage`: directories that are volumes, and go when nobody claims them; `volume_stats`: how full volumes are
 //! - [`backend`], [`network`], [`context`]: the seams to runtime and network, and what workers share
 //! - [`image`], [`runtime`], [`shim`]: images, containers, and the process that outlives the agent; `protocol`: what the
 //!   two sides of that agree on
 //! - below all of them: `pod_object` (what many read of one), [`paths`], `locks`, `notes` (where things are, whose, and
 //!   what is written down), `tree` (how trees of other people's making are measured and removed), `turns` (who is at
-//!   something), `machine`, `disk`, `mounts`, `cgroup`, `capabilities`, `terminal` (what the kernel has), [`memory`] (what
-//!   goes back to it), `causes`, `tokens`
+//!   something), `machine`, `disk`, `mounts`, `cgroup`, `quota`, `traffic`, `capabilities`, `terminal` (what the kernel
+//!   has), [`memory`] (what goes back to it), `causes`, `tokens`
 //!
 //! Invariant: pods outlive the agent. Nothing that [`Agent::stop`] ends is needed by a running container.
 //! Invariant: what a pod spec names is joined to a path in [`paths`] or opened below a root in [`volumes`], nowhere else.
@@ -68,6 +68,7 @@ pub mod server;
 mod static_pods;
 mod storage;
 pub mod tls;
+mod volume_stats;
 
 pub mod collect;
 
@@ -93,8 +94,10 @@ mod mounts;
 mod notes;
 pub mod paths;
 mod plugins;
+mod quota;
 mod terminal;
 mod tokens;
+mod traffic;
 mod tree;
 mod turns;
 

@@ -16,6 +16,11 @@ pub fn meminfo(name: &str) -> u64 {
     line.and_then(|l| l.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
 
+/// The processors that this process may use.
+pub fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// What the whole machine uses.
 pub fn usage() -> Usage {
     let first = read("/proc/stat").lines().next().unwrap_or_default().to_owned();
@@ -23,6 +28,7 @@ pub fn usage() -> Usage {
     // In hundredths of a second: user, nice, system, and behind those that do nothing interrupts and what others take.
     let busy: u64 =
         times.iter().enumerate().filter(|(at, _)| ![3, 4].contains(at) && *at < 8).map(|(_, time)| time).sum();
-    let memory = meminfo("MemTotal").saturating_sub(meminfo("MemAvailable"));
-    Usage { cpu: Duration::from_millis(busy * 10), memory }
+    let [total, available, free, rss] = ["MemTotal", "MemAvailable", "MemFree", "AnonPages"].map(meminfo);
+    let (memory, charged) = (total.saturating_sub(available), total.saturating_sub(free));
+    Usage { cpu: Duration::from_millis(busy * 10), memory, charged, rss, ..Usage::default() }
 }

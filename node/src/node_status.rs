@@ -137,7 +137,7 @@ impl Facts {
         labels.insert("kubernetes.io/hostname".to_owned(), name.to_owned());
         labels.extend(given.iter().map(|(key, value)| (key.clone(), value.clone())));
         let memory = meminfo("MemTotal");
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let cpus = crate::machine::cores();
         let disk = Disk::of(&data_dir).unwrap_or(Disk { used: 0, total: 0 });
         let quantities = |memory: u64, disk: u64| -> BTreeMap<String, Quantity> {
             let pairs = [

@@ -13,16 +13,21 @@ use serde_json::json;
 use crate::{
     causes::with_causes,
     paths::{Paths, component},
-    tree,
+    quota, tree,
 };
 
 pub const WITHIN: Duration = LOOP_WITHIN;
 /// After a directory could not be removed, or the server not be told.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// The volumes that are directories of a node.
+pub fn directories(client: &Client, node: &str) -> Arc<Cache<PersistentVolume>> {
+    client.cache_where(ListParams::labels(format!("{NODE}={node}")))
+}
+
 /// Clears what is left of a node's directories until dropped.
 pub async fn run(client: Client, node: String, paths: Paths, pulse: Arc<Pulse>) {
-    let volumes: Arc<Cache<PersistentVolume>> = client.cache_where(ListParams::labels(format!("{NODE}={node}")));
+    let volumes = directories(&client, &node);
     let mut changes = volumes.subscribe();
     pulse.while_waiting(volumes.synced()).await;
     loop {
@@ -43,7 +48,8 @@ async fn clear(client: &Client, volume: &PersistentVolume, paths: &Paths) -> Res
     let own = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()).filter(|csi| csi.driver == LOCAL);
     let Some(own) = own else { return Ok(()) };
     let dir = paths.storage().join(component(&own.volume_handle).map_err(|error| error.to_string())?);
-    let removed = tokio::task::spawn_blocking(move || tree::remove(&dir)).await.map_err(|error| error.to_string())?;
+    let remove = move || quota::release(&dir).and_then(|()| tree::remove(&dir));
+    let removed = tokio::task::spawn_blocking(remove).await.map_err(|error| error.to_string())?;
     removed.map_err(|error| error.to_string())?;
     let name = object::name(volume);
     let gone = async {

@@ -166,11 +166,34 @@ fn members(cluster: &Cluster) -> Result<()> {
         let pods = cluster.get("pods -l app=db")?;
         Ok((pods.len() == 1 && pods[0]["metadata"]["name"] == "db-0").then_some(()))
     })?;
-    let size = r#"{"spec":{"resources":{"requests":{"storage":"3Gi"}}}}"#;
-    cluster.kubectl(&["patch", "pvc", "data-db-0", "-p", size])?;
-    cluster.kubectl(&["wait", "pvc/data-db-0", "--for=jsonpath={.status.capacity.storage}=3Gi", "--timeout=20s"])?;
+    volume_grows(cluster, old["spec"]["nodeName"].as_str().context("the pod's node")?)?;
     volumes_go(cluster)?;
     own_volume(cluster)
+}
+
+/// A claim becomes larger, and its node says how full it is, and what else its pod uses.
+fn volume_grows(cluster: &Cluster, node: &str) -> Result<()> {
+    cluster.kubectl(&["exec", "db-0", "--", "sh", "-c", "head -c 3000000 /dev/urandom >/data/large"])?;
+    let size = r#"{"spec":{"resources":{"requests":{"storage":"2Mi"}}}}"#;
+    cluster.kubectl(&["patch", "pvc", "data-db-0", "-p", size])?;
+    cluster.kubectl(&["wait", "pvc/data-db-0", "--for=jsonpath={.status.capacity.storage}=2Mi", "--timeout=20s"])?;
+    cluster.wait("a warning that it holds too much", seconds(30), || {
+        let described = cluster.kubectl(&["describe", "pvc", "data-db-0"])?;
+        Ok(described.contains("holds 3Mi, and its capacity is 2Mi").then_some(()))
+    })?;
+    let claim = r#"{namespace="default",persistentvolumeclaim="data-db-0"}"#;
+    for (page, expected) in [
+        ("metrics", &*format!("kubelet_volume_stats_capacity_bytes{claim} 2097152")),
+        (
+            "metrics/cadvisor",
+            r#"container_network_receive_bytes_total{interface="eth0",namespace="default",pod="db-0"}"#,
+        ),
+        ("stats/summary", r#""pvcRef":{"name":"data-db-0","namespace":"default"}"#),
+    ] {
+        let page = cluster.kubectl(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/{page}")])?;
+        ensure!(page.contains(expected), "{expected} is not in {page}");
+    }
+    Ok(())
 }
 
 const SCRATCH: &str = "

@@ -136,12 +136,13 @@ pub async fn volumes(
         let dir = context.paths.pod(uid(&pod)).map_err(|error| error.to_string())?;
         csi::provide((&context.client, &context.drivers), &pod, &sources, stops.clone()).await?;
         pull::volumes(&context, &pod, &dir, stops).await?;
-        let from = Arc::clone(&sources);
+        let (from, of) = (Arc::clone(&sources), Arc::clone(&pod));
         let prepared = blocking(move || {
             std::fs::create_dir_all(&dir).map_err(|error| format!("create {}: {error}", dir.display()))?;
-            volumes::prepare(&dir, &pod, &from).map_err(|error| error.to_string())
+            volumes::prepare(&dir, &of, &from).map_err(|error| error.to_string())
         })
         .await?;
+        context.volume_stats.note(&pod, &sources, &prepared);
         Ok(Ready { prepared, held, sources })
     };
     Outcome::Volumes(work.await)
@@ -523,7 +524,7 @@ pub async fn resize(context: Arc<Context>, pod: Arc<Pod>, change: Change) -> Out
     let work = async {
         // Most get more, and then nobody has to count.
         if !change.tighter.is_empty() {
-            let used = context.runtime.usage(uid(&pod)).await;
+            let used = context.runtime.usage(uid(&pod)).await.containers;
             obstacle(&change, &used).map_or(Ok(()), Err)?;
         }
         let limits = |given: &Given| {

@@ -207,8 +207,6 @@ fn summary(pod: &Pod, says: &str, error: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::pod::world::ContainerNow;
 
@@ -284,7 +282,7 @@ mod tests {
 
     #[test]
     fn memory_that_is_used_is_not_taken() {
-        let usage = |memory| Usage { cpu: Duration::ZERO, memory };
+        let usage = |memory| Usage { memory, ..Usage::default() };
         let used = [("a".to_owned(), usage(100)), ("b".to_owned(), usage(50))];
         let tighter = vec![(Some("a".to_owned()), 100), (Some("b".to_owned()), 100), (None, 151)];
         let why = "cannot decrease memory limits: attempting to set container \"a\" memory limit (100) below current usage (100)";

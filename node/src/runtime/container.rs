@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::devices::{DeviceGuard, filter};
 use super::machine::host_devices;
 use super::sandbox::remove_dir;
-use super::types::{ContainerId, ContainerSpec, ContainerState, ImageMount, Seccomp};
+use super::types::{ContainerId, ContainerSpec, ContainerState, ImageMount, PodUsage, Seccomp};
 use super::{Error, Runtime, link, oci, rootfs, seccomp, user};
-use crate::cgroup::Usage;
 use crate::image::{Image, Root, User};
 use crate::mounts;
 use crate::paths::component;
 use crate::protocol::{Answer, Create, Exit, Request, Resources, RunState, SandboxSpec, read_exit};
+use crate::traffic;
 use crate::turns::lock;
 
 /// Images declare a handful.
@@ -132,16 +132,19 @@ impl Runtime {
         }
     }
 
-    /// What each running container of a pod uses, by its name.
-    pub async fn usage(&self, pod_uid: &str) -> Vec<(String, Usage)> {
-        let (Some(sandbox), Ok(all)) = (self.read_spec(pod_uid), self.status(pod_uid).await) else { return Vec::new() };
+    /// What a pod's running containers use.
+    pub async fn usage(&self, pod_uid: &str) -> PodUsage {
+        let (Some(sandbox), Ok(all)) = (self.read_spec(pod_uid), self.status(pod_uid).await) else {
+            return PodUsage::default();
+        };
         let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.machine.cgroups);
+        let process = all.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
         let running = all.into_iter().filter(|container| container.pid.is_some());
         let used = running.filter_map(|container| {
             let usage = cgroups.usage(&format!("{group}/{}", container.id.local()))?;
             Some((container.id.name, usage))
         });
-        used.collect()
+        PodUsage { containers: used.collect(), interfaces: process.map(traffic::of_process).unwrap_or_default() }
     }
 
     /// The first process of another container of the pod.

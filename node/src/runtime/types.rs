@@ -7,8 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use super::edits::Edits;
 use super::sysctl::Allowed;
+use crate::cgroup::Usage;
 use crate::image::{Image, Registries};
 use crate::protocol::{Resources, RunState, SandboxSpec};
+use crate::traffic::Interface;
+
+/// What a pod uses of the machine.
+#[derive(Clone, Debug, Default)]
+pub struct PodUsage {
+    /// Those that run, by name.
+    pub containers: Vec<(String, Usage)>,
+    /// None where it has the node's network.
+    pub interfaces: Vec<Interface>,
+}
 
 /// Where the runtime keeps what it owns and how it starts shims.
 #[derive(Clone, Debug)]

@@ -39,16 +39,26 @@ use axum::{
 };
 use client::{Cache, Pulses, object};
 use futures_util::FutureExt;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::trace::Asked;
 use rustls::ServerConfig;
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::watch};
 
-use self::token::Tokens;
+use self::{
+    token::Tokens,
+    usage::{Machine, Used},
+};
 use crate::{
-    backend::ContainerRuntime, causes::with_causes, ephemeral, network::Network, paths::Paths, pod_object::containers,
+    backend::ContainerRuntime,
+    causes::with_causes,
+    ephemeral, machine,
+    network::Network,
+    paths::Paths,
+    pod_object::containers,
     tls,
+    volume_stats::{self, VolumeStats},
 };
 
 /// The kubelet's port.
@@ -63,11 +73,19 @@ pub struct Served {
     pub pulses: Pulses,
     pub tokens: Arc<Tokens>,
     pub network: Network,
+    pub volumes: Arc<VolumeStats>,
 }
 
 impl Served {
-    async fn used(&self) -> usage::Used {
-        usage::used(&self.pods, &*self.runtime).await
+    async fn used(&self) -> (Machine, Vec<Used>) {
+        let used = usage::used(&self.pods, &*self.runtime, &self.volumes).await;
+        let machine = Machine {
+            cores: machine::cores(),
+            memory: machine::meminfo("MemTotal"),
+            usage: machine::usage(),
+            disk: volume_stats::of_file_system(&self.paths.pods()).ok(),
+        };
+        (machine, used)
     }
 }
 
@@ -89,8 +107,8 @@ fn router(served: Served) -> Router {
         .route("/portforward/{namespace}/{pod}", get(forward::handle))
         .route("/connect/{address}/{port}", get(connect::handle))
         .route("/metrics", get(metrics))
-        .route("/metrics/resource", get(async |State(served): State<Served>| usage::resource(&served.used().await)))
-        .route("/metrics/cadvisor", get(async |State(served): State<Served>| usage::cadvisor(&served.used().await)))
+        .route("/metrics/resource", get(resource))
+        .route("/metrics/cadvisor", get(cadvisor))
         .route("/stats/summary", get(summary))
         .route("/pods", get(pods))
         .route("/trace", get(trace))
@@ -109,8 +127,20 @@ fn guarded(routes: Router) -> Router {
     routes.layer(axum::middleware::from_fn(guard))
 }
 
+async fn resource(State(served): State<Served>) -> Response {
+    let (machine, used) = served.used().await;
+    numbers(usage::resource(&machine, &used).into_text())
+}
+
+async fn cadvisor(State(served): State<Served>) -> Response {
+    let (machine, used) = served.used().await;
+    numbers(usage::cadvisor(&machine, &used).into_text())
+}
+
 async fn summary(State(served): State<Served>) -> Response {
-    answer(&usage::summary(served.tokens.node(), &served.used().await))
+    let (machine, used) = served.used().await;
+    let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    answer(&usage::summary(served.tokens.node(), &machine, &used, &now))
 }
 
 async fn pods(State(served): State<Served>) -> Response {
@@ -125,11 +155,15 @@ fn answer(value: &Value) -> Response {
 async fn metrics(State(served): State<Served>) -> Response {
     let mut page = Page::default();
     served.pulses.write(&mut page);
+    usage::volumes(&mut page, &served.volumes.claims(&served.pods.list()));
     let of_network = match served.network.now() {
         Some(network) => network.figures().await,
         None => String::new(),
     };
-    let text = page.into_text() + &of_network;
+    numbers(page.into_text() + &of_network)
+}
+
+fn numbers(text: String) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

@@ -22,7 +22,7 @@ use std::{
 use api::{kinds::pod::PROVIDED_VOLUMES, quantity};
 use client::{
     object,
-    storage::{LOCAL, claim_of, is_block},
+    storage::{LOCAL, claim_of, is_block, size},
 };
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, FileKeySelector, HostPathVolumeSource, PersistentVolume, Pod, Volume,
@@ -36,6 +36,7 @@ use crate::{
     env::{self, Environment, NodeView, Sources, expand},
     mounts,
     paths::{Kubelet, component},
+    quota,
     runtime::{Access, DeviceNode, Mount, Propagation},
     tree,
 };
@@ -133,6 +134,8 @@ fn persistent(volume: &PersistentVolume, (place, node): (&Path, &NodeView), pod:
         }
         let dir = node.storage.join(component(&source.volume_handle).map_err(|error| error.to_string())?);
         empty_dir(&dir, &EmptyDirVolumeSource::default(), (None, group(pod))).map_err(|error| error.to_string())?;
+        let limited = quota::limit(&dir, size(volume).unsigned_abs());
+        limited.map_err(|error| format!("set the project quota of {}: {error}", dir.display()))?;
         return given(dir, place, pod);
     }
     if let Some(source) = &spec.host_path {

@@ -361,6 +361,7 @@ fn context(runtime: &Arc<Double>, api: &Api, range: &watch::Sender<Option<Dual<C
     let (recorder, recording) = Recorder::new(client.clone(), Some("n1".to_owned()));
     tokio::spawn(recording);
     Arc::new(Context {
+        volume_stats: Arc::default(),
         drivers: Arc::default(),
         devices: Arc::new(Devices::new(Paths::new(home))),
         services: client.cache(),
