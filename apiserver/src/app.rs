@@ -59,6 +59,7 @@ pub struct App {
     pub signing: Arc<Signing>,
     pub tls: watch::Receiver<Tls>,
     pub network: Network,
+    pub load_balancer_pool: String,
     /// This server's among the others.
     pub name: String,
     pub etcd_urls: Vec<String>,

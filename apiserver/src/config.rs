@@ -33,6 +33,8 @@ pub struct Config {
     pub cluster_cidr: String,
     pub service_cidr: String,
     pub cluster_dns: IpAddr,
+    /// As the flag has it; empty for none. The controllers use it: here it is only compared with that of servers that join.
+    pub load_balancer_pool: String,
     /// The wire that the store was opened over.
     pub peers: Arc<Peers>,
     /// The servers that this one has joined, as `https://HOST:PORT`: they are told where it is while no other one has found it.

@@ -205,6 +205,7 @@ impl Server {
             signing,
             tls: tls.clone(),
             network,
+            load_balancer_pool: config.load_balancer_pool.clone(),
             name: config::name(&config),
             etcd_urls: config.etcd_urls.clone(),
             peers: config.peers.clone(),

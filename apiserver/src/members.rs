@@ -71,6 +71,8 @@ pub struct Application {
     pub service_cidr: String,
     #[serde(rename = "clusterDNS")]
     pub cluster_dns: String,
+    #[serde(default)]
+    pub load_balancer_pool: String,
 }
 
 impl Application {
@@ -84,6 +86,7 @@ impl Application {
             cluster_cidr: as_told(&config.cluster_cidr),
             service_cidr: as_told(&config.service_cidr),
             cluster_dns: config.cluster_dns.to_string(),
+            load_balancer_pool: config.load_balancer_pool.clone(),
         }
     }
 }
@@ -103,6 +106,7 @@ impl Application {
             cluster_cidr: app.network.pods.to_string(),
             service_cidr: app.network.ranges.services.to_string(),
             cluster_dns: app.network.ranges.dns.to_string(),
+            load_balancer_pool: app.load_balancer_pool.clone(),
         }
     }
 }
@@ -239,9 +243,11 @@ fn same_networks(app: &App, application: &Application) -> Result<(), Status> {
         ("cluster-cidr", ours.cluster_cidr, &application.cluster_cidr),
         ("service-cidr", ours.service_cidr, &application.service_cidr),
         ("cluster-dns", ours.cluster_dns, &application.cluster_dns),
+        ("load-balancer-pool", ours.load_balancer_pool, &application.load_balancer_pool),
     ] {
         if ours != *theirs {
-            return Err(Status::bad_request(format!("--{flag} {theirs}: this cluster has {ours}; give the same")));
+            let [ours, theirs] = [&ours, theirs].map(|value| if value.is_empty() { "none" } else { value });
+            return Err(Status::bad_request(format!("--{flag}: this cluster has {ours}, not {theirs}; give the same")));
         }
     }
     Ok(())
@@ -358,6 +364,7 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
                 "clusterCIDR": app.network.pods.to_string(),
                 "serviceCIDR": app.network.ranges.services.to_string(),
                 "clusterDNS": app.network.ranges.dns,
+                "loadBalancerPool": app.load_balancer_pool,
             },
             "alarms": app.store.raw().alarms().iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>(),
             "ready": app.is_ready(),

@@ -153,6 +153,7 @@ fn config(dir: &TempDir) -> Config {
         cluster_name: "minik8s".to_owned(),
         peers: Arc::default(),
         etcd_urls: Vec::new(),
+        load_balancer_pool: String::new(),
         name: None,
         join: Vec::new(),
         data_dir: dir.path().to_owned(),

@@ -294,6 +294,7 @@ impl ControlPlane {
             node_monitor_grace: controllers::NODE_MONITOR_GRACE,
             peers: Arc::default(),
             etcd_urls: Vec::new(),
+            load_balancer_pool: load_balancer_pool.to_string(),
             join: config.join.clone(),
         };
         let is_found = config.advertise_address.is_none() && config.bind.ip().is_unspecified();

@@ -135,7 +135,9 @@ fn networks(status: &Value) -> String {
     let all = || {
         let (cluster_cidr, service_cidr) = (said("clusterCIDR")?, said("serviceCIDR")?);
         let cluster_dns = said("clusterDNS")?.parse().ok()?;
-        Some(Networks { cluster_cidr, service_cidr, cluster_dns, load_balancer_pool: Vec::new() })
+        let pool = said("loadBalancerPool").unwrap_or_default();
+        let load_balancer_pool = pool.split(',').filter_map(|range| range.parse().ok()).collect();
+        Some(Networks { cluster_cidr, service_cidr, cluster_dns, load_balancer_pool })
     };
     all().map_or_else(String::new, |networks| networks.to_repeat())
 }
@@ -210,6 +212,9 @@ mod tests {
         let status = |pods: &str| json!({"networks": {"clusterCIDR": pods, "serviceCIDR": "10.96.0.0/16", "clusterDNS": "10.96.0.10"}});
         assert_eq!(networks(&status("10.244.0.0/16")), "");
         assert_eq!(networks(&status("10.1.0.0/16")), " --cluster-cidr 10.1.0.0/16");
+        let mut pooled = status("10.244.0.0/16");
+        pooled["networks"]["loadBalancerPool"] = "10.0.0.7-10.0.0.9,fd77::1".into();
+        assert_eq!(networks(&pooled), " --load-balancer-pool 10.0.0.7-10.0.0.9,fd77::1");
     }
 
     #[test]

@@ -46,6 +46,7 @@ async fn world() -> World {
         cluster_name: "minik8s".to_owned(),
         peers: std::sync::Arc::default(),
         etcd_urls: Vec::new(),
+        load_balancer_pool: String::new(),
         name: None,
         join: Vec::new(),
         data_dir: dir.path().to_owned(),

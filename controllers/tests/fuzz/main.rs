@@ -60,6 +60,7 @@ async fn world_over(stored: &[(&'static str, String)]) -> World {
     let settings = apiserver::Config {
         peers: std::sync::Arc::default(),
         etcd_urls: Vec::new(),
+        load_balancer_pool: String::new(),
         name: None,
         join: Vec::new(),
         data_dir: dir.path().to_owned(),

@@ -186,6 +186,10 @@ fn a_server_that_was_removed_or_has_a_wrong_token_is_told_so() -> Result<()> {
             let output = servers.all[1].run(&["--join", &url, "--token", &wrong])?;
             refused(what, &output, &["--token", "--join"])?;
         }
+        for (flag, value) in [("--cluster-cidr", "10.9.0.0/16"), ("--load-balancer-pool", "192.0.2.7")] {
+            let output = servers.all[1].run(&["--join", &url, "--token", &token, flag, value])?;
+            refused("other addresses than the cluster's", &output, &[flag])?;
+        }
         // None of them has left a member behind, nor anything on the disk that is in the way.
         servers.wait_members(1)?;
         servers.join(1)?;
