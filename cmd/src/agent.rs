@@ -183,6 +183,8 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         registries: flags.registries,
         unsafe_sysctls: flags.allowed_unsafe_sysctls,
         pod_manifests: flags.pod_manifest_path,
+        trusted_proxies: flags.ingress.ingress_trusted_proxies,
+        has_access_log: flags.ingress.ingress_access_log,
     })
 }
 

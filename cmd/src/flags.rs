@@ -271,7 +271,7 @@ impl Server {
         }
         // What stands in the environment may be there for an agent.
         let of_node = "node_name node_ip kubelet_port node_label node_taint registries allowed_unsafe_sysctls \
-                       pod_manifest_path";
+                       pod_manifest_path ingress_trusted_proxies ingress_access_log";
         match of_node.split(' ').find(|id| self.typed.iter().any(|typed| typed == id)) {
             Some(id) => {
                 let flag = id.replace('_', "-");
@@ -417,6 +417,8 @@ pub struct Node {
     /// The directory with the files of this node's static pods; <data-dir>/agent/pod-manifests when not given.
     #[arg(long, env = "MINIK8S_POD_MANIFEST_PATH", value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,
+    #[command(flatten)]
+    pub ingress: agent::Ingress,
 }
 
 #[derive(Args, Debug)]

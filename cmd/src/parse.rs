@@ -276,6 +276,7 @@ mod tests {
             ("--node-label", "disk=ssd,zone"),
             ("--node-taint", "dedicated=gpu"),
             ("--allowed-unsafe-sysctls", "vm.swappiness"),
+            ("--ingress-trusted-proxies", "10.0.0.0/33"),
         ] {
             for command in [&["dev"][..], &["server", "--node"], &["agent"]] {
                 let words = [command, &[flag, value]].concat();

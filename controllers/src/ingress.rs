@@ -1,10 +1,10 @@
-//! Where the cluster's own ingresses are reached: at the nodes' own addresses. And why one is not served.
+//! Where the cluster's own ingresses are reached: at the nodes' own addresses. And what is wrong with their annotations.
 
 use std::sync::Arc;
 
 use client::{
     Key,
-    ingress::{is_served, refused_for},
+    ingress::{Annotations, is_served},
     object,
 };
 use k8s_openapi::api::networking::v1::{
@@ -31,9 +31,9 @@ pub fn plan(
         let why = format!("The nodes' port {port} is that of the service {service}: no ingress is reached there");
         plan = plan.tell(reference(ingress), Note::warning("PortTaken", why));
     }
-    if let Some(name) = refused_for(ingress) {
-        let why = format!("All its requests are refused: the annotation {name} is not supported");
-        plan = plan.tell(reference(ingress), Note::warning("UnsupportedAnnotation", why));
+    for wrong in Annotations::of(ingress).wrong {
+        let reason = if wrong.refuses() { "UnsupportedAnnotation" } else { "InvalidAnnotation" };
+        plan = plan.tell(reference(ingress), Note::warning(reason, wrong.to_string()));
     }
     plan
 }
@@ -94,12 +94,19 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_learns_why() {
-        for (name, is_told) in [("auth-url", true), ("proxy-body-size", false)] {
+    fn a_wrong_annotation_is_named() {
+        let prefix = "nginx.ingress.kubernetes.io";
+        let refused = format!("All its requests are refused: the annotation {prefix}/auth-type is not supported");
+        let ignored = format!("The annotation {prefix}/proxy-read-timeout must be a number of seconds");
+        for (name, value, wanted) in [
+            ("auth-type", "basic", vec![Note::warning("UnsupportedAnnotation", refused)]),
+            ("proxy-read-timeout", "long", vec![Note::warning("InvalidAnnotation", ignored)]),
+            ("proxy-read-timeout", "60", vec![]),
+        ] {
             let mut metadata = meta("web");
-            metadata.annotations = Some([(format!("nginx.ingress.kubernetes.io/{name}"), "x".to_owned())].into());
-            let ingress = Ingress { metadata, ..Ingress::default() };
-            assert_eq!(plan(&ingress, &[], &[], None).told.len(), usize::from(is_told), "{name}");
+            metadata.annotations = Some([(format!("{prefix}/{name}"), value.to_owned())].into());
+            let told = plan(&Ingress { metadata, ..Ingress::default() }, &[], &[], None).told;
+            assert_eq!(told.into_iter().filter_map(|told| told.done).collect::<Vec<_>>(), wanted);
         }
     }
 }

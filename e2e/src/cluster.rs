@@ -69,11 +69,13 @@ pub struct Worker {
     pub node: String,
     pub host: Host,
     pub labels: Vec<String>,
+    flags: Vec<String>,
     agent: Option<Child>,
 }
 
 impl Cluster {
-    /// Starts everything and waits until each worker is a Ready node. `workers` are names with labels: `a disk=ssd`.
+    /// Starts everything and waits until each worker is a Ready node. `workers` are names with labels and flags:
+    /// `a disk=ssd --node-taint=a=b:NoSchedule`.
     pub fn start(test: &str, workers: &[&str]) -> Result<Cluster> {
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         Cluster::begin(test, workers, (Families::V4, Some(turn)))
@@ -106,8 +108,8 @@ impl Cluster {
             let mut words = spec.split(' ');
             let name = words.next().unwrap_or_default().to_owned();
             let host = network.host(test, &name, &format!("10.77.0.{}", 11 + i))?;
-            let labels = words.map(str::to_owned).collect();
-            hosts.push(Worker { node: name.clone(), name, host, labels, agent: None });
+            let (flags, labels) = words.map(str::to_owned).partition(|word| word.starts_with("--"));
+            hosts.push(Worker { node: name.clone(), name, host, labels, flags, agent: None });
         }
         if families != Families::V4 {
             hosts.iter().map(|worker| &worker.host).chain([&m, &x]).try_for_each(Host::speak_v6)?;
@@ -204,6 +206,7 @@ impl Cluster {
             Families::Both | Families::V6 => {}
         }
         args.extend(worker.labels.iter().flat_map(|label| ["--node-label", label]));
+        args.extend(worker.flags.iter().map(String::as_str));
         let child = self.spawn(&worker.host, &worker.name, &args)?;
         self.workers[index].agent = Some(child);
         Ok(())

@@ -33,8 +33,13 @@ impl Histogram {
     }
 
     pub fn write(&self, page: &mut Page, name: &str, help: &str, labels: Labels<'_>) {
-        let seen = lock(&self.seen);
         page.family(name, Measure::Histogram, help);
+        self.numbers(page, name, labels);
+    }
+
+    /// As one of several in a family that has been begun.
+    pub fn numbers(&self, page: &mut Page, name: &str, labels: Labels<'_>) {
+        let seen = lock(&self.seen);
         let mut sum: u64 = 0;
         let bounds = self.bounds.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
         for (bound, count) in bounds.zip(&seen.counts) {

@@ -284,6 +284,7 @@ impl Parts {
             tokens: Arc::new(server::token::Tokens::new(client.clone(), name.clone())),
             network: network.clone(),
             volumes: Arc::clone(&context.volume_stats),
+            ingress: Arc::default(),
         };
         let closing = watch::Sender::new(false);
         let ingress = ingress::Settings {
@@ -292,6 +293,9 @@ impl Parts {
             node_name: name,
             node_ips: self.facts.ips,
             dir: self.paths.identity(),
+            trusted_proxies: self.config.trusted_proxies.clone(),
+            has_access_log: self.config.has_access_log,
+            figures: Arc::clone(&served.ingress),
             closing: closing.subscribe(),
         };
         let (mut tasks, mut doors) = (JoinSet::new(), JoinSet::new());

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use netdata::Dual;
+use netdata::{Cidr, Dual};
 
 use crate::group;
 
@@ -31,6 +31,10 @@ pub struct Config {
     pub unsafe_sysctls: Vec<String>,
     /// Where files of static pods lie; in the data directory when not given.
     pub pod_manifests: Option<PathBuf>,
+    /// Proxies in front of ingresses and gateways that are believed about their clients.
+    pub trusted_proxies: Vec<Cidr>,
+    /// Whether requests to ingresses and gateways are logged, to the standard output.
+    pub has_access_log: bool,
 }
 
 impl Config {

@@ -7,7 +7,7 @@
 //! - [`common`]: kinds that several parts read, compiled here for all of them
 //! - [`metadata`]: kinds known only at run time, seen by their metadata
 //! - [`gateway`]: the objects of the Gateway API, once its definitions are there
-//! - [`ingress`]: which ingresses nodes serve
+//! - [`ingress`]: which ingresses nodes serve, and what their annotations say
 //! - [`load_balancer`]: which services the cluster balances, and their addresses
 //! - [`devices`]: claims of devices, as pods name them
 //! - [`pod`]: a pod as the control loops see it

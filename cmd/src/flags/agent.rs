@@ -1,6 +1,8 @@
 //! The flags of a node that joins a cluster.
 
 use clap::Args;
+use client::ingress::source_range;
+use netdata::Cidr;
 
 use super::{ConfigFile, DataDir, Node, TokenFile};
 
@@ -25,4 +27,15 @@ pub struct Agent {
     pub node: Node,
     #[command(flatten)]
     pub config: ConfigFile,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Ingress {
+    /// Load balancers in front of ingresses and gateways, by address or network. Only they are believed about their clients:
+    /// by the PROXY protocol, or by X-Forwarded-For and X-Forwarded-Proto.
+    #[arg(long, env = "MINIK8S_INGRESS_TRUSTED_PROXIES", value_name = "CIDR", value_delimiter = ',', value_parser = source_range)]
+    pub ingress_trusted_proxies: Vec<Cidr>,
+    /// Write a line for each request to an ingress or a gateway to the standard output.
+    #[arg(long, env = "MINIK8S_INGRESS_ACCESS_LOG")]
+    pub ingress_access_log: bool,
 }

@@ -11,6 +11,7 @@ mod golden;
 mod group;
 mod helm;
 mod hollow;
+mod ingress;
 mod kube_rs;
 mod kubectl;
 mod machines;

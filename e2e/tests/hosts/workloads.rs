@@ -56,7 +56,7 @@ spec:
 
 #[test]
 fn every_kind_of_work() -> Result<()> {
-    let cluster = Cluster::start("work", &["a", "b"])?;
+    let cluster = Cluster::start("work", &["a", crate::ingress::WORKER])?;
     jobs(&cluster)?;
     all_again(&cluster)?;
     cron_jobs(&cluster)?;
@@ -67,6 +67,7 @@ fn every_kind_of_work() -> Result<()> {
     claimed_devices(&cluster)?;
     only_friends(&cluster)?;
     by_host_and_path(&cluster)?;
+    crate::ingress::as_annotations_say(&cluster)?;
     by_gateways(&cluster)
 }
 

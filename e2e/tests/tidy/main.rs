@@ -26,6 +26,7 @@ const EDGES: &[(&str, &str, &[&str])] = &[
 /// Cores: values in, values out. A directory stands for all files below it.
 const PURE: &[&str] = &[
     "apiserver/api/src",
+    "apiserver/client/src/ingress",
     "apiserver/client/src/resources.rs",
     "apiserver/src/allocate.rs",
     "apiserver/src/authorize.rs",
@@ -107,8 +108,11 @@ const PURE: &[&str] = &[
     "node/src/hollow/pods.rs",
     "node/src/image/access.rs",
     "node/src/image/reference.rs",
+    "node/src/ingress/affinity.rs",
     "node/src/ingress/annotations.rs",
+    "node/src/ingress/auth.rs",
     "node/src/ingress/filters.rs",
+    "node/src/ingress/forwarded.rs",
     "node/src/ingress/gateways.rs",
     "node/src/ingress/ingresses.rs",
     "node/src/ingress/routes.rs",

@@ -1,75 +1,205 @@
 //! What comes behind the head of a request or an answer, on its way through.
 
 use std::{
+    future::pending,
+    net::SocketAddr,
     pin::Pin,
-    task::{Context, Poll},
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::Bytes;
+use client::ingress::Limits;
 use http_body_util::Full;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::{
+    sync::{OwnedSemaphorePermit, watch},
+    time::{Sleep, sleep, timeout},
+};
 
-use super::way::{Lent, Room};
+use super::{
+    figures::Counts,
+    record::Record,
+    way::{Lent, Room},
+};
 
 /// The rest of a request.
 pub enum Body {
     /// It goes on as it comes.
     Passed(Incoming),
+    /// The same, and is counted.
+    Upload(Box<Upload>),
     /// All of it is here.
     Whole(Full<Bytes>),
+}
+
+pub struct Upload {
+    body: Incoming,
+    counts: Arc<Counts>,
+    /// So many bytes more it may have.
+    left: u64,
+    /// For [`Progress`], which sees this dropped when all has been sent.
+    stage: Option<watch::Sender<Stage>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The client has to send the next piece.
+    Awaited,
+    /// The service has to take the last one.
+    Handed,
+    TooLarge,
+}
+
+/// How far a request is that has limits.
+pub struct Progress {
+    stage: watch::Receiver<Stage>,
+    limits: Limits,
+}
+
+/// Why a body ends before its end.
+#[derive(Debug, thiserror::Error)]
+pub enum Cut {
+    #[error(transparent)]
+    Broken(hyper::Error),
+    #[error("the request is larger than its ingress allows")]
+    TooLarge,
+    #[error("the service is silent for longer than its ingress allows")]
+    Late,
 }
 
 /// The rest of an answer, and what it needs of a connection until it has ended.
 pub struct Answer {
     body: Body,
+    /// Who gives it, if a service does.
+    pub endpoint: Option<SocketAddr>,
+    /// How long that may be silent.
+    pub read_timeout: Option<Duration>,
+    /// Runs while it is.
+    silence: Option<Pin<Box<Sleep>>>,
+    record: Option<Record>,
     _lent: Option<Lent>,
     _room: Option<Room>,
     _turn: Option<OwnedSemaphorePermit>,
 }
+
+type Polled = Poll<Option<Result<Frame<Bytes>, Cut>>>;
 
 impl Body {
     pub fn whole(bytes: Bytes) -> Body {
         Body::Whole(Full::new(bytes))
     }
 
+    /// That of a client's request, and its progress if there are limits to that.
+    pub fn limited(body: Incoming, counts: &Arc<Counts>, limits: Limits) -> (Body, Option<Progress>) {
+        let (stage, watched) = (limits != Limits::default()).then(|| watch::channel(Stage::Awaited)).unzip();
+        let progress = watched.map(|stage| Progress { stage, limits });
+        if body.is_end_stream() {
+            return (Body::Passed(body), progress);
+        }
+        let left = limits.body_size.unwrap_or(u64::MAX);
+        (Body::Upload(Box::new(Upload { body, counts: Arc::clone(counts), left, stage })), progress)
+    }
+
     /// The same once more, if all of it is here.
     pub fn again(&self) -> Option<Body> {
         match self {
             Body::Passed(body) => body.is_end_stream().then(|| Body::whole(Bytes::new())),
+            Body::Upload(_) => None,
             Body::Whole(body) => Some(Body::Whole(body.clone())),
         }
     }
 }
 
+impl Upload {
+    fn poll(&mut self, context: &mut Context<'_>) -> Polled {
+        let polled = Pin::new(&mut self.body).poll_frame(context).map_err(Cut::Broken);
+        let length = length(&polled);
+        self.counts.received.fetch_add(length, Ordering::Relaxed);
+        let (stage, polled) = match self.left.checked_sub(length) {
+            None => (Stage::TooLarge, Poll::Ready(Some(Err(Cut::TooLarge)))),
+            Some(left) => {
+                self.left = left;
+                (if polled.is_pending() { Stage::Awaited } else { Stage::Handed }, polled)
+            }
+        };
+        if let Some(watched) = &self.stage {
+            watched.send_replace(stage);
+        }
+        polled
+    }
+}
+
+impl Progress {
+    /// Waits until a limit is passed. The time that a client takes to send counts for none.
+    pub async fn overrun(&mut self) -> Cut {
+        loop {
+            let is_sent = self.stage.has_changed().is_err();
+            let limit = match *self.stage.borrow_and_update() {
+                Stage::TooLarge => return Cut::TooLarge,
+                _ if is_sent => self.limits.read_timeout,
+                Stage::Handed => self.limits.send_timeout,
+                Stage::Awaited => None,
+            };
+            let next = async { if is_sent { pending().await } else { self.stage.changed().await } };
+            match limit {
+                Some(limit) => {
+                    if timeout(limit, next).await.is_err() {
+                        return Cut::Late;
+                    }
+                }
+                None => drop(next.await),
+            }
+        }
+    }
+
+    pub fn is_too_large(&self) -> bool {
+        *self.stage.borrow() == Stage::TooLarge
+    }
+}
+
 impl Answer {
     pub fn whole(bytes: Bytes) -> Answer {
-        Answer { body: Body::whole(bytes), _lent: None, _room: None, _turn: None }
+        Answer::of(Body::whole(bytes))
     }
 
     /// It has a connection for itself.
     pub fn alone(body: Incoming, lent: Lent) -> Answer {
-        Answer { body: Body::Passed(body), _lent: Some(lent), _room: None, _turn: None }
+        Answer { _lent: Some(lent), ..Answer::of(Body::Passed(body)) }
     }
 
     /// It is one of several in a connection.
     pub fn among_others(body: Incoming, room: Room) -> Answer {
-        Answer { body: Body::Passed(body), _lent: None, _room: Some(room), _turn: None }
+        Answer { _room: Some(room), ..Answer::of(Body::Passed(body)) }
     }
 
-    /// The same, with the request's turn, which lasts until all of it has been taken.
-    pub fn with(self, turn: OwnedSemaphorePermit) -> Answer {
-        Answer { _turn: Some(turn), ..self }
+    /// Takes the request's turn and record, which last until all of it has been taken.
+    pub fn hold(&mut self, turn: Option<OwnedSemaphorePermit>, record: Record) {
+        (self._turn, self.record) = (turn, Some(record));
+    }
+
+    fn of(body: Body) -> Answer {
+        let (endpoint, read_timeout, silence, record) = (None, None, None, None);
+        Answer { body, endpoint, read_timeout, silence, record, _lent: None, _room: None, _turn: None }
+    }
+}
+
+fn length(polled: &Polled) -> u64 {
+    match polled {
+        Poll::Ready(Some(Ok(frame))) => frame.data_ref().map_or(0, |data| data.len() as u64),
+        _ => 0,
     }
 }
 
 impl hyper::body::Body for Body {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = Cut;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         match self.get_mut() {
-            Body::Passed(body) => Pin::new(body).poll_frame(context),
+            Body::Passed(body) => Pin::new(body).poll_frame(context).map_err(Cut::Broken),
+            Body::Upload(upload) => upload.poll(context),
             Body::Whole(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
         }
     }
@@ -77,6 +207,7 @@ impl hyper::body::Body for Body {
     fn is_end_stream(&self) -> bool {
         match self {
             Body::Passed(body) => body.is_end_stream(),
+            Body::Upload(upload) => upload.body.is_end_stream(),
             Body::Whole(body) => body.is_end_stream(),
         }
     }
@@ -84,6 +215,7 @@ impl hyper::body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Body::Passed(body) => body.size_hint(),
+            Body::Upload(upload) => upload.body.size_hint(),
             Body::Whole(body) => body.size_hint(),
         }
     }
@@ -91,10 +223,20 @@ impl hyper::body::Body for Body {
 
 impl hyper::body::Body for Answer {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = Cut;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        Pin::new(&mut self.get_mut().body).poll_frame(context)
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let answer = self.get_mut();
+        let polled = Pin::new(&mut answer.body).poll_frame(context);
+        if let Some(limit) = answer.read_timeout.filter(|_| polled.is_pending()) {
+            ready!(answer.silence.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(context));
+            return Poll::Ready(Some(Err(Cut::Late)));
+        }
+        answer.silence = None;
+        if let Some(record) = &mut answer.record {
+            record.sent += length(&polled);
+        }
+        polled
     }
 
     fn is_end_stream(&self) -> bool {
@@ -103,5 +245,32 @@ impl hyper::body::Body for Answer {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_service_s_time_counts() {
+        let soon = Some(Duration::ZERO);
+        let (to_send, to_read) =
+            (Limits { send_timeout: soon, ..Limits::default() }, Limits { read_timeout: soon, ..Limits::default() });
+        for (stage, is_sent, limits, wanted) in [
+            (Stage::Awaited, false, to_send, "None"),
+            (Stage::Handed, false, to_send, "Some(Late)"),
+            (Stage::Handed, false, to_read, "None"),
+            (Stage::Handed, true, to_send, "None"),
+            (Stage::Handed, true, to_read, "Some(Late)"),
+            (Stage::TooLarge, true, to_read, "Some(TooLarge)"),
+        ] {
+            let (sender, watched) = watch::channel(stage);
+            let _upload = (!is_sent).then_some(sender);
+            let mut progress = Progress { stage: watched, limits };
+            let waited = Duration::from_millis(if wanted == "None" { 10 } else { 60_000 });
+            let cut = timeout(waited, progress.overrun()).await.ok();
+            assert_eq!(format!("{cut:?}"), wanted, "{stage:?} {is_sent} {limits:?}");
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     io::{self, Cursor, ErrorKind},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     pin::pin,
     sync::{
@@ -25,7 +25,7 @@ use rustls::{ServerConfig, crypto::ring::Ticketer, server::Acceptor};
 use tokio::{
     io::{AsyncReadExt, copy_bidirectional, join},
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
     task::JoinSet,
     time::timeout,
 };
@@ -33,6 +33,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{
     certificates::{Certificates, Shown},
+    forwarded::Begin,
     pass::{Asker, Served, TRIES, answer},
     routes::{Door, Rule, pick},
     services::Place,
@@ -191,14 +192,8 @@ async fn serve(listener: TcpListener, inside: Arc<Inside>) {
         let inside = Arc::clone(&inside);
         connections.spawn(async move {
             let _ = stream.set_nodelay(true);
-            let mut asker = Asker::new(from.ip(), inside.port);
-            asker.place = place.ok();
-            if inside.served.table().doors.get(&inside.port).is_some_and(Door::is_secure) {
-                if let Err(error) = inside.greet(stream, asker).await {
-                    tracing::debug!(%error, "a handshake failed");
-                }
-            } else {
-                inside.speak(stream, asker).await;
+            if let Err(error) = inside.admit(stream, from.ip(), place.ok()).await {
+                tracing::debug!(%from, %error, "a handshake failed");
             }
         });
     }
@@ -212,13 +207,32 @@ pub async fn closed(closing: &mut watch::Receiver<bool>) {
 }
 
 impl Inside {
-    /// Finds out for whom a connection is, and what is spoken with him.
-    async fn greet(&self, stream: TcpStream, mut asker: Asker) -> io::Result<()> {
-        let (name, mut stream) = timeout(HANDSHAKE, hello(stream)).await??;
+    /// Finds out whose a connection is, and serves him.
+    async fn admit(&self, mut stream: TcpStream, from: IpAddr, place: Option<OwnedSemaphorePermit>) -> io::Result<()> {
+        let (proxies, mut begin) = (&self.served.proxies, Vec::new());
+        let client = match proxies.has(from) {
+            true => timeout(self.patience, proxied(&mut stream, from, &mut begin)).await??,
+            false => None,
+        };
+        let mut asker = Asker::new(client.unwrap_or(from), self.port);
+        // A proxy that names its client passes on that client's headers unread.
+        (asker.is_proxy, asker.place) = (client.is_some_and(|client| proxies.has(client)), place);
+        if self.served.table().doors.get(&self.port).is_some_and(Door::is_secure) {
+            return self.greet(stream, begin, asker).await;
+        }
+        self.speak(rewound(begin, stream), asker).await;
+        Ok(())
+    }
+
+    /// Finds out for whom a connection is, and what is spoken with him. `begin` has been read of it.
+    async fn greet(&self, mut stream: TcpStream, mut begin: Vec<u8>, mut asker: Asker) -> io::Result<()> {
+        let name = timeout(HANDSHAKE, hello(&mut stream, &mut begin)).await??;
+        let mut stream = rewound(begin, stream);
         let table = self.served.table();
         let listener = table.doors.get(&self.port).and_then(|door| door.listener(&name));
         let listener = listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{name:?} is nobody's")))?;
-        let (protocol, rule) = (listener.protocol, listener.stream(&name).cloned());
+        let (protocol, rule) = listener.stream(&name);
+        let rule = rule.filter(|rule| rule.sources.admit(asker.from)).cloned();
         // A connection may last, and the table may change.
         drop(table);
         match protocol {
@@ -246,18 +260,18 @@ impl Inside {
         for _ in 0..TRIES {
             let backend = rule.as_ref().and_then(|rule| pick(&rule.backends, services.turn()));
             let table = self.served.table();
-            let place = backend.and_then(|backend| services.find(&table, backend.to.as_ref()?).ok());
-            let Some(Place { address, way, .. }) = place else { break };
+            let place = backend.and_then(|backend| services.find(&table, backend.to.as_ref()?, None).ok());
+            let Some(Place { peer, way }) = place else { break };
             let reached = match protocol {
                 // What is in it is between the two, and may be by TLS already.
-                Protocol::Passed => connect(address).await.map(|service| Box::new(service) as Box<dyn Stream>),
-                Protocol::Http | Protocol::Https | Protocol::Terminated => way.stream(address, &[]).await,
+                Protocol::Passed => connect(peer).await.map(|service| Box::new(service) as Box<dyn Stream>),
+                Protocol::Http | Protocol::Https | Protocol::Terminated => way.stream(peer, &[]).await,
             };
             match reached {
                 Ok(service) => return Ok(service),
                 Err(error) => refused = error,
             }
-            services.avoid(address);
+            services.avoid(peer.address);
         }
         Err(refused)
     }
@@ -298,26 +312,51 @@ impl Inside {
     }
 }
 
-/// Reads for which name a connection is, and gives it back as it was.
-async fn hello(stream: TcpStream) -> io::Result<(String, impl Stream + 'static)> {
-    let (mut read, write) = stream.into_split();
-    let (mut begin, mut acceptor) = (Vec::with_capacity(HELLO), Acceptor::default());
-    let name = loop {
-        let known = begin.len();
-        if read.read_buf(&mut begin).await? == 0 {
-            return Err(ErrorKind::UnexpectedEof.into());
+/// Reads for whom a trusted proxy has connected: for itself where it sends no header of the PROXY protocol, and for
+/// nobody known where that names no client. What has been read beyond the header stays in `begin`.
+async fn proxied(stream: &mut TcpStream, proxy: IpAddr, begin: &mut Vec<u8>) -> io::Result<Option<IpAddr>> {
+    loop {
+        match Begin::of(begin) {
+            Begin::Unknown => read_more(stream, begin).await?,
+            Begin::Bare => return Ok(Some(proxy)),
+            Begin::Header(length, client) => {
+                begin.drain(..length);
+                return Ok(client);
+            }
+            Begin::Malformed => return Err(io::Error::new(ErrorKind::InvalidData, "its PROXY header is malformed")),
         }
+    }
+}
+
+/// Reads for which name a connection is. All that has been read stays in `begin`.
+async fn hello(stream: &mut TcpStream, begin: &mut Vec<u8>) -> io::Result<String> {
+    let (mut acceptor, mut known) = (Acceptor::default(), 0);
+    loop {
         let mut new = &begin[known..];
         while !new.is_empty() {
             acceptor.read_tls(&mut new)?;
         }
+        known = begin.len();
         match acceptor.accept() {
-            Ok(Some(accepted)) => break accepted.client_hello().server_name().unwrap_or_default().to_lowercase(),
-            Ok(None) => {}
+            Ok(Some(accepted)) => return Ok(accepted.client_hello().server_name().unwrap_or_default().to_lowercase()),
+            Ok(None) => read_more(stream, begin).await?,
             Err((error, _)) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
         }
-    };
-    Ok((name, join(Cursor::new(begin).chain(read), write)))
+    }
+}
+
+async fn read_more(stream: &mut TcpStream, begin: &mut Vec<u8>) -> io::Result<()> {
+    begin.reserve(HELLO.saturating_sub(begin.len()));
+    match stream.read_buf(begin).await? {
+        0 => Err(ErrorKind::UnexpectedEof.into()),
+        _ => Ok(()),
+    }
+}
+
+/// A connection as it was before `begin` was read of it.
+fn rewound(begin: Vec<u8>, stream: TcpStream) -> impl Stream + 'static {
+    let (read, write) = stream.into_split();
+    join(Cursor::new(begin).chain(read), write)
 }
 
 #[cfg(test)]

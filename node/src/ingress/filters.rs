@@ -3,7 +3,7 @@
 use api::field::{int, is_true, items, some_text, text};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use regex::Regex;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::routes::{Path, Target, plain};
 
@@ -76,6 +76,18 @@ pub struct Asked<'a> {
     pub matched: &'a Path,
 }
 
+impl Asked<'_> {
+    pub fn scheme(&self) -> &'static str {
+        if self.is_secure { "https" } else { "http" }
+    }
+
+    /// Sends the caller to where TLS is spoken.
+    pub fn to_tls(&self) -> Option<Response<()>> {
+        let scheme = Some("https".to_owned());
+        Redirect { scheme, host: None, port: None, path: None, code: StatusCode::PERMANENT_REDIRECT }.answer(self)
+    }
+}
+
 impl Filters {
     pub fn of(given: &[Value], target: impl Fn(&Value) -> Option<Target>) -> Filters {
         let mut filters = Filters::default();
@@ -111,32 +123,28 @@ impl Filters {
         Filters { is_odd: true, ..Filters::default() }
     }
 
-    /// Those that make a new path of what the route's pattern has found: `/$2`.
-    pub fn rewriting(path: &str) -> Filters {
-        Filters { path: Some(NewPath::Found(path.to_owned())), ..Filters::default() }
+    /// The same, and a new path is made of what the route's pattern has found: `/$2`.
+    pub fn rewriting(self, path: &str) -> Filters {
+        Filters { path: Some(NewPath::Found(path.to_owned())), ..self }
     }
 
-    /// Those that send callers to where TLS is spoken.
-    pub fn to_tls() -> Filters {
-        let redirect = json!({"scheme": "https", "statusCode": 308});
-        Filters::of(&[json!({"type": "RequestRedirect", "requestRedirect": redirect})], |_| None)
+    /// Whether requests go on to a service.
+    pub fn lead_on(&self) -> bool {
+        self.redirect.is_none() && !self.is_odd
     }
 
     /// The answer to what no service has to see.
     pub fn answer(&self, asked: &Asked<'_>) -> Option<Response<()>> {
-        let mut answer = Response::new(());
         let wants_to_know = asked.parts.method == Method::OPTIONS
             && asked.parts.headers.contains_key(header::ORIGIN)
             && asked.parts.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
         if let Some(cors) = self.cors.as_ref().filter(|_| wants_to_know) {
+            let mut answer = Response::new(());
             *answer.status_mut() = StatusCode::NO_CONTENT;
             cors.permit(&asked.parts.headers, answer.headers_mut());
             return Some(answer);
         }
-        let redirect = self.redirect.as_ref()?;
-        *answer.status_mut() = redirect.code;
-        answer.headers_mut().insert(header::LOCATION, redirect.location(asked).parse().ok()?);
-        Some(answer)
+        self.redirect.as_ref()?.answer(asked)
     }
 
     /// Changes a request whose host stands in its headers.
@@ -234,10 +242,13 @@ impl Redirect {
         }
     }
 
+    fn answer(&self, asked: &Asked<'_>) -> Option<Response<()>> {
+        Response::builder().status(self.code).header(header::LOCATION, self.location(asked)).body(()).ok()
+    }
+
     fn location(&self, asked: &Asked<'_>) -> String {
         let usual = |scheme: &str| if scheme == "https" { 443 } else { 80 };
-        let (own, uri) = (if asked.is_secure { "https" } else { "http" }, &asked.parts.uri);
-        let scheme = self.scheme.as_deref().unwrap_or(own);
+        let (scheme, uri) = (self.scheme.as_deref().unwrap_or(asked.scheme()), &asked.parts.uri);
         let port = self.port.unwrap_or(if self.scheme.is_some() { usual(scheme) } else { asked.port });
         let port = if port == usual(scheme) { String::new() } else { format!(":{port}") };
         let host = self.host.clone().unwrap_or_else(|| plain(asked.host).into_owned());
@@ -316,6 +327,7 @@ fn put(headers: &mut HeaderMap, name: HeaderName, value: String) {
 #[cfg(test)]
 mod tests {
     use http::Request;
+    use serde_json::json;
 
     use super::*;
 
@@ -376,7 +388,7 @@ mod tests {
         ] {
             let mut parts = request(path, &[]);
             let pattern = Path::Pattern(Regex::new(&format!("^{pattern}")).expect("a pattern"));
-            Filters::rewriting(new).change(&mut parts, &pattern);
+            Filters::default().rewriting(new).change(&mut parts, &pattern);
             assert_eq!(parts.uri.to_string(), wanted, "{path}");
         }
         let pair = |name: &str, value: &str| json!({"name": name, "value": value});

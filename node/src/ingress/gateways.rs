@@ -8,11 +8,12 @@ use api::{
     meta, pattern,
     time::duration,
 };
-use client::Key;
+use client::{Key, ingress::BackendProtocol};
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;
 
 use super::{
+    figures::Meter,
     filters::Filters,
     routes::{Again, Backend, Identity, Path, Port, Route, Rule, Table, Target, Text, Trust, When},
 };
@@ -65,18 +66,25 @@ fn routes(world: World<'_>, route: api::gateway::Route<'_>, given: &Value) -> Ve
     let is_grpc = route.kind.kind == "GRPCRoute";
     let target = |given: &Value| {
         let (to, port) = world.service(route, given).ok()?;
-        Some(Target { service: Key::new(to.namespace, to.name), port: Port::Number(port), is_grpc })
+        Some(Target::new(
+            Key::new(to.namespace, to.name),
+            Port::Number(port),
+            BackendProtocol { is_grpc, is_tls: false },
+        ))
     };
+    let key = Key::new(meta::namespace(route.object), meta::name(route.object));
+    let meter = |service: &str| Meter::new(&route.kind.kind, key.clone(), service);
     let backend = |given: &Value| Backend {
         weight: int(given, "weight").map_or(1, |weight| u64::try_from(weight).unwrap_or_default()),
         filters: Filters::of(items(given, "filters"), target),
         to: target(given),
+        meter: meter(text(given, "name")),
     };
     let (limits, again) = (&given["timeouts"], &given["retry"]);
     let codes = items(again, "codes").iter().filter_map(|code| u16::try_from(code.as_u64()?).ok());
     let rule = Arc::new(Rule {
         filters: Filters::of(items(given, "filters"), target),
-        sources: None,
+        meter: meter(""),
         backends: items(given, "backendRefs").iter().map(backend).collect(),
         within: time(limits, "request"),
         attempt_within: time(limits, "backendRequest"),
@@ -85,6 +93,7 @@ fn routes(world: World<'_>, route: api::gateway::Route<'_>, given: &Value) -> Ve
             codes: codes.collect(),
             pause: time(again, "backoff").unwrap_or_default(),
         },
+        ..Rule::default()
     });
     let (matches, any) = (items(given, "matches"), [Value::Null]);
     // Without any it is for all.
@@ -269,7 +278,7 @@ mod tests {
         }
         let (late, stream) = (table.doors[&30080].listener("b.org"), table.doors[&443].listener("a.org"));
         assert_eq!(late.map(|listener| listener.port), Some(80), "callers know it by its own port");
-        let to = stream.and_then(|listener| listener.stream("a.org")).and_then(|rule| rule.backends[0].to.as_ref());
+        let to = stream.and_then(|listener| listener.stream("a.org").1).and_then(|rule| rule.backends[0].to.as_ref());
         assert_eq!(to.map(|to| &*to.service.name), Some("stream"));
         let shown = |host: &str| table.doors[&443].listener(host)?.certificate(host).map(|secret| secret.1.as_str());
         assert_eq!((shown("b.example.com"), shown("a.org")), (Some("shown"), None));

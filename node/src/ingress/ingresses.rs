@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use api::{gateway::Protocol, pattern};
-use client::{Key, ingress::is_served, object};
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
+use client::{
+    Key,
+    ingress::{Annotations, AuthServer, BackendProtocol, Cookie, is_served},
+    object,
+};
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, IngressRule};
 
 use super::{
-    annotations::Wishes,
-    filters::Filters,
-    routes::{Backend, Path, Port, Route, Rule, Table, Target, When, is_about},
+    annotations,
+    figures::Meter,
+    routes::{Backend, Gate, Keeper, Listener, Path, Port, Route, Rule, Table, Target, When, is_about},
 };
 
 /// Where ingresses are served.
@@ -22,70 +26,129 @@ pub fn add(table: &mut Table, ingresses: &[Arc<Ingress>], classes: &[Arc<Ingress
     ours.sort_by_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(&***ingress)));
     let mut rest = Vec::new();
     for ingress in ours {
-        let (wishes, Some(spec)) = (Wishes(ingress), &ingress.spec) else { continue };
+        let (wishes, Some(spec)) = (Annotations::of(ingress), &ingress.spec) else { continue };
         let namespace = object::namespace(&**ingress);
-        rest.extend(spec.default_backend.as_ref().and_then(|backend| to(ingress, "", backend)));
+        let any = Host { ingress, wishes: &wishes, name: "", is_for_tls: false };
+        rest.extend(spec.default_backend.as_ref().and_then(|backend| any.to("", backend)));
         for rule in spec.rules.iter().flatten() {
-            let host = rule.host.as_deref().unwrap_or_default();
-            // The star of an ingress stands for one label.
-            let dots = host.starts_with('*').then(|| host.matches('.').count());
-            let is_shown = |hosts: &Vec<String>| hosts.is_empty() || hosts.iter().any(|shown| is_about(shown, host));
+            let name = rule.host.as_deref().unwrap_or_default();
+            let is_shown = |hosts: &Vec<String>| hosts.is_empty() || hosts.iter().any(|shown| is_about(shown, name));
             let has_certificate = spec.tls.iter().flatten().any(|tls| tls.hosts.as_ref().is_none_or(is_shown));
-            let is_for_tls = wishes.is_for_tls(has_certificate);
-            for path in rule.http.iter().flat_map(|http| &http.paths) {
-                let text = path.path.clone().unwrap_or_default();
-                let rule = to(ingress, &text, &path.backend);
-                let asked = match &*path.path_type {
-                    "Exact" => Some(Path::Exact(text)),
-                    _ if wishes.has_patterns() => pattern::read(&format!("(?i)^(?:{text})")).map(Path::Pattern),
-                    _ => Some(Path::Prefix(text)),
-                };
-                let (Some(rule), Some(asked)) = (rule, asked) else { continue };
-                put(table, host, &Route { when: When { dots, ..When::path(asked) }, rule }, is_for_tls);
-            }
+            let is_for_tls = wishes.force_ssl_redirect || wishes.ssl_redirect && has_certificate;
+            Host { name, is_for_tls, ..any }.add(table, rule);
         }
         for tls in spec.tls.iter().flatten() {
             let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
             let hosts = tls.hosts.clone().filter(|hosts| !hosts.is_empty());
             // Without any it is for all that have none of their own.
             for host in hosts.unwrap_or_else(|| vec![String::new()]) {
-                let [_, (at, protocol)] = DOORS;
-                table.listener(at, "", (at, protocol)).show(&host, (namespace.to_owned(), secret.clone()));
+                secure(table).show(&host, (namespace.to_owned(), secret.clone()));
             }
         }
     }
     // For what nobody else answers.
     for rule in rest {
-        put(table, "", &Route { when: When::path(Path::Prefix(String::new())), rule }, false);
+        put(table, "", Path::Prefix(String::new()), rule);
     }
 }
 
-fn put(table: &mut Table, host: &str, route: &Route, is_for_tls: bool) {
+fn secure(table: &mut Table) -> &mut Listener {
+    let [_, (at, protocol)] = DOORS;
+    table.listener(at, "", (at, protocol))
+}
+
+fn put(table: &mut Table, host: &str, path: Path, rule: Arc<Rule>) {
+    // The star of an ingress stands for one label.
+    let dots = host.starts_with('*').then(|| host.matches('.').count());
+    let route = Route { when: When { dots, ..When::path(path) }, rule };
     for (at, protocol) in DOORS {
-        let mut route = route.clone();
-        if is_for_tls && !protocol.is_secure() {
-            route.rule = Arc::new(Rule { filters: Filters::to_tls(), ..Rule::default() });
-        }
-        table.listener(at, "", (at, protocol)).add(host, route);
+        table.listener(at, "", (at, protocol)).add(host, route.clone());
     }
 }
 
-/// What becomes of requests for a path.
-fn to(ingress: &Ingress, path: &str, given: &IngressBackend) -> Option<Arc<Rule>> {
-    let wishes = Wishes(ingress);
-    let service = given.service.as_ref()?;
-    let port = service.port.as_ref()?;
-    let name = port.name.clone().filter(|name| !name.is_empty()).map(Port::Name);
-    let port = name.or(port.number.map(Port::Number))?;
-    let service = Key::new(object::namespace(ingress), &*service.name);
-    let to = Target { service, port, is_grpc: wishes.is_grpc() };
-    let backends = vec![Backend { weight: 1, filters: Filters::default(), to: Some(to) }];
-    Some(Arc::new(Rule { filters: wishes.filters(path), sources: wishes.sources(), backends, ..Rule::default() }))
+/// One host of an ingress.
+#[derive(Clone, Copy)]
+struct Host<'i> {
+    ingress: &'i Ingress,
+    wishes: &'i Annotations,
+    /// Empty for any.
+    name: &'i str,
+    is_for_tls: bool,
+}
+
+impl Host<'_> {
+    fn add(self, table: &mut Table, given: &IngressRule) {
+        let paths = given.http.iter().flat_map(|http| &http.paths).filter_map(|path| {
+            let text = path.path.clone().unwrap_or_default();
+            let rule = self.to(&text, &path.backend)?;
+            let asked = match &*path.path_type {
+                "Exact" => Path::Exact(text),
+                _ if self.has_patterns() => Path::Pattern(pattern::read(&format!("(?i)^(?:{text})"))?),
+                _ => Path::Prefix(text),
+            };
+            Some((asked, rule))
+        });
+        let paths: Vec<(Path, Arc<Rule>)> = paths.collect();
+        let is_passed = self.wishes.ssl_passthrough && !self.wishes.is_refused() && !self.name.is_empty();
+        if let Some((_, first)) = paths.first().filter(|_| is_passed) {
+            secure(table).pass(self.name, Arc::clone(first));
+        }
+        let root = annotations::app_root(self.wishes).map(|filters| Arc::new(Rule { filters, ..self.rule() }));
+        for (path, rule) in root.map(|rule| (Path::Exact("/".to_owned()), rule)).into_iter().chain(paths) {
+            put(table, self.name, path, rule);
+        }
+    }
+
+    /// Whether a path is a pattern for how those of requests begin.
+    fn has_patterns(self) -> bool {
+        self.wishes.use_regex || self.wishes.rewrite_target.is_some()
+    }
+
+    /// What becomes of requests for a path.
+    fn to(self, path: &str, given: &IngressBackend) -> Option<Arc<Rule>> {
+        let (wishes, service) = (self.wishes, given.service.as_ref()?);
+        let port = service.port.as_ref()?;
+        let name = port.name.clone().filter(|name| !name.is_empty()).map(Port::Name);
+        // Services below other paths of the host have cookies of the same name.
+        let below = (path.starts_with('/') && !self.has_patterns()).then(|| path.to_owned());
+        let to = Target {
+            service: Key::new(object::namespace(self.ingress), &*service.name),
+            port: name.or(port.number.map(Port::Number))?,
+            protocol: wishes.backend_protocol,
+            connect_timeout: wishes.connect_timeout,
+            cookie: wishes.cookie.clone().map(|cookie| Cookie { path: cookie.path.or(below), ..cookie }),
+        };
+        let backends =
+            vec![Backend { weight: 1, to: Some(to), meter: self.meter(&service.name), ..Backend::default() }];
+        Some(Arc::new(Rule { filters: annotations::filters(wishes, path), backends, ..self.rule() }))
+    }
+
+    /// What all its rules have.
+    fn rule(self) -> Rule {
+        let gate = self.wishes.auth.clone().map(|auth| {
+            let keeper = match &auth.url.server {
+                AuthServer::Service(service, port) => {
+                    let protocol = BackendProtocol { is_grpc: false, is_tls: auth.url.is_tls };
+                    Keeper::Service(Target::new(service.clone(), Port::Number((*port).into()), protocol))
+                }
+                AuthServer::Host(host) => Keeper::Host(host.clone()),
+                // Not that of the request, which a client chooses where a rule is for many.
+                AuthServer::OwnHost => Keeper::Host(self.name.to_owned()),
+            };
+            Gate { auth, keeper }
+        });
+        let (sources, limits) = (self.wishes.sources.clone(), self.wishes.limits);
+        Rule { is_for_tls: self.is_for_tls, sources, gate, limits, meter: self.meter(""), ..Rule::default() }
+    }
+
+    fn meter(self, service: &str) -> Meter {
+        Meter::new("Ingress", Key::of(self.ingress), service)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use http::Request;
+    use http::{Request, request::Parts};
     use serde_json::{Value, from_value, json};
 
     use super::{super::routes::plain, *};
@@ -151,8 +214,7 @@ mod tests {
 
     /// The service that answers, if any does.
     fn led<'t>(table: &'t Table, port: u16, host: &str, path: &str) -> Option<&'t str> {
-        let (asked, ()) = Request::get(path).body(()).expect("a request").into_parts();
-        let (_, route) = table.doors[&port].find(None, host, &asked).ok()?;
+        let (_, route) = table.doors[&port].find(None, host, &get(path)).ok()?;
         route.rule.backends[0].to.as_ref().map(|to| to.service.name.as_str())
     }
 
@@ -167,17 +229,79 @@ mod tests {
         let mut table = Table::default();
         add(&mut table, &[Arc::new(from_value(ingress).expect("an ingress"))], &[]);
         let table = table.sorted();
-        // Who is sent to where TLS is spoken needs no backend.
-        for (port, host, path, backends) in [
-            (443, "a.org", "/Some/x", Some(1)),
-            (443, "a.org", "/other", None),
-            (80, "a.org", "/some", Some(0)),
-            (80, "b.org", "/some", Some(1)),
-            (80, "x.c.org", "/some", Some(0)),
+        for (host, path, is_for_tls) in [
+            ("a.org", "/Some/x", Some(true)),
+            ("a.org", "/other", None),
+            ("b.org", "/some", Some(false)),
+            ("x.c.org", "/some", Some(true)),
         ] {
-            let (asked, ()) = Request::get(path).body(()).expect("a request").into_parts();
-            let found = table.doors[&port].find(None, host, &asked).ok();
-            assert_eq!(found.map(|(_, route)| route.rule.backends.len()), backends, "{port} {host}{path}");
+            let found = table.doors[&80].find(None, host, &get(path)).ok();
+            assert_eq!(found.map(|(_, route)| route.rule.is_for_tls), is_for_tls, "{host}{path}");
+        }
+    }
+
+    fn get(path: &str) -> Parts {
+        Request::get(path).body(()).expect("a request").into_parts().0
+    }
+
+    /// Of ingresses with a host, a path and an annotation each, the oldest first. Their services are `s0`, `s1`, ...
+    fn annotated(all: &[(&str, &str, &str)]) -> Table {
+        let one = |((host, path, annotation), nth): (&(&str, &str, &str), u32)| {
+            let spec = json!({"rules": [rule(host, &[(path, "Prefix", &format!("s{nth}"))])]});
+            let mut ingress = Arc::unwrap_or_clone(ingress("i", 30 + nth, spec));
+            let pair = |(name, value): (&str, &str)| (format!("nginx.ingress.kubernetes.io/{name}"), value.to_owned());
+            ingress.metadata.annotations = Some(annotation.split_once('=').map(pair).into_iter().collect());
+            Arc::new(ingress)
+        };
+        let mut table = Table::default();
+        add(&mut table, &all.iter().zip(0..).map(one).collect::<Vec<_>>(), &[]);
+        table.sorted()
+    }
+
+    #[test]
+    fn no_spelling_of_a_path_leads_past_a_guard() {
+        let table = annotated(&[("a.org", "/", ""), ("a.org", "/admin", "denylist-source-range=0.0.0.0/0")]);
+        for (path, service) in [
+            ("/admin/a%2Fb//c", Some("s1")),
+            ("/a%20b/.well-known/%", Some("s0")),
+            ("//admin", None),
+            ("/%61dmin/x", None),
+            ("/x/../admin", None),
+            ("/x/%2e%2E%2f./admin/", None),
+        ] {
+            assert_eq!(led(&table, 80, "a.org", path), service, "{path}");
+        }
+    }
+
+    #[test]
+    fn an_auth_server_is_found_at_its_own_host_alone() {
+        let table = annotated(&[
+            ("a.org", "/", "auth-url=https://$host/oauth2/auth"),
+            ("a.org", "/oauth2", ""),
+            ("moved.org", "/", "permanent-redirect=https://a.org"),
+            ("", "/", ""),
+        ]);
+        for (host, path, is_found) in [
+            ("a.org", "/oauth2/auth", true),
+            ("a.org", "/guarded-itself", false),
+            ("moved.org", "/", false),
+            ("elsewhere.org", "/", false),
+        ] {
+            assert_eq!(table.keeper(443, host, &get(path)).is_some(), is_found, "{host}{path}");
+        }
+    }
+
+    #[test]
+    fn tls_is_passed_through_for_whoever_had_the_host_first() {
+        let passed = "ssl-passthrough=true";
+        let table =
+            annotated(&[("a.org", "/", passed), ("b.org", "/", ""), ("b.org", "/x", passed), ("", "/", passed)]);
+        for (host, wanted) in [("a.org", Protocol::Passed), ("b.org", Protocol::Https), ("", Protocol::Https)] {
+            assert_eq!(
+                table.doors[&443].listener(host).map(|listener| listener.stream(host).0),
+                Some(wanted),
+                "{host}"
+            );
         }
     }
 

@@ -2,20 +2,27 @@
 //!
 //! - [`routes`]: who answers what; [`filters`]: what is changed on the way
 //! - [`ingresses`] with their [`annotations`], [`gateways`]: what people write -> routes
-//! - [`doors`]: the ports of the node; [`certificates`]: what TLS shows there
+//! - [`doors`]: the ports of the node; [`certificates`]: what TLS shows there; [`forwarded`]: who is behind a proxy
 //! - [`pass`]: a request on its way, and its [`body`]; [`services`] finds where to, and [`way`] has the connections, by TLS
 //!   where there is a policy for whom to [`trust`]
+//! - [`auth`]: who is asked whether it may pass; [`affinity`]: how a client stays with its endpoint
+//! - [`record`]: what is noted of it, in the access log and in [`figures`]
 //!
 //! Nothing listens as long as nobody wants it, and the Gateway API is looked at only where there are gateways.
 
+mod affinity;
 mod annotations;
+mod auth;
 mod body;
 mod certificates;
 mod doors;
+mod figures;
 mod filters;
+mod forwarded;
 mod gateways;
 mod ingresses;
 mod pass;
+mod record;
 mod routes;
 mod services;
 mod trust;
@@ -24,6 +31,7 @@ mod way;
 use std::{
     collections::BTreeMap,
     future::pending,
+    io,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     pin::pin,
@@ -42,7 +50,7 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Service},
     networking::v1::{Ingress, IngressClass},
 };
-use netdata::Dual;
+use netdata::{Cidr, Dual};
 use tokio::{
     sync::watch,
     time::{interval, sleep, timeout},
@@ -50,7 +58,10 @@ use tokio::{
 
 use certificates::Certificates;
 use doors::{Doors, closed};
+pub use figures::Figures;
+use forwarded::Proxies;
 use pass::Served;
+use record::AccessLog;
 use routes::Table;
 
 use crate::events::Events;
@@ -73,13 +84,22 @@ pub struct Settings {
     pub node_ips: Dual<IpAddr>,
     /// Where the node writes down what it needs at its next start.
     pub dir: PathBuf,
+    /// Proxies in front of the node that are believed about their clients.
+    pub trusted_proxies: Vec<Cidr>,
+    /// Whether requests are logged, to the standard output.
+    pub has_access_log: bool,
+    pub figures: Arc<Figures>,
     /// True once nobody new is to be served.
     pub closing: watch::Receiver<bool>,
 }
 
 /// Serves until it is to close, and then those who wait for their answers.
 pub async fn run(settings: Arc<Settings>, pulse: Arc<Pulse>) {
-    let (served, certificates) = (Arc::new(Served::new(&settings.client)), Arc::new(Certificates::new()));
+    let (proxies, figures) = (Proxies(settings.trusted_proxies.clone()), Arc::clone(&settings.figures));
+    let log = settings.has_access_log.then(|| AccessLog::new(io::stdout(), &figures));
+    let log = log.and_then(|log| log.inspect_err(|error| tracing::error!(%error, "there is no access log")).ok());
+    let served = Arc::new(Served { proxies, figures, log, ..Served::new(&settings.client) });
+    let certificates = Arc::new(Certificates::new());
     let mut doors = Doors::new(Arc::clone(&served), Arc::clone(&certificates), settings.dir.clone());
     let mut closing = settings.closing.clone();
     tokio::select! {
@@ -129,6 +149,7 @@ async fn serve(
         }
         told = wrong;
         *served.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&table);
+        served.figures.keep(table.meters().chain([&served.unrouted]));
         let ports = table.doors.keys().copied();
         let wanted = ports.flat_map(|port| settings.node_ips.iter().map(move |ip| SocketAddr::new(ip, port)));
         for address in doors.open(&wanted.collect()).await {

@@ -2,13 +2,16 @@
 
 use std::{
     net::IpAddr,
+    pin::{Pin, pin},
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
 };
 
 use bytes::Bytes;
-use client::Client;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
+use client::{Client, ingress::Cookie};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts, response,
+};
 use http_body_util::BodyExt;
 use hyper::{
     body::{Body as _, Incoming},
@@ -21,9 +24,14 @@ use tokio::{
 };
 
 use super::{
-    body::{Answer, Body},
+    affinity::{self, mark},
+    auth::{self, Verdict},
+    body::{Answer, Body, Progress},
+    figures::{Counts, Figures, Meter},
     filters::Asked,
-    routes::{Backend, Route, Table, Target, pick, share},
+    forwarded::{self, FORWARDED_FOR, FORWARDED_PROTO, Proxies},
+    record::{AccessLog, Record},
+    routes::{Backend, Gate, Keeper, Listener, Route, Rule, Table, Target, pick, share},
     services::{NOWHERE, Refusal, SILENT, Services},
     way::{Failure, copy},
 };
@@ -36,10 +44,12 @@ pub const TRIES: usize = 3;
 const UNHEARD: Duration = Duration::from_secs(30);
 /// So many of those are waited for at a time: who never gives one would come to have all of this process's connections.
 const ASIDE: usize = 256;
+/// For the answer of an auth server.
+const VERDICT: Duration = Duration::from_secs(30);
 /// Requests at a time, in all connections: each may have an answer that nobody reads, as much of it as is read ahead.
 const REQUESTS: usize = 10_000;
 /// Headers of one connection, which another one has for itself.
-const HOPS: [HeaderName; 6] = [
+static HOPS: [HeaderName; 6] = [
     header::CONNECTION,
     header::PROXY_AUTHENTICATE,
     header::TE,
@@ -47,13 +57,11 @@ const HOPS: [HeaderName; 6] = [
     header::TRANSFER_ENCODING,
     header::UPGRADE,
 ];
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// More names under which services are told who asks, and how. What comes in by them is anybody's word.
-const CLAIMS: [HeaderName; 6] = [
+static CLAIMS: [HeaderName; 6] = [
     header::FORWARDED,
     HeaderName::from_static("x-forwarded-prefix"),
     HeaderName::from_static("x-forwarded-protocol"),
@@ -67,6 +75,11 @@ const BARRED: Refusal = (StatusCode::FORBIDDEN, "nobody is let in from there\n")
 const ODD: Refusal = (StatusCode::INTERNAL_SERVER_ERROR, "the route wants something that is not done here\n");
 const LATE: Refusal = (StatusCode::GATEWAY_TIMEOUT, "the service takes too long\n");
 const BROKEN: Refusal = (StatusCode::BAD_REQUEST, "the request breaks off\n");
+const TOO_LARGE: Refusal = (StatusCode::PAYLOAD_TOO_LARGE, "the request is larger than proxy-body-size allows\n");
+const NO_HOST: Refusal = (StatusCode::BAD_REQUEST, "the request's host is no name\n");
+const NO_KEEPER: Refusal =
+    (StatusCode::INTERNAL_SERVER_ERROR, "no ingress without an auth-url leads to the auth-url\n");
+const NO_VERDICT: Refusal = (StatusCode::INTERNAL_SERVER_ERROR, "the server of the auth-url says neither yes nor no\n");
 const HUNG_UP: Refusal = (StatusCode::BAD_GATEWAY, "the service has ended the connection without an answer\n");
 
 /// What is served, and by whom.
@@ -76,14 +89,21 @@ pub struct Served {
     /// Of [`REQUESTS`].
     pub turns: Arc<Semaphore>,
     /// Places for requests whose answers nobody hears.
-    aside: Arc<Semaphore>,
+    pub aside: Arc<Semaphore>,
+    pub proxies: Proxies,
+    pub figures: Arc<Figures>,
+    /// For requests that no route takes.
+    pub unrouted: Meter,
+    pub log: Option<AccessLog>,
 }
 
-/// Who asks, and how.
+/// Whose a connection is.
 pub struct Asker {
-    from: IpAddr,
+    pub from: IpAddr,
     /// As services are told it.
     address: HeaderValue,
+    /// His requests may be those of others, and what he says of them is believed.
+    pub is_proxy: bool,
     /// Where he came in.
     pub port: u16,
     /// The name for which TLS is spoken, if it is.
@@ -92,17 +112,47 @@ pub struct Asker {
     pub place: Option<OwnedSemaphorePermit>,
 }
 
+/// Whose a request is.
+struct Caller {
+    ip: IpAddr,
+    /// As services are told it.
+    address: HeaderValue,
+    is_secure: bool,
+}
+
 impl Asker {
     pub fn new(from: IpAddr, port: u16) -> Asker {
-        let address = HeaderValue::try_from(from.to_string());
-        Asker { from, address: address.unwrap_or(HeaderValue::from_static("")), port, met: None, place: None }
+        Asker { from, address: written(from), is_proxy: false, port, met: None, place: None }
     }
+
+    fn caller(&self, proxies: &Proxies, headers: &HeaderMap) -> Caller {
+        let is_secure = self.met.is_some();
+        if !self.is_proxy {
+            return Caller { ip: self.from, address: self.address.clone(), is_secure };
+        }
+        let ip = proxies.client(self.from, headers);
+        Caller { ip, address: written(ip), is_secure: forwarded::is_secure(headers).unwrap_or(is_secure) }
+    }
+
+    /// As the caller knows it: a proxy in front that speaks otherwise with him than with this node has another one.
+    fn port_called(&self, caller: &Caller, listener: &Listener) -> u16 {
+        match (caller.is_secure, self.met.is_some()) {
+            (true, false) => 443,
+            (false, true) => 80,
+            _ => listener.port,
+        }
+    }
+}
+
+fn written(ip: IpAddr) -> HeaderValue {
+    HeaderValue::try_from(ip.to_string()).unwrap_or(HeaderValue::from_static(""))
 }
 
 impl Served {
     pub fn new(client: &Client) -> Served {
         let [turns, aside] = [REQUESTS, ASIDE].map(|most| Arc::new(Semaphore::new(most)));
-        Served { table: RwLock::default(), services: Services::new(client), turns, aside }
+        let (table, proxies, figures, unrouted) = Default::default();
+        Served { table, services: Services::new(client), turns, aside, proxies, figures, unrouted, log: None }
     }
 
     pub fn table(&self) -> Arc<Table> {
@@ -111,51 +161,104 @@ impl Served {
 }
 
 pub async fn answer(served: &Served, asker: &Arc<Asker>, request: Request<Incoming>) -> Response<Answer> {
-    let Ok(turn) = Arc::clone(&served.turns).try_acquire_owned() else { return told(BUSY) };
-    lead(served, asker, request).await.map(|answer| answer.with(turn))
+    let caller = asker.caller(&served.proxies, request.headers());
+    let mut record = Record::begin(served.log.as_ref(), caller.ip, &request);
+    let turn = Arc::clone(&served.turns).try_acquire_owned().ok();
+    let mut response = match turn {
+        Some(_) => lead(served, (asker, &caller), request, &mut record).await.unwrap_or_else(told),
+        None => told(BUSY),
+    };
+    record.counts.get_or_insert_with(|| Arc::clone(served.figures.of(&served.unrouted)));
+    (record.status, record.endpoint) = (response.status().as_u16(), response.body().endpoint);
+    response.body_mut().hold(turn, record);
+    response
 }
 
-async fn lead(served: &Served, asker: &Arc<Asker>, mut request: Request<Incoming>) -> Response<Answer> {
+async fn lead(
+    served: &Served,
+    (asker, caller): (&Arc<Asker>, &Caller),
+    mut request: Request<Incoming>,
+    record: &mut Record,
+) -> Result<Response<Answer>, Refusal> {
     // Whoever wants a tunnel wants another kind of proxy.
     if request.method() == Method::CONNECT {
-        return told((StatusCode::METHOD_NOT_ALLOWED, "there is no way through here\n"));
+        return Err((StatusCode::METHOD_NOT_ALLOWED, "there is no way through here\n"));
     }
     let client = hyper::upgrade::on(&mut request);
-    let ((parts, body), table) = (request.into_parts(), served.table());
+    let ((mut parts, body), table) = (request.into_parts(), served.table());
     let named = host(&parts);
     let host = named.to_str().unwrap_or_default();
-    let found = table.doors.get(&asker.port).ok_or(StatusCode::NOT_FOUND);
-    let (listener, route) = match found.and_then(|door| door.find(asker.met.as_deref(), host, &parts)) {
-        Ok(found) => found,
-        Err(StatusCode::NOT_FOUND) => {
-            return told((StatusCode::NOT_FOUND, "no ingress leads anywhere from here, nor does a gateway\n"));
+    let (listener, Route { when, rule }) = find(&table, asker, host, &parts)?;
+    let backend = pick(&rule.backends, served.services.turn());
+    let counts = served.figures.of(backend.map_or(&rule.meter, |backend| &backend.meter));
+    record.counts = Some(Arc::clone(counts));
+    let port = asker.port_called(caller, listener);
+    prepare(&mut parts.headers, named.clone(), caller);
+    let asked = Asked { parts: &parts, host, port, is_secure: caller.is_secure, matched: &when.path };
+    if let Some(answer) = own_answer(rule, caller.ip, &asked)? {
+        return Ok(answer.map(|()| Answer::whole(Bytes::new())));
+    }
+    let (backend, scheme) = (backend.ok_or(NOWHERE)?, asked.scheme());
+    if rule.filters.is_odd || backend.filters.is_odd {
+        return Err(ODD);
+    }
+    if rule.limits.body_size.is_some_and(|most| body.size_hint().lower() > most) {
+        return Err(TOO_LARGE);
+    }
+    let (origin, mut cookies) = (parts.headers.get(header::ORIGIN).cloned(), Vec::new());
+    let passing = Passing { served, table: &table, rule };
+    if let Some(gate) = &rule.gate {
+        let said = Box::pin(passing.consult(gate, &asked)).await?;
+        match auth::verdict(&gate.auth, &asked, said.status, &said.headers) {
+            Verdict::Allowed(given) => cookies = given,
+            Verdict::Denied(mut answer) => {
+                rule.filters.finish(origin.as_ref(), answer.headers_mut());
+                return Ok(answer.map(|()| Answer::whole(Bytes::new())));
+            }
+            Verdict::Unclear => return Err(NO_VERDICT),
         }
-        Err(code) => return told((code, "this connection was made for another host\n")),
-    };
-    let sources = route.rule.sources.as_ref();
-    if sources.is_some_and(|sources| !sources.iter().any(|range| range.contains(asker.from))) {
-        return told(BARRED);
+        auth::vouch(&gate.auth, &said.headers, &mut parts.headers);
     }
-    let (port, is_secure) = (listener.port, asker.met.is_some());
-    let asked = Asked { parts: &parts, host, port, is_secure, matched: &route.when.path };
-    if let Some(answer) = route.rule.filters.answer(&asked) {
-        return answer.map(|()| Answer::whole(Bytes::new()));
+    for filters in [&rule.filters, &backend.filters] {
+        filters.change(&mut parts, &when.path);
     }
-    let origin = parts.headers.get(header::ORIGIN).cloned();
-    let passing = Passing { served, table: &table, route };
-    let (mut response, backend) = match passing.pass(asker, named, (parts, body)).await {
-        Ok(answered) => answered,
-        Err(refusal) => return told(refusal),
-    };
+    let sticky = backend.to.as_ref().and_then(|to| to.cookie.as_ref());
+    let sticky = sticky.map(|cookie| (cookie, affinity::brought(cookie, &parts.headers)));
+    let mut response = passing.pass(backend, counts, (parts, body)).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         client::spawn(join(client, hyper::upgrade::on(&mut response), Arc::clone(asker)));
     } else {
         drop_hops(response.headers_mut());
     }
-    for filters in [&backend.filters, &route.rule.filters] {
+    for cookie in cookies.into_iter().chain(sticky.and_then(|sticky| new_cookie(sticky, response.body(), scheme))) {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
+    for filters in [&backend.filters, &rule.filters] {
         filters.finish(origin.as_ref(), response.headers_mut());
     }
-    response
+    Ok(response)
+}
+
+fn find<'t>(table: &'t Table, asker: &Asker, host: &str, parts: &Parts) -> Result<(&'t Listener, &'t Route), Refusal> {
+    let door = table.doors.get(&asker.port).ok_or(StatusCode::NOT_FOUND);
+    door.and_then(|door| door.find(asker.met.as_deref(), host, parts)).map_err(|code| match code {
+        StatusCode::NOT_FOUND => (code, "no ingress leads anywhere from here, nor does a gateway\n"),
+        StatusCode::BAD_REQUEST => (code, "the path is another spelling of one that is guarded\n"),
+        _ => (code, "this connection was made for another host\n"),
+    })
+}
+
+/// The answer to what neither a service nor an auth server has to see.
+fn own_answer(rule: &Rule, client: IpAddr, asked: &Asked<'_>) -> Result<Option<Response<()>>, Refusal> {
+    if rule.is_for_tls && !asked.is_secure {
+        return asked.to_tls().map(Some).ok_or(NO_HOST);
+    }
+    if rule.sources.admit(client) { Ok(rule.filters.answer(asked)) } else { Err(BARRED) }
+}
+
+/// For a client that has not brought the mark of the endpoint that answers it.
+fn new_cookie((cookie, brought): (&Cookie, Option<u64>), answer: &Answer, scheme: &str) -> Option<HeaderValue> {
+    affinity::given(cookie, answer.endpoint.filter(|endpoint| Some(mark(*endpoint)) != brought)?, scheme)
 }
 
 /// Two sides that speak something else from now on. Ends when either has had enough.
@@ -167,31 +270,40 @@ async fn join(client: OnUpgrade, service: OnUpgrade, _asker: Arc<Asker>) {
 struct Passing<'a> {
     served: &'a Served,
     table: &'a Table,
-    route: &'a Route,
+    rule: &'a Rule,
 }
 
-impl<'a> Passing<'a> {
+impl Passing<'_> {
+    /// The head of what an auth server says to a request.
+    async fn consult(&self, gate: &Gate, asked: &Asked<'_>) -> Result<response::Parts, Refusal> {
+        let mut question = auth::question(&gate.auth, asked).ok_or(NO_HOST)?;
+        let to = match &gate.keeper {
+            Keeper::Service(to) => to,
+            Keeper::Host(host) => {
+                let port = if gate.auth.url.is_tls { 443 } else { 80 };
+                let Route { when, rule } = self.table.keeper(port, host, &question).ok_or(NO_KEEPER)?;
+                rule.filters.change(&mut question, &when.path);
+                let backend = pick(&rule.backends, self.served.services.turn());
+                backend.and_then(|backend| backend.to.as_ref()).ok_or(NO_KEEPER)?
+            }
+        };
+        let said = pin!(self.ask(to, Request::from_parts(question, Body::whole(Bytes::new()))));
+        Ok(within(Some(VERDICT), said).await.map_err(|_| NO_VERDICT)?.into_parts().0)
+    }
+
     async fn pass(
         &self,
-        asker: &Asker,
-        host: HeaderValue,
-        (mut parts, body): (Parts, Incoming),
-    ) -> Result<(Response<Answer>, &'a Backend), Refusal> {
-        let Route { when, rule } = self.route;
-        let backend = pick(&rule.backends, self.served.services.turn()).ok_or(NOWHERE)?;
-        if rule.filters.is_odd || backend.filters.is_odd {
-            return Err(ODD);
-        }
-        let to = backend.to.as_ref().ok_or(NOWHERE)?;
-        prepare(&mut parts.headers, host, asker);
-        for filters in [&rule.filters, &backend.filters] {
-            filters.change(&mut parts, &when.path);
-        }
+        backend: &Backend,
+        counts: &Arc<Counts>,
+        (parts, body): (Parts, Incoming),
+    ) -> Result<Response<Answer>, Refusal> {
+        let (rule, to) = (self.rule, backend.to.as_ref().ok_or(NOWHERE)?);
+        let (body, progress) = Body::limited(body, counts, rule.limits);
         let mirrors = rule.filters.mirrors.iter().chain(&backend.filters.mirrors);
         let is_wanted_again = rule.again.times > 0 || mirrors.clone().next().is_some();
         let body = match body.size_hint().upper() {
             Some(..=KEPT) if is_wanted_again => Body::whole(body.collect().await.map_err(|_| BROKEN)?.to_bytes()),
-            _ => Body::Passed(body),
+            _ => body,
         };
         let request = Request::from_parts(parts, body);
         for mirror in mirrors.filter(|mirror| share(self.served.services.turn(), mirror.part.1) < mirror.part.0) {
@@ -199,16 +311,22 @@ impl<'a> Passing<'a> {
                 self.tell(to, request);
             }
         }
-        Ok((within(rule.within, self.try_all(to, request)).await?, backend))
+        let answer = pin!(self.try_all(to, request));
+        let mut response = match progress {
+            Some(progress) => watched(progress, answer).await,
+            None => within(rule.within, answer).await,
+        }?;
+        response.body_mut().read_timeout = rule.limits.read_timeout;
+        Ok(response)
     }
 
     /// Asks as often as the rule wants it.
     async fn try_all(&self, to: &Target, mut request: Request<Body>) -> Result<Response<Answer>, Refusal> {
-        let rule = &self.route.rule;
+        let rule = self.rule;
         let mut left = rule.again.times;
         loop {
             let next = if left > 0 { copy(&request) } else { None };
-            let answer = within(rule.attempt_within, self.ask(to, request)).await;
+            let answer = within(rule.attempt_within, pin!(self.ask(to, request))).await;
             let is_worth_it = |next: &Request<Body>| match &answer {
                 Ok(answer) => rule.again.codes.contains(&answer.status().as_u16()),
                 Err(SILENT) => true,
@@ -227,10 +345,11 @@ impl<'a> Passing<'a> {
 
     async fn ask(&self, to: &Target, mut request: Request<Body>) -> Result<Response<Answer>, Refusal> {
         let services = &self.served.services;
+        let wanted = to.cookie.as_ref().and_then(|cookie| affinity::brought(cookie, request.headers()));
         for _ in 0..TRIES {
-            let place = services.find(self.table, to)?;
-            let address = place.address;
-            request = match place.way.ask(address, place.is_http2, request).await {
+            let place = services.find(self.table, to, wanted)?;
+            let address = place.peer.address;
+            request = match place.way.ask(place.peer, request).await {
                 Ok(answer) => return Ok(answer),
                 Err(Failure::Unsent(request, error)) => {
                     tracing::debug!(%address, error = &*error, "a service cannot be reached");
@@ -249,16 +368,29 @@ impl<'a> Passing<'a> {
     /// Asks somebody whose answer does not matter, unless too many have not given theirs.
     fn tell(&self, to: &Target, request: Request<Body>) {
         let Ok(permit) = Arc::clone(&self.served.aside).try_acquire_owned() else { return };
-        if let Ok(place) = self.served.services.find(self.table, to) {
+        if let Ok(place) = self.served.services.find(self.table, to, None) {
             tokio::spawn(async move {
                 let _permit = permit;
-                let _ = timeout(UNHEARD, place.way.ask(place.address, place.is_http2, request)).await;
+                let _ = timeout(UNHEARD, place.way.ask(place.peer, request)).await;
             });
         }
     }
 }
 
-async fn within<T>(limit: Option<Duration>, answer: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+/// An answer that is awaited where it lies: a future that took it would have its size once more.
+type Awaited<'a> = Pin<&'a mut (dyn Future<Output = Result<Response<Answer>, Refusal>> + Send + 'a)>;
+
+/// Waits for an answer as long as the request keeps to the limits of its ingress.
+async fn watched(mut progress: Progress, answer: Awaited<'_>) -> Result<Response<Answer>, Refusal> {
+    let answer = tokio::select! {
+        answer = answer => answer,
+        _ = progress.overrun() => Err(LATE),
+    };
+    // The service may hang up on a request that was cut off before that is noticed here.
+    if progress.is_too_large() { Err(TOO_LARGE) } else { answer }
+}
+
+async fn within(limit: Option<Duration>, answer: Awaited<'_>) -> Result<Response<Answer>, Refusal> {
     match limit {
         Some(limit) => timeout(limit, answer).await.unwrap_or(Err(LATE)),
         None => answer.await,
@@ -272,11 +404,18 @@ fn told((code, text): Refusal) -> Response<Answer> {
 }
 
 fn drop_hops(headers: &mut HeaderMap) {
-    // A connection may name others that are its own.
-    let named = headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
-    let named = named.flat_map(|names| names.split(',')).filter_map(|name| name.trim().parse().ok());
-    let named: Vec<HeaderName> = named.collect();
-    for name in HOPS.iter().chain(&named) {
+    // A connection may name others that are its own. It has one line for that as a rule, which takes no list.
+    let mut lines = headers.get_all(header::CONNECTION).iter().cloned();
+    let (first, more): (Option<HeaderValue>, Vec<HeaderValue>) = (lines.next(), lines.collect());
+    for name in first.iter().chain(&more).filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(',')) {
+        headers.remove(name.trim());
+    }
+    remove(headers, &HOPS);
+}
+
+/// Most messages have none of them, and comparing names is cheaper than looking each of them up.
+fn remove(headers: &mut HeaderMap, names: &[HeaderName]) {
+    while let Some(name) = headers.keys().find_map(|had| names.iter().find(|name| *name == had)) {
         headers.remove(name);
     }
 }
@@ -289,7 +428,7 @@ fn is_upgrade(headers: &HeaderMap) -> bool {
 }
 
 /// Makes of a request what one server says to another: for whom, and by which name he asked.
-fn prepare(headers: &mut HeaderMap, host: HeaderValue, asker: &Asker) {
+fn prepare(headers: &mut HeaderMap, host: HeaderValue, caller: &Caller) {
     if !is_upgrade(headers) {
         // What says that somebody wants to know how an answer ended is meant for all on the way.
         let wants_trailers = headers.get(header::TE).is_some_and(|value| value == "trailers");
@@ -299,17 +438,15 @@ fn prepare(headers: &mut HeaderMap, host: HeaderValue, asker: &Asker) {
         }
     }
     // Whoever is asked believes this one and nobody before it.
-    for name in CLAIMS {
-        headers.remove(name);
-    }
-    let (scheme, port) = if asker.met.is_some() { ("https", "443") } else { ("http", "80") };
+    remove(headers, &CLAIMS);
+    let (scheme, port) = if caller.is_secure { ("https", "443") } else { ("http", "80") };
     let named = host.to_str().ok().and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
     headers.insert(FORWARDED_PORT, named.map_or(HeaderValue::from_static(port), HeaderValue::from));
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
     headers.insert(header::HOST, host.clone());
     headers.insert(FORWARDED_HOST, host);
-    headers.insert(FORWARDED_FOR, asker.address.clone());
-    headers.insert(REAL_IP, asker.address.clone());
+    headers.insert(FORWARDED_FOR, caller.address.clone());
+    headers.insert(REAL_IP, caller.address.clone());
 }
 
 /// The host that is asked for, however the request says so.
@@ -331,6 +468,7 @@ mod tests {
         asker.met = Some("a.org".to_owned());
         for (sent, wanted) in [
             ("te: trailers, transfer-encoding: chunked, x-real-ip: 1.1.1.1", "te: trailers"),
+            ("x-forwarded-for: 1.1.1.1, x-forwarded-proto: http", ""),
             ("connection: upgrade, upgrade: websocket", "connection: upgrade, upgrade: websocket"),
             ("connection: upgrade, upgrade: x, upgrade: H2C, http2-settings: A", "http2-settings: A"),
             ("connection: Keep-Alive,a, keep-alive: 5, a: 1, b: 2", "b: 2"),
@@ -343,7 +481,8 @@ mod tests {
             for (name, value) in sent.split(", ").filter_map(|header| header.split_once(": ")) {
                 headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
             }
-            prepare(&mut headers, HeaderValue::from_static("a.org:443"), &asker);
+            let caller = asker.caller(&Proxies::default(), &headers);
+            prepare(&mut headers, HeaderValue::from_static("a.org:443"), &caller);
             let told = [
                 "host: a.org:443",
                 "x-forwarded-for: 192.0.2.7",

@@ -9,18 +9,23 @@ use std::{
     time::Duration,
 };
 
-use api::{cidr::Cidr, gateway::Protocol};
-use client::Key;
+use api::gateway::Protocol;
+use client::{
+    Key,
+    ingress::{Auth, BackendProtocol, Cookie, Limits, Sources},
+};
 use http::{HeaderName, Method, StatusCode, request::Parts};
 use regex::Regex;
 
-use super::filters::Filters;
+use super::{figures::Meter, filters::Filters};
 
 /// Namespace and name of a secret, a config map or a policy.
 pub type Named = (String, String);
 
 /// A host's name has no more letters. It is looked for once for each dot, and somebody may send nothing but dots.
 const LONGEST: usize = 253;
+/// So many routes of a host are sooner tried one by one than looked up.
+const FEW: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct Table {
@@ -39,10 +44,31 @@ pub struct Listener {
     /// As callers know it.
     pub port: u16,
     pub protocol: Protocol,
-    /// By [name](entry), in the order in which they are tried.
-    hosts: HashMap<String, Vec<Route>>,
+    /// By [name](entry).
+    hosts: HashMap<String, Routes>,
+    /// The hosts of ingresses whose TLS is not ended here, and where it goes.
+    passed: HashMap<String, Arc<Rule>>,
     /// The secrets with what TLS shows, by [name](entry).
     certificates: HashMap<String, Named>,
+}
+
+/// Those of one host.
+#[derive(Debug, Default)]
+struct Routes {
+    /// In the order in which they are tried.
+    all: Vec<Route>,
+    /// Where they are more than [`FEW`].
+    index: Option<Index>,
+}
+
+/// Places among the routes of a host, upwards.
+#[derive(Debug, Default)]
+struct Index {
+    /// Of those for a path, or for all below it.
+    by_path: HashMap<String, Vec<usize>>,
+    /// The length of the longest of these paths. No more of a request's is looked up, which may be nothing but slashes.
+    longest: usize,
+    others: Vec<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -83,14 +109,33 @@ pub enum Text {
 #[derive(Debug, Default)]
 pub struct Rule {
     pub filters: Filters,
-    /// Who may ask; none where everybody may.
-    pub sources: Option<Vec<Cidr>>,
+    /// Those who come without TLS are sent to where it is spoken.
+    pub is_for_tls: bool,
+    pub sources: Sources,
+    pub gate: Option<Gate>,
+    pub limits: Limits,
+    /// For requests that have no backend.
+    pub meter: Meter,
     pub backends: Vec<Backend>,
     /// Until an answer begins.
     pub within: Option<Duration>,
     /// The same of one attempt.
     pub attempt_within: Option<Duration>,
     pub again: Again,
+}
+
+/// Who is asked whether a request may pass.
+#[derive(Debug)]
+pub struct Gate {
+    pub auth: Auth,
+    pub keeper: Keeper,
+}
+
+#[derive(Debug)]
+pub enum Keeper {
+    Service(Target),
+    /// Whoever answers at a host, as rules write it.
+    Host(String),
 }
 
 /// When a request is tried once more.
@@ -102,12 +147,13 @@ pub struct Again {
     pub pause: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Backend {
     pub weight: u64,
     pub filters: Filters,
     /// None where a route names something that it may not, or that there cannot be.
     pub to: Option<Target>,
+    pub meter: Meter,
 }
 
 /// A port of a service, as a route names it.
@@ -115,8 +161,9 @@ pub struct Backend {
 pub struct Target {
     pub service: Key,
     pub port: Port,
-    /// It speaks HTTP/2 whatever the service says.
-    pub is_grpc: bool,
+    pub protocol: BackendProtocol,
+    pub connect_timeout: Option<Duration>,
+    pub cookie: Option<Cookie>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,7 +192,8 @@ pub enum Identity {
 impl Table {
     /// The listener for a name at a port of the nodes. Two for the same are one: an ingress and a gateway may share it.
     pub fn listener(&mut self, at: u16, host: &str, (port, protocol): (u16, Protocol)) -> &mut Listener {
-        let listener = || Listener { port, protocol, hosts: HashMap::new(), certificates: HashMap::new() };
+        let (hosts, passed, certificates) = Default::default();
+        let listener = || Listener { port, protocol, hosts, passed, certificates };
         self.doors.entry(at).or_default().0.entry(entry(host)).or_insert_with(listener)
     }
 
@@ -161,12 +209,24 @@ impl Table {
         listeners.flat_map(|listener| listener.certificates.values()).collect()
     }
 
+    /// Where its requests are counted.
+    pub fn meters(&self) -> impl Iterator<Item = &Meter> {
+        let hosts = self.doors.values().flat_map(|door| door.0.values()).flat_map(|listener| listener.hosts.values());
+        let rules = hosts.flat_map(|routes| &routes.all).map(|route| &route.rule);
+        rules.flat_map(|rule| rule.backends.iter().map(|backend| &backend.meter).chain([&rule.meter]))
+    }
+
+    /// The route of an auth server. Only those of this very host count: what answers for any host would let everybody in.
+    pub fn keeper(&self, port: u16, host: &str, question: &Parts) -> Option<&Route> {
+        let routes = self.doors.get(&port)?.listener(host)?.hosts.get(&entry(host))?;
+        let route = routes.find(question, host.matches('.').count())?;
+        (route.rule.gate.is_none() && route.rule.filters.lead_on()).then_some(route)
+    }
+
     /// Puts routes in the order in which they are tried. Of those that say as much, the one that came first stays first.
     pub fn sorted(mut self) -> Table {
         let listeners = self.doors.values_mut().flat_map(|door| door.0.values_mut());
-        listeners
-            .flat_map(|listener| listener.hosts.values_mut())
-            .for_each(|all| all.sort_by_key(|route| route.when.rank()));
+        listeners.flat_map(|listener| listener.hosts.values_mut()).for_each(Routes::sort);
         self
     }
 }
@@ -174,7 +234,11 @@ impl Table {
 impl Door {
     /// Whoever has the most of the name has it alone.
     pub fn listener(&self, host: &str) -> Option<&Listener> {
-        entries(host).find_map(|name| self.0.get(name))
+        match self.0.iter().next() {
+            // That of ingresses, where there is no gateway.
+            Some((name, only)) if name.is_empty() && self.0.len() == 1 => Some(only),
+            _ => entries(host).find_map(|name| self.0.get(name)),
+        }
     }
 
     /// Who answers a request, or with which code it is refused. `met` is the name for which TLS was spoken, if it was.
@@ -187,7 +251,14 @@ impl Door {
             return Err(StatusCode::MISDIRECTED_REQUEST);
         }
         let listener = listener.filter(|listener| matches!(listener.protocol, Protocol::Http | Protocol::Https));
-        listener.and_then(|listener| Some((listener, listener.find(&name, asked)?))).ok_or(StatusCode::NOT_FOUND)
+        let found = listener.and_then(|listener| Some((listener, listener.find(&name, asked)?)));
+        let (listener, route) = found.ok_or(StatusCode::NOT_FOUND)?;
+        // A service may take `/public/../admin` for `/admin`: nobody gets past the guard of that by another route.
+        let meant = normalized(asked).and_then(|meant| listener.find(&name, &meant));
+        if meant.is_some_and(|meant| meant.rule.is_guarded() && !Arc::ptr_eq(&meant.rule, &route.rule)) {
+            return Err(StatusCode::BAD_REQUEST);
+        }
+        Ok((listener, route))
     }
 
     /// Whether TLS is spoken there: by all of its listeners, or by none.
@@ -198,7 +269,14 @@ impl Door {
 
 impl Listener {
     pub fn add(&mut self, host: &str, route: Route) {
-        self.hosts.entry(entry(host)).or_default().push(route);
+        self.hosts.entry(entry(host)).or_default().all.push(route);
+    }
+
+    /// Leaves TLS for a host to a service, unless the host has routes already.
+    pub fn pass(&mut self, host: &str, rule: Arc<Rule>) {
+        if !self.hosts.contains_key(&entry(host)) {
+            self.passed.insert(entry(host), rule);
+        }
     }
 
     /// Has TLS show a secret's certificate for some hosts. What was said of them first counts.
@@ -208,17 +286,99 @@ impl Listener {
 
     pub fn find(&self, host: &str, asked: &Parts) -> Option<&Route> {
         let dots = host.matches('.').count();
-        entries(host).find_map(|name| self.hosts.get(name)?.iter().find(|route| route.when.holds(asked, dots)))
+        entries(host).find_map(|name| self.hosts.get(name)?.find(asked, dots))
     }
 
-    /// Where a connection goes of which nothing is known but for whom it is.
-    pub fn stream(&self, host: &str) -> Option<&Arc<Rule>> {
-        entries(host).find_map(|name| self.hosts.get(name)?.first()).map(|route| &route.rule)
+    /// What is spoken in a connection of which nothing is known but for whom it is, and where it goes if that is no HTTP.
+    pub fn stream(&self, host: &str) -> (Protocol, Option<&Arc<Rule>>) {
+        match self.passed.get(host) {
+            Some(rule) => (Protocol::Passed, Some(rule)),
+            None => (self.protocol, entries(host).find_map(|name| Some(&self.hosts.get(name)?.all.first()?.rule))),
+        }
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Named> {
         entries(host).find_map(|name| self.certificates.get(name))
     }
+}
+
+impl Routes {
+    fn sort(&mut self) {
+        self.all.sort_by_key(|route| route.when.rank());
+        self.index = (self.all.len() > FEW).then(|| Index::of(&self.all));
+    }
+
+    fn find(&self, asked: &Parts, dots: usize) -> Option<&Route> {
+        let Some(index) = &self.index else { return self.all.iter().find(|route| route.when.holds(asked, dots)) };
+        let (path, holds) = (asked.uri.path(), |place: &&usize| self.all[**place].when.holds(asked, dots));
+        let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
+        let named = ends.take_while(|end| *end <= index.longest).filter_map(|end| index.by_path.get(&path[..end]));
+        let first = named.filter_map(|places| places.iter().find(holds)).min();
+        let other = index.others.iter().take_while(|place| first.is_none_or(|first| *place < first)).find(holds);
+        other.or(first).map(|place| &self.all[*place])
+    }
+}
+
+impl Index {
+    fn of(routes: &[Route]) -> Index {
+        let mut index = Index::default();
+        for (place, route) in routes.iter().enumerate() {
+            let path = match &route.when.path {
+                Path::Exact(path) => path,
+                Path::Prefix(path) => path.trim_end_matches('/'),
+                Path::Pattern(_) | Path::Method(_) => {
+                    index.others.push(place);
+                    continue;
+                }
+            };
+            index.longest = index.longest.max(path.len());
+            index.by_path.entry(path.to_owned()).or_default().push(place);
+        }
+        index
+    }
+}
+
+impl Rule {
+    fn is_guarded(&self) -> bool {
+        self.gate.is_some() || self.sources != Sources::default() || self.filters.is_odd
+    }
+}
+
+impl Target {
+    pub fn new(service: Key, port: Port, protocol: BackendProtocol) -> Target {
+        Target { service, port, protocol, connect_timeout: None, cookie: None }
+    }
+}
+
+/// The request with its path as many services read it: without needless escapes, empty parts, `.` and `..`. None where
+/// that is the same.
+fn normalized(asked: &Parts) -> Option<Parts> {
+    let path = asked.uri.path();
+    if !path.as_bytes().windows(2).any(|two| matches!(two, [b'%', _] | [b'/', b'/' | b'.'])) {
+        return None;
+    }
+    let mut pieces = path.split('%');
+    let mut plain = pieces.next()?.to_owned();
+    for piece in pieces {
+        let sign = piece.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()).map(char::from);
+        match sign.filter(|sign| sign.is_ascii_alphanumeric() || "-._~/!$&'()*+,;=:@".contains(*sign)) {
+            Some(sign) => plain.extend(iter::once(sign).chain(piece[2..].chars())),
+            None => plain.extend(["%", piece]),
+        }
+    }
+    let mut parts = Vec::new();
+    for part in plain.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            _ => parts.push(part),
+        }
+    }
+    let is_folder = matches!(plain.rsplit('/').next(), Some("" | "." | ".."));
+    let end = if is_folder && !parts.is_empty() { "/" } else { "" };
+    let mut meant = asked.clone();
+    meant.uri = format!("/{}{end}", parts.join("/")).parse().ok()?;
+    Some(meant)
 }
 
 /// Under what something stands that is about some hosts: `a.example.com`, `.example.com` for all that end so, or an
@@ -407,6 +567,25 @@ mod tests {
     }
 
     #[test]
+    fn the_index_finds_what_is_first_in_order() {
+        let paths = ["", "/", "/a", "/a/", "/a/b", "/a/b/", "/ab", "/a//", "/1", "/a/b/c/d"];
+        let pattern = When::path(Path::Pattern(Regex::new("^/(a/b.*|[0-9])$").expect("a pattern")));
+        let whens = paths.iter().flat_map(|path| [Path::Exact((*path).to_owned()), Path::Prefix((*path).to_owned())]);
+        let whens: Vec<When> = whens.map(When::path).chain([pattern, When::path(Path::Method("b".into()))]).collect();
+        for left_out in 0..whens.len() - FEW {
+            let all = whens[left_out..].iter().map(|when| Route { when: when.clone(), rule: rule() });
+            let mut indexed = Routes { all: all.collect(), index: None };
+            indexed.sort();
+            let scanned = Routes { all: indexed.all.clone(), index: None };
+            for path in paths[1..].iter().chain(&["/x", "/x/b", "/a/x", "/a//b", "/a/b/c/d/e/f", "//", "*"]) {
+                let (asked, ()) = Request::get(*path).body(()).expect("a request").into_parts();
+                let [one, other] = [&indexed, &scanned].map(|it| it.find(&asked, 0).map(|it| Arc::as_ptr(&it.rule)));
+                assert!(indexed.index.is_some() && one == other, "{path} without {left_out}");
+            }
+        }
+    }
+
+    #[test]
     fn a_name_is_one_listener_s() {
         let mut table = Table::default();
         for (at, host) in [(1, ""), (2, "*.example.com"), (3, "*.b.example.com"), (4, "a.b.example.com")] {
@@ -423,7 +602,7 @@ mod tests {
         ] {
             let listener = table.doors[&443].listener(host);
             assert_eq!(listener.map(|listener| listener.port), Some(wanted), "{host}");
-            assert!(listener.is_some_and(|listener| listener.stream(host).is_some()));
+            assert!(listener.is_some_and(|listener| listener.stream(host).1.is_some()));
         }
     }
 
@@ -473,7 +652,7 @@ mod tests {
 
     #[test]
     fn turns_are_shared_by_weight() {
-        let backend = |weight| Backend { weight, filters: Filters::default(), to: None };
+        let backend = |weight| Backend { weight, ..Backend::default() };
         let all = [backend(70), backend(30), backend(0)];
         // The next turn is for one of two endpoints, and others take the third.
         let mut counts = [[0; 2]; 3];

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -18,9 +18,10 @@ use k8s_openapi::api::{
 use netdata::compile::SERVICE_NAME_LABEL;
 
 use super::{
+    affinity::mark,
     routes::{Named, Port, Table, Target, Trust, share},
     trust::Tls,
-    way::Way,
+    way::{CONNECT, Peer, Way},
 };
 use crate::causes::with_causes;
 
@@ -35,8 +36,7 @@ pub const SILENT: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "the service does 
 
 /// One place at which a service answers.
 pub struct Place {
-    pub address: SocketAddr,
-    pub is_http2: bool,
+    pub peer: Peer,
     pub way: Arc<Way>,
 }
 
@@ -44,6 +44,8 @@ pub struct Services {
     services: Arc<Cache<Service>>,
     slices: Arc<Cache<EndpointSlice>>,
     plain: Arc<Way>,
+    /// TLS to services without a policy, once an ingress has wanted it.
+    unverified: OnceLock<Arc<Way>>,
     /// TLS to services, by the policy that wants it.
     secure: RwLock<BTreeMap<Named, Secure>>,
     endpoints: RwLock<Endpoints>,
@@ -73,6 +75,7 @@ impl Services {
             services: client.cache(),
             slices: client.cache(),
             plain: Arc::new(Way::new(None)),
+            unverified: OnceLock::new(),
             secure: RwLock::default(),
             endpoints: RwLock::default(),
             avoided: RwLock::default(),
@@ -90,7 +93,8 @@ impl Services {
         self.turns.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub fn find(&self, table: &Table, to: &Target) -> Result<Place, Refusal> {
+    /// `wanted` is the [`mark`] of the endpoint at which a client was before.
+    pub fn find(&self, table: &Table, to: &Target, wanted: Option<u64>) -> Result<Place, Refusal> {
         let service = self.services.by_key(&to.service).ok_or(NOWHERE)?;
         let spec = service.spec.as_ref().ok_or(NOWHERE)?;
         let is_meant = |port: &&ServicePort| match &to.port {
@@ -98,14 +102,17 @@ impl Services {
             Port::Name(name) => port.name.as_ref() == Some(name),
         };
         let port = spec.ports.iter().flatten().find(is_meant).ok_or(NOWHERE)?;
-        let is_http2 = to.is_grpc || port.app_protocol.as_deref() == Some("kubernetes.io/h2c");
+        let is_http2 = to.protocol.is_grpc || port.app_protocol.as_deref() == Some("kubernetes.io/h2c");
         let name = port.name.as_deref().unwrap_or_default();
-        let own = spec.cluster_ip.as_ref().filter(|_| !is_http2 && is_chosen_by_kernel(spec));
+        let own = spec.cluster_ip.as_ref().filter(|_| !is_http2 && to.cookie.is_none() && is_chosen_by_kernel(spec));
         let address = match (own.and_then(|ip| ip.parse::<IpAddr>().ok()), u16::try_from(port.port)) {
             (Some(ip), Ok(port)) => Some(SocketAddr::new(ip, port)),
-            _ => self.endpoint(&to.service, name),
+            _ => self.endpoint(&to.service, name, wanted),
         };
         let way = match table.trust(&to.service, name) {
+            None if to.protocol.is_tls => {
+                Arc::clone(self.unverified.get_or_init(|| Arc::new(Way::new(Some(Tls::unverified())))))
+            }
             None => Arc::clone(&self.plain),
             Some(trust) => {
                 let secure = read(&self.secure);
@@ -114,7 +121,8 @@ impl Services {
                 Arc::clone(&known.ok_or(SILENT)?.way)
             }
         };
-        Ok(Place { address: address.ok_or(SILENT)?, is_http2, way })
+        let connect_timeout = to.connect_timeout.unwrap_or(CONNECT);
+        Ok(Place { peer: Peer { address: address.ok_or(SILENT)?, is_http2, connect_timeout }, way })
     }
 
     /// Notes that nobody could be reached there.
@@ -123,11 +131,13 @@ impl Services {
     }
 
     /// One of a service's endpoints.
-    fn endpoint(&self, service: &Key, port: &str) -> Option<SocketAddr> {
+    fn endpoint(&self, service: &Key, port: &str, wanted: Option<u64>) -> Option<SocketAddr> {
         let all = self.endpoints(service, port);
         let (first, avoided) = (share(self.turn(), all.len() as u64) as usize, read(&self.avoided));
         let (before, after) = all.split_at(first);
-        after.iter().chain(before).find(|address| !avoided.contains(*address)).or(all.get(first)).copied()
+        let mut reachable = after.iter().chain(before).filter(|address| !avoided.contains(*address));
+        let own = wanted.and_then(|wanted| reachable.clone().find(|address| mark(**address) == wanted));
+        own.or_else(|| reachable.next()).or(all.get(first)).copied()
     }
 
     fn endpoints(&self, service: &Key, port: &str) -> Arc<[SocketAddr]> {
@@ -172,7 +182,8 @@ impl Services {
             }
         }
         if is_time {
-            now.values().map(|secure| &secure.way).chain([&self.plain]).for_each(|way| way.tidy());
+            let ways = now.values().map(|secure| &secure.way);
+            ways.chain([&self.plain]).chain(self.unverified.get()).for_each(|way| way.tidy());
             write(&self.avoided).clear();
         }
         *write(&self.secure) = now;
@@ -192,7 +203,8 @@ fn is_chosen_by_kernel(spec: &ServiceSpec) -> bool {
 /// The endpoints of a port that are ready; where there is none, those that still serve while they end.
 fn serving(slices: &[Arc<EndpointSlice>], port: &str) -> Vec<SocketAddr> {
     let (mut ready, mut leaving) = (Vec::new(), Vec::new());
-    for slice in slices {
+    // `127.0.0.1` is a valid name, where it is no valid address of an endpoint.
+    for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
         let ports = slice.ports.iter().flatten();
         let port =
             ports.filter(|served| served.name.as_deref().unwrap_or_default() == port).find_map(|served| served.port);
@@ -264,7 +276,10 @@ mod tests {
         let starting = slice("web", json!([is("10.0.0.2", false.into(), false.into())]));
         let ready = slice("web", json!([is("10.0.0.3", Value::Null, Value::Null), {"addresses": ["10.0.0.4"]}]));
         let elsewhere = slice("api", json!([is("10.0.0.5", true.into(), true.into())]));
+        let mut named = slice("web", json!([{"addresses": ["127.0.0.1"]}]));
+        Arc::make_mut(&mut named).address_type = "FQDN".to_owned();
         for (slices, wanted) in [
+            (vec![named], vec![]),
             (vec![leaving.clone(), starting.clone(), ready, elsewhere], vec!["10.0.0.3:80", "10.0.0.4:80"]),
             (vec![leaving, starting], vec!["10.0.0.1:80"]),
         ] {

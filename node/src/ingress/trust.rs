@@ -1,4 +1,4 @@
-//! TLS to services, as policies want it.
+//! TLS to services, as policies and ingresses want it.
 
 use std::{io, sync::Arc};
 
@@ -8,7 +8,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
     server::ParsedCertificate,
 };
@@ -20,28 +20,42 @@ use super::routes::{Identity, Trust};
 
 pub struct Tls {
     connector: TlsConnector,
-    name: ServerName<'static>,
+    /// None where no name is asked for.
+    name: Option<ServerName<'static>>,
 }
 
 impl Tls {
     /// `authorities` are PEM; without them those of the machine count.
     pub fn new(trust: &Trust, authorities: Option<&str>) -> Result<Tls, String> {
-        let verifier = Arc::new(Verifier::new(trust, authorities)?);
-        let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
         let name = ServerName::try_from(trust.name.clone()).map_err(|error| error.to_string())?;
-        Ok(Tls { connector: TlsConnector::from(Arc::new(config.with_no_client_auth())), name })
+        Ok(Tls::with(Verifier::new(trust, authorities)?, Some(name)))
+    }
+
+    /// Takes any certificate, as ingress-nginx does: most services that speak TLS have made their own.
+    pub fn unverified() -> Tls {
+        Tls::with(Verifier { roots: None, identities: Vec::new(), algorithms: algorithms() }, None)
+    }
+
+    fn with(verifier: Verifier, name: Option<ServerName<'static>>) -> Tls {
+        let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        Tls { connector: TlsConnector::from(Arc::new(config.with_no_client_auth())), name }
     }
 
     /// `protocols` are what is to be spoken in it; none where nobody here knows.
     pub async fn speak(&self, stream: TcpStream, protocols: &[&str]) -> io::Result<TlsStream<TcpStream>> {
         let protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        self.connector.with_alpn(protocols).connect(self.name.clone(), stream).await
+        let name = match &self.name {
+            Some(name) => name.clone(),
+            None => stream.peer_addr()?.ip().into(),
+        };
+        self.connector.with_alpn(protocols).connect(name, stream).await
     }
 }
 
 #[derive(Debug)]
 struct Verifier {
-    roots: RootCertStore,
+    /// None where any certificate will do.
+    roots: Option<RootCertStore>,
     /// One of them has to be shown, whichever name was asked for.
     identities: Vec<Identity>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -58,10 +72,12 @@ impl Verifier {
         };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(known);
-        let provider = CryptoProvider::get_default().ok_or("there is no cryptography")?;
-        let algorithms = provider.signature_verification_algorithms;
-        Ok(Verifier { roots, identities: trust.identities.clone(), algorithms })
+        Ok(Verifier { roots: Some(roots), identities: trust.identities.clone(), algorithms: algorithms() })
     }
+}
+
+fn algorithms() -> WebPkiSupportedAlgorithms {
+    ring::default_provider().signature_verification_algorithms
 }
 
 impl ServerCertVerifier for Verifier {
@@ -73,8 +89,9 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
         let certificate = ParsedCertificate::try_from(shown)?;
-        verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, chain, now, self.algorithms.all)?;
+        verify_server_cert_signed_by_trust_anchor(&certificate, roots, chain, now, self.algorithms.all)?;
         let names = names(shown);
         let is_shown = |identity: &Identity| match identity {
             Identity::Uri(uri) => names.contains(uri),

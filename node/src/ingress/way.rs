@@ -28,9 +28,11 @@ use super::{
 };
 use crate::turns::lock;
 
-const CONNECT: Duration = Duration::from_secs(5);
-/// Connections to an address that wait for their next request.
-const WAITING: usize = 64;
+/// Unless an ingress says otherwise.
+pub const CONNECT: Duration = Duration::from_secs(5);
+/// Connections to an address that wait for their next request. With fewer than there are requests at a time, each crowd
+/// of answers would end connections that the next crowd of requests has to make anew.
+const WAITING: usize = 320;
 /// Requests at a time in one connection of HTTP/2. Many services take no more, and the next one would wait for an end.
 const SHARING: usize = 100;
 const PING: Duration = Duration::from_secs(30);
@@ -56,6 +58,14 @@ pub enum Failure {
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+/// Somebody to connect to.
+#[derive(Clone, Copy)]
+pub struct Peer {
+    pub address: SocketAddr,
+    pub is_http2: bool,
+    pub connect_timeout: Duration,
+}
 
 /// Speaks to services as they are, or by TLS as a policy wants it.
 pub struct Way {
@@ -108,30 +118,25 @@ impl Way {
     }
 
     /// Passes on a request whose host stands in its headers.
-    pub async fn ask(
-        self: &Arc<Self>,
-        to: SocketAddr,
-        is_http2: bool,
-        request: Request<Body>,
-    ) -> Result<Response<Answer>, Failure> {
-        if is_http2 { self.ask_among_others(to, request).await } else { self.ask_alone(to, request).await }
+    pub async fn ask(self: &Arc<Self>, to: Peer, request: Request<Body>) -> Result<Response<Answer>, Failure> {
+        let mut response =
+            if to.is_http2 { self.ask_among_others(to, request).await } else { self.ask_alone(to, request).await }?;
+        response.body_mut().endpoint = Some(to.address);
+        Ok(response)
     }
 
-    async fn ask_alone(
-        self: &Arc<Self>,
-        to: SocketAddr,
-        mut request: Request<Body>,
-    ) -> Result<Response<Answer>, Failure> {
+    async fn ask_alone(self: &Arc<Self>, to: Peer, mut request: Request<Body>) -> Result<Response<Answer>, Failure> {
         if request.uri().authority().is_some() {
             *request.uri_mut() = path(&request).into();
         }
         *request.version_mut() = Version::HTTP_11;
-        let mut waiting = self.waiting(to);
+        let mut waiting = self.waiting(to.address);
         loop {
             let is_new = waiting.is_none();
             let mut sender = match waiting.take() {
                 Some(sender) => sender,
-                None => match self.dial_alone(to).await {
+                // Boxed, as all handshakes are: else each request would carry the room for one, and few need it.
+                None => match Box::pin(self.dial_alone(to)).await {
                     Ok(sender) => sender,
                     Err(error) => return Err(Failure::Unsent(Box::new(request), error)),
                 },
@@ -141,7 +146,7 @@ impl Way {
             let again = if is_repeatable { copy(&request) } else { None };
             let mut error = match sender.try_send_request(request).await {
                 Ok(response) => {
-                    let lent = Lent { way: Arc::clone(self), to, sender: Some(sender) };
+                    let lent = Lent { way: Arc::clone(self), to: to.address, sender: Some(sender) };
                     return Ok(response.map(|body| Answer::alone(body, lent)));
                 }
                 Err(error) => error,
@@ -154,7 +159,7 @@ impl Way {
         }
     }
 
-    async fn ask_among_others(&self, to: SocketAddr, mut request: Request<Body>) -> Result<Response<Answer>, Failure> {
+    async fn ask_among_others(&self, to: Peer, mut request: Request<Body>) -> Result<Response<Answer>, Failure> {
         let host = request.headers_mut().remove(header::HOST);
         let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let (path, mut parts) = (path(&request), mem::take(request.uri_mut()).into_parts());
@@ -185,29 +190,33 @@ impl Way {
         Some(waiting.remove(at).sender)
     }
 
-    async fn dial_alone(&self, to: SocketAddr) -> Result<http1::SendRequest<Body>, Error> {
+    async fn dial_alone(&self, to: Peer) -> Result<http1::SendRequest<Body>, Error> {
         let stream = self.stream(to, &["http/1.1"]).await?;
         let (new, connection) = http1::Builder::new().max_buf_size(AHEAD).handshake(TokioIo::new(stream)).await?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%to, %error, "a connection to a service broke off");
+                tracing::debug!(to = %to.address, %error, "a connection to a service broke off");
             }
         });
         Ok(new)
     }
 
     /// A connection in which there is room for one more.
-    async fn shared(&self, to: SocketAddr) -> Result<(http2::SendRequest<Body>, Room), Error> {
+    async fn shared(&self, to: Peer) -> Result<(http2::SendRequest<Body>, Room), Error> {
         let has_room =
             |connection: &&mut Shared| !connection.sender.is_closed() && Arc::strong_count(&connection.room) <= SHARING;
-        let known = lock(&self.shared).get_mut(&to).and_then(|all| {
+        let known = lock(&self.shared).get_mut(&to.address).and_then(|all| {
             let known = all.iter_mut().find(has_room)?;
             known.is_old = false;
             Some((known.sender.clone(), Arc::clone(&known.room)))
         });
-        if let Some(known) = known {
-            return Ok(known);
+        match known {
+            Some(known) => Ok(known),
+            None => Box::pin(self.dial_shared(to)).await,
         }
+    }
+
+    async fn dial_shared(&self, to: Peer) -> Result<(http2::SendRequest<Body>, Room), Error> {
         let stream = self.stream(to, &["h2"]).await?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // Whoever has gone without a word is noticed.
@@ -217,12 +226,12 @@ impl Way {
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%to, %error, "a connection to a service broke off");
+                tracing::debug!(to = %to.address, %error, "a connection to a service broke off");
             }
         });
         let room = Room::default();
         let new = Shared { sender: sender.clone(), room: Arc::clone(&room), is_old: false };
-        lock(&self.shared).entry(to).or_default().push(new);
+        lock(&self.shared).entry(to.address).or_default().push(new);
         Ok((sender, room))
     }
 
@@ -242,11 +251,11 @@ impl Way {
     }
 
     /// A connection for whatever is spoken in it: one of `protocols`, if anybody here knows.
-    pub async fn stream(&self, to: SocketAddr, protocols: &[&str]) -> io::Result<Box<dyn Stream>> {
+    pub async fn stream(&self, to: Peer, protocols: &[&str]) -> io::Result<Box<dyn Stream>> {
         let stream = connect(to).await?;
         match &self.tls {
             None => Ok(Box::new(stream)),
-            Some(tls) => Ok(Box::new(timeout(CONNECT, tls.speak(stream, protocols)).await??)),
+            Some(tls) => Ok(Box::new(timeout(to.connect_timeout, tls.speak(stream, protocols)).await??)),
         }
     }
 }
@@ -264,8 +273,8 @@ pub fn copy(request: &Request<Body>) -> Option<Request<Body>> {
     Some(copy)
 }
 
-pub async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
-    let stream = timeout(CONNECT, TcpStream::connect(to)).await??;
+pub async fn connect(to: Peer) -> io::Result<TcpStream> {
+    let stream = timeout(to.connect_timeout, TcpStream::connect(to.address)).await??;
     stream.set_nodelay(true)?;
     watch_over(&stream)?;
     Ok(stream)
@@ -297,6 +306,10 @@ mod tests {
     };
 
     use super::*;
+
+    fn peer(address: SocketAddr) -> Peer {
+        Peer { address, is_http2: false, connect_timeout: CONNECT }
+    }
 
     /// Answers two requests in each connection, and hangs up at the third.
     async fn serve(listener: TcpListener, connections: Arc<AtomicUsize>) {
@@ -334,7 +347,7 @@ mod tests {
         ] {
             let mut request = Request::new(Body::whole(Bytes::new()));
             *request.method_mut() = method.clone();
-            let answer = match way.ask(to, false, request).await {
+            let answer = match way.ask(peer(to), request).await {
                 Ok(answer) => Some(answer.into_body().collect().await.expect("a body").to_bytes()),
                 Err(Failure::Broken(_)) => None,
                 Err(Failure::Unsent(_, error)) => panic!("{error}"),
@@ -363,7 +376,7 @@ mod tests {
         let way = Arc::new(Way::new(None));
         let mut answers = Vec::new();
         for _ in 0..10 {
-            match way.ask(to, true, Request::new(Body::whole(Bytes::new()))).await {
+            match way.ask(Peer { is_http2: true, ..peer(to) }, Request::new(Body::whole(Bytes::new()))).await {
                 Ok(answer) => answers.push(answer.into_body()),
                 Err(Failure::Unsent(_, error) | Failure::Broken(error)) => panic!("{error}"),
             }
@@ -377,7 +390,7 @@ mod tests {
     async fn who_comes_in_is_missed_when_he_has_gone() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         watch_over(&listener).expect("options");
-        let (_there, here) = tokio::join!(connect(listener.local_addr().expect("an address")), listener.accept());
+        let (_there, here) = tokio::join!(connect(peer(listener.local_addr().expect("an address"))), listener.accept());
         let here = here.expect("a connection").0;
         let told = (getsockopt(&here, sockopt::KeepAlive), getsockopt(&here, sockopt::TcpUserTimeout));
         assert_eq!(told, (Ok(true), Ok(ABSENT)));

@@ -10,8 +10,8 @@
 //! - [`usage`]: `GET /metrics/resource`, `/metrics/cadvisor` and `/stats/summary`, what pods use
 //! - [`token`]: who may see that besides the API server
 //!
-//! Beside them `/healthz` and `/metrics` tell whether the agent's parts move, the latter also what the network does, `/pods`
-//! which pods are here, and `/trace` where a connection would go.
+//! Beside them `/healthz` and `/metrics` tell whether the agent's parts move, the latter also what the network and the
+//! ingress do, `/pods` which pods are here, and `/trace` where a connection would go.
 //!
 //! Invariant: only the API server, by a certificate of the cluster's CA and the organization `system:masters`, gets to pods.
 //! Others see numbers, if the API server says that they may, and other nodes whether this one is well.
@@ -53,7 +53,7 @@ use self::{
 use crate::{
     backend::ContainerRuntime,
     causes::with_causes,
-    ephemeral, machine,
+    ephemeral, ingress, machine,
     network::Network,
     paths::Paths,
     pod_object::containers,
@@ -74,6 +74,7 @@ pub struct Served {
     pub tokens: Arc<Tokens>,
     pub network: Network,
     pub volumes: Arc<VolumeStats>,
+    pub ingress: Arc<ingress::Figures>,
 }
 
 impl Served {
@@ -156,6 +157,7 @@ async fn metrics(State(served): State<Served>) -> Response {
     let mut page = Page::default();
     served.pulses.write(&mut page);
     usage::volumes(&mut page, &served.volumes.claims(&served.pods.list()));
+    served.ingress.write(&mut page);
     let of_network = match served.network.now() {
         Some(network) => network.figures().await,
         None => String::new(),
