@@ -31,6 +31,8 @@ pub enum Error {
     DnsListen { address: IpAddr, protocol: &'static str, source: Arc<io::Error> },
     #[error("the pod's network policies are not in force yet")]
     NoPolicies,
+    #[error("the annotation {annotation} is {value:?}, and must be bits per second from 1k to 1P, such as 10M")]
+    Bandwidth { annotation: &'static str, value: String },
     #[error("{0}")]
     Clash(String),
     #[error("a thread that {task} ended early")]

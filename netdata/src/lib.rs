@@ -5,10 +5,10 @@
 //! a table holds, and the way from one to another); `ruleset` (all services -> a table, and a change -> a small batch);
 //! `json` and `text` (the batch in nft's words); `skeleton` (the rest of the table); `seen` (who comes back where); `guard` (what pods may send);
 //! `policy` (whom they may speak to); `trace` (where a connection goes by all that); `index` and `dns::answer` (a question ->
-//! an answer); `dns::cache`; `ips` (addresses).
+//! an answer); `dns::cache`; `ips` (addresses); `bandwidth` (a pod -> its limits).
 //! Shells: `claims` (what others on this kernel have), `changes` (what the kernel tells of), `records`, `nft`, `passage`
 //! (through the firewalls of others), `netfilter` and over it `conntrack` and `counted`, `figures` and `histogram` (what there
-//! is to tell in numbers), `listeners`, `mutex`, `links`, `fabric`, `sysctl`, `dns`, `health`, `trouble` (what does not work),
+//! is to tell in numbers), `listeners`, `mutex`, `links`, `shaping`, `fabric`, `sysctl`, `dns`, `health`, `trouble` (what does not work),
 //! `preflight`, `removal`; and the loops `services`, `policies`, `announce` and `network`.
 //!
 //! Invariants:
@@ -24,6 +24,7 @@
 //! - Sockets are opened in the network namespace of the process, except for one per attached pod.
 
 mod announce;
+pub mod bandwidth;
 pub mod batch;
 pub mod changes;
 pub mod claims;
@@ -59,6 +60,7 @@ pub mod routes;
 pub mod ruleset;
 pub mod seen;
 pub mod services;
+pub mod shaping;
 pub mod skeleton;
 pub mod sysctl;
 pub mod text;
@@ -74,8 +76,9 @@ use std::{
 };
 
 use api::{family::OfFamily, health::Page};
-use client::{Client, policy::Direction};
+use client::{Client, object, policy::Direction};
 use futures_util::FutureExt;
+use k8s_openapi::api::core::v1::Pod;
 use tokio::{
     sync::watch,
     task::{JoinSet, spawn_blocking},
@@ -90,6 +93,7 @@ pub use api::{
 pub use crate::error::{Error, Result};
 use crate::{
     announce::Announcer,
+    bandwidth::Bandwidth,
     claims::{Claim, Extent, Held, Home},
     compile::Local,
     fabric::{Fabric, Realm},
@@ -215,8 +219,11 @@ impl Netdata {
         };
         let dns = dns::Server::start(config.cluster_dns, zone, Arc::clone(&index)).await?;
 
+        let addresses = Arc::new(Addresses { records: Records::open(&config.run_dir)?, allocator: Mutex::new(None) });
         let remembered = match network::remembered(&config) {
             Some(pods) => {
+                // First, as this removes the records of pods that are gone, and what has no record is deleted next.
+                addresses.load(pods)?;
                 network::take_over_former(&config, &links, pods).await?;
                 Some(network::set_up(&config, &links, pods).await?)
             }
@@ -249,7 +256,7 @@ impl Netdata {
                 .boxed(),
         );
         Ok(Netdata {
-            addresses: Arc::new(Addresses { records: Records::open(&config.run_dir)?, allocator: Mutex::new(None) }),
+            addresses,
             config,
             claim,
             links,
@@ -272,13 +279,16 @@ impl Netdata {
 
     /// Connects a pod's network namespace, given by a path that holds it, and says at which addresses. Asked again for the
     /// same pod and namespace it changes nothing. A node that has no pod network yet is waited for.
-    #[tracing::instrument(level = "debug", skip(self, netns))]
-    pub async fn attach(&self, netns: &Path, pod_uid: &str) -> Result<Dual<IpAddr>> {
+    #[tracing::instrument(level = "debug", skip_all, fields(pod_uid = object::uid(pod)))]
+    pub async fn attach(&self, netns: &Path, pod: &Pod) -> Result<Dual<IpAddr>> {
+        let (pod_uid, bandwidth) = (object::uid(pod), Bandwidth::of(pod)?);
         let network = self.network().await?;
         let ip = self.addresses.take(network.pods, netns, pod_uid)?;
         let link = network.pod_link(&self.config.names, ip, netns);
         let connected = async {
             self.links.connect_pod(&link).await?;
+            let ifb = self.config.names.pod_ifb(network.pods.first(), ip);
+            shaping::limit(&self.links, (&link.name, &ifb), bandwidth).await?;
             self.gate.pass(pod_uid, link.ips).await
         };
         if let Err(error) = connected.await {
@@ -312,6 +322,7 @@ impl Netdata {
             return Ok(());
         }
         let (links, addresses) = (Arc::clone(&self.links), Arc::clone(&self.addresses));
+        let ifb = place.map(|(network, ip)| self.config.names.pod_ifb(network.pods.first(), ip));
         let mut leaving = lock(&self.leaving);
         while leaving.try_join_next().is_some() {}
         leaving.spawn(async move {
@@ -320,8 +331,10 @@ impl Netdata {
                 Some((index, name)) => links.delete_index(index, &name).await,
                 None => Ok(()),
             };
-            let forgotten = match place {
-                Some((network, ip)) => links.forget(network.bridge, ips::all(network.pods, ip)).await,
+            let forgotten = match place.zip(ifb) {
+                Some(((network, ip), ifb)) => {
+                    links.delete(&ifb).await.and(links.forget(network.bridge, ips::all(network.pods, ip)).await)
+                }
                 None => Ok(()),
             };
             let freed = deleted.and(forgotten).and_then(|()| ip.map_or(Ok(()), |ip| addresses.free(ip)));

@@ -76,8 +76,16 @@ impl Names {
     /// The host's end of the link of the pod with this address. From the name alone the rules know whose packets may
     /// come by it.
     pub fn pod_link(&self, pods: Cidr, ip: IpAddr) -> String {
-        let number = pods.place_of(ip).unwrap_or_default() & 0xffff;
-        format!("{}{number:04x}", self.pod_link_prefix())
+        self.numbered(pods.place_of(ip).unwrap_or_default())
+    }
+
+    /// The ifb device that queues what this pod sends. A name has no room for another letter, so a bit tells it from the link.
+    pub fn pod_ifb(&self, pods: Cidr, ip: IpAddr) -> String {
+        self.numbered(pods.place_of(ip).unwrap_or_default() | 0x8000)
+    }
+
+    fn numbered(&self, number: u32) -> String {
+        format!("{}{:04x}", self.pod_link_prefix(), number & 0xffff)
     }
 }
 
@@ -137,6 +145,7 @@ mod tests {
         ];
         assert!(all.iter().all(|name| name.len() <= LONGEST && name.starts_with(LINK_PREFIX)), "{all:?}");
         assert_eq!(link(&a, 254), "mk81f2e3d4c00fe");
+        assert_eq!(a.pod_ifb(pods, [10, 244, 1, 254].into()), "mk81f2e3d4c80fe");
         // A rule for the links of one node matches neither another's nor a bridge.
         assert_eq!(all.iter().filter(|name| name.starts_with(&a.pod_link_prefix())).count(), 2);
         all.sort();

@@ -28,6 +28,7 @@ use crate::{
     nft,
     records::Records,
     routes::{self, Peer, Routes},
+    shaping,
     trouble::{Part, Troubles},
 };
 
@@ -237,6 +238,7 @@ pub async fn set_up(config: &Config, links: &Links, pods: Dual<Cidr>) -> Result<
             fabric::ensure_service_route(links, services, bridge, gateway).await?;
         }
     }
+    shaping::sweep(links, &config.names, pods, &Records::open(&config.run_dir)?).await?;
     let guard = protect(&config.names, pods).await;
     Ok(Network { pods, bridge, mtu, guard })
 }

@@ -10,7 +10,7 @@ use crate::{
     json::{self, NfFamily},
     links::Links,
     names::Names,
-    nft, passage,
+    nft, passage, shaping,
 };
 
 /// What has the node's id in its name, of these families.
@@ -26,6 +26,7 @@ pub async fn named(links: &Links, names: &Names, families: impl Iterator<Item = 
         tried.push(links.delete(names.vxlan(family)).await);
     }
     tried.push(links.delete_ports_of(bridge).await);
+    tried.push(shaping::remove(links, names).await);
     tried.push(links.delete(bridge).await);
     tried.into_iter().collect()
 }

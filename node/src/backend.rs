@@ -4,6 +4,7 @@
 use std::{net::IpAddr, path::PathBuf, pin::Pin, time::Duration};
 
 use futures_util::future::BoxFuture;
+use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
 use tokio::sync::{broadcast, watch};
 
@@ -143,7 +144,7 @@ impl ContainerRuntime for Runtime {
 /// The pod network; the error is a text for an event.
 pub trait PodNetwork: Send + Sync + 'static {
     /// The pod's addresses, the primary one first.
-    fn attach(&self, netns: PathBuf, pod_uid: String) -> Doing<'_, Vec<IpAddr>, String>;
+    fn attach<'a>(&'a self, netns: PathBuf, pod: &'a Pod) -> Doing<'a, Vec<IpAddr>, String>;
     /// Idempotent, and right also when the network namespace is gone.
     fn detach(&self, pod_uid: String) -> Doing<'_, (), String>;
     /// Where the node's pods have their addresses; none while that is not known.

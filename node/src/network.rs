@@ -8,6 +8,7 @@ use std::{
 };
 
 use client::Client;
+use k8s_openapi::api::core::v1::Pod;
 use netdata::{
     Cidr, Dual, Family, Netdata,
     claims::{self, Held, Home},
@@ -57,10 +58,10 @@ impl Network {
 }
 
 impl PodNetwork for Network {
-    fn attach(&self, netns: PathBuf, pod_uid: String) -> Doing<'_, Vec<IpAddr>, String> {
+    fn attach<'a>(&'a self, netns: PathBuf, pod: &'a Pod) -> Doing<'a, Vec<IpAddr>, String> {
         Box::pin(async move {
             let network = self.wait().await?;
-            let ips = network.attach(&netns, &pod_uid).await.map_err(|error| with_causes(&error))?;
+            let ips = network.attach(&netns, pod).await.map_err(|error| with_causes(&error))?;
             Ok(ips.iter().collect())
         })
     }

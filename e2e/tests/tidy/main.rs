@@ -86,6 +86,7 @@ const PURE: &[&str] = &[
     "netdata/src/announce/election.rs",
     "netdata/src/announce/packets.rs",
     "netdata/src/announce/plan.rs",
+    "netdata/src/bandwidth.rs",
     "netdata/src/batch.rs",
     "netdata/src/compile.rs",
     "netdata/src/dns/answer.rs",

@@ -1,5 +1,6 @@
 //! Real traffic through real rules: nodes, pods and a stranger, each in a network namespace of its own.
 
+mod bandwidth;
 mod clusters;
 mod families;
 mod flows;
@@ -127,8 +128,12 @@ impl Node {
     }
 
     fn attach_all(&self, netns: &Netns, uid: &str) -> Dual<IpAddr> {
-        let (netdata, path, uid) = (Arc::clone(self.netdata.as_ref().unwrap()), netns.path(), uid.to_owned());
-        self.host.on(async move { netdata.attach(&path, &uid).await.unwrap() })
+        self.attach_as(netns, json!({"uid": uid}))
+    }
+
+    fn attach_as(&self, netns: &Netns, metadata: serde_json::Value) -> Dual<IpAddr> {
+        let (path, pod) = (netns.path(), serde_json::from_value(json!({"metadata": metadata})).unwrap());
+        self.with(|netdata| async move { netdata.attach(&path, &pod).await.unwrap() })
     }
 
     fn with<T, F>(&self, f: impl FnOnce(Arc<Netdata>) -> F) -> T

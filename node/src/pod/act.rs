@@ -173,7 +173,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, remains: Remains) -> 
         let sandbox = in_turn(&context.permits.sandboxes, SANDBOX_TURN, context.runtime.create_sandbox(&spec)).await;
         match sandbox.map_err(|error| with_causes(&error))?.netns {
             Some(netns) => {
-                let ips = context.network.attach(netns, uid.to_owned()).await?;
+                let ips = context.network.attach(netns, &pod).await?;
                 match reachable(&context, &ips) {
                     true => Ok(ips),
                     false => Err(format!("the node has been given other pod addresses than {ips:?}")),

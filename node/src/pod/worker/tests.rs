@@ -265,7 +265,7 @@ impl ContainerRuntime for Double {
 struct Cable(watch::Sender<Option<Dual<Cidr>>>);
 
 impl PodNetwork for Cable {
-    fn attach(&self, _: PathBuf, _: String) -> Doing<'_, Vec<IpAddr>, String> {
+    fn attach<'a>(&'a self, _: PathBuf, _: &'a Pod) -> Doing<'a, Vec<IpAddr>, String> {
         let range = self.0.borrow().unwrap_or(FIRST.parse().expect("a range"));
         let ips: Vec<IpAddr> = range.iter().filter_map(|range| range.nth(9)).collect();
         Box::pin(async move { Ok(ips) })
