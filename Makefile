@@ -8,6 +8,7 @@ export LIBSECCOMP_LIB_PATH ?= $(LIBRARIES)
 # To link, and to route; then, what the tests' hosts, images and clients are made of.
 BUILD_PACKAGES := build-essential libseccomp-dev nftables
 TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
+TEST_PACKAGES += containernetworking-plugins iptables
 
 dev: release
 	./target/$(HOST)/release/minik8s dev

@@ -169,6 +169,8 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         // The agent reads it again when it joins, and says then why it cannot.
         (None, Ok(None) | Err(_)) => hostname().context("find the host's name: give --node-name")?,
     };
+    // `uninstall` runs the plugins too, from another directory.
+    let bin = flags.cni.cni_bin.iter().map(std::path::absolute).collect::<Result<_, _>>().context("--cni-bin")?;
     Ok(node::Config {
         join: Vec::new(),
         beside: None,
@@ -185,6 +187,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         pod_manifests: flags.pod_manifest_path,
         trusted_proxies: flags.ingress.ingress_trusted_proxies,
         has_access_log: flags.ingress.ingress_access_log,
+        cni: flags.cni.cni_conf.map(|conf| netdata::cni::Dirs { conf, bin }),
     })
 }
 

@@ -271,7 +271,7 @@ impl Server {
         }
         // What stands in the environment may be there for an agent.
         let of_node = "node_name node_ip kubelet_port node_label node_taint registries allowed_unsafe_sysctls \
-                       pod_manifest_path ingress_trusted_proxies ingress_access_log";
+                       pod_manifest_path ingress_trusted_proxies ingress_access_log cni_conf";
         match of_node.split(' ').find(|id| self.typed.iter().any(|typed| typed == id)) {
             Some(id) => {
                 let flag = id.replace('_', "-");
@@ -419,6 +419,7 @@ pub struct Node {
     pub pod_manifest_path: Option<PathBuf>,
     #[command(flatten)]
     pub ingress: agent::Ingress,
+    pub cni: agent::Cni,
 }
 
 #[derive(Args, Debug)]

@@ -69,7 +69,8 @@ pub struct Worker {
     pub node: String,
     pub host: Host,
     pub labels: Vec<String>,
-    flags: Vec<String>,
+    /// Further ones, for its next agent.
+    pub flags: Vec<String>,
     agent: Option<Child>,
 }
 

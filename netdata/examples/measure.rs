@@ -43,6 +43,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         cluster_cidr: "10.244.0.0/16".parse()?,
         service_cidr: "10.96.0.0/16".parse()?,
         cluster_dns: [10, 96, 0, 10].into(),
+        wiring: netdata::cni::Wiring::Bridge,
     };
     let mut ruleset = Ruleset::default();
     let started = Instant::now();

@@ -34,6 +34,8 @@ pub enum Error {
     #[error("the annotation {annotation} is {value:?}, and must be bits per second from 1k to 1P, such as 10M")]
     Bandwidth { annotation: &'static str, value: String },
     #[error("{0}")]
+    Cni(String),
+    #[error("{0}")]
     Clash(String),
     #[error("a thread that {task} ended early")]
     Thread { task: &'static str },

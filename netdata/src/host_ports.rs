@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::family::{Family, OfFamily};
-use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod};
+use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodSpec};
 
 use crate::{
     compile::Local,
@@ -27,14 +27,18 @@ pub fn pod(local: &Local, pod: &Pod) -> Option<Rules> {
     let family = local.pods.family();
     let ips = status.pod_ips.iter().flatten().map(|ip| &*ip.ip).chain(status.pod_ip.as_deref());
     let ip = ips.filter_map(|ip| ip.parse().ok()).find(|ip| Family::of(*ip) == family)?;
-    let stays = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
-    let sidecars = spec.init_containers.iter().flatten().filter(stays);
-    let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
-    let frontends: Vec<(Frontend, Load)> = ports.filter_map(|port| frontend(port, ip)).collect();
+    let frontends: Vec<(Frontend, Load)> = ports(spec).filter_map(|port| frontend(port, ip)).collect();
     if frontends.is_empty() {
         return None;
     }
     Some(Rules { frontends: frontends.into_iter().collect(), local: BTreeSet::from([ip]), ..Rules::default() })
+}
+
+/// Those of the containers that run as long as the pod.
+pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
+    let stays = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
+    let sidecars = spec.init_containers.iter().flatten().filter(stays);
+    spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten())
 }
 
 fn frontend(port: &ContainerPort, pod: IpAddr) -> Option<(Frontend, Load)> {

@@ -9,7 +9,7 @@
 //! Shells: `claims` (what others on this kernel have), `changes` (what the kernel tells of), `records`, `nft`, `passage`
 //! (through the firewalls of others), `netfilter` and over it `conntrack` and `counted`, `figures` and `histogram` (what there
 //! is to tell in numbers), `listeners`, `mutex`, `links`, `shaping`, `fabric`, `sysctl`, `dns`, `health`, `trouble` (what does not work),
-//! `preflight`, `removal`; and the loops `services`, `policies`, `announce` and `network`.
+//! `preflight`, `removal`; and the loops `services`, `policies`, `announce` and `network`. `cni` replaces `network` where plugins connect pods.
 //!
 //! Invariants:
 //! - Whatever this node has in the kernel has its id in its name, and clusters whose addresses would clash do not start
@@ -28,6 +28,7 @@ pub mod bandwidth;
 pub mod batch;
 pub mod changes;
 pub mod claims;
+pub mod cni;
 pub mod compile;
 pub mod conntrack;
 pub mod counted;
@@ -76,9 +77,9 @@ use std::{
 };
 
 use api::{family::OfFamily, health::Page};
-use client::{Client, object, policy::Direction};
+use client::{Cache, Client, object, policy::Direction};
 use futures_util::FutureExt;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::{
     sync::watch,
     task::{JoinSet, spawn_blocking},
@@ -95,6 +96,7 @@ use crate::{
     announce::Announcer,
     bandwidth::Bandwidth,
     claims::{Claim, Extent, Held, Home},
+    cni::{Attachments, Checked, Cni, Wiring},
     compile::Local,
     fabric::{Fabric, Realm},
     ips::Allocator,
@@ -129,6 +131,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Holds `network/`, which does not.
     pub run_dir: PathBuf,
+    /// With it CNI plugins connect pods, and the node has no bridge, routes or tunnels.
+    pub cni: Option<cni::Dirs>,
 }
 
 impl Config {
@@ -144,9 +148,13 @@ impl Config {
         }
     }
 
-    /// Whether this node has been here before.
+    /// Whether this node has been here before. The interfaces of plugins have pods' addresses, as if it had.
     pub fn home(&self) -> Home {
-        if network::remembered(self).is_some() { Home::Known } else { Home::New }
+        if self.cni.is_some() || network::remembered(self).is_some() { Home::Known } else { Home::New }
+    }
+
+    fn wiring(&self) -> Wiring {
+        if self.cni.is_some() { Wiring::Plugins } else { Wiring::Bridge }
     }
 
     /// Where a node remembered by itself how the host's settings were, when there could be one only.
@@ -167,7 +175,13 @@ impl Config {
     fn sides(&self) -> Vec<Side> {
         let side = |(cluster_cidr, service_cidr)| Side {
             local: Local { node_name: self.node_name.clone(), pods: cluster_cidr, cluster_dns: self.cluster_dns },
-            skeleton: Skeleton { names: self.names.clone(), cluster_cidr, service_cidr, cluster_dns: self.cluster_dns },
+            skeleton: Skeleton {
+                names: self.names.clone(),
+                cluster_cidr,
+                service_cidr,
+                cluster_dns: self.cluster_dns,
+                wiring: self.wiring(),
+            },
         };
         self.cluster_cidr.iter().zip(self.service_cidr.iter()).map(side).collect()
     }
@@ -181,6 +195,8 @@ pub struct Netdata {
     network: watch::Receiver<Option<Network>>,
     troubles: Troubles,
     addresses: Arc<Addresses>,
+    cni: Option<Arc<Cni>>,
+    nodes: Arc<Cache<Node>>,
     gate: Gate,
     services: Arc<Services>,
     policies: Arc<Policies>,
@@ -210,6 +226,7 @@ impl Netdata {
         let links = Arc::new(Links::open()?);
         claim.prepare_host(&config.former_memory(), config.cluster_cidr.families()).await?;
         links.ensure_host_address(config.cluster_dns).await?;
+        let cni = network::plugins(&config, &links).await?.map(Arc::new);
 
         let index = dns::Shared::default();
         let zone = dns::answer::Zone {
@@ -220,15 +237,7 @@ impl Netdata {
         let dns = dns::Server::start(config.cluster_dns, zone, Arc::clone(&index)).await?;
 
         let addresses = Arc::new(Addresses { records: Records::open(&config.run_dir)?, allocator: Mutex::new(None) });
-        let remembered = match network::remembered(&config) {
-            Some(pods) => {
-                // First, as this removes the records of pods that are gone, and what has no record is deleted next.
-                addresses.load(pods)?;
-                network::take_over_former(&config, &links, pods).await?;
-                Some(network::set_up(&config, &links, pods).await?)
-            }
-            None => None,
-        };
+        let remembered = if cni.is_none() { restore(&config, &links, &addresses).await? } else { None };
         let (network_sender, network) = watch::channel(remembered);
         let mut loops = JoinSet::new();
         let troubles = Troubles::default();
@@ -240,23 +249,27 @@ impl Netdata {
             index,
             network: network.clone(),
             troubles: troubles.clone(),
+            attachments: cni.is_some().then(|| Attachments::new(&config.data_dir)),
         };
         let services = Arc::new(Services::new(&client, settings));
         loops.spawn(Arc::clone(&services).run().boxed());
-        let (gate, own) = (Gate::default(), (config.names.clone(), &*config.node_name));
+        let (gate, own) = (Gate::default(), (config.names.clone(), config.wiring(), &*config.node_name));
         let families = config.cluster_cidr.families().collect();
         let policies = Arc::new(Policies::new(&client, own, families, (gate.clone(), troubles.clone())));
         loops.spawn(Arc::clone(&policies).run().boxed());
         let announcer = Arc::new(Announcer::new(&client, Arc::clone(&config), Arc::clone(&links), troubles.clone()));
         loops.spawn(Arc::clone(&announcer).run().boxed());
         loops.spawn(dns.follow(client.clone()).boxed());
-        loops.spawn(
-            Nodes::new(&client, Arc::clone(&config), Arc::clone(&links), (network_sender, troubles.clone()))
+        loops.spawn(match &cni {
+            Some(cni) => Arc::clone(cni).run(&client, troubles.clone()).boxed(),
+            None => Nodes::new(&client, Arc::clone(&config), Arc::clone(&links), (network_sender, troubles.clone()))
                 .run()
                 .boxed(),
-        );
+        });
         Ok(Netdata {
             addresses,
+            cni,
+            nodes: client.cache(),
             config,
             claim,
             links,
@@ -277,25 +290,50 @@ impl Netdata {
         &self.troubles
     }
 
-    /// Connects a pod's network namespace, given by a path that holds it, and says at which addresses. Asked again for the
-    /// same pod and namespace it changes nothing. A node that has no pod network yet is waited for.
+    /// Connects a pod's network namespace, given by a path that holds it, and says at which addresses.
     #[tracing::instrument(level = "debug", skip_all, fields(pod_uid = object::uid(pod)))]
     pub async fn attach(&self, netns: &Path, pod: &Pod) -> Result<Dual<IpAddr>> {
-        let (pod_uid, bandwidth) = (object::uid(pod), Bandwidth::of(pod)?);
-        let network = self.network().await?;
-        let ip = self.addresses.take(network.pods, netns, pod_uid)?;
-        let link = network.pod_link(&self.config.names, ip, netns);
-        let connected = async {
-            self.links.connect_pod(&link).await?;
-            let ifb = self.config.names.pod_ifb(network.pods.first(), ip);
-            shaping::limit(&self.links, (&link.name, &ifb), bandwidth).await?;
-            self.gate.pass(pod_uid, link.ips).await
+        let pod_uid = object::uid(pod);
+        let connect = async {
+            let ips = match &self.cni {
+                Some(cni) => {
+                    let ips = cni.add(pod, netns, network::ranges(&self.config, &self.nodes)?).await?;
+                    cni.lead_through_rules(&self.links, pod_uid).await.map(|()| ips)?
+                }
+                None => self.connect(netns, pod).await?,
+            };
+            self.gate.pass(pod_uid, ips).await.map(|()| ips)
         };
-        if let Err(error) = connected.await {
+        let connected = connect.await;
+        if connected.is_err() {
             self.detach(pod_uid).await?;
-            return Err(error);
         }
+        connected
+    }
+
+    /// Connects a pod to the bridge. Asked again for the same pod and namespace it changes nothing. A node that has no pod
+    /// network yet is waited for.
+    async fn connect(&self, netns: &Path, pod: &Pod) -> Result<Dual<IpAddr>> {
+        let bandwidth = Bandwidth::of(pod)?;
+        let network = self.network().await?;
+        let ip = self.addresses.take(network.pods, netns, object::uid(pod))?;
+        let link = network.pod_link(&self.config.names, ip, netns);
+        self.links.connect_pod(&link).await?;
+        let ifb = self.config.names.pod_ifb(network.pods.first(), ip);
+        shaping::limit(&self.links, (&link.name, &ifb), bandwidth).await?;
         Ok(link.ips)
+    }
+
+    /// How a pod stands that was found running. A node that has no pod network yet is waited for, however long.
+    pub async fn check(&self, pod_uid: &str) -> Checked {
+        if let Some(cni) = &self.cni {
+            return cni.check(pod_uid).await;
+        }
+        let network = self.network.clone().wait_for(Option::is_some).await.ok().and_then(|network| *network);
+        // What cannot be found out ends no pod.
+        let is_known = network.is_some_and(|network| self.addresses.load(network.pods).is_ok());
+        let has_none = self.addresses.lock().as_ref().is_some_and(|allocator| allocator.get(pod_uid).is_none());
+        if is_known && has_none { Checked::Unknown } else { Checked::Connected }
     }
 
     /// Gives a pod's address and link up; nothing when it has none. The link goes in the background, as the kernel
@@ -303,6 +341,9 @@ impl Netdata {
     #[tracing::instrument(level = "debug", skip(self))]
     pub async fn detach(&self, pod_uid: &str) -> Result<()> {
         self.gate.leave(pod_uid);
+        if let Some(cni) = &self.cni {
+            return cni.del(pod_uid).await;
+        }
         // Also before this agent's first attach: the address may be a former agent's.
         let network = *self.network.borrow();
         if let Some(network) = network {
@@ -390,7 +431,11 @@ impl Netdata {
         }
         let network = *self.network.borrow();
         let Some(Network { pods, .. }) = network else {
-            return Ok(Told::wrong("this node has no pod network yet".to_owned()));
+            let why = match self.config.wiring() {
+                Wiring::Bridge => "this node has no pod network yet",
+                Wiring::Plugins => "this node's pods are connected by CNI plugins, whose ways cannot be traced",
+            };
+            return Ok(Told::wrong(why.to_owned()));
         };
         let own = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
         let near = Fabric::local_links(&self.links).await?;
@@ -480,6 +525,15 @@ impl Addresses {
         }
         Ok(())
     }
+}
+
+/// Sets up the pod network that this node had last, if any.
+async fn restore(config: &Config, links: &Links, addresses: &Addresses) -> Result<Option<Network>> {
+    let Some(pods) = network::remembered(config) else { return Ok(None) };
+    // First, as this removes the records of pods that are gone, and what has no record is deleted next.
+    addresses.load(pods)?;
+    network::take_over_former(config, links, pods).await?;
+    network::set_up(config, links, pods).await.map(Some)
 }
 
 fn remove_dir(dir: &Path) -> Result<()> {

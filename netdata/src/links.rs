@@ -28,7 +28,7 @@ use rtnetlink::{
     packet_route::{
         AddressFamily,
         address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope},
-        link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkMessage},
+        link::{InfoData, InfoKind, InfoPortKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage},
         neighbour::{NeighbourAttribute, NeighbourMessage},
         route::{RouteAttribute, RouteScope},
     },
@@ -46,7 +46,7 @@ use crate::{
 pub const DEFAULT_MTU: u32 = 1500;
 
 /// A pod's end of its link.
-const POD_LINK: &str = "eth0";
+pub(crate) const POD_LINK: &str = "eth0";
 
 /// The loopback interface is the first in every namespace.
 const LOOPBACK: u32 = 1;
@@ -386,6 +386,23 @@ impl Links {
         self.handle.link().set_port(port).execute().await.map_err(Error::netlink("set up the bridge port", name))
     }
 
+    /// Has the IP rules see what is bridged to and from an interface, if it is a port of somebody else's bridge. Its pods are
+    /// one subnet: else the answer to a call through a service would go to the caller directly, untranslated.
+    pub async fn show_bridged(&self, port: &str) -> Result<()> {
+        let Some(bridge) = self.find(port).await?.as_ref().and_then(bridge_of) else { return Ok(()) };
+        sysctl::expect_bridge_netfilter();
+        let failed = || Error::netlink("set up the bridge of", port);
+        let shown = LinkMessageBuilder::<LinkBridge>::new_with_info_kind(InfoKind::Bridge).index(bridge);
+        let shown = shown.nf_call_iptables(true).nf_call_ip6tables(true).build();
+        self.handle.link().change(shown).execute().await.map_err(failed())?;
+        let bridge = self.handle.link().get().match_index(bridge).execute().try_next().await.map_err(failed())?;
+        // A promiscuous bridge turns packets round by itself, and would deliver them twice.
+        if bridge.is_some_and(|bridge| bridge.header.flags.contains(LinkFlags::Promisc)) {
+            return Ok(());
+        }
+        self.allow_hairpin(port).await
+    }
+
     async fn set_up_inside(&self, pod: &PodLink<'_>) -> Result<()> {
         let subject = || pod.netns.display().to_string();
         let lo = LinkMessageBuilder::<LinkUnspec>::new().index(LOOPBACK).up().build();
@@ -423,6 +440,14 @@ impl Drop for Links {
 
 fn mtu_in(link: &LinkMessage) -> Option<u32> {
     link.attributes.iter().find_map(|a| if let LinkAttribute::Mtu(mtu) = a { Some(*mtu) } else { None })
+}
+
+/// The bridge that an interface is a port of.
+fn bridge_of(link: &LinkMessage) -> Option<u32> {
+    let of_bridge = LinkInfo::PortKind(InfoPortKind::Bridge);
+    let is_port = link.attributes.iter().any(|a| matches!(a, LinkAttribute::LinkInfo(all) if all.contains(&of_bridge)));
+    let controller = |a: &LinkAttribute| if let LinkAttribute::Controller(index) = a { Some(*index) } else { None };
+    link.attributes.iter().find_map(controller).filter(|_| is_port)
 }
 
 /// Whether the kernel's answer was this errno.

@@ -19,6 +19,8 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     Config, changes,
+    claims::Kernel,
+    cni::{Attachments, Cni},
     error::{Error, Result},
     fabric::{self, Fabric, Realm},
     guard, ips,
@@ -27,6 +29,7 @@ use crate::{
     names::{FORMER, LINK_PREFIX, Names},
     nft,
     records::Records,
+    removal,
     routes::{self, Peer, Routes},
     shaping,
     trouble::{Part, Troubles},
@@ -139,13 +142,8 @@ impl Nodes {
     }
 
     async fn sync(&self, fabrics: &mut [Fabric], look: Look) -> Result<()> {
-        let own = self.nodes.get("", &self.config.node_name);
         // Without its node object this node keeps what it has: the object comes back, and pods are running.
-        let assigned = own.as_deref().and_then(routes::pod_cidrs);
-        // A node that joined before its cluster had another family knows only half of what that takes.
-        let is_known = |pods: &Cidr| self.config.cluster_cidr.get(pods.family()).is_some();
-        let assigned = assigned.and_then(|pods| Dual::of(pods.iter().filter(is_known)));
-        if let Some(pods) = assigned {
+        if let Some(pods) = assigned(&self.config, &self.nodes) {
             self.establish(pods).await?;
         }
         let Some(network) = *self.network.borrow() else { return Ok(()) };
@@ -227,6 +225,64 @@ enum Look {
 
 fn relevant(node: &Node) -> (Option<Dual<Cidr>>, [Option<Peer>; 2]) {
     (routes::pod_cidrs(node), [Family::V4, Family::V6].map(|family| routes::peer(node, family)))
+}
+
+/// The pod network that this node's object names.
+fn assigned(config: &Config, nodes: &Cache<Node>) -> Option<Dual<Cidr>> {
+    let pods = routes::pod_cidrs(&*nodes.get("", &config.node_name)?)?;
+    // A node that joined before its cluster had another family knows only half of what that takes.
+    Dual::of(pods.iter().filter(|pods| config.cluster_cidr.get(pods.family()).is_some()))
+}
+
+/// The same for CNI plugins, also while no server answers.
+pub fn ranges(config: &Config, nodes: &Cache<Node>) -> Result<Option<Dual<Cidr>>> {
+    match assigned(config, nodes) {
+        Some(pods) => remember(config, pods).map(|()| Some(pods)),
+        None => Ok(remembered(config)),
+    }
+}
+
+/// The node's CNI plugins, if it has any. What it had before its flags changed is taken away.
+pub async fn plugins(config: &Config, links: &Links) -> Result<Option<Cni>> {
+    let Some(dirs) = config.cni.clone() else { return take_from_plugins(config, links).await.map(|()| None) };
+    leave_to_plugins(config, links).await?;
+    Cni::open(dirs, config.cluster_cidr.families().collect(), Attachments::new(&config.data_dir)).map(Some)
+}
+
+/// Takes away the node's own network, if it had one before it had CNI plugins.
+async fn leave_to_plugins(config: &Config, links: &Links) -> Result<()> {
+    if links.index(&config.names.bridge).await?.is_none() {
+        return Ok(());
+    }
+    tracing::warn!("CNI plugins replace this node's own pod network (--cni-conf): its pods are made anew");
+    Records::open(&config.run_dir)?.clear()?;
+    for realm in config.realms() {
+        fabric::remove_all_routes(links, &realm).await?;
+    }
+    removal::bridge(links, &config.names).await
+}
+
+/// Takes the pods out of the network of CNI plugins, if the node had any before. Fails as long as an interface that those
+/// have left would draw pods' packets: it is not ours to delete.
+async fn take_from_plugins(config: &Config, links: &Links) -> Result<()> {
+    let attachments = Attachments::new(&config.data_dir);
+    if !attachments.exist() {
+        return Ok(());
+    }
+    if let Err(error) = attachments.del_all().await {
+        tracing::warn!(%error, "something of this node's pods stays with the CNI plugins that it had");
+    }
+    let is_left = |(link, ip, _): &&(String, IpAddr, Cidr)| {
+        !config.names.has_pods_address(link) && config.cluster_cidr.iter().any(|pods| pods.contains(*ip))
+    };
+    if let Some((link, ip, _)) = Kernel::look(links, std::iter::empty()).await?.addresses.iter().find(is_left) {
+        return Err(Error::Clash(format!(
+            "the CNI plugins that this node had have left {link} with the pod address {ip}: run `ip link delete {link}`, or \
+             give --cni-conf again"
+        )));
+    }
+    tracing::warn!("this node's own pod network replaces CNI plugins (no --cni-conf): its pods are made anew");
+    attachments.remove()
 }
 
 /// Makes the bridge, and sees to it that nothing is sent into it under a false name.

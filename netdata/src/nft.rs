@@ -79,14 +79,17 @@ pub async fn list_chain(chain: &str) -> Result<String> {
 
 /// Where the program is.
 pub fn program() -> Option<PathBuf> {
-    let path = env::var_os("PATH");
-    let dirs = path.iter().flat_map(env::split_paths);
-    find(dirs.chain(SBIN.map(PathBuf::from)))
+    find(program_dirs().into_iter(), "nft")
 }
 
-fn find(mut dirs: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {
+/// Where programs are looked for.
+pub(crate) fn program_dirs() -> Vec<PathBuf> {
+    env::var_os("PATH").iter().flat_map(env::split_paths).chain(SBIN.map(PathBuf::from)).collect()
+}
+
+pub(crate) fn find(mut dirs: impl Iterator<Item = PathBuf>, program: &str) -> Option<PathBuf> {
     dirs.find_map(|dir| {
-        let file = dir.join("nft");
+        let file = dir.join(program);
         let is_program = file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
         is_program.then_some(file)
     })
@@ -119,7 +122,7 @@ async fn run(arguments: &[&str], input: &[u8]) -> Result<Vec<u8>> {
     Err(Error::Nft { message: first_lines(&String::from_utf8_lossy(&output.stderr)) })
 }
 
-fn first_lines(text: &str) -> String {
+pub(crate) fn first_lines(text: &str) -> String {
     let short: String = text.trim().chars().take(ERROR_KEPT).collect();
     short.lines().map(str::trim).collect::<Vec<_>>().join(" | ")
 }
@@ -137,8 +140,8 @@ mod tests {
             std::fs::write(dir.join("nft"), "").expect("written");
             std::fs::set_permissions(dir.join("nft"), PermissionsExt::from_mode(mode)).expect("set");
         }
-        assert_eq!(find([none.clone(), text.clone()].into_iter()), None);
-        assert_eq!(find([none, text, good.clone()].into_iter()), Some(good.join("nft")));
+        assert_eq!(find([none.clone(), text.clone()].into_iter(), "nft"), None);
+        assert_eq!(find([none, text, good.clone()].into_iter(), "nft"), Some(good.join("nft")));
         std::fs::remove_dir_all(home).expect("removed");
     }
 

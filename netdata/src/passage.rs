@@ -220,6 +220,7 @@ table bridge filter {
             cluster_cidr: pods.parse().unwrap(),
             service_cidr: services.parse().unwrap(),
             cluster_dns: "10.96.0.10".parse().unwrap(),
+            wiring: crate::cni::Wiring::Bridge,
         }
     }
 

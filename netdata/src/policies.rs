@@ -21,7 +21,9 @@ use tokio::{
 
 use crate::{
     batch::Table,
-    changes, counted,
+    changes,
+    cni::Wiring,
+    counted,
     error::{Error, Result},
     mutex::lock,
     names::Names,
@@ -94,6 +96,7 @@ impl Gate {
 /// The loop that keeps them.
 pub struct Policies {
     names: Names,
+    wiring: Wiring,
     families: Vec<Family>,
     policies: Arc<Cache<NetworkPolicy>>,
     slices: Arc<Cache<EndpointSlice>>,
@@ -126,7 +129,7 @@ struct Changes {
 impl Policies {
     pub fn new(
         client: &Client,
-        (names, node): (Names, &str),
+        (names, wiring, node): (Names, Wiring, &str),
         families: Vec<Family>,
         (gate, troubles): (Gate, Troubles),
     ) -> Policies {
@@ -134,6 +137,7 @@ impl Policies {
         let on_node = ListParams::fields(format!("spec.nodeName={node}"));
         Policies {
             names,
+            wiring,
             families,
             policies: client.cache(),
             slices: client.cache(),
@@ -225,7 +229,8 @@ impl Policies {
             let come = *changes.come.borrow_and_update();
             self.gate.has_policies.send_replace(!self.policies.list().is_empty());
             let (policies, slices) = (self.policies.list(), self.slices.list());
-            let write = |family| policy::write((&self.names, family), &self.members(family), &policies, &slices);
+            let write =
+                |family| policy::write((&self.names, self.wiring, family), &self.members(family), &policies, &slices);
             let wanted: Vec<Written> = self.families.iter().copied().map(write).collect();
             if applied.as_ref() != Some(&wanted) {
                 let result = self.replace(&wanted).await;

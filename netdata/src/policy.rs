@@ -32,6 +32,7 @@ use k8s_openapi::{
 
 use crate::{
     batch::{Table, keyword},
+    cni::Wiring,
     frontend::Protocol,
     names::Names,
     text::address_type,
@@ -58,7 +59,7 @@ pub type Blame = (Direction, BTreeSet<Key>);
 
 /// What the policies make of the pods of this node.
 pub fn write(
-    (names, family): (&Names, Family),
+    (names, wiring, family): (&Names, Wiring, Family),
     members: &[Member],
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
@@ -77,7 +78,9 @@ pub fn write(
         .iter()
         .map(|((direction, asked, _), number)| (counter(*direction, *number), (*direction, asked.clone())));
     let counters = counters.collect();
-    let script = if rules.verdicts.is_empty() { old } else { old + &rules.text(table, &names.bridge) };
+    // The interfaces of plugins are not known: there a pod is told by its address alone.
+    let bridge = (wiring == Wiring::Bridge).then_some(&*names.bridge);
+    let script = if rules.verdicts.is_empty() { old } else { old + &rules.text(table, bridge) };
     Written { script, counters }
 }
 
@@ -344,7 +347,7 @@ impl<'s> Rules<'s> {
         }
     }
 
-    fn text(&self, table: Table<'_>, bridge: &str) -> String {
+    fn text(&self, table: Table<'_>, bridge: Option<&str>) -> String {
         let (ip, address) = (keyword(table.family), address_type(table.family));
         let mut out = format!("table {table} {{\n");
         let own: BTreeSet<IpAddr> = self.verdicts.keys().map(|(_, ip)| *ip).collect();
@@ -372,7 +375,8 @@ impl<'s> Rules<'s> {
             }
             let key = if direction == Direction::In { "daddr" } else { "saddr" };
             let _ = writeln!(out, "  map {map} {{ type {address} : verdict; elements = {{ {verdicts} }} }}");
-            let _ = writeln!(asked, "    {link} \"{bridge}\" {ip} {key} vmap @{map}");
+            let by = bridge.map_or_else(String::new, |bridge| format!("{link} \"{bridge}\" "));
+            let _ = writeln!(asked, "    {by}{ip} {key} vmap @{map}");
         }
         let _ = write!(
             out,
@@ -454,7 +458,7 @@ mod tests {
         let policy = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
         let policies = [Arc::new(serde_json::from_value(policy).unwrap())];
         let members = [member(2, json!({"a": "b"})), member(3, json!({"a": "b"})), member(4, json!({}))];
-        write((&Names::new("0000000a"), Family::V4), &members, &policies, slices).script
+        write((&Names::new("0000000a"), Wiring::Bridge, Family::V4), &members, &policies, slices).script
     }
 
     #[test]
@@ -547,7 +551,7 @@ table ip6 minik8s-0000000a-policies {
   }
 }
 ";
-        let written = write((&Names::new("0000000a"), Family::V6), &[member], &[policy], &slices);
+        let written = write((&Names::new("0000000a"), Wiring::Bridge, Family::V6), &[member], &[policy], &slices);
         assert_eq!(written.script, expected);
         let blame = (Direction::In, BTreeSet::from([Key::new("n", "p")]));
         assert_eq!(written.counters, BTreeMap::from([("entering-0".to_owned(), blame)]));

@@ -18,6 +18,7 @@ use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkVeth, LinkVxlan};
 
 use crate::{
     claims,
+    cni::Wiring,
     error::{Error, Result},
     guard,
     links::Links,
@@ -110,6 +111,7 @@ impl Trial {
             cluster_cidr: range(cluster, family.share() - 8),
             service_cidr,
             cluster_dns: service_cidr.nth(10).unwrap_or(services),
+            wiring: Wiring::Bridge,
         };
         // As few addresses as can be: it is about the kinds of rules.
         let pods = range(cluster, family.bits() - 2);

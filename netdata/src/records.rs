@@ -63,6 +63,11 @@ impl Records {
         }
     }
 
+    /// Forgets all. A pod that is made anew in another network has its namespace at the same path, and would seem to be here.
+    pub fn clear(self) -> Result<()> {
+        fs::remove_dir_all(&self.dir).map_err(Error::file("remove", &self.dir))
+    }
+
     /// An allocator with the addresses whose pods still have their network namespace; the other files are removed.
     pub fn restore(&self, pods: Dual<Cidr>) -> Result<Allocator> {
         let mut allocator = Allocator::new(pods);
@@ -84,7 +89,7 @@ impl Records {
 }
 
 /// Whether a namespace is mounted there. The empty file on which it was mounted stays behind when it goes.
-fn is_netns(path: &Path) -> bool {
+pub(crate) fn is_netns(path: &Path) -> bool {
     statfs(path).is_ok_and(|stat| stat.filesystem_type() == NSFS)
 }
 

@@ -15,16 +15,22 @@ use crate::{
 
 /// What has the node's id in its name, of these families.
 pub async fn named(links: &Links, names: &Names, families: impl Iterator<Item = Family>) -> Result<()> {
-    let Names { table, bridge, .. } = names;
-    // A kernel without rules for bridges has no such table.
-    let _ = nft::apply_typed(&json::delete_table(NfFamily::Bridge, table)).await;
     let mut tried = vec![passage::close(names).await];
     for family in families {
         let tables = json::nf_family(family);
-        tried.push(nft::apply_typed(&json::delete_table(tables, table)).await);
+        tried.push(nft::apply_typed(&json::delete_table(tables, &names.table)).await);
         tried.push(nft::apply_typed(&json::delete_table(tables, &names.policies())).await);
-        tried.push(links.delete(names.vxlan(family)).await);
     }
+    tried.push(bridge(links, names).await);
+    tried.into_iter().collect()
+}
+
+/// The bridge with its rules, the pods' links and the tunnels. The bridge is the last, as it tells whether this is done.
+pub async fn bridge(links: &Links, names: &Names) -> Result<()> {
+    let Names { table, bridge, .. } = names;
+    // A kernel without rules for bridges has no such table.
+    let _ = nft::apply_typed(&json::delete_table(NfFamily::Bridge, table)).await;
+    let mut tried = vec![links.delete(&names.vxlan).await, links.delete(&names.vxlan6).await];
     tried.push(links.delete_ports_of(bridge).await);
     tried.push(shaping::remove(links, names).await);
     tried.push(links.delete(bridge).await);

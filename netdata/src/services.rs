@@ -30,6 +30,7 @@ use tokio::{
 use crate::{
     batch::{Batch, Table, keyword},
     changes,
+    cni::Attachments,
     compile::{self, Local},
     conntrack,
     dns::Shared,
@@ -80,6 +81,8 @@ pub struct Settings {
     pub index: Shared,
     pub network: watch::Receiver<Option<Network>>,
     pub troubles: Troubles,
+    /// Of a node with CNI plugins, which may see to host ports themselves.
+    pub attachments: Option<Attachments>,
 }
 
 /// What the loop is told of.
@@ -473,7 +476,12 @@ impl Services {
                 let index = index?;
                 Some(compile::service(local, zone, index.service(key)?, &index.slices(key)))
             }
-            Owner::Pod(key) => host_ports::pod(local, &*self.pods.by_key(key)?),
+            Owner::Pod(key) => {
+                let pod = self.pods.by_key(key)?;
+                let are_mapped =
+                    || self.settings.attachments.as_ref().is_some_and(|all| all.map_ports(object::uid(&*pod)));
+                host_ports::pod(local, &pod).filter(|_| !are_mapped())
+            }
         }
     }
 
@@ -587,12 +595,14 @@ mod tests {
                     cluster_cidr: pods,
                     service_cidr: cidr("10.96.0.0/16"),
                     cluster_dns,
+                    wiring: crate::cni::Wiring::Bridge,
                 },
             }],
             renamed: PathBuf::new(),
             index: Shared::default(),
             network: watch::channel(None).1,
             troubles: Troubles::default(),
+            attachments: None,
         };
         let nothing = Applied::nothing(&settings.sides);
         let services = Services::new(&Client::new(Silent), settings);

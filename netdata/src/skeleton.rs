@@ -12,6 +12,7 @@ use api::{
 
 use crate::{
     batch::{BARRED, BEYOND, CALLED, HAIRPIN, POOLED, REFUSE, SILENT, Table, keyword},
+    cni::Wiring,
     frontend::Face,
     names::{FORMER, Names},
     ruleset::Ruleset,
@@ -26,6 +27,7 @@ pub struct Skeleton {
     pub service_cidr: Cidr,
     /// Of either family.
     pub cluster_dns: IpAddr,
+    pub wiring: Wiring,
 }
 
 impl Skeleton {
@@ -70,7 +72,7 @@ fn words(family: Family) -> (&'static str, &'static str, &'static str) {
 }
 
 fn declare(skeleton: &Skeleton) -> String {
-    let Skeleton { names, cluster_cidr, service_cidr, cluster_dns } = skeleton;
+    let Skeleton { names, cluster_cidr, service_cidr, cluster_dns, wiring } = skeleton;
     let (table, bridge) = (skeleton.table(), &names.bridge);
     let (ip, address, vxlan) = (keyword(table.family), address_type(table.family), names.vxlan(table.family));
     let (loopback, multicast, icmp) = words(table.family);
@@ -93,6 +95,15 @@ fn declare(skeleton: &Skeleton) -> String {
     let past = unanswered.into_iter().chain(dns.as_ref().map(|dns| format!("daddr {dns}")));
     let past: String = past.map(|past| format!("    {ip} {past} return\n")).collect();
     let but_dns = dns.as_ref().map_or_else(String::new, |dns| format!("{ip} daddr != {dns} "));
+    let of_pods = match wiring {
+        Wiring::Bridge => format!(
+            "oifname \"{bridge}\" return
+    {ip} saddr {cluster_cidr} {ip} daddr != {cluster_cidr} {ip} daddr != {multicast} masquerade fully-random"
+        ),
+        // Their interfaces are not known, so this node's endpoints are told by their addresses. What pods send out of the
+        // cluster is the plugins' business.
+        Wiring::Plugins => format!("{ip} daddr . {ip} daddr @{HAIRPIN} return"),
+    };
     // `services` is asked in both hooks: what arrives, and what this host itself sends.
     //
     // A caller within the cluster (a pod, or this host) is never asked for its policy towards outsiders.
@@ -182,8 +193,7 @@ fn declare(skeleton: &Skeleton) -> String {
     oifname \"lo\" return
     {ip} saddr {loopback} masquerade fully-random
     ct status dnat {ip} saddr . {ip} daddr @{HAIRPIN} masquerade
-    oifname \"{bridge}\" return
-    {ip} saddr {cluster_cidr} {ip} daddr != {cluster_cidr} {ip} daddr != {multicast} masquerade fully-random
+    {of_pods}
     ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr {cluster_cidr} masquerade fully-random
     ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr @{BEYOND} masquerade fully-random
   }}

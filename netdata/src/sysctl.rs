@@ -1,6 +1,6 @@
 //! Kernel settings that routing needs, and their way back.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, fs, path::Path, sync::Once};
 
 use api::family::Family;
 
@@ -106,6 +106,19 @@ pub fn prepare_bridge(bridge: &str, mut families: impl Iterator<Item = Family>) 
         set_if_can(&format!("net/ipv6/conf/{bridge}/disable_ipv6"), "1");
     }
     loose(bridge)
+}
+
+/// Says once if the kernel cannot show bridged packets to the IP rules.
+pub fn expect_bridge_netfilter() {
+    static TOLD: Once = Once::new();
+    if read("net/bridge/bridge-nf-call-iptables").is_none() {
+        TOLD.call_once(|| {
+            tracing::warn!(
+                "between pods on the CNI plugins' bridge, services do not work and network policies do not hold: run \
+                 `modprobe br_netfilter`"
+            );
+        });
+    }
 }
 
 /// The namespace of a pod, for a thread that is in it.

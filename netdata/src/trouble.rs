@@ -18,6 +18,7 @@ pub enum Part {
     Routes,
     Passage,
     Announcements,
+    Plugins,
 }
 
 impl Part {
@@ -28,7 +29,13 @@ impl Part {
             Part::Routes => "the routes to other nodes' pods",
             Part::Passage => "pods' ways through this machine's other firewalls",
             Part::Announcements => "announcements of load balancers' addresses",
+            Part::Plugins => "CNI plugins",
         }
+    }
+
+    /// After how many failures in a row it does not work. A configuration is not missing by chance.
+    fn broken_after(self) -> u32 {
+        if self == Part::Plugins { 1 } else { BROKEN }
     }
 }
 
@@ -66,7 +73,7 @@ impl Troubles {
     pub fn broken(&self) -> Option<String> {
         let now = self.now.borrow();
         let counts = |part: &Part| !matches!(part, Part::Policies | Part::Passage | Part::Announcements);
-        let broken = now.iter().filter(|(part, trouble)| trouble.times >= BROKEN && counts(part));
+        let broken = now.iter().filter(|(part, trouble)| trouble.times >= part.broken_after() && counts(part));
         let all: Vec<String> = broken.map(|(part, t)| format!("{} do not work: {}", part.name(), t.message)).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }

@@ -200,7 +200,7 @@ impl Agent {
                 None => self.claim.release().await,
             }
         };
-        for left in uninstall::clear(&self.runtime, &self.paths, &self.config.run_dir, network).await {
+        for left in uninstall::clear(&self.runtime, &self.config.data_dir, &self.config.run_dir, network).await {
             tracing::error!("{left}");
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use netdata::{Cidr, Dual};
+use netdata::{Cidr, Dual, cni};
 
 use crate::group;
 
@@ -35,6 +35,8 @@ pub struct Config {
     pub trusted_proxies: Vec<Cidr>,
     /// Whether requests to ingresses and gateways are logged, to the standard output.
     pub has_access_log: bool,
+    /// With it CNI plugins connect pods, in place of the node's own network.
+    pub cni: Option<cni::Dirs>,
 }
 
 impl Config {

@@ -8,10 +8,12 @@ use std::{
 };
 
 use client::Client;
+use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{
     Cidr, Dual, Family, Netdata,
     claims::{self, Held, Home},
+    cni::Checked,
 };
 use tokio::sync::watch;
 
@@ -73,6 +75,17 @@ impl PodNetwork for Network {
         })
     }
 
+    fn check<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, Checked> {
+        Box::pin(async move {
+            let network = self.up.clone().wait_for(Option::is_some).await.ok().and_then(|up| up.clone());
+            match network {
+                Some(network) => network.check(pod_uid).await,
+                // The agent is at its end.
+                None => Checked::Connected,
+            }
+        })
+    }
+
     fn range(&self) -> watch::Receiver<Option<Dual<Cidr>>> {
         self.range.clone()
     }
@@ -128,6 +141,7 @@ pub fn settings(
         cluster_dns: cluster.cluster_dns,
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
+        cni: config.cni.clone(),
     })
 }
 

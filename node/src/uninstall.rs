@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use netdata::{Netdata, claims::Home};
+use netdata::{Netdata, claims::Home, cni::Attachments};
 
 use crate::{
     Config, Error,
@@ -100,7 +100,7 @@ impl Installed {
         // Which addresses it had does not matter for what it leaves.
         let settings = network::settings(&config, None, &identity.cluster, &own.id)?;
         let claim = network::claim(&settings, Home::Left).await?;
-        let left = clear(&runtime, &paths, &self.run_dir, Netdata::remove(&settings, &claim)).await;
+        let left = clear(&runtime, &self.data_dir, &self.run_dir, Netdata::remove(&settings, &claim)).await;
         match &left[..] {
             [] => Ok(Some(node_name)),
             left => Err(Error::Left(left.join("; "))),
@@ -112,11 +112,15 @@ impl Installed {
 /// Goes on past what fails, and tells all of that.
 pub async fn clear(
     runtime: &Runtime,
-    paths: &Paths,
+    data_dir: &Path,
     run_dir: &Path,
     network: impl Future<Output = netdata::Result<()>>,
 ) -> Vec<String> {
-    let mut left = Vec::new();
+    let (paths, mut left) = (Paths::new(data_dir), Vec::new());
+    // While the pods' namespaces are there: plugins look into them for what they have to undo.
+    if let Err(error) = Attachments::new(data_dir).del_all().await {
+        left.push(format!("something of pods stays with the CNI plugins: {}", with_causes(&error)));
+    }
     let sandboxes = runtime.sandboxes().await.unwrap_or_else(|error| {
         left.push(format!("the node's pods cannot be listed: {}", with_causes(&error)));
         Vec::new()

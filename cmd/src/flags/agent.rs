@@ -1,5 +1,7 @@
 //! The flags of a node that joins a cluster.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use client::ingress::source_range;
 use netdata::Cidr;
@@ -38,4 +40,16 @@ pub struct Ingress {
     /// Write a line for each request to an ingress or a gateway to the standard output.
     #[arg(long, env = "MINIK8S_INGRESS_ACCESS_LOG")]
     pub ingress_access_log: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Cni {
+    /// Let CNI plugins connect pods, in place of the built-in network: by the first configuration in this directory, which is
+    /// usually /etc/cni/net.d.
+    #[arg(long, env = "MINIK8S_CNI_CONF", value_name = "DIR")]
+    pub cni_conf: Option<PathBuf>,
+    /// Where the plugins of --cni-conf are.
+    #[arg(long, env = "MINIK8S_CNI_BIN", value_name = "DIR", value_delimiter = ',', requires = "cni_conf")]
+    #[arg(default_value = "/opt/cni/bin,/usr/lib/cni")]
+    pub cni_bin: Vec<PathBuf>,
 }

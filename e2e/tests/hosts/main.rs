@@ -4,6 +4,7 @@ mod answers;
 mod bad_input;
 mod client_go;
 mod clusters;
+mod cni;
 mod encryption;
 mod families;
 mod faults;

@@ -88,6 +88,8 @@ const PURE: &[&str] = &[
     "netdata/src/announce/plan.rs",
     "netdata/src/bandwidth.rs",
     "netdata/src/batch.rs",
+    "netdata/src/cni/calls.rs",
+    "netdata/src/cni/network.rs",
     "netdata/src/compile.rs",
     "netdata/src/dns/answer.rs",
     "netdata/src/dns/cache.rs",

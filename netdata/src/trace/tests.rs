@@ -34,6 +34,7 @@ impl World {
             cluster_cidr: cidr("10.244.0.0/16"),
             service_cidr: cidr("10.96.0.0/16"),
             cluster_dns: ip("10.96.0.10"),
+            wiring: crate::cni::Wiring::Bridge,
         };
         let nodes = [("192.168.1.2", "b"), ("192.168.9.3", "c")];
         let nodes = nodes.map(|(at, name)| (ip(at), name.to_owned())).into();

@@ -99,6 +99,7 @@ impl Node {
             cluster_dns: service_cidr.first().nth(10).unwrap(),
             data_dir: self.dir.join("data"),
             run_dir: self.dir.join("run"),
+            cni: None,
         }
     }
 

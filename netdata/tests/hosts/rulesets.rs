@@ -98,6 +98,7 @@ fn changes_as_values_lead_where_a_whole_table_as_text_leads() {
             cluster_cidr: pods.parse().unwrap(),
             service_cidr: services,
             cluster_dns: services.nth(10).unwrap(),
+            wiring: netdata::cni::Wiring::Bridge,
         };
         lead_where_a_whole_table_leads(family, &skeleton);
     }

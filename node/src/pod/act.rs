@@ -190,9 +190,10 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, remains: Remains) -> 
     Outcome::Sandbox(result)
 }
 
-async fn clear(context: &Context, uid: &str) -> Result<(), String> {
-    context.runtime.remove_sandbox(uid).await.map_err(|error| with_causes(&error))?;
-    context.network.detach(uid.to_owned()).await
+/// The network is first, as CNI plugins look into the pod's namespace for what they have to undo.
+pub async fn clear(context: &Context, uid: &str) -> Result<(), String> {
+    let detached = context.network.detach(uid.to_owned()).await;
+    context.runtime.remove_sandbox(uid).await.map_err(|error| with_causes(&error)).and(detached)
 }
 
 /// Takes from the machine what it has for a pod.
@@ -540,27 +541,9 @@ pub async fn resize(context: Arc<Context>, pod: Arc<Pod>, change: Change) -> Out
 }
 
 /// Whether the cluster knows the way to these addresses: they are among those that the node has.
-fn reachable(context: &Context, ips: &[IpAddr]) -> bool {
+pub fn reachable(context: &Context, ips: &[IpAddr]) -> bool {
     let range = *context.network.range().borrow();
     range.is_none_or(|range| ips.iter().all(|ip| range.iter().any(|range| range.contains(*ip))))
-}
-
-/// Whether a sandbox is lost: not yet if only the runtime is silent, but if its address leads to another node or nowhere.
-pub async fn check(context: Arc<Context>, pod: Arc<Pod>, ips: Vec<IpAddr>) -> Outcome {
-    let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
-    if !host_network && !reachable(&context, &ips) {
-        let message = "The node has been given other pod addresses: the pod's sandbox is made anew".to_owned();
-        context.events.pod(&pod, None, Note::normal("SandboxChanged", message));
-        return Outcome::Checked { alive: false };
-    }
-    let alive = match context.runtime.sandboxes().await {
-        Ok(all) => all.iter().any(|s| s.uid == uid(&pod) && s.state == runtime::SandboxState::Ready),
-        Err(error) => {
-            tracing::warn!(pod = uid(&pod), error = with_causes(&error), "the pod's sandbox cannot be looked for");
-            true
-        }
-    };
-    Outcome::Checked { alive }
 }
 
 /// What the runtime has of the pod, with the last words of containers that have ended.

@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use super::{
+    act,
     admission::{Refusal, Room},
     checkpoint,
     grant::{self, Claim},
@@ -289,11 +290,10 @@ impl Manager {
 }
 
 async fn remove_orphan(context: &Context, uid: &str) -> Result<(), String> {
-    let removed = context.runtime.remove_sandbox(uid).await;
-    let detached = context.network.detach(uid.to_owned()).await;
+    let cleared = act::clear(context, uid).await;
     let released = context.devices.release(uid).await;
     let unmounted = csi::release(&context.drivers, uid).await;
-    removed.map_err(|error| with_causes(&error)).and(detached).and(released).and(unmounted)?;
+    cleared.and(released).and(unmounted)?;
     let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
     let files = tokio::task::spawn_blocking(move || crate::volumes::remove(&dir)).await;
     files.map_err(|error| error.to_string())?.map_err(|error| format!("remove its files: {error}"))

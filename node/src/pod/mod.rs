@@ -8,7 +8,7 @@
 //! - [`usage`]: pure: what it may take of the disk
 //! - [`recall`]: pure: what is known after a restart of the agent
 //! - [`credentials`], pure: what opens a registry
-//! - [`worker`]: the task that looks, plans and acts, with [`act`], [`fetch`], [`trust`] and [`pull`],
+//! - [`worker`]: the task that looks, plans and acts, with [`act`], [`check`], [`fetch`], [`trust`] and [`pull`],
 //!   [`fold`] and [`tell`]; [`clock`] says when the wall clock was set
 //! - [`checkpoint`]: what is kept on disk for a start without the API
 //! - [`manager`]: which pods have a worker
@@ -24,6 +24,7 @@ pub mod usage;
 pub mod world;
 
 mod act;
+mod check;
 pub(crate) mod checkpoint;
 mod clock;
 mod credentials;

@@ -20,7 +20,7 @@ use tokio::{
 use super::{
     act::{self, Outcome, Remains, Start, Stop, uid, until},
     admission::Refusal,
-    checkpoint,
+    check, checkpoint,
     clock::WallClock,
     fetch,
     grant::is_same,
@@ -149,6 +149,9 @@ pub async fn run(context: Arc<Context>, origin: Origin, mut wanted: watch::Recei
     };
     let mut worker = Worker::new(context, origin, &found, signals, reports);
     worker.remove_unstarted().await;
+    if worker.world.sandbox == Step::Done {
+        worker.task(check::network(Arc::clone(&worker.context), Arc::clone(&worker.pod)));
+    }
     let mut rest = worker.context.rests.of(&worker.pod);
     loop {
         if let Some(step) = worker.clock.step() {
@@ -320,7 +323,7 @@ impl Worker {
             // A shim that this worker itself has ended is no loss; whether another is one, the runtime says.
             let lost = self.signals.lost.swap(false, Ordering::AcqRel);
             if lost && self.world.sandbox == Step::Done && self.world.teardown == Step::Idle {
-                self.task(act::check(Arc::clone(&self.context), Arc::clone(&self.pod), self.world.ips.clone()));
+                self.task(check::sandbox(Arc::clone(&self.context), Arc::clone(&self.pod), self.world.ips.clone()));
             }
             if let Some(why) = self.signals.evicted.get() {
                 self.world.breach = Some(why.clone());

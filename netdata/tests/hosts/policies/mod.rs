@@ -109,7 +109,7 @@ fn rules_let_through_what_the_documentation_allows() {
         let scripts = [Family::V4, Family::V6].map(|family| {
             let member = |(party, pod): (usize, &Arc<_>)| Member { ip: world.ip(party, family), pod: Arc::clone(pod) };
             let members: Vec<Member> = pods.iter().enumerate().map(member).collect();
-            policy::write((&names, family), &members, &policies, &slices).script
+            policy::write((&names, netdata::cni::Wiring::Bridge, family), &members, &policies, &slices).script
         });
         let [v4, v6] = scripts.each_ref().map(|script| Rules::read(script));
         for call in world.calls() {

@@ -32,6 +32,7 @@ use crate::{
         Resources, RuntimeChange, RuntimeEvent, Sandbox, SandboxSpec,
     },
 };
+mod cable;
 mod growth;
 mod remains;
 mod secrets;
@@ -261,25 +262,6 @@ impl ContainerRuntime for Double {
     }
 }
 
-/// A network whose addresses may change.
-struct Cable(watch::Sender<Option<Dual<Cidr>>>);
-
-impl PodNetwork for Cable {
-    fn attach<'a>(&'a self, _: PathBuf, _: &'a Pod) -> Doing<'a, Vec<IpAddr>, String> {
-        let range = self.0.borrow().unwrap_or(FIRST.parse().expect("a range"));
-        let ips: Vec<IpAddr> = range.iter().filter_map(|range| range.nth(9)).collect();
-        Box::pin(async move { Ok(ips) })
-    }
-
-    fn detach(&self, _: String) -> Doing<'_, (), String> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn range(&self) -> watch::Receiver<Option<Dual<Cidr>>> {
-        self.0.subscribe()
-    }
-}
-
 /// An API that keeps the last status of the pod, and whether it was deleted.
 #[derive(Clone, Default)]
 struct Api(Arc<ApiState>);
@@ -367,7 +349,7 @@ fn context(runtime: &Arc<Double>, api: &Api, range: &watch::Sender<Option<Dual<C
         services: client.cache(),
         client,
         runtime: Arc::clone(runtime) as Arc<dyn ContainerRuntime>,
-        network: Arc::new(Cable(range.clone())),
+        network: Arc::new(cable::Cable(range.clone())),
         events: Events::new(recorder),
         paths: Paths::new(home),
         node: crate::env::NodeView { ips: vec!["192.0.2.1".to_owned()], ..Default::default() },

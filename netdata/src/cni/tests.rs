@@ -1,0 +1,233 @@
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::json;
+
+use super::{
+    calls::{Call, Verb},
+    *,
+};
+
+/// Any namespace will do for plugins that do nothing to it.
+const NETNS: &str = "/proc/self/ns/net";
+
+fn network(whole: &Value) -> std::result::Result<Network, String> {
+    Network::parse(whole.to_string().as_bytes())
+}
+
+fn pod(uid: &str) -> Pod {
+    let ports = json!([{"containerPort": 53, "hostPort": 5353, "protocol": "UDP"}, {"containerPort": 80}]);
+    let annotations = json!({"kubernetes.io/egress-bandwidth": "1M"});
+    let metadata = json!({"name": "p", "namespace": "ns", "uid": uid, "annotations": annotations});
+    let spec = json!({"containers": [{"name": "c", "ports": ports}]});
+    serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+}
+
+fn attachment(whole: &Value) -> Result<Attachment> {
+    let ranges = "10.244.1.0/24,fd00::/64".parse().ok();
+    Attachment::new((network(whole).unwrap(), &[]), &pod("u"), Path::new("/ns"), ranges)
+}
+
+#[test]
+fn a_wrong_configuration_names_its_field() {
+    for (whole, told) in [
+        (json!({"cniVersion": "1.0.0", "type": "a"}), "it has no name"),
+        (json!([]), "it has no name"),
+        (json!({"name": "n", "type": "a"}), "cniVersion is null, and must be 0.3.0 to 1.1.0"),
+        (json!({"name": "n", "cniVersion": "0.2.0"}), "cniVersion is \"0.2.0\", and must be 0.3.0 to 1.1.0"),
+        (json!({"name": "n", "cniVersion": "1.0.0"}), "a plugin is wrong: missing field `type`"),
+        (json!({"name": "n", "cniVersion": "1.0.0", "plugins": []}), "plugins must list one at least"),
+        (
+            json!({"name": "n", "cniVersion": "1.0.0", "plugins": [{"type": "../sh"}]}),
+            "a plugin's type is \"../sh\", and must be the name of a program",
+        ),
+    ] {
+        assert_eq!(network(&whole), Err(told.to_owned()), "{whole}");
+    }
+}
+
+#[test]
+fn each_plugin_is_told_what_it_has_a_capability_for() {
+    let whole = json!({"name": "n", "cniVersion": "1.0.0", "plugins": [
+        {"type": "a", "mtu": 1400, "runtimeConfig": 7, "capabilities": {"ipRanges": true, "bandwidth": false}},
+        {"type": "b", "capabilities": {"portMappings": true, "bandwidth": true, "mac": true}}]});
+    let (attachment, before) = (attachment(&whole).unwrap(), json!({"ips": []}));
+    let call = |program: &str, input| Call {
+        verb: Verb::Add,
+        program: program.to_owned(),
+        environment: [
+            ("CNI_CONTAINERID", "u"),
+            ("CNI_NETNS", "/ns"),
+            ("CNI_IFNAME", "eth0"),
+            (
+                "CNI_ARGS",
+                "IgnoreUnknown=1;K8S_POD_NAMESPACE=ns;K8S_POD_NAME=p;K8S_POD_INFRA_CONTAINER_ID=u;K8S_POD_UID=u",
+            ),
+        ]
+        .map(|(name, value)| (name, value.to_owned()))
+        .into(),
+        input,
+    };
+    let first = json!({"name": "n", "cniVersion": "1.0.0", "type": "a", "mtu": 1400,
+        "runtimeConfig": {"ipRanges": [[{"subnet": "10.244.1.0/24"}], [{"subnet": "fd00::/64"}]]}});
+    assert_eq!(attachment.add(&attachment.network.plugins[0], None), call("a", first));
+    let second = json!({"name": "n", "cniVersion": "1.0.0", "type": "b", "prevResult": before, "runtimeConfig": {
+        "portMappings": [{"hostPort": 5353, "containerPort": 53, "protocol": "udp", "hostIP": ""}],
+        "bandwidth": {"egressRate": 1_000_000, "egressBurst": 528_000}}});
+    assert_eq!(attachment.add(&attachment.network.plugins[1], Some(&before)), call("b", second));
+    assert!(Attachment::new((attachment.network, &[]), &pod("u"), Path::new("/ns"), None).is_err(), "no podCIDR");
+}
+
+#[test]
+fn verbs_follow_the_version() {
+    for (mut whole, expected) in [
+        (json!({"cniVersion": "0.3.1"}), "DEL b, DEL a"),
+        (json!({"cniVersion": "0.4.0"}), "CHECK a+, CHECK b+, DEL b+, DEL a+"),
+        (json!({"cniVersion": "1.0.0", "disableCheck": true}), "DEL b+, DEL a+"),
+        (json!({"cniVersion": "1.1.0", "disableGC": true}), "CHECK a+, CHECK b+, DEL b+, DEL a+"),
+        (
+            json!({"cniVersion": "0.3.1", "cniVersions": ["1.1.0", "2.0.0"]}),
+            "CHECK a+, CHECK b+, DEL b+, DEL a+, GC a, GC b",
+        ),
+    ] {
+        (whole["name"], whole["plugins"]) = (json!("n"), json!([{"type": "a"}, {"type": "b"}]));
+        let attachment = Attachment { result: Some(json!({})), ..attachment(&whole).unwrap() };
+        let gc = if attachment.network.is_collected() { calls::gc(&attachment.network, &[]) } else { Vec::new() };
+        let shown = |call: &Call| {
+            let with_result = if call.input.get("prevResult").is_some() { "+" } else { "" };
+            format!("{} {}{with_result}", call.verb.name(), call.program)
+        };
+        let all: Vec<String> = [attachment.check(), attachment.del(), gc].concat().iter().map(shown).collect();
+        assert_eq!(all.join(", "), expected, "{whole}");
+    }
+}
+
+#[test]
+fn a_pod_has_the_addresses_of_its_own_interface() {
+    let interfaces = json!([{"name": "cni0"}, {"name": "eth0", "sandbox": "/ns"}, {"name": "net1", "sandbox": "/ns"}]);
+    let on = |interface: i32, address: &str| json!({"interface": interface, "address": address});
+    let (v4, both) = (&[Family::V4][..], &[Family::V6, Family::V4][..]);
+    for (ips, families, expected) in [
+        (json!([{"version": "4", "address": "192.168.0.7/32"}]), v4, Some("192.168.0.7")),
+        (
+            json!([on(0, "10.0.0.1/24"), on(2, "10.1.0.2/24"), on(1, "10.0.0.2/24"), on(1, "10.0.0.3/24")]),
+            v4,
+            Some("10.0.0.2"),
+        ),
+        (json!([on(1, "10.0.0.2/24"), on(-1, "fd00::2/64")]), both, Some("fd00::2,10.0.0.2")),
+        (json!([on(1, "10.0.0.2/24")]), both, Some("10.0.0.2")),
+        (json!([on(1, "fd00::2/64"), on(1, "none")]), v4, None),
+        (json!(null), v4, None),
+    ] {
+        let result = json!({"interfaces": interfaces, "ips": ips});
+        assert_eq!(
+            calls::addresses(&result, families.iter().copied()),
+            expected.map(|ips| ips.parse().unwrap()),
+            "{ips}"
+        );
+        assert_eq!(calls::host_interfaces(&result).collect::<Vec<_>>(), ["cni0"]);
+    }
+}
+
+/// A directory with configurations, plugins that are shell scripts, and what those have noted.
+struct Home(PathBuf);
+
+impl Home {
+    fn new(test: &str) -> Home {
+        let home = Home(std::env::temp_dir().join(format!("minik8s-cni-{test}-{}", std::process::id())));
+        fs::create_dir_all(&home.0).unwrap();
+        home
+    }
+
+    fn plugin(&self, name: &str, script: &str) {
+        let note =
+            format!("echo $CNI_COMMAND {name} $CNI_CONTAINERID $CNI_NETNS >>$CNI_PATH/calls; cat >$CNI_PATH/input");
+        fs::write(self.0.join("script"), format!("#!/bin/sh\n{note}\n{script}\n")).unwrap();
+        // A file that this process has written may still be open in the child of another test, and could not be run.
+        assert!(
+            std::process::Command::new("cp").args(["script", name]).current_dir(&self.0).status().unwrap().success()
+        );
+        fs::set_permissions(self.0.join(name), PermissionsExt::from_mode(0o755)).unwrap();
+    }
+
+    fn configure(&self, file: &str, programs: &[&str]) {
+        let plugins: Vec<Value> = programs.iter().map(|program| json!({"type": program})).collect();
+        fs::write(self.0.join(file), json!({"name": "n", "cniVersion": "1.1.0", "plugins": plugins}).to_string())
+            .unwrap();
+    }
+
+    fn cni(&self) -> Cni {
+        let dirs = Dirs { conf: self.0.clone(), bin: vec![self.0.clone()] };
+        Cni::open(dirs, vec![Family::V4], Attachments::new(&self.0)).unwrap()
+    }
+
+    /// Since this was asked last.
+    fn calls(&self) -> String {
+        let calls = fs::read_to_string(self.0.join("calls")).unwrap_or_default();
+        fs::write(self.0.join("calls"), "").unwrap();
+        calls.replace(NETNS, "NS").lines().collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+const GOOD: &str = r#"echo '{"ips": [{"address": "10.1.0.2/24"}]}'"#;
+const BAD: &str = r#"echo '{"code": 7, "msg": "no way", "details": "at all"}'; exit 1"#;
+
+#[tokio::test]
+async fn what_was_added_is_deleted_whatever_happens_since() {
+    let home = Home::new("life");
+    let add = async |uid: &str, netns: &str| {
+        home.cni().add(&pod(uid), Path::new(netns), None).await.map(|ips| ips.to_string()).map_err(|it| it.to_string())
+    };
+    assert!(add("u", NETNS).await.unwrap_err().starts_with("there is no network configuration in "));
+    home.configure("20.conflist", &["good", "bad"]);
+    home.plugin("good", GOOD);
+    assert!(add("u", NETNS).await.unwrap_err().starts_with("the CNI plugin bad is not in "));
+    home.plugin("bad", BAD);
+    assert_eq!(add("u", NETNS).await.unwrap_err(), "the CNI plugin bad failed (ADD): no way: at all (code 7)");
+    assert_eq!(home.calls(), "ADD good u NS, ADD bad u NS, DEL bad u NS, DEL good u NS");
+
+    home.configure("00.txt", &["bad"]);
+    home.configure("10.json", &["good"]);
+    for (uid, netns) in [("u", NETNS), ("rebooted", "/gone")] {
+        assert_eq!(add(uid, netns).await.as_deref(), Ok("10.1.0.2"));
+    }
+    assert_eq!(home.calls(), "ADD good u NS, ADD good rebooted /gone");
+
+    // Another agent, and another configuration.
+    home.plugin("other", GOOD);
+    home.configure("10.json", &["other"]);
+    let cni = home.cni();
+    cni.collect(Some(&cni.read().unwrap())).await.unwrap();
+    let input: Value = serde_json::from_slice(&fs::read(home.0.join("input")).unwrap()).unwrap();
+    assert_eq!(input["cni.dev/valid-attachments"], json!([{"containerID": "u", "ifname": "eth0"}]));
+    assert_eq!((cni.check("u").await, cni.check("rebooted").await), (Checked::Connected, Checked::Unknown));
+    assert_eq!(home.calls(), "DEL good rebooted, GC other, CHECK good u NS");
+
+    home.plugin("good", BAD);
+    assert!(matches!(cni.check("u").await, Checked::Faulty(why) if why.contains("(CHECK): no way")));
+    assert!(cni.del("u").await.is_err());
+    home.plugin("good", GOOD);
+    cni.del("u").await.unwrap();
+    cni.del("u").await.unwrap();
+    assert_eq!(home.calls(), "CHECK good u NS, DEL good u NS, DEL good u NS");
+}
+
+#[tokio::test]
+async fn a_plugin_is_bounded_in_time_and_output() {
+    let home = Home::new("bounds");
+    let call = Call { verb: Verb::Add, program: "p".to_owned(), environment: Vec::new(), input: json!({}) };
+    let bin = [home.0.clone()];
+    home.plugin("p", "head -c 1000000 /dev/zero");
+    assert_eq!(plugin::run(&bin, &call).await.unwrap().len(), 256 << 10);
+    home.plugin("p", "echo broken >&2; exit 3");
+    let error = plugin::run(&bin, &call).await.unwrap_err();
+    assert_eq!(error.to_string(), "the CNI plugin p failed (ADD): exit status: 3: broken");
+    home.plugin("p", "sleep 600");
+    let error = plugin::run_within(Duration::from_millis(50), &bin, &call).await.unwrap_err();
+    assert_eq!(error.to_string(), "the CNI plugin p failed (ADD): it did not end within 50ms");
+}
