@@ -34,10 +34,10 @@ use crate::{
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(109);
 
 /// The port that other overlay networks use on Linux too.
-const PORT: u16 = 8472;
+pub const PORT: u16 = 8472;
 
 /// What VXLAN adds to a packet: outer Ethernet, IP and UDP headers and its own.
-fn overhead(family: Family) -> u32 {
+pub fn overhead(family: Family) -> u32 {
     match family {
         Family::V4 => 50,
         Family::V6 => 70,

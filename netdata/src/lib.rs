@@ -5,11 +5,12 @@
 //! a table holds, and the way from one to another); `ruleset` (all services -> a table, and a change -> a small batch);
 //! `json` and `text` (the batch in nft's words); `skeleton` (the rest of the table); `seen` (who comes back where); `guard` (what pods may send);
 //! `policy` (whom they may speak to); `trace` (where a connection goes by all that); `index` and `dns::answer` (a question ->
-//! an answer); `dns::cache`; `ips` (addresses); `bandwidth` (a pod -> its limits).
+//! an answer); `dns::cache`; `ips` (addresses); `bandwidth` (a pod -> its limits); `reach` (the self-test).
 //! Shells: `claims` (what others on this kernel have), `changes` (what the kernel tells of), `records`, `nft`, `passage`
 //! (through the firewalls of others), `netfilter` and over it `conntrack` and `counted`, `figures` and `histogram` (what there
-//! is to tell in numbers), `listeners`, `mutex`, `links`, `shaping`, `fabric`, `sysctl`, `dns`, `health`, `trouble` (what does not work),
-//! `preflight`, `removal`; and the loops `services`, `policies`, `announce` and `network`. `cni` replaces `network` where plugins connect pods.
+//! is to tell in numbers), `listeners`, `mutex`, `links`, `shaping`, `fabric`, `sysctl`, `dns`, `health`,
+//! `trouble` (what does not work), `preflight`, `removal`; and the loops `services`, `policies`, `announce`, `probes` and
+//! `network`. `cni` replaces `network` where plugins connect pods.
 //!
 //! Invariants:
 //! - Whatever this node has in the kernel has its id in its name, and clusters whose addresses would clash do not start
@@ -55,6 +56,8 @@ pub mod passage;
 pub mod policies;
 pub mod policy;
 pub mod preflight;
+pub mod probes;
+pub mod reach;
 pub mod records;
 pub mod removal;
 pub mod routes;
@@ -77,7 +80,7 @@ use std::{
 };
 
 use api::{family::OfFamily, health::Page};
-use client::{Cache, Client, object, policy::Direction};
+use client::{Cache, Client, events::Note, object, policy::Direction, pulse};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::{
@@ -105,6 +108,7 @@ use crate::{
     names::{Names, former_pod_link},
     network::{Network, Nodes},
     policies::{Gate, Policies},
+    probes::Probes,
     records::{Record, Records},
     services::{Services, Side},
     skeleton::Skeleton,
@@ -288,6 +292,16 @@ impl Netdata {
     /// What of it does not work at present.
     pub fn troubles(&self) -> &Troubles {
         &self.troubles
+    }
+
+    /// Finds out whether other nodes' pods are reached, and tells what is in the way. Runs until dropped; with CNI plugins,
+    /// whose ways are not known, it ends at once.
+    pub async fn self_test(&self, client: &Client, tell: &(dyn Fn(Note) + Sync)) {
+        if self.cni.is_none() {
+            let probes = Probes { node_name: &self.config.node_name, nodes: &self.nodes, links: &self.links, tell };
+            let pulse = client.pulses().part("loop/self-test", pulse::LOOP_WITHIN);
+            client::keep(&pulse, || probes.follow(&pulse)).await;
+        }
     }
 
     /// Connects a pod's network namespace, given by a path that holds it, and says at which addresses.

@@ -13,7 +13,7 @@ use std::{
 use k8s_openapi::api::core::v1::Node;
 
 /// Another node, as far as routing of one family cares.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     pub ip: IpAddr,
     pub pods: Cidr,

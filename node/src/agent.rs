@@ -307,7 +307,7 @@ impl Parts {
         let (node_ip, servers) = (member.renewal.node_ip, member.servers.clone());
         let second = settings.cluster_cidr.families().nth(1);
         member.keep(client.cache(), &mut tasks);
-        tasks.spawn(network::bring_up(settings, Arc::clone(&claim), client, up).boxed());
+        tasks.spawn(network::bring_up(settings, Arc::clone(&claim), (client, context.events.clone()), up).boxed());
         Agent {
             runtime,
             network,

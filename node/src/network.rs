@@ -21,6 +21,7 @@ use crate::{
     Config, Error,
     backend::{Doing, PodNetwork},
     causes::with_causes,
+    events::Events,
     join::{self, Cluster},
     own,
     paths::Paths,
@@ -177,7 +178,7 @@ pub struct Up {
 
 /// Starts the pod network, again and again until it stands; then keeps it, and tells how it is, until dropped. What goes
 /// wrong is logged when it begins and when it ends.
-pub async fn bring_up(settings: netdata::Config, claim: Arc<Held>, client: Client, up: Up) {
+pub async fn bring_up(settings: netdata::Config, claim: Arc<Held>, (client, events): (Client, Events), up: Up) {
     let mut pause = RETRY_FIRST;
     let mut told = None;
     let network = loop {
@@ -218,5 +219,6 @@ pub async fn bring_up(settings: netdata::Config, claim: Arc<Held>, client: Clien
             }
         }
     };
-    tokio::join!(network.troubles().forward(state), ranges);
+    let tell = |note| events.node(&settings.node_name, note);
+    tokio::join!(network.troubles().forward(state), ranges, network.self_test(&client, &tell));
 }

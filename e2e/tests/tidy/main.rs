@@ -99,6 +99,7 @@ const PURE: &[&str] = &[
     "netdata/src/ips.rs",
     "netdata/src/json.rs",
     "netdata/src/policy.rs",
+    "netdata/src/reach.rs",
     "netdata/src/routes.rs",
     "netdata/src/ruleset.rs",
     "netdata/src/seen.rs",

@@ -3,7 +3,7 @@
 use super::*;
 
 /// A node of both families on another link, behind the router that the switch's namespace is.
-fn behind_router(lan: &Lan, mtu: u32) -> Node {
+pub fn behind_router(lan: &Lan, mtu: u32) -> Node {
     let router = &lan._switch;
     for setting in ["ipv4.ip_forward", "ipv6.conf.all.forwarding"] {
         router.exec("sysctl", &format!("-qw net.{setting}=1"));

@@ -11,6 +11,7 @@ mod links;
 mod names;
 mod policies;
 mod pool;
+mod probes;
 mod rulesets;
 mod support;
 mod told;
