@@ -419,6 +419,7 @@ pub struct Node {
     pub pod_manifest_path: Option<PathBuf>,
     #[command(flatten)]
     pub ingress: agent::Ingress,
+    #[command(flatten)]
     pub cni: agent::Cni,
 }
 
