@@ -89,6 +89,7 @@ impl Cluster {
         let service = self.server.service(Identity::master("system:kube-controller-manager"));
         let client = client::Client::in_process(service.clone()).knowing(service.catalog());
         let settings = controllers::Config {
+            load_balancer_pool: Default::default(),
             cluster_cidr: "10.244.0.0/16".parse().unwrap(),
             root_ca_pem: String::new(),
             node_monitor_grace: controllers::NODE_MONITOR_GRACE,
