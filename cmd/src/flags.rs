@@ -33,7 +33,7 @@ pub enum Command {
     /// Run the control plane.
     Server(Box<Server>),
     /// Run a node.
-    Agent(Agent),
+    Agent(Box<Agent>),
     /// Run a whole cluster in this process, until Ctrl-C.
     Dev(Box<Dev>),
     /// Show the servers of the cluster, and which of them leads.

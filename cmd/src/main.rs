@@ -98,7 +98,7 @@ fn leave_with_the_reader() {
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Server(flags) => with_runtime(server::run(*flags)),
-        Command::Agent(flags) => with_runtime(agent::run(flags)),
+        Command::Agent(flags) => with_runtime(agent::run(*flags)),
         Command::Dev(flags) => with_runtime(dev::run(*flags)),
         Command::Status { server, json: true } => with_runtime(servers::status_as_json(server)),
         Command::Status { server, json: false } => with_runtime(servers::status(server)),
