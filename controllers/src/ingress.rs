@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use api::pattern;
 use client::{
     Key,
-    ingress::{Annotations, is_served},
+    ingress::{Annotations, AuthServer, is_served},
     object,
 };
 use k8s_openapi::api::networking::v1::{
-    Ingress, IngressClass, IngressLoadBalancerIngress, IngressLoadBalancerStatus, IngressStatus,
+    Ingress, IngressClass, IngressLoadBalancerIngress, IngressLoadBalancerStatus, IngressRule, IngressStatus,
 };
 
 use crate::plan::{Note, Plan, Step, Write, reference, value};
@@ -16,13 +17,18 @@ use crate::plan::{Note, Plan, Step, Write, reference, value};
 /// Where nodes answer for ingresses.
 pub const PORTS: [i32; 2] = [80, 443];
 
-/// `holder` is a service that has one of [`PORTS`] to itself.
-pub fn plan(
-    ingress: &Ingress,
-    classes: &[Arc<IngressClass>],
-    addresses: &[String],
-    holder: Option<(i32, Key)>,
-) -> Plan {
+/// What there is besides an ingress.
+#[derive(Default)]
+pub struct Around<'a> {
+    pub ingresses: &'a [Arc<Ingress>],
+    pub classes: &'a [Arc<IngressClass>],
+    /// Of the nodes.
+    pub addresses: &'a [String],
+    /// A service that has one of [`PORTS`] to itself.
+    pub holder: Option<(i32, Key)>,
+}
+
+pub fn plan(ingress: &Ingress, Around { ingresses, classes, addresses, holder }: &Around<'_>) -> Plan {
     if !is_served(ingress, classes) || object::is_deleting(ingress) {
         return Plan::nothing();
     }
@@ -31,11 +37,34 @@ pub fn plan(
         let why = format!("The nodes' port {port} is that of the service {service}: no ingress is reached there");
         plan = plan.tell(reference(ingress), Note::warning("PortTaken", why));
     }
-    for wrong in Annotations::of(ingress).wrong {
+    let annotations = Annotations::of(ingress);
+    for wrong in &annotations.wrong {
         let reason = if wrong.refuses() { "UnsupportedAnnotation" } else { "InvalidAnnotation" };
         plan = plan.tell(reference(ingress), Note::warning(reason, wrong.to_string()));
     }
+    for path in rules(ingress).flat_map(|rule| &rule.http).flat_map(|http| &http.paths) {
+        if annotations.pattern(path).is_some_and(|pattern| !pattern::is_one(&pattern)) {
+            let path = path.path.as_deref().unwrap_or_default();
+            let why =
+                format!("The path {path} is not served: it is no regular expression of RE2, which has no lookahead");
+            plan = plan.tell(reference(ingress), Note::warning("InvalidPath", why));
+        }
+    }
+    if let Some(AuthServer::Host(host)) = annotations.auth.map(|auth| auth.url.server) {
+        let served = ingresses.iter().filter(|other| is_served(other, classes));
+        if served.flat_map(|other| rules(other)).all(|rule| rule.host.as_ref() != Some(&host)) {
+            let why = format!(
+                "No ingress has the host {host} of auth-url: all requests are refused, unless a gateway has it. \
+                 A service is named as NAME.NAMESPACE.svc.cluster.local"
+            );
+            plan = plan.tell(reference(ingress), Note::warning("UnknownAuthHost", why));
+        }
+    }
     plan
+}
+
+fn rules(ingress: &Ingress) -> impl Iterator<Item = &IngressRule> {
+    ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten())
 }
 
 fn place(ingress: &Ingress, addresses: &[String]) -> Plan {
@@ -72,8 +101,9 @@ mod tests {
         };
         let classes = [class("public", "minik8s.io/ingress"), class("nginx", "k8s.io/ingress-nginx")];
         let addresses = ["10.0.0.1".to_owned()];
+        let around = |holder| Around { ingresses: &[], classes: &classes, addresses: &addresses, holder };
         let written = |class: Option<&str>| {
-            let plan = plan(&ingress(class), &classes, &addresses, None);
+            let plan = plan(&ingress(class), &around(None));
             plan.writes().find_map(|write| match &write.action {
                 Action::Merge { patch, .. } => Some(patch["status"].clone()),
                 _ => None,
@@ -88,8 +118,27 @@ mod tests {
             (Some("other"), None),
         ] {
             assert_eq!(written(class).as_ref(), expected, "{class:?}");
-            let told = plan(&ingress(class), &classes, &addresses, Some((80, Key::new("shop", "web")))).told;
+            let told = plan(&ingress(class), &around(Some((80, Key::new("shop", "web"))))).told;
             assert_eq!(format!("{told:?}").contains("port 80"), expected.is_some(), "{class:?}: {told:?}");
+        }
+    }
+
+    #[test]
+    fn what_nodes_cannot_serve_is_named() {
+        for (name, value, path, wanted) in [
+            ("use-regex", "true", "/(?!x)", Some("InvalidPath")),
+            ("use-regex", "false", "/(?!x)", None),
+            ("auth-url", "http://proxy.auth/check", "/", Some("UnknownAuthHost")),
+            ("auth-url", "http://a.org/check", "/", None),
+            ("auth-url", " ", "/", Some("UnsupportedAnnotation")),
+        ] {
+            let paths = json!([{"path": path, "pathType": "ImplementationSpecific", "backend": {}}]);
+            let ingress = json!({"metadata": {"annotations": {format!("nginx.ingress.kubernetes.io/{name}"): value}},
+                "spec": {"rules": [{"host": "a.org", "http": {"paths": paths}}]}});
+            let ingresses = &[Arc::new(serde_json::from_value(ingress).expect("an ingress"))];
+            let told = plan(&ingresses[0], &Around { ingresses, ..Around::default() }).told;
+            let reasons: Vec<_> = told.into_iter().filter_map(|told| Some(told.done?.reason)).collect();
+            assert_eq!(reasons, wanted.as_slice(), "{name}: {value}");
         }
     }
 
@@ -105,7 +154,7 @@ mod tests {
         ] {
             let mut metadata = meta("web");
             metadata.annotations = Some([(format!("{prefix}/{name}"), value.to_owned())].into());
-            let told = plan(&Ingress { metadata, ..Ingress::default() }, &[], &[], None).told;
+            let told = plan(&Ingress { metadata, ..Ingress::default() }, &Around::default()).told;
             assert_eq!(told.into_iter().filter_map(|told| told.done).collect::<Vec<_>>(), wanted);
         }
     }

@@ -108,7 +108,9 @@ impl Controller for Ingresses {
         let Some(ingress) = self.caches.ingresses.by_key(&turn.key) else { return Ok(Plan::nothing()) };
         let classes = self.caches.ingress_classes.list();
         let holder = load_balancer::holder(&self.caches.services.list(), &ingress::PORTS);
-        Ok(ingress::plan(&ingress, &classes, &load_balancer::addresses(&self.caches.nodes.list()), holder))
+        let (ingresses, addresses) =
+            (&self.caches.ingresses.list(), &load_balancer::addresses(&self.caches.nodes.list()));
+        Ok(ingress::plan(&ingress, &ingress::Around { ingresses, classes: &classes, addresses, holder }))
     }
 }
 

@@ -8,7 +8,7 @@ use client::{
     ingress::{Annotations, AuthServer, BackendProtocol, Cookie, is_served},
     object,
 };
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, IngressRule};
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule};
 
 use super::{
     annotations,
@@ -48,7 +48,7 @@ pub fn add(table: &mut Table, ingresses: &[Arc<Ingress>], classes: &[Arc<Ingress
     }
     // For what nobody else answers.
     for rule in rest {
-        put(table, "", Path::Prefix(String::new()), rule);
+        put(table, "", When::path(Path::Prefix(String::new())), rule);
     }
 }
 
@@ -57,10 +57,10 @@ fn secure(table: &mut Table) -> &mut Listener {
     table.listener(at, "", (at, protocol))
 }
 
-fn put(table: &mut Table, host: &str, path: Path, rule: Arc<Rule>) {
+fn put(table: &mut Table, host: &str, when: When, rule: Arc<Rule>) {
     // The star of an ingress stands for one label.
     let dots = host.starts_with('*').then(|| host.matches('.').count());
-    let route = Route { when: When { dots, ..When::path(path) }, rule };
+    let route = Route { when: When { dots, ..when }, rule };
     for (at, protocol) in DOORS {
         table.listener(at, "", (at, protocol)).add(host, route.clone());
     }
@@ -78,30 +78,35 @@ struct Host<'i> {
 
 impl Host<'_> {
     fn add(self, table: &mut Table, given: &IngressRule) {
-        let paths = given.http.iter().flat_map(|http| &http.paths).filter_map(|path| {
-            let text = path.path.clone().unwrap_or_default();
-            let rule = self.to(&text, &path.backend)?;
-            let asked = match &*path.path_type {
-                "Exact" => Path::Exact(text),
-                _ if self.has_patterns() => Path::Pattern(pattern::read(&format!("(?i)^(?:{text})"))?),
-                _ => Path::Prefix(text),
-            };
-            Some((asked, rule))
-        });
-        let paths: Vec<(Path, Arc<Rule>)> = paths.collect();
+        let paths: Vec<(When, Arc<Rule>)> =
+            given.http.iter().flat_map(|http| &http.paths).filter_map(|path| self.route(path)).collect();
         let is_passed = self.wishes.ssl_passthrough && !self.wishes.is_refused() && !self.name.is_empty();
         if let Some((_, first)) = paths.first().filter(|_| is_passed) {
             secure(table).pass(self.name, Arc::clone(first));
         }
         let root = annotations::app_root(self.wishes).map(|filters| Arc::new(Rule { filters, ..self.rule() }));
-        for (path, rule) in root.map(|rule| (Path::Exact("/".to_owned()), rule)).into_iter().chain(paths) {
-            put(table, self.name, path, rule);
+        for (when, rule) in root.map(|rule| (When::path(Path::Exact("/".to_owned())), rule)).into_iter().chain(paths) {
+            put(table, self.name, when, rule);
         }
     }
 
-    /// Whether a path is a pattern for how those of requests begin.
-    fn has_patterns(self) -> bool {
-        self.wishes.use_regex || self.wishes.rewrite_target.is_some()
+    fn route(self, given: &HTTPIngressPath) -> Option<(When, Arc<Rule>)> {
+        let text = given.path.as_deref().unwrap_or_default();
+        let mut rule = self.to(text, &given.backend)?;
+        let path = match self.wishes.pattern(given).map(|pattern| pattern::read(&pattern)) {
+            None if given.path_type == "Exact" => Path::Exact(text.to_owned()),
+            None => Path::Prefix(text.to_owned()),
+            Some(Some(pattern)) => Path::Pattern(pattern),
+            // What it may have meant is not left to a route without a guard.
+            Some(None) if rule.is_guarded() => {
+                let mut refusing = self.rule();
+                refusing.filters.is_odd = true;
+                rule = Arc::new(refusing);
+                Path::Prefix(certain(text).to_owned())
+            }
+            Some(None) => return None,
+        };
+        Some((When { length: Some(text.len()), ..When::path(path) }, rule))
     }
 
     /// What becomes of requests for a path.
@@ -110,7 +115,7 @@ impl Host<'_> {
         let port = service.port.as_ref()?;
         let name = port.name.clone().filter(|name| !name.is_empty()).map(Port::Name);
         // Services below other paths of the host have cookies of the same name.
-        let below = (path.starts_with('/') && !self.has_patterns()).then(|| path.to_owned());
+        let below = (path.starts_with('/') && !wishes.has_patterns()).then(|| path.to_owned());
         let to = Target {
             service: Key::new(object::namespace(self.ingress), &*service.name),
             port: name.or(port.number.map(Port::Number))?,
@@ -131,9 +136,9 @@ impl Host<'_> {
                     let protocol = BackendProtocol { is_grpc: false, is_tls: auth.url.is_tls };
                     Keeper::Service(Target::new(service.clone(), Port::Number((*port).into()), protocol))
                 }
-                AuthServer::Host(host) => Keeper::Host(host.clone()),
+                AuthServer::Host(host) if host != self.name => Keeper::Host(host.clone()),
                 // Not that of the request, which a client chooses where a rule is for many.
-                AuthServer::OwnHost => Keeper::Host(self.name.to_owned()),
+                AuthServer::Host(_) | AuthServer::OwnHost => Keeper::Beside(self.name.to_owned()),
             };
             Gate { auth, keeper }
         });
@@ -144,6 +149,12 @@ impl Host<'_> {
     fn meter(self, service: &str) -> Meter {
         Meter::new("Ingress", Key::of(self.ingress), service)
     }
+}
+
+/// The whole parts with which a pattern begins as plain text.
+fn certain(pattern: &str) -> &str {
+    let plain = pattern.split(|sign: char| !sign.is_alphanumeric() && !"/-_".contains(sign)).next().unwrap_or_default();
+    plain.rsplit_once('/').map_or("", |(parts, _)| parts)
 }
 
 #[cfg(test)]
@@ -250,7 +261,8 @@ mod tests {
             let spec = json!({"rules": [rule(host, &[(path, "Prefix", &format!("s{nth}"))])]});
             let mut ingress = Arc::unwrap_or_clone(ingress("i", 30 + nth, spec));
             let pair = |(name, value): (&str, &str)| (format!("nginx.ingress.kubernetes.io/{name}"), value.to_owned());
-            ingress.metadata.annotations = Some(annotation.split_once('=').map(pair).into_iter().collect());
+            ingress.metadata.annotations =
+                Some(annotation.split(' ').filter_map(|one| one.split_once('=')).map(pair).collect());
             Arc::new(ingress)
         };
         let mut table = Table::default();
@@ -268,6 +280,11 @@ mod tests {
             ("/%61dmin/x", None),
             ("/x/../admin", None),
             ("/x/%2e%2E%2f./admin/", None),
+            ("/x/../admin//../secret", None),
+            ("/x/..;/admin", None),
+            ("/admin;x", None),
+            ("/%5cadmin", None),
+            ("/a;b/..c", Some("s0")),
         ] {
             assert_eq!(led(&table, 80, "a.org", path), service, "{path}");
         }
@@ -280,15 +297,35 @@ mod tests {
             ("a.org", "/oauth2", ""),
             ("moved.org", "/", "permanent-redirect=https://a.org"),
             ("", "/", ""),
+            ("open.org", "/", ""),
         ]);
-        for (host, path, is_found) in [
-            ("a.org", "/oauth2/auth", true),
-            ("a.org", "/guarded-itself", false),
-            ("moved.org", "/", false),
-            ("elsewhere.org", "/", false),
+        let (beside, at) = (|host: &str| Keeper::Beside(host.to_owned()), |host: &str| Keeper::Host(host.to_owned()));
+        for (keeper, path, is_found) in [
+            (beside("a.org"), "/oauth2/auth", true),
+            (beside("a.org"), "/guarded-itself", false),
+            (beside("open.org"), "/oauth2/auth", false),
+            (beside(""), "/oauth2/auth", false),
+            (at("open.org"), "/verify", true),
+            (at("moved.org"), "/", false),
+            (at("elsewhere.org"), "/", false),
         ] {
-            assert_eq!(table.keeper(443, host, &get(path)).is_some(), is_found, "{host}{path}");
+            assert_eq!(table.keeper(443, &keeper, &get(path)).is_some(), is_found, "{keeper:?} {path}");
         }
+    }
+
+    #[test]
+    fn patterns_take_nothing_from_longer_paths_and_leave_no_guard_out() {
+        let table = annotated(&[
+            ("a.org", "/(.*)", "use-regex=true"),
+            ("a.org", "/admin", ""),
+            ("a.org", "/api/(?!public).*", "use-regex=true denylist-source-range=0.0.0.0/0"),
+            ("a.org", "/open/(?!x).*", "use-regex=true"),
+        ]);
+        for (path, service) in [("/x", "s0"), ("/admin/x", "s1"), ("/open/y", "s0")] {
+            assert_eq!(led(&table, 80, "a.org", path), Some(service), "{path}");
+        }
+        let found = table.doors[&80].find(None, "a.org", &get("/api/secret"));
+        assert!(found.is_ok_and(|(_, route)| route.rule.filters.is_odd && route.rule.backends.is_empty()));
     }
 
     #[test]

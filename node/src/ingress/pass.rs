@@ -208,7 +208,7 @@ async fn lead(
     let (origin, mut cookies) = (parts.headers.get(header::ORIGIN).cloned(), Vec::new());
     let passing = Passing { served, table: &table, rule };
     if let Some(gate) = &rule.gate {
-        let said = Box::pin(passing.consult(gate, &asked)).await?;
+        let said = Box::pin(passing.consult(gate, &asked, caller.ip)).await?;
         match auth::verdict(&gate.auth, &asked, said.status, &said.headers) {
             Verdict::Allowed(given) => cookies = given,
             Verdict::Denied(mut answer) => {
@@ -275,13 +275,16 @@ struct Passing<'a> {
 
 impl Passing<'_> {
     /// The head of what an auth server says to a request.
-    async fn consult(&self, gate: &Gate, asked: &Asked<'_>) -> Result<response::Parts, Refusal> {
+    async fn consult(&self, gate: &Gate, asked: &Asked<'_>, client: IpAddr) -> Result<response::Parts, Refusal> {
         let mut question = auth::question(&gate.auth, asked).ok_or(NO_HOST)?;
         let to = match &gate.keeper {
             Keeper::Service(to) => to,
-            Keeper::Host(host) => {
+            Keeper::Host(_) | Keeper::Beside(_) => {
                 let port = if gate.auth.url.is_tls { 443 } else { 80 };
-                let Route { when, rule } = self.table.keeper(port, host, &question).ok_or(NO_KEEPER)?;
+                let Route { when, rule } = self.table.keeper(port, &gate.keeper, &question).ok_or(NO_KEEPER)?;
+                if !rule.sources.admit(client) {
+                    return Err(BARRED);
+                }
                 rule.filters.change(&mut question, &when.path);
                 let backend = pick(&rule.backends, self.served.services.turn());
                 backend.and_then(|backend| backend.to.as_ref()).ok_or(NO_KEEPER)?

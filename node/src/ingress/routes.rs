@@ -59,6 +59,8 @@ struct Routes {
     all: Vec<Route>,
     /// Where they are more than [`FEW`].
     index: Option<Index>,
+    /// Whether any of them keeps callers out.
+    has_guard: bool,
 }
 
 /// Places among the routes of a host, upwards.
@@ -87,6 +89,8 @@ pub struct When {
     /// The dots in the host's name, where that matters: the `*` of an ingress stands for one label, that of a gateway for
     /// any number.
     pub dots: Option<usize>,
+    /// Of a path as an ingress writes it. Its patterns take their turn among prefixes, the longest first, as with nginx.
+    pub length: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -136,6 +140,8 @@ pub enum Keeper {
     Service(Target),
     /// Whoever answers at a host, as rules write it.
     Host(String),
+    /// The same at the guarded host itself.
+    Beside(String),
 }
 
 /// When a request is tried once more.
@@ -216,11 +222,14 @@ impl Table {
         rules.flat_map(|rule| rule.backends.iter().map(|backend| &backend.meter).chain([&rule.meter]))
     }
 
-    /// The route of an auth server. Only those of this very host count: what answers for any host would let everybody in.
-    pub fn keeper(&self, port: u16, host: &str, question: &Parts) -> Option<&Route> {
+    /// The route of an auth server. Only those of this very host count: what answers for any host would let everybody in. So
+    /// would what answers for any path beside a guarded one, once the auth server's own route is gone.
+    pub fn keeper(&self, port: u16, keeper: &Keeper, question: &Parts) -> Option<&Route> {
+        let (Keeper::Host(host) | Keeper::Beside(host)) = keeper else { return None };
         let routes = self.doors.get(&port)?.listener(host)?.hosts.get(&entry(host))?;
         let route = routes.find(question, host.matches('.').count())?;
-        (route.rule.gate.is_none() && route.rule.filters.lead_on()).then_some(route)
+        let takes_all = matches!(keeper, Keeper::Beside(_)) && route.when.path.fits("/");
+        (route.rule.gate.is_none() && route.rule.filters.lead_on() && !takes_all).then_some(route)
     }
 
     /// Puts routes in the order in which they are tried. Of those that say as much, the one that came first stays first.
@@ -253,9 +262,7 @@ impl Door {
         let listener = listener.filter(|listener| matches!(listener.protocol, Protocol::Http | Protocol::Https));
         let found = listener.and_then(|listener| Some((listener, listener.find(&name, asked)?)));
         let (listener, route) = found.ok_or(StatusCode::NOT_FOUND)?;
-        // A service may take `/public/../admin` for `/admin`: nobody gets past the guard of that by another route.
-        let meant = normalized(asked).and_then(|meant| listener.find(&name, &meant));
-        if meant.is_some_and(|meant| meant.rule.is_guarded() && !Arc::ptr_eq(&meant.rule, &route.rule)) {
+        if listener.may_pass_guard(&name, asked, route) {
             return Err(StatusCode::BAD_REQUEST);
         }
         Ok((listener, route))
@@ -289,6 +296,20 @@ impl Listener {
         entries(host).find_map(|name| self.hosts.get(name)?.find(asked, dots))
     }
 
+    /// Whether a service may read the path of a request that has found this route as one that another route guards. Services
+    /// resolve `..` in many ways, so none is believed where anything is guarded; browsers send none.
+    fn may_pass_guard(&self, host: &str, asked: &Parts, route: &Route) -> bool {
+        let path = asked.uri.path();
+        let is_odd = path.contains(['%', ';', '\\']) || path.contains("//") || path.contains("/.");
+        if !is_odd || !entries(host).filter_map(|name| self.hosts.get(name)).any(|routes| routes.has_guard) {
+            return false;
+        }
+        let Some(uri) = normalized(path).and_then(|path| path.parse().ok()) else { return true };
+        let mut meant = asked.clone();
+        meant.uri = uri;
+        self.find(host, &meant).is_some_and(|meant| meant.rule.is_guarded() && !Arc::ptr_eq(&meant.rule, &route.rule))
+    }
+
     /// What is spoken in a connection of which nothing is known but for whom it is, and where it goes if that is no HTTP.
     pub fn stream(&self, host: &str) -> (Protocol, Option<&Arc<Rule>>) {
         match self.passed.get(host) {
@@ -305,6 +326,7 @@ impl Listener {
 impl Routes {
     fn sort(&mut self) {
         self.all.sort_by_key(|route| route.when.rank());
+        self.has_guard = self.all.iter().any(|route| route.rule.is_guarded());
         self.index = (self.all.len() > FEW).then(|| Index::of(&self.all));
     }
 
@@ -339,7 +361,7 @@ impl Index {
 }
 
 impl Rule {
-    fn is_guarded(&self) -> bool {
+    pub fn is_guarded(&self) -> bool {
         self.gate.is_some() || self.sources != Sources::default() || self.filters.is_odd
     }
 }
@@ -350,35 +372,24 @@ impl Target {
     }
 }
 
-/// The request with its path as many services read it: without needless escapes, empty parts, `.` and `..`. None where
-/// that is the same.
-fn normalized(asked: &Parts) -> Option<Parts> {
-    let path = asked.uri.path();
-    if !path.as_bytes().windows(2).any(|two| matches!(two, [b'%', _] | [b'/', b'/' | b'.'])) {
-        return None;
-    }
+/// A path as many services read it: without needless escapes, parameters behind `;`, empty parts and `.`, and with `\` for
+/// `/`. None where it has a `..`.
+fn normalized(path: &str) -> Option<String> {
     let mut pieces = path.split('%');
     let mut plain = pieces.next()?.to_owned();
     for piece in pieces {
         let sign = piece.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()).map(char::from);
-        match sign.filter(|sign| sign.is_ascii_alphanumeric() || "-._~/!$&'()*+,;=:@".contains(*sign)) {
+        match sign.filter(|sign| sign.is_ascii_alphanumeric() || "-._~/\\!$&'()*+,;=:@".contains(*sign)) {
             Some(sign) => plain.extend(iter::once(sign).chain(piece[2..].chars())),
             None => plain.extend(["%", piece]),
         }
     }
-    let mut parts = Vec::new();
-    for part in plain.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            _ => parts.push(part),
-        }
-    }
-    let is_folder = matches!(plain.rsplit('/').next(), Some("" | "." | ".."));
+    let mut parts: Vec<&str> = plain.split(['/', '\\']).filter_map(|part| part.split(';').next()).collect();
+    let is_nothing = |part: &&str| matches!(*part, "" | ".");
+    let is_folder = parts.last().is_some_and(is_nothing);
+    parts.retain(|part| !is_nothing(part));
     let end = if is_folder && !parts.is_empty() { "/" } else { "" };
-    let mut meant = asked.clone();
-    meant.uri = format!("/{}{end}", parts.join("/")).parse().ok()?;
-    Some(meant)
+    (!parts.contains(&"..")).then(|| format!("/{}{end}", parts.join("/")))
 }
 
 /// Under what something stands that is about some hosts: `a.example.com`, `.example.com` for all that end so, or an
@@ -415,15 +426,15 @@ pub fn plain(host: &str) -> Cow<'_, str> {
 
 impl When {
     pub fn path(path: Path) -> When {
-        When { path, method: None, headers: Vec::new(), query: Vec::new(), dots: None }
+        When { path, method: None, headers: Vec::new(), query: Vec::new(), dots: None, length: None }
     }
 
     /// What says the most comes first.
     fn rank(&self) -> impl Ord + use<> {
         let (kind, length) = match &self.path {
             Path::Exact(path) => (0, path.len()),
-            Path::Pattern(pattern) => (1, pattern.as_str().len()),
-            Path::Prefix(path) => (2, path.len()),
+            Path::Pattern(pattern) => self.length.map_or((1, pattern.as_str().len()), |length| (2, length)),
+            Path::Prefix(path) => (2, self.length.unwrap_or(path.len())),
             // Whoever names a service comes before it, and who names nothing after it.
             Path::Method(_) => (2, 1),
         };
@@ -574,9 +585,9 @@ mod tests {
         let whens: Vec<When> = whens.map(When::path).chain([pattern, When::path(Path::Method("b".into()))]).collect();
         for left_out in 0..whens.len() - FEW {
             let all = whens[left_out..].iter().map(|when| Route { when: when.clone(), rule: rule() });
-            let mut indexed = Routes { all: all.collect(), index: None };
+            let mut indexed = Routes { all: all.collect(), ..Routes::default() };
             indexed.sort();
-            let scanned = Routes { all: indexed.all.clone(), index: None };
+            let scanned = Routes { all: indexed.all.clone(), ..Routes::default() };
             for path in paths[1..].iter().chain(&["/x", "/x/b", "/a/x", "/a//b", "/a/b/c/d/e/f", "//", "*"]) {
                 let (asked, ()) = Request::get(*path).body(()).expect("a request").into_parts();
                 let [one, other] = [&indexed, &scanned].map(|it| it.find(&asked, 0).map(|it| Arc::as_ptr(&it.rule)));

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, time::Duration};
 
 use api::{cidr::Cidr, names};
 use http::{HeaderName, HeaderValue, Uri, uri::PathAndQuery};
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress};
 
 use crate::Key;
 
@@ -151,8 +151,10 @@ type Parsed<T> = Result<T, &'static str>;
 impl Annotations {
     pub fn of(ingress: &Ingress) -> Annotations {
         let all = ingress.metadata.annotations.iter().flatten();
-        let given = all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value.trim())));
-        let mut reader = Reader { given: given.filter(|(_, value)| !value.is_empty()).collect(), wrong: Vec::new() };
+        // A blank one is given: a template may have made it of an empty list of those who are allowed.
+        let given = all.filter(|(_, value)| !value.is_empty());
+        let given = given.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value.trim())));
+        let mut reader = Reader { given: given.collect(), wrong: Vec::new() };
         reader.refuse_unsupported();
         let permanent = reader.read("permanent-redirect", |text| redirect(text, 301));
         Annotations {
@@ -177,6 +179,17 @@ impl Annotations {
             cookie: reader.cookie(),
             wrong: reader.wrong,
         }
+    }
+
+    /// Whether paths are patterns for how those of requests begin.
+    pub fn has_patterns(&self) -> bool {
+        self.use_regex || self.rewrite_target.is_some()
+    }
+
+    /// The regular expression that a path stands for, if it does.
+    pub fn pattern(&self, path: &HTTPIngressPath) -> Option<String> {
+        let text = path.path.as_deref().unwrap_or_default();
+        (self.has_patterns() && path.path_type != "Exact").then(|| format!("(?i)^(?:{text})"))
     }
 
     /// Whether all requests are refused.
