@@ -5,6 +5,7 @@ pub mod pool;
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
+use api::family::Family;
 use client::{
     Key,
     load_balancer::{FROM_POOL, given, is_ours, pooled, serves},
@@ -38,7 +39,8 @@ pub struct Input<'a> {
 
 /// Whether a service wants its ports at the nodes' own addresses.
 pub fn is_at_nodes(service: &Service, pool: &Pool) -> bool {
-    is_ours(service) && endpoints::families(service).into_iter().any(|family| !pool.has(family))
+    let has_own = |family| pool.has(family) || pooled(service).iter().any(|ip| Family::of(*ip) == family);
+    is_ours(service) && !endpoints::families(service).into_iter().all(has_own)
 }
 
 /// All addresses of the cluster's nodes and servers, whatever their state.
@@ -126,9 +128,13 @@ pub fn plan(input: &Input<'_>) -> Plan {
     };
     let old = status(had_ingress.unwrap_or_default(), had_conditions.unwrap_or_default());
     let write = Write::status(*service, &old, &status(ingress.collect(), conditions));
-    let refusals: BTreeSet<&String> = shares.values().filter_map(|share| share.as_ref().err()).chain(clash).collect();
-    refusals.into_iter().fold(Plan::nothing().then(Step::together(write.into_iter().collect())), |plan, why| {
-        plan.tell(reference(*service), Note::warning("SyncLoadBalancerFailed", format!("It gets no address: {why}")))
+    let refusals = shares.values().filter_map(|share| share.as_ref().err()).chain(clash);
+    let mut warnings: BTreeSet<String> = refusals.map(|why| format!("It gets no address: {why}")).collect();
+    warnings.extend(
+        pool::asked(service).err().filter(|_| !own.is_empty()).map(|why| format!("It keeps its address: {why}")),
+    );
+    warnings.into_iter().fold(Plan::nothing().then(Step::together(write.into_iter().collect())), |plan, warning| {
+        plan.tell(reference(*service), Note::warning("SyncLoadBalancerFailed", warning))
     })
 }
 
@@ -150,7 +156,6 @@ fn marked(mut conditions: Vec<Condition>, addresses: String, now: Timestamp) -> 
 
 #[cfg(test)]
 mod tests {
-    use api::family::Family;
     use client::load_balancer::hosts;
     use k8s_openapi::api::core::v1::{
         LoadBalancerStatus, NodeAddress, NodeCondition, NodeStatus, ServiceSpec, ServiceStatus,

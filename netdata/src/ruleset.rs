@@ -74,7 +74,7 @@ pub struct Rules {
     pub lasting: BTreeSet<SocketAddr>,
     /// Addresses that it was given, and did not choose. There it comes before those who claim them, too.
     pub own: BTreeSet<IpAddr>,
-    /// Those of them that are from the pool: nobody has their other ports.
+    /// Those of them that are from the pool: their other ports lead to no program of a host.
     pub pooled: BTreeSet<IpAddr>,
     /// What its health check port tells.
     pub health: Option<Check>,

@@ -16,7 +16,7 @@ use api::{
 };
 use client::{
     Key,
-    load_balancer::{given, is_ours},
+    load_balancer::{given, is_ours, pooled},
     object,
 };
 use k8s_openapi::api::core::v1::Service;
@@ -43,7 +43,7 @@ pub struct Pool {
     pub ranges: Vec<Range>,
 }
 
-/// What a service gets in each of its families that the pool has: an address, or why there is none.
+/// What a service gets in each of its families that is not at the nodes: an address, or why there is none.
 pub type Shares = BTreeMap<Family, Result<IpAddr, String>>;
 
 /// What there is to know besides the service itself.
@@ -54,27 +54,40 @@ pub struct Around<'a> {
     pub machines: &'a BTreeSet<IpAddr>,
 }
 
-/// A service gets the address that it asks for; else it keeps the one that it has; else it gets the first free one.
+/// A service gets the address that it asks for; else it keeps the one that it has; else it gets the first free one. It also
+/// keeps it where what it asks for cannot be read, or where this server was started without a pool: the next one that leads
+/// could not give it back.
 pub fn shares(service: &Service, around: &Around<'_>) -> Shares {
-    let families = endpoints::families(service).into_iter().filter(|family| around.pool.has(*family));
-    let share = |family: Family| match asked(service)?.into_iter().find(|ip| ip.family() == family) {
-        Some(ip) => around.grant(service, ip),
-        None => {
-            let kept = given(service).filter(|ip| ip.family() == family).find_map(|ip| around.grant(service, ip).ok());
-            kept.or_else(|| around.free(family))
-                .ok_or_else(|| format!("the pool has no free {} address", family.name()))
+    let share = |family: Family| {
+        if !around.pool.has(family) {
+            return pooled(service).into_iter().find(|ip| ip.family() == family).map(Ok);
         }
+        let kept = || given(service).filter(|ip| ip.family() == family).find_map(|ip| around.grant(service, ip).ok());
+        let full = || format!("the pool has no free {} address", family.name());
+        Some(match asked(service).map(|asked| asked.into_iter().find(|ip| ip.family() == family)) {
+            Ok(Some(ip)) => around.grant(service, ip),
+            Ok(None) => kept().or_else(|| around.free(family)).ok_or_else(full),
+            Err(why) => kept().ok_or(why),
+        })
     };
-    families.filter(|_| is_ours(service) && !object::is_deleting(service)).map(|it| (it, share(it))).collect()
+    let families =
+        endpoints::families(service).into_iter().filter(|_| is_ours(service) && !object::is_deleting(service));
+    families.filter_map(|family| Some((family, share(family)?))).collect()
 }
 
-/// The addresses that a service asks for.
+/// The addresses that a service asks for, one of each family at most.
 pub fn asked(service: &Service) -> Result<Vec<IpAddr>, String> {
     let annotated = ASKING.into_iter().find_map(|name| Some((name, object::annotation(service, name)?)));
     let specified = || Some(("spec.loadBalancerIP", service.spec.as_ref()?.load_balancer_ip.as_deref()?));
     let Some((place, text)) = annotated.or_else(specified) else { return Ok(Vec::new()) };
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    parts.map(|part| part.parse().map_err(|_| format!("{part:?} in {place} is no IP address"))).collect()
+    let asked = parts.map(|part| part.parse().map_err(|_| format!("{part:?} in {place} is no IP address")));
+    let asked: Vec<IpAddr> = asked.collect::<Result<_, _>>()?;
+    match asked[..] {
+        [] | [_] => Ok(asked),
+        [one, other] if one.family() != other.family() => Ok(asked),
+        _ => Err(format!("{place} names more than one address of a family")),
+    }
 }
 
 impl Around<'_> {
@@ -241,6 +254,8 @@ mod tests {
             service("asking", 9, &[], asks("10.0.0.4")),
             service("foreign", 9, &["10.0.0.5"], json!({"spec": {"loadBalancerClass": "other"}})),
         ];
+        let from_pool = json!({"type": client::load_balancer::FROM_POOL, "status": "True", "reason": "Allocated",
+            "message": "10.0.0.8", "lastTransitionTime": time(1)});
         let (wide, narrow) = ("10.0.0.1-10.0.0.9,fd77::/64", "10.0.0.1-10.0.0.5");
         for (pool, has, more, wanted) in [
             (wide, &[][..], json!({}), "10.0.0.6"),
@@ -260,6 +275,11 @@ mod tests {
             (wide, &[], asks("10.0.0.3"), "10.0.0.3 is the address of a node or server"),
             (narrow, &[], asks("10.0.0.9"), "10.0.0.9 is not in the pool 10.0.0.1-10.0.0.5"),
             (wide, &[], asks("ten"), "\"ten\" in spec.loadBalancerIP is no IP address"),
+            (wide, &["10.0.0.8"], asks("ten"), "10.0.0.8"),
+            (wide, &[], asks("10.0.0.6,10.0.0.7"), "spec.loadBalancerIP names more than one address of a family"),
+            // This server has no pool of that family.
+            ("fd77::/64", &["10.0.0.8"], json!({"status": {"conditions": [from_pool]}}), "10.0.0.8"),
+            ("fd77::/64", &["10.0.0.3"], json!({}), ""),
             (wide, &[], both(json!({})), "10.0.0.6; fd77::1"),
             (narrow, &["10.0.0.2"], both(json!({})), "10.0.0.2"),
             (wide, &[], both(json!({"metallb.io/loadBalancerIPs": "fd77::7, 10.0.0.7"})), "10.0.0.7; fd77::7"),
