@@ -157,7 +157,7 @@ impl Config {
         if self.cni.is_some() || network::remembered(self).is_some() { Home::Known } else { Home::New }
     }
 
-    fn wiring(&self) -> Wiring {
+    pub fn wiring(&self) -> Wiring {
         if self.cni.is_some() { Wiring::Plugins } else { Wiring::Bridge }
     }
 
@@ -319,8 +319,10 @@ impl Netdata {
             self.gate.pass(pod_uid, ips).await.map(|()| ips)
         };
         let connected = connect.await;
-        if connected.is_err() {
-            self.detach(pod_uid).await?;
+        if connected.is_err()
+            && let Err(error) = self.detach(pod_uid).await
+        {
+            tracing::warn!(%error, "something stays of a pod that could not be connected, until its next attempt");
         }
         connected
     }

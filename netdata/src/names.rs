@@ -6,6 +6,8 @@ use std::net::IpAddr;
 
 /// How all our interfaces begin, whoever's they are.
 pub const LINK_PREFIX: &str = "mk8";
+/// Set in the number of an ifb device.
+const IFB: u32 = 0x8000;
 /// How a bridge begins, whoever's it is.
 pub const BRIDGE_PREFIX: &str = "mk8sb-";
 
@@ -81,7 +83,12 @@ impl Names {
 
     /// The ifb device that queues what this pod sends. A name has no room for another letter, so a bit tells it from the link.
     pub fn pod_ifb(&self, pods: Cidr, ip: IpAddr) -> String {
-        self.numbered(pods.place_of(ip).unwrap_or_default() | 0x8000)
+        self.numbered(pods.place_of(ip).unwrap_or_default() | IFB)
+    }
+
+    pub fn is_pod_ifb(&self, name: &str) -> bool {
+        let number = name.strip_prefix(&self.pod_link_prefix()).and_then(|number| u32::from_str_radix(number, 16).ok());
+        number.is_some_and(|number| number & IFB != 0)
     }
 
     fn numbered(&self, number: u32) -> String {

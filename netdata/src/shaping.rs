@@ -74,8 +74,7 @@ pub async fn remove(links: &Links, names: &Names) -> Result<()> {
 }
 
 async fn devices(links: &Links, names: &Names) -> Result<Vec<(u32, String)>> {
-    let (all, prefix) = (links.all().await?.into_iter(), names.pod_link_prefix());
-    let own = all.filter(|(_, name, bridge)| name.starts_with(&prefix) && bridge.is_none());
+    let own = links.all().await?.into_iter().filter(|(_, name, _)| names.is_pod_ifb(name));
     Ok(own.map(|(index, name, _)| (index, name)).collect())
 }
 

@@ -273,7 +273,7 @@ impl Parts {
     fn run(self, listener: TcpListener, locks: Locks) -> Agent {
         let (client, name) = (self.member.renewal.client.clone(), self.config.node_name.clone());
         let (recorder, recording) = Recorder::new(client.clone(), Some(name.clone()));
-        let (network, up) = Network::new();
+        let (network, up) = Network::new(self.settings.wiring());
         let context = Arc::new(self.context(&network, Events::new(recorder)));
         let standing = watch::Sender::new(Standing::Unregistered);
         let served = server::Served {

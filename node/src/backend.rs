@@ -5,7 +5,10 @@ use std::{net::IpAddr, path::PathBuf, pin::Pin, time::Duration};
 
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
-use netdata::{Cidr, Dual, cni::Checked};
+use netdata::{
+    Cidr, Dual,
+    cni::{Checked, Wiring},
+};
 use tokio::sync::{broadcast, watch};
 
 use crate::{
@@ -147,6 +150,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn attach<'a>(&'a self, netns: PathBuf, pod: &'a Pod) -> Doing<'a, Vec<IpAddr>, String>;
     /// Idempotent, and right also when the network namespace is gone.
     fn detach(&self, pod_uid: String) -> Doing<'_, (), String>;
+    /// Who connects pods.
+    fn wiring(&self) -> Wiring;
     /// How a pod stands that was found running. Waits until there is a network.
     fn check<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, Checked>;
     /// Where the node's pods have their addresses; none while that is not known, or up to plugins.

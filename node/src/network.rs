@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use netdata::{
     Cidr, Dual, Family, Netdata,
     claims::{self, Held, Home},
-    cni::Checked,
+    cni::{Checked, Wiring},
 };
 use tokio::sync::watch;
 
@@ -38,14 +38,15 @@ const RETRY_LAST: Duration = Duration::from_secs(10);
 pub struct Network {
     up: watch::Receiver<Option<Arc<Netdata>>>,
     range: watch::Receiver<Option<Dual<Cidr>>>,
+    wiring: Wiring,
 }
 
 impl Network {
     /// One that is not up yet, and who is to be told when it is.
-    pub fn new() -> (Network, Up) {
+    pub fn new(wiring: Wiring) -> (Network, Up) {
         let not_yet = Err("the node's pod network is not up yet".to_owned());
         let (network, range, ready) = (watch::Sender::new(None), watch::Sender::new(None), watch::Sender::new(not_yet));
-        (Network { up: network.subscribe(), range: range.subscribe() }, Up { network, range, ready })
+        (Network { up: network.subscribe(), range: range.subscribe(), wiring }, Up { network, range, ready })
     }
 
     pub fn now(&self) -> Option<Arc<Netdata>> {
@@ -74,6 +75,10 @@ impl PodNetwork for Network {
             let network = self.wait().await?;
             network.detach(&pod_uid).await.map_err(|error| with_causes(&error))
         })
+    }
+
+    fn wiring(&self) -> Wiring {
+        self.wiring
     }
 
     fn check<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, Checked> {

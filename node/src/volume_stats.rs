@@ -34,6 +34,8 @@ pub const WITHIN: Duration = LOOP_WITHIN;
 const PERIOD: Duration = Duration::from_secs(60);
 /// And at least so many times what a look takes: to count files costs half a percent of a core at most.
 const PAUSE_FACTOR: u32 = 200;
+/// But no more than this: a look may have taken long for a disk that stood still.
+const PAUSE_MOST: Duration = Duration::from_secs(3600);
 
 /// The volume of a claim, as a pod has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,7 +177,8 @@ impl Measuring {
                 }
                 Err(error) => tracing::info!(claim = %mounted.claim, %error, "a volume cannot be measured"),
             }
-            sleep(PERIOD.max(began.elapsed() * PAUSE_FACTOR)).await;
+            let counted = if size.is_some() { began.elapsed() } else { Duration::ZERO };
+            sleep((counted * PAUSE_FACTOR).clamp(PERIOD, PAUSE_MOST)).await;
         }
     }
 }

@@ -11,6 +11,7 @@ use std::{
 use client::events::Note;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use netdata::cni::Wiring;
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
     sync::{Semaphore, watch},
@@ -190,10 +191,18 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, remains: Remains) -> 
     Outcome::Sandbox(result)
 }
 
-/// The network is first, as CNI plugins look into the pod's namespace for what they have to undo.
+/// CNI plugins come first, as they look into the pod's namespace for what they have to undo. No pod runs on for a network
+/// that fails.
 pub async fn clear(context: &Context, uid: &str) -> Result<(), String> {
-    let detached = context.network.detach(uid.to_owned()).await;
-    context.runtime.remove_sandbox(uid).await.map_err(|error| with_causes(&error)).and(detached)
+    let detach = || context.network.detach(uid.to_owned());
+    let remove = async { context.runtime.remove_sandbox(uid).await.map_err(|error| with_causes(&error)) };
+    match context.network.wiring() {
+        Wiring::Bridge => {
+            remove.await?;
+            detach().await
+        }
+        Wiring::Plugins => detach().await.and(remove.await),
+    }
 }
 
 /// Takes from the machine what it has for a pod.

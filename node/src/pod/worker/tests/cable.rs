@@ -1,7 +1,7 @@
 //! The double of the pod network.
 
 use futures_util::future::BoxFuture;
-use netdata::cni::Checked;
+use netdata::cni::{Checked, Wiring};
 
 use super::*;
 
@@ -17,6 +17,10 @@ impl PodNetwork for Cable {
 
     fn detach(&self, _: String) -> Doing<'_, (), String> {
         Box::pin(async { Ok(()) })
+    }
+
+    fn wiring(&self) -> Wiring {
+        Wiring::Bridge
     }
 
     fn check<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Checked> {
