@@ -188,6 +188,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         trusted_proxies: flags.ingress.ingress_trusted_proxies,
         has_access_log: flags.ingress.ingress_access_log,
         cni: flags.cni.cni_conf.map(|conf| netdata::cni::Dirs { conf, bin }),
+        wireguard: flags.encryption.wireguard.then_some(flags.encryption.wireguard_port),
     })
 }
 

@@ -271,7 +271,7 @@ impl Server {
         }
         // What stands in the environment may be there for an agent.
         let of_node = "node_name node_ip kubelet_port node_label node_taint registries allowed_unsafe_sysctls \
-                       pod_manifest_path ingress_trusted_proxies ingress_access_log cni_conf";
+                       pod_manifest_path ingress_trusted_proxies ingress_access_log cni_conf wireguard";
         match of_node.split(' ').find(|id| self.typed.iter().any(|typed| typed == id)) {
             Some(id) => {
                 let flag = id.replace('_', "-");
@@ -421,6 +421,8 @@ pub struct Node {
     pub ingress: agent::Ingress,
     #[command(flatten)]
     pub cni: agent::Cni,
+    #[command(flatten)]
+    pub encryption: agent::Encryption,
 }
 
 #[derive(Args, Debug)]

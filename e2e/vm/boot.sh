@@ -2,7 +2,7 @@
 # Boots a virtual machine with Debian's kernel and a cluster of one node, does there what STEPS says, and stops; prints what it
 # said. It needs no /dev/kvm. STEPS finds kubectl ready, and FILES and the images of images.sh beside it. With a file as DISK in the
 # environment, which has ext4 or XFS, all that the cluster keeps is there, mounted with DISK_OPTIONS; IMAGE is one that is only
-# made when asked for.
+# made when asked for. FLAGS are given to `minik8s dev`.
 #   boot.sh MINIK8S STEPS [FILE...]
 set -euo pipefail
 binary=$(realpath "$1") steps=$2; shift 2
@@ -29,6 +29,7 @@ busybox depmod -b "$root" "$(ls "$root/lib/modules")"
 tar -C "$dir/images/oci" -cf "$root/root/images.tar" .
 [ $# = 0 ] || cp "$@" "$root/root/"
 cp "$steps" "$root/root/steps"
+echo "${FLAGS:-}" >"$root/root/flags"
 echo 'root:x:0:0::/root:/bin/sh' >"$root/etc/passwd"
 echo '127.0.0.1 localhost vm' >"$root/etc/hosts"
 touch "$root/etc/machine-id"

@@ -37,6 +37,8 @@ pub enum Error {
     Cni(String),
     #[error("{0}")]
     Clash(String),
+    #[error("write the annotation {annotation} of this node")]
+    Annotate { annotation: &'static str, source: Arc<client::Error> },
     #[error("a thread that {task} ended early")]
     Thread { task: &'static str },
     #[error("the pod network has been stopped")]

@@ -45,7 +45,7 @@ pub fn overhead(family: Family) -> u32 {
 }
 
 /// Linux has no IPv6 on a device with a smaller MTU.
-const LEAST_MTU_V6: u32 = 1280;
+pub const LEAST_MTU_V6: u32 = 1280;
 
 /// Whose routes and tunnels, of one family of addresses: several nodes may share this network namespace.
 #[derive(Clone, Debug)]

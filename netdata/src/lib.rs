@@ -10,7 +10,8 @@
 //! (through the firewalls of others), `netfilter` and over it `conntrack` and `counted`, `figures` and `histogram` (what there
 //! is to tell in numbers), `listeners`, `mutex`, `links`, `shaping`, `fabric`, `sysctl`, `dns`, `health`,
 //! `trouble` (what does not work), `preflight`, `removal`; and the loops `services`, `policies`, `announce`, `probes` and
-//! `network`. `cni` replaces `network` where plugins connect pods.
+//! `network`. `cni` replaces `network` where plugins connect pods, and `wireguard` replaces `fabric` where pod traffic
+//! is encrypted.
 //!
 //! Invariants:
 //! - Whatever this node has in the kernel has its id in its name, and clusters whose addresses would clash do not start
@@ -70,6 +71,7 @@ pub mod sysctl;
 pub mod text;
 pub mod trace;
 pub mod trouble;
+pub mod wireguard;
 
 use std::{
     fs, io,
@@ -137,6 +139,8 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// With it CNI plugins connect pods, and the node has no bridge, routes or tunnels.
     pub cni: Option<cni::Dirs>,
+    /// With it pod traffic between nodes goes through WireGuard, which listens at this port.
+    pub wireguard: Option<u16>,
 }
 
 impl Config {
@@ -230,6 +234,7 @@ impl Netdata {
         let links = Arc::new(Links::open()?);
         claim.prepare_host(&config.former_memory(), config.cluster_cidr.families()).await?;
         links.ensure_host_address(config.cluster_dns).await?;
+        wireguard::switch(&config, &links).await?;
         let cni = network::plugins(&config, &links).await?.map(Arc::new);
 
         let index = dns::Shared::default();

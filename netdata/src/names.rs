@@ -28,6 +28,7 @@ pub struct Names {
     pub vxlan: String,
     /// The tunnels between addresses of IPv6.
     pub vxlan6: String,
+    pub wireguard: String,
 }
 
 /// The names that every node had when there could be one only, and had addresses of IPv4 only. A node that had them
@@ -49,12 +50,18 @@ impl Names {
             bridge: format!("{BRIDGE_PREFIX}{id}"),
             vxlan: format!("mk8sv-{id}"),
             vxlan6: format!("mk8sw-{id}"),
+            wireguard: format!("mk8wg-{id}"),
         }
     }
 
     /// The table of network policies, beside that of services.
     pub fn policies(&self) -> String {
         format!("{}-policies", self.table)
+    }
+
+    /// The table that lets no pod traffic past WireGuard.
+    pub fn encryption(&self) -> String {
+        format!("{}-wireguard", self.table)
     }
 
     /// The device of the tunnels between nodes' addresses of a family.
@@ -67,7 +74,7 @@ impl Names {
 
     /// Whether this interface has addresses of this node's pod networks.
     pub fn has_pods_address(&self, link: &str) -> bool {
-        [&self.bridge, &self.vxlan, &self.vxlan6].into_iter().any(|own| own == link)
+        [&self.bridge, &self.vxlan, &self.vxlan6, &self.wireguard].into_iter().any(|own| own == link)
     }
 
     /// How the host's ends of this node's pods' links begin.
@@ -140,6 +147,7 @@ mod tests {
             a.bridge.clone(),
             a.vxlan.clone(),
             a.vxlan6.clone(),
+            a.wireguard.clone(),
             b.bridge.clone(),
             b.vxlan.clone(),
             link(&a, 2),
@@ -157,7 +165,7 @@ mod tests {
         assert_eq!(all.iter().filter(|name| name.starts_with(&a.pod_link_prefix())).count(), 2);
         all.sort();
         all.dedup();
-        assert_eq!(all.len(), 12);
+        assert_eq!(all.len(), 13);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::{
 
 use api::family::Family;
 use nix::{
+    errno::Errno,
     libc,
     sys::socket::{
         AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, sendto, setsockopt, socket,
@@ -23,8 +24,9 @@ const FAMILY_HEADER: usize = 4;
 const DONE: u16 = 3;
 const ERROR: u16 = 2;
 
-const REQUEST: u16 = 1;
-const DUMP: u16 = 0x300;
+pub(crate) const REQUEST: u16 = 1;
+pub(crate) const ACKNOWLEDGE: u16 = 4;
+pub(crate) const DUMP: u16 = 0x300;
 
 /// The bits of an attribute's type that are flags.
 const TYPE_MASK: u16 = 0x3fff;
@@ -58,45 +60,60 @@ pub struct Netfilter(OwnedFd);
 
 impl Netfilter {
     pub fn open() -> nix::Result<Netfilter> {
-        let socket =
-            socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter)?;
-        setsockopt(&socket, sockopt::ReceiveTimeout, &SILENCE)?;
-        Ok(Netfilter(socket))
+        open(SockProtocol::NetlinkNetFilter).map(Netfilter)
     }
 
     /// Says something, and waits for no answer.
     pub fn tell(&self, layer: Layer, kind: u16, attributes: &[u8]) -> nix::Result<()> {
-        self.send(layer, (kind, REQUEST), attributes)
+        send(&self.0, (kind, REQUEST), [layer.number(), 0, 0, 0], attributes)
     }
 
     /// Asks for a list, and reads the attributes of each of its messages. What is not there has an empty one.
-    pub fn list(&self, layer: Layer, kind: u16, of: &[u8], mut read: impl FnMut(&[u8])) -> nix::Result<()> {
-        self.send(layer, (kind, REQUEST | DUMP), of)?;
-        let mut buffer = vec![0; ROOM];
-        loop {
-            let length = recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
-            let mut rest = &buffer[..length];
-            while let Some((kind, body, after)) = split_message(rest) {
-                rest = after;
-                match kind {
-                    DONE | ERROR => return Ok(()),
-                    _ => read(body.get(FAMILY_HEADER..).unwrap_or_default()),
-                }
-            }
-        }
+    pub fn list(&self, layer: Layer, kind: u16, of: &[u8], read: impl FnMut(&[u8])) -> nix::Result<()> {
+        send(&self.0, (kind, REQUEST | DUMP), [layer.number(), 0, 0, 0], of)?;
+        receive(&self.0, read).map(drop)
     }
+}
 
-    fn send(&self, layer: Layer, (kind, flags): (u16, u16), attributes: &[u8]) -> nix::Result<()> {
-        let length = HEADER + FAMILY_HEADER + attributes.len();
-        let mut message = Vec::with_capacity(length);
-        message.extend(u32::try_from(length).unwrap_or(u32::MAX).to_ne_bytes());
-        message.extend(kind.to_ne_bytes());
-        message.extend(flags.to_ne_bytes());
-        message.extend([0; 8]);
-        message.extend([layer.number(), 0, 0, 0]);
-        message.extend(attributes);
-        sendto(self.0.as_raw_fd(), &message, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
-        Ok(())
+/// A socket of netfilter's or of generic netlink, whose messages have the same form.
+pub(crate) fn open(protocol: SockProtocol) -> nix::Result<OwnedFd> {
+    let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
+    setsockopt(&socket, sockopt::ReceiveTimeout, &SILENCE)?;
+    Ok(socket)
+}
+
+pub(crate) fn send(
+    socket: &OwnedFd,
+    (kind, flags): (u16, u16),
+    header: [u8; FAMILY_HEADER],
+    attributes: &[u8],
+) -> nix::Result<()> {
+    let length = HEADER + FAMILY_HEADER + attributes.len();
+    let mut message = Vec::with_capacity(length);
+    message.extend(u32::try_from(length).unwrap_or(u32::MAX).to_ne_bytes());
+    message.extend(kind.to_ne_bytes());
+    message.extend(flags.to_ne_bytes());
+    message.extend([0; 8]);
+    message.extend(header);
+    message.extend(attributes);
+    sendto(socket.as_raw_fd(), &message, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
+    Ok(())
+}
+
+/// Reads the attributes of each message of an answer. Tells the error that the kernel has ended it with, if any.
+pub(crate) fn receive(socket: &OwnedFd, mut read: impl FnMut(&[u8])) -> nix::Result<Option<Errno>> {
+    let mut buffer = vec![0; ROOM];
+    loop {
+        let length = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
+        let mut rest = &buffer[..length];
+        while let Some((kind, body, after)) = split_message(rest) {
+            rest = after;
+            if let DONE | ERROR = kind {
+                let code = body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
+                return Ok((code < 0).then(|| Errno::from_raw(-code)));
+            }
+            read(body.get(FAMILY_HEADER..).unwrap_or_default());
+        }
     }
 }
 

@@ -12,10 +12,14 @@ use api::{
     cidr::Cidr,
     family::{Dual, Family, OfFamily},
 };
-use client::{Cache, Client, Pulse, Update, pulse};
+use client::{Cache, Client, Patch, Pulse, Update, object, pulse};
 use k8s_openapi::api::core::v1::Node;
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage, address::AddressScope, link::LinkAttribute};
-use tokio::{sync::watch, time::sleep};
+use serde_json::json;
+use tokio::{
+    sync::{mpsc, watch},
+    time::sleep,
+};
 
 use crate::{
     Config, changes,
@@ -33,6 +37,10 @@ use crate::{
     routes::{self, Peer, Routes},
     shaping,
     trouble::{Part, Troubles},
+    wireguard::{
+        self, Interface,
+        plan::{ANNOTATION, Identity, overhead},
+    },
 };
 
 /// After a failure.
@@ -80,6 +88,7 @@ pub enum Guard {
 
 /// The loop that keeps it.
 pub struct Nodes {
+    client: Client,
     config: Arc<Config>,
     realms: Vec<Realm>,
     links: Arc<Links>,
@@ -98,7 +107,7 @@ impl Nodes {
     ) -> Nodes {
         let realms = config.realms();
         let pulse = client.pulses().part("loop/routes", pulse::LOOP_WITHIN);
-        Nodes { config, realms, links, nodes: client.cache(), network, troubles, pulse }
+        Nodes { client: client.clone(), config, realms, links, nodes: client.cache(), network, troubles, pulse }
     }
 
     /// Runs until dropped.
@@ -109,11 +118,13 @@ impl Nodes {
     async fn follow(&self) {
         let mut changes = self.nodes.subscribe();
         let mut fabrics: Vec<Fabric> = self.realms.iter().cloned().map(Fabric::new).collect();
+        let mut interface = Interface::of(&self.config);
+        let mut lost = interface.is_some().then(|| changes::lost(self.config.names.encryption()));
         let mut disturbed = changes::subscribe(self.config.cluster_cidr.families(), disturbs);
         self.pulse.while_waiting(self.nodes.synced()).await;
         let mut look = Look::AtTheKernelToo;
         loop {
-            let synced = self.sync(&mut fabrics, look).await;
+            let synced = self.sync(&mut fabrics, interface.as_mut(), look).await;
             self.troubles.tell(Part::Routes, &synced);
             let failed = synced.is_err();
             look = loop {
@@ -123,7 +134,7 @@ impl Nodes {
                     update = changes.next() => match update {
                         None => return,
                         Some(Update::Resync) => break Look::AtNodes,
-                        // Nodes tell of their health all the time; routes follow from two fields of them.
+                        // Nodes tell of their health all the time; routes follow from a few fields of them.
                         Some(Update::Change(change)) => {
                             if change.old.as_deref().map(relevant) != change.new.as_deref().map(relevant) {
                                 break Look::AtNodes;
@@ -135,13 +146,18 @@ impl Nodes {
                         while disturbed.try_recv().is_ok() {}
                         break Look::AtTheKernelToo;
                     }
+                    Some(()) = is_lost(lost.as_mut()) => break Look::AtTheKernelToo,
                     () = sleep(RETRY), if failed => break Look::AtTheKernelToo,
                 }
             };
         }
     }
 
-    async fn sync(&self, fabrics: &mut [Fabric], look: Look) -> Result<()> {
+    async fn sync(&self, fabrics: &mut [Fabric], mut interface: Option<&mut Interface>, look: Look) -> Result<()> {
+        if let (Some(interface), Look::AtTheKernelToo) = (&mut interface, look) {
+            interface.forget();
+            wireguard::protect(&self.config).await?;
+        }
         // Without its node object this node keeps what it has: the object comes back, and pods are running.
         if let Some(pods) = assigned(&self.config, &self.nodes) {
             self.establish(pods).await?;
@@ -159,18 +175,37 @@ impl Nodes {
             let family = Family::of(node_ip);
             let Some(gateway) = network.gateways().get(family) else { continue };
             let peers: Vec<Peer> = others.clone().filter_map(|node| routes::peer(node, family)).collect();
-            let wanted = routes::plan(&peers, node_ip, &local);
+            let wanted = if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &local) };
             tried.push(self.weave(fabric, &wanted, (network.bridge, gateway, look)).await);
         }
+        tried.push(self.encrypt(interface, others).await);
         // The trouble of one family is none of the other's.
         tried.into_iter().collect()
+    }
+
+    /// Brings WireGuard's peers to the other nodes, and has this node's object tell them its key; or that it has none.
+    async fn encrypt(&self, interface: Option<&mut Interface>, others: impl Iterator<Item = &Arc<Node>>) -> Result<()> {
+        let (name, network) = (&self.config.node_name, *self.network.borrow());
+        let identity = match interface.zip(network) {
+            Some((interface, network)) => {
+                let link = (network.gateways(), network.mtu);
+                Some(interface.sync(&self.links, link, others.cloned().collect()).await?.to_string())
+            }
+            None => None,
+        };
+        if self.nodes.get("", name).is_none_or(|own| object::annotation(&*own, ANNOTATION) == identity.as_deref()) {
+            return Ok(());
+        }
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: identity}}}));
+        let patched = self.pulse.while_waiting(self.client.patch::<Node>("", name, &patch)).await;
+        patched.map(drop).map_err(|error| Error::Annotate { annotation: ANNOTATION, source: Arc::new(error) })
     }
 
     /// Brings the bridge and the pods' links to the room that a packet has on the way out. While this host has not got the
     /// node's address, they stay as they are.
     async fn resize(&self, mut network: Network) -> Result<()> {
         let Some(mtu) = self.links.mtu_of(self.config.node_ips.first()).await? else { return Ok(()) };
-        let names = &self.config.names;
+        let (names, mtu) = (&self.config.names, pod_mtu(&self.config, mtu));
         if mtu != network.mtu {
             self.links.resize(&names.bridge, mtu).await?;
             network.mtu = mtu;
@@ -223,8 +258,21 @@ enum Look {
     AtTheKernelToo,
 }
 
-fn relevant(node: &Node) -> (Option<Dual<Cidr>>, [Option<Peer>; 2]) {
-    (routes::pod_cidrs(node), [Family::V4, Family::V6].map(|family| routes::peer(node, family)))
+fn relevant(node: &Node) -> (Option<Dual<Cidr>>, [Option<Peer>; 2], Option<Identity>) {
+    (routes::pod_cidrs(node), [Family::V4, Family::V6].map(|family| routes::peer(node, family)), Identity::of(node))
+}
+
+async fn is_lost(table: Option<&mut mpsc::Receiver<()>>) -> Option<()> {
+    table?.recv().await
+}
+
+/// The MTU of pods, on a node whose link has this one. Where WireGuard leaves too little for IPv6, it sends fragments.
+fn pod_mtu(config: &Config, link: u32) -> u32 {
+    if config.wireguard.is_none() {
+        return link;
+    }
+    let fits = link.saturating_sub(overhead(config.node_ips.first().family()));
+    if config.cluster_cidr.get(Family::V6).is_some() { fits.max(fabric::LEAST_MTU_V6) } else { fits }
 }
 
 /// The pod network that this node's object names.
@@ -287,7 +335,7 @@ async fn take_from_plugins(config: &Config, links: &Links) -> Result<()> {
 
 /// Makes the bridge, and sees to it that nothing is sent into it under a false name.
 pub async fn set_up(config: &Config, links: &Links, pods: Dual<Cidr>) -> Result<Network> {
-    let mtu = links.mtu_of(config.node_ips.first()).await?.unwrap_or(DEFAULT_MTU);
+    let mtu = pod_mtu(config, links.mtu_of(config.node_ips.first()).await?.unwrap_or(DEFAULT_MTU));
     let bridge = links.ensure_bridge(&BridgeOf { name: &config.names.bridge, pods, mtu }).await?;
     for gateway in ips::gateways(pods).iter() {
         if let Some(services) = config.service_cidr.get(Family::of(gateway)) {

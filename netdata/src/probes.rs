@@ -24,6 +24,7 @@ use crate::{
     links::{DEFAULT_MTU, Links},
     reach::{self, Found, Target},
     routes,
+    wireguard::plan::Identity,
 };
 
 /// So long a probe waits for answers, and so often it asks meanwhile.
@@ -127,7 +128,7 @@ impl Probes<'_> {
 async fn changed(changes: &mut Subscription<Node>, pulse: &Pulse) -> bool {
     let relevant = |node: &Option<Arc<Node>>| {
         let node = node.as_deref().filter(|node| reach::takes_part(node))?;
-        Some([Family::V4, Family::V6].map(|family| routes::peer(node, family)))
+        Some(([Family::V4, Family::V6].map(|family| routes::peer(node, family)), Identity::of(node)))
     };
     loop {
         pulse.beat();

@@ -6,13 +6,18 @@ use std::{
     time::Duration,
 };
 
-use api::{cidr::Cidr, family::Family, hollow::HOLLOW};
+use api::{
+    cidr::Cidr,
+    family::{Family, OfFamily},
+    hollow::HOLLOW,
+};
 use client::{events::Note, object};
 use k8s_openapi::api::core::v1::Node;
 
 use crate::{
     fabric, ips,
     routes::{self, Peer, Way},
+    wireguard,
 };
 
 /// A node probes so many others. Each chooses different ones, so each is probed by about as many.
@@ -63,9 +68,14 @@ pub fn targets<'a>(own: &Node, nodes: impl Iterator<Item = &'a Node>, links: &[C
     // By a hash of both names: a node that comes or goes changes one choice at most.
     others.sort_by_cached_key(|node| BuildHasherDefault::<DefaultHasher>::new().hash_one((name, object::name(*node))));
     let target = |node: &Node, family| {
+        let encrypted = wireguard::plan::way(own, node);
+        // One session of WireGuard carries both families, between the addresses of the first.
+        if encrypted.is_some() && routes::pod_cidrs(own)?.first().family() != family {
+            return None;
+        }
         let (own, peer) = (routes::peer(own, family)?, routes::peer(node, family)?);
         let (_, way) = *routes::plan(std::slice::from_ref(&peer), own.ip, links).to.get(&peer.pods)?;
-        Some(Target { node: object::name(node).to_owned(), peer, way, own })
+        Some(Target { node: object::name(node).to_owned(), peer, way: encrypted.unwrap_or(way), own })
     };
     let both =
         others.into_iter().take(PEERS).flat_map(|node| [Family::V4, Family::V6].map(|family| target(node, family)));
@@ -81,7 +91,8 @@ impl Target {
     /// The largest packet that goes this way, from a link of this MTU.
     pub fn full_size(&self, mtu: u32) -> u32 {
         match self.way {
-            Way::Direct => mtu,
+            Way::Direct | Way::Closed => mtu,
+            Way::WireGuard { .. } => mtu.saturating_sub(wireguard::plan::overhead(Family::of(self.peer.ip))),
             Way::Vxlan => mtu.saturating_sub(fabric::overhead(Family::of(self.peer.ip))),
         }
     }
@@ -93,6 +104,8 @@ impl Target {
             (format!("pods on node {node} ({})", peer.ip), format!("between {} and {}", own.ip, peer.ip));
         let blocked = match way {
             Way::Vxlan => format!("UDP port {port} {between} is blocked"),
+            Way::WireGuard { port } => format!("UDP port {port} {between} is blocked"),
+            Way::Closed => "only one of the two nodes has --wireguard".to_owned(),
             Way::Direct => format!(
                 "packets from {} to {} or back are dropped {between}, by a firewall or a source/destination check",
                 own.pods, peer.pods
@@ -155,6 +168,25 @@ mod tests {
             of_a().iter().map(shown).collect::<Vec<_>>(),
             ["b 10.244.3.1 Direct 1500", "c 10.244.4.1 Vxlan 1450"]
         );
+    }
+
+    #[test]
+    fn with_wireguard_its_port_is_named_or_that_a_node_lacks_it() {
+        let mut nodes =
+            [("a", "10.0.0.2"), ("b", "10.0.0.3"), ("c", "10.0.0.4")].map(|(name, ip)| node(name, ip, "True"));
+        for (node, key) in nodes.iter_mut().zip([1, 2]) {
+            let identity = wireguard::plan::Identity { key: [key; 32], port: 51821 };
+            node.metadata.annotations = Some([(wireguard::plan::ANNOTATION.to_owned(), identity.to_string())].into());
+        }
+        let mut all = targets(&nodes[0], nodes.iter(), &[]);
+        all.sort();
+        let said = |it: &Target| it.news(Found::Blocked, FAILURES, Found::Reached).unwrap().message;
+        let expected = [
+            "pods on node b (10.0.0.3) are not reached: UDP port 51821 between 10.0.0.2 and 10.0.0.3 is blocked",
+            "pods on node c (10.0.0.4) are not reached: only one of the two nodes has --wireguard",
+        ];
+        assert_eq!(all.iter().map(said).collect::<Vec<_>>(), expected);
+        assert_eq!(all[0].full_size(1500), 1440);
     }
 
     #[test]

@@ -15,13 +15,15 @@ use crate::{
 
 /// What has the node's id in its name, of these families.
 pub async fn named(links: &Links, names: &Names, families: impl Iterator<Item = Family>) -> Result<()> {
+    let families: Vec<Family> = families.collect();
     let mut tried = vec![passage::close(names).await];
-    for family in families {
+    for &family in &families {
         let tables = json::nf_family(family);
         tried.push(nft::apply_typed(&json::delete_table(tables, &names.table)).await);
         tried.push(nft::apply_typed(&json::delete_table(tables, &names.policies())).await);
     }
     tried.push(bridge(links, names).await);
+    tried.push(wireguard(links, names, families.into_iter()).await);
     tried.into_iter().collect()
 }
 
@@ -30,10 +32,24 @@ pub async fn bridge(links: &Links, names: &Names) -> Result<()> {
     let Names { table, bridge, .. } = names;
     // A kernel without rules for bridges has no such table.
     let _ = nft::apply_typed(&json::delete_table(NfFamily::Bridge, table)).await;
-    let mut tried = vec![links.delete(&names.vxlan).await, links.delete(&names.vxlan6).await];
+    let mut tried = vec![tunnels(links, names).await];
     tried.push(links.delete_ports_of(bridge).await);
     tried.push(shaping::remove(links, names).await);
     tried.push(links.delete(bridge).await);
+    tried.into_iter().collect()
+}
+
+/// The devices of VXLAN.
+pub async fn tunnels(links: &Links, names: &Names) -> Result<()> {
+    links.delete(&names.vxlan).await.and(links.delete(&names.vxlan6).await)
+}
+
+/// The interface of WireGuard, with its routes, and its rules.
+pub async fn wireguard(links: &Links, names: &Names, families: impl Iterator<Item = Family>) -> Result<()> {
+    let mut tried = vec![links.delete(&names.wireguard).await];
+    for family in families {
+        tried.push(nft::apply_typed(&json::delete_table(json::nf_family(family), &names.encryption())).await);
+    }
     tried.into_iter().collect()
 }
 

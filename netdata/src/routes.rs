@@ -24,6 +24,12 @@ pub struct Peer {
 pub enum Way {
     Direct,
     Vxlan,
+    /// To the node's port. It needs no route of its own, so `plan` never chooses it, nor the next.
+    WireGuard {
+        port: u16,
+    },
+    /// They do not: one of the two nodes uses WireGuard, and the other does not.
+    Closed,
 }
 
 /// The route to each other node's pods.

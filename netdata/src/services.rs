@@ -51,6 +51,7 @@ use crate::{
     sysctl,
     trace::{Asked, Heard, Host, Known, Packet, Place, Told},
     trouble::{Part, Troubles},
+    wireguard,
 };
 
 /// Changes that come together are applied together. While nft runs (about 15 ms) more are gathered anyway, so this
@@ -252,13 +253,11 @@ impl Services {
             others.filter_map(|node| Some((routes::peer(node, pods.family())?, object::name(&**node).to_owned())));
         let (peers, names): (Vec<Peer>, Vec<String>) = others.unzip();
         let node_ip = host.node_ips.get(pods.family()).unwrap_or(pods.base());
-        let place = Place {
-            skeleton: &side.skeleton,
-            own: host.own,
-            node_ip,
-            pods,
-            routes: routes::plan(&peers, node_ip, &host.near),
-        };
+        let mut routes = routes::plan(&peers, node_ip, &host.near);
+        if let Some(own) = self.nodes.get("", &self.settings.node_name) {
+            wireguard::plan::reroute(&mut routes, &own, nodes.iter().map(Arc::as_ref));
+        }
+        let place = Place { skeleton: &side.skeleton, own: host.own, node_ip, pods, routes };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
         Known { place, ruleset, index, nodes: &nodes, judge, hear }.tell(asked)
     }

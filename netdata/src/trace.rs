@@ -122,6 +122,7 @@ impl Place<'_> {
             _ if from.is_loopback() || is_led && from == to => true,
             Exit::Pod => false,
             _ if self.is_inside(from) => !self.is_inside(to) && !to.is_multicast(),
+            Exit::Node(_, Way::WireGuard { .. }) => true,
             _ => is_led,
         };
         if is_changed { self.address(exit) } else { from }
@@ -141,7 +142,7 @@ impl Place<'_> {
     /// That of the interface by which a packet leaves, as the kernel takes it to masquerade.
     fn address(&self, exit: Exit) -> IpAddr {
         match exit {
-            Exit::Pod | Exit::Node(_, Way::Vxlan) => self.gateway(),
+            Exit::Pod | Exit::Node(_, Way::Vxlan | Way::WireGuard { .. } | Way::Closed) => self.gateway(),
             Exit::Host | Exit::Node(_, Way::Direct) | Exit::Nowhere | Exit::Out => self.node_ip,
         }
     }
@@ -424,6 +425,10 @@ impl Known<'_> {
             },
             Exit::Node(ip, Way::Direct) => steps.push(format!("goes to node {}", node(ip))),
             Exit::Node(ip, Way::Vxlan) => steps.push(format!("goes through the tunnel to node {}", node(ip))),
+            Exit::Node(ip, Way::WireGuard { .. }) => steps.push(format!("goes through WireGuard to node {}", node(ip))),
+            Exit::Node(ip, Way::Closed) => {
+                wrong = wrong.or_else(|| Some(format!("only one of this node and node {} has --wireguard", node(ip))));
+            }
             Exit::Nowhere => wrong = wrong.or_else(|| Some(format!("no node has pods at {}", to.ip()))),
             Exit::Out => steps.push("leaves by the machine's own routes".to_owned()),
         }

@@ -235,6 +235,7 @@ impl Basis {
         paths::component(&config.node_name)
             .map_err(|_| Error::Refused(format!("{:?} cannot be a node's name: use --node-name", config.node_name)))?;
         preflight::check().await?;
+        network::check_wireguard(config).await?;
         let locks = Locks::take(&config.data_dir, &config.run_dir)?;
         preflight::check_disk(&config.data_dir).await?;
         let registries = match &config.registries {

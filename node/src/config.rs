@@ -37,6 +37,8 @@ pub struct Config {
     pub has_access_log: bool,
     /// With it CNI plugins connect pods, in place of the node's own network.
     pub cni: Option<cni::Dirs>,
+    /// With it pod traffic between nodes goes through WireGuard, which listens at this port.
+    pub wireguard: Option<u16>,
 }
 
 impl Config {

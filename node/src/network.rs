@@ -14,6 +14,7 @@ use netdata::{
     Cidr, Dual, Family, Netdata,
     claims::{self, Held, Home},
     cni::{Checked, Wiring},
+    names::Names,
 };
 use tokio::sync::watch;
 
@@ -139,7 +140,7 @@ pub fn settings(
 ) -> Result<netdata::Config, Error> {
     let cluster_cidr = networks(&cluster.cluster_cidr)?;
     Ok(netdata::Config {
-        names: netdata::names::Names::new(id),
+        names: Names::new(id),
         node_name: config.node_name.clone(),
         node_ips: node_ips.unwrap_or_else(|| cluster_cidr.map(|cidr| Family::of(cidr.base()).unspecified())),
         cluster_cidr,
@@ -148,15 +149,27 @@ pub fn settings(
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         cni: config.cni.clone(),
+        wireguard: config.wireguard,
     })
 }
 
 /// Whether a node with these settings could run here, in a cluster of these addresses, beside the nodes that do.
 pub async fn check_clashes(config: &Config, cluster: &Cluster) -> Result<(), Error> {
-    let own = own::known(&Paths::new(&config.data_dir).identity());
-    let settings = settings(config, None, cluster, &own.map_or_else(String::new, |own| own.id))?;
+    check_wireguard(config).await?;
+    let settings = settings(config, None, cluster, &known_id(config))?;
     let checked = claims::check(Path::new(claims::DIR), &settings.claim(), settings.home()).await;
     checked.map_err(clashing)
+}
+
+/// Whether a node that wants WireGuard can have it here.
+pub async fn check_wireguard(config: &Config) -> Result<(), Error> {
+    let Some(port) = config.wireguard else { return Ok(()) };
+    netdata::wireguard::check(&Names::new(&known_id(config)), port).await.map_err(clashing)
+}
+
+/// Empty before the node's first start.
+fn known_id(config: &Config) -> String {
+    own::known(&Paths::new(&config.data_dir).identity()).map_or_else(String::new, |own| own.id)
 }
 
 fn clashing(error: netdata::Error) -> Error {

@@ -53,3 +53,15 @@ pub struct Cni {
     #[arg(default_value = "/opt/cni/bin,/usr/lib/cni")]
     pub cni_bin: Vec<PathBuf>,
 }
+
+#[derive(Args, Clone, Debug)]
+pub struct Encryption {
+    /// Encrypt pod traffic between nodes with WireGuard. Give it to all nodes: one that has it exchanges no pod traffic with
+    /// one that has not.
+    #[arg(long, env = "MINIK8S_WIREGUARD", conflicts_with = "cni_conf")]
+    pub wireguard: bool,
+    /// The UDP port of --wireguard on this node.
+    #[arg(long, env = "MINIK8S_WIREGUARD_PORT", value_name = "PORT", requires = "wireguard")]
+    #[arg(default_value_t = netdata::wireguard::PORT, value_parser = clap::value_parser!(u16).range(1..))]
+    pub wireguard_port: u16,
+}

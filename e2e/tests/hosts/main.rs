@@ -23,4 +23,5 @@ mod snapshot;
 mod static_pods;
 mod trust;
 mod web_app;
+mod wireguard;
 mod workloads;

@@ -106,6 +106,8 @@ const PURE: &[&str] = &[
     "netdata/src/skeleton.rs",
     "netdata/src/text.rs",
     "netdata/src/trace.rs",
+    "netdata/src/wireguard/messages.rs",
+    "netdata/src/wireguard/plan.rs",
     "node/src/capabilities.rs",
     "node/src/devices/choice.rs",
     "node/src/grpc/headers.rs",

@@ -15,6 +15,7 @@ mod probes;
 mod rulesets;
 mod support;
 mod told;
+mod wireguard;
 
 use std::{
     io::{ErrorKind, Read},
@@ -101,6 +102,7 @@ impl Node {
             data_dir: self.dir.join("data"),
             run_dir: self.dir.join("run"),
             cni: None,
+            wireguard: None,
         }
     }
 
