@@ -28,7 +28,7 @@ use client::{
     Cache, Client, Object, Pulse, Update,
     events::{Note, Recorder},
     load_balancer::{is_local, pooled},
-    object, pulse,
+    lock, object, pulse,
 };
 use futures_util::{FutureExt, TryStreamExt};
 use k8s_openapi::api::{
@@ -45,7 +45,6 @@ use crate::{
     Config, changes,
     error::{Error, Result},
     links::Links,
-    mutex::lock,
     network,
     trace::{Asked, Onward, Target, Told},
     trouble::{Part, Troubles},

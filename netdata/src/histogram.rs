@@ -3,8 +3,7 @@
 use std::{sync::Mutex, time::Duration};
 
 use api::health::{Labels, Measure, Page};
-
-use crate::mutex::lock;
+use client::lock;
 
 #[derive(Debug)]
 pub struct Histogram {

@@ -8,7 +8,7 @@
 //! an answer); `dns::cache`; `ips` (addresses); `bandwidth` (a pod -> its limits); `reach` (the self-test).
 //! Shells: `claims` (what others on this kernel have), `changes` (what the kernel tells of), `records`, `nft`, `passage`
 //! (through the firewalls of others), `netfilter` and over it `conntrack` and `counted`, `figures` and `histogram` (what there
-//! is to tell in numbers), `listeners`, `mutex`, `links`, `shaping`, `fabric`, `sysctl`, `dns`, `health`,
+//! is to tell in numbers), `listeners`, `links`, `shaping`, `fabric`, `sysctl`, `dns`, `health`,
 //! `trouble` (what does not work), `preflight`, `removal`; and the loops `services`, `policies`, `announce`, `probes` and
 //! `network`. `cni` replaces `network` where plugins connect pods, and `wireguard` replaces `fabric` where pod traffic
 //! is encrypted.
@@ -48,7 +48,6 @@ pub mod ips;
 pub mod json;
 pub mod links;
 pub mod listeners;
-mod mutex;
 pub mod names;
 pub mod netfilter;
 pub mod network;
@@ -82,7 +81,7 @@ use std::{
 };
 
 use api::{family::OfFamily, health::Page};
-use client::{Cache, Client, events::Note, object, policy::Direction, pulse};
+use client::{Cache, Client, events::Note, lock, object, policy::Direction, pulse};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::{
@@ -106,7 +105,6 @@ use crate::{
     fabric::{Fabric, Realm},
     ips::Allocator,
     links::Links,
-    mutex::lock,
     names::{Names, former_pod_link},
     network::{Network, Nodes},
     policies::{Gate, Policies},

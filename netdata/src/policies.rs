@@ -11,7 +11,7 @@ use api::{
     family::{Dual, Family},
     health::{Measure, Page},
 };
-use client::{Cache, Client, Key, ListParams, Pulse, Subscription, Update, object, policy::Direction, pulse};
+use client::{Cache, Client, Key, ListParams, Pulse, Subscription, Update, lock, object, policy::Direction, pulse};
 use futures_util::FutureExt;
 use k8s_openapi::api::{core::v1::Pod, discovery::v1::EndpointSlice, networking::v1::NetworkPolicy};
 use tokio::{
@@ -25,7 +25,6 @@ use crate::{
     cni::Wiring,
     counted,
     error::{Error, Result},
-    mutex::lock,
     names::Names,
     netfilter::Layer,
     nft,

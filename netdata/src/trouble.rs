@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use client::with_causes;
 use tokio::sync::watch;
 
 use crate::error::{Error, Result};
@@ -112,16 +113,6 @@ fn works(now: &mut BTreeMap<Part, Trouble>, part: Part) -> bool {
     let Some(trouble) = now.remove(&part) else { return false };
     tracing::warn!(attempts = trouble.times, "{} work again", part.name());
     true
-}
-
-fn with_causes(error: &Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(next) = cause {
-        text = format!("{text}: {next}");
-        cause = next.source();
-    }
-    text
 }
 
 #[cfg(test)]

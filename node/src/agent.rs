@@ -8,23 +8,21 @@ use std::{
     time::Duration,
 };
 
-use client::{Cache, Client, ListParams, Pulse, Servers, events::Recorder};
+use client::{Cache, Client, ListParams, Pulse, Servers, events::Recorder, lock, with_causes};
 use futures_util::{FutureExt, future::BoxFuture};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use netdata::claims::Held;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
 
 use crate::{
-    Config, Error,
-    causes::with_causes,
-    collect,
+    Config, Error, collect,
     context::{Context, Permits},
     csi,
     devices::{self, Devices},
     env::NodeView,
     events::Events,
     flagged::{self, Flagged},
-    group, image, ingress, join, lease,
+    group, image, join, lease,
     locks::Locks,
     member::Member,
     monitors::Monitors,
@@ -40,9 +38,7 @@ use crate::{
     runtime::{Runtime, RuntimeConfig, sysctl::Allowed},
     server,
     static_pods::{self, StaticPods},
-    storage,
-    turns::lock,
-    uninstall,
+    storage, uninstall,
     volume_stats::{self, Measuring},
 };
 
@@ -287,11 +283,10 @@ impl Parts {
             volumes: Arc::clone(&context.volume_stats),
             ingress: Arc::default(),
         };
-        let closing = watch::Sender::new(false);
+        let (closing, events) = (watch::Sender::new(false), context.events.clone());
         let ingress = ingress::Settings {
             client: client.clone(),
-            events: context.events.clone(),
-            node_name: name,
+            tell: Box::new(move |note| events.node(&name, note)),
             node_ips: self.facts.ips,
             dir: self.paths.identity(),
             trusted_proxies: self.config.trusted_proxies.clone(),

@@ -11,8 +11,8 @@
 //! - [`pod`]: one pod: what is known, what to do, how it is done; [`pod::manager`] decides which pods have a worker
 //! - [`env`](mod@env), [`netfiles`], [`volumes`]: what a container finds; [`probe`]: how it is asked whether it is well
 //! - [`collect`]: what keeps the disk from filling up
-//! - [`events`], [`logs`], `collectors`, [`server`], [`tls`]: what others get to see, and who they are; `ingress`: the way
-//!   in by name
+//! - [`events`], [`logs`], `collectors`, [`server`], [`tls`]: what others get to see, and who they are; the way in by
+//!   name is the crate [`ingress`]
 //! - `csi`: volumes of storage drivers, which run in pods; `devices`: what else is brought by
 //!   vendors; `plugins`: who there is of both; `monitors`: who asks which devices are whose; `grpc`: how all of them are
 //!   spoken to, and speak
@@ -24,7 +24,7 @@
 //! - below all of them: `pod_object` (what many read of one), [`paths`], `locks`, `notes` (where things are, whose, and
 //!   what is written down), `tree` (how trees of other people's making are measured and removed), `turns` (who is at
 //!   something), `machine`, `disk`, `mounts`, `cgroup`, `quota`, `traffic`, `capabilities`, `terminal` (what the kernel
-//!   has), [`memory`] (what goes back to it), `causes`, `tokens`
+//!   has), [`memory`] (what goes back to it), `tokens`
 //!
 //! Invariant: pods outlive the agent. Nothing that [`Agent::stop`] ends is needed by a running container.
 //! Invariant: what a pod spec names is joined to a path in [`paths`] or opened below a root in [`volumes`], nowhere else.
@@ -62,7 +62,6 @@ mod csi;
 mod devices;
 pub mod events;
 mod grpc;
-mod ingress;
 pub mod logs;
 pub mod server;
 mod static_pods;
@@ -82,7 +81,6 @@ pub mod runtime;
 pub mod shim;
 
 mod capabilities;
-mod causes;
 mod cgroup;
 mod disk;
 pub mod heap;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use client::Client;
+use client::{Client, with_causes};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{
@@ -21,7 +21,6 @@ use tokio::sync::watch;
 use crate::{
     Config, Error,
     backend::{Doing, PodNetwork},
-    causes::with_causes,
     events::Events,
     join::{self, Cluster},
     own,

@@ -8,10 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use client::with_causes;
 use netdata::names;
 use sha2::{Digest, Sha256};
 
-use crate::{Error, causes::with_causes, image::hex, notes, paths};
+use crate::{Error, image::hex, notes, paths};
 
 /// The file beside the node's certificate.
 const FILE: &str = "id";

@@ -3,12 +3,13 @@
 
 use std::{fs, path::Path, sync::OnceLock};
 
+use client::with_causes;
 use netdata::{
     Family,
     preflight::{self as network, Part},
 };
 
-use crate::{Error, causes::with_causes, cgroup::Cgroups, runtime};
+use crate::{Error, cgroup::Cgroups, runtime};
 
 /// Whether a node can do without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,14 +2,13 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use client::{Client, Credentials};
+use client::{Client, Credentials, with_causes};
 use jiff::Timestamp;
 use rustls::ServerConfig;
 use tokio::sync::watch;
 
 use crate::{
     Error,
-    causes::with_causes,
     join::{self, Identity},
 };
 

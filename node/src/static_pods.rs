@@ -13,12 +13,12 @@ use std::{
 };
 
 use api::{catalog::core, field, meta, names::MIRROR};
-use client::{Cache, Client, DeleteOptions, Key, Pulse, object, pulse::LOOP_WITHIN};
+use client::{Cache, Client, DeleteOptions, Key, Pulse, object, pulse::LOOP_WITHIN, with_causes};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::{causes::with_causes, image::hex};
+use crate::image::hex;
 
 pub const WITHIN: Duration = LOOP_WITHIN;
 /// How often somebody looks whether a file has changed.

@@ -6,12 +6,12 @@ use client::{
     Cache, Client, DeleteOptions, ListParams, Patch, Pulse, object,
     pulse::{LOOP_WITHIN, TICK},
     storage::{LOCAL, NODE, PROTECTED, is_left},
+    with_causes,
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 
 use crate::{
-    causes::with_causes,
     paths::{Paths, component},
     quota, tree,
 };

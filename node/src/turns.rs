@@ -2,10 +2,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
+use client::lock;
 use tokio::{
     sync::{OwnedMutexGuard, Semaphore},
     time::timeout,
@@ -37,11 +38,6 @@ pub async fn in_turn<T>(turns: &Semaphore, most: Duration, mut work: impl Future
     }
     drop(turn);
     work.await
-}
-
-/// For what is whole even if somebody has panicked with it.
-pub fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use client::with_causes;
 use futures_util::{StreamExt, stream};
 use netdata::{Netdata, claims::Home, cni::Attachments};
 
 use crate::{
     Config, Error,
-    causes::with_causes,
     image::Registries,
     join,
     locks::{self, Locks},

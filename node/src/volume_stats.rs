@@ -14,7 +14,7 @@ use std::{
 use client::{
     Cache, Key, Pulse,
     events::Note,
-    object,
+    lock, object,
     pulse::{LOOP_WITHIN, TICK},
     storage::{claim_of, is_block, size},
 };
@@ -25,9 +25,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{
-    disk::Disk, env::Sources, events::Events, pod_object::is_over, quota, tree, turns::lock, volumes::PreparedVolumes,
-};
+use crate::{disk::Disk, env::Sources, events::Events, pod_object::is_over, quota, tree, volumes::PreparedVolumes};
 
 pub const WITHIN: Duration = LOOP_WITHIN;
 /// Two looks at a volume are so far apart, as the kubelet's are.

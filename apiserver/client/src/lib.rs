@@ -21,11 +21,12 @@
 //! - [`object`]: what every kind has, and small readers of metadata; `outline`: what is read of an object of any kind
 //! - [`request`]: parameters of requests
 //! - [`transport`]: the seam between a request and whoever answers it; [`servers`]: which of several that is
-//! - [`error`]: what can go wrong; `task`: how something runs by itself
+//! - [`error`]: what can go wrong, and `causes`: how people read it; `task`: how something runs by itself; `mutex`: what tasks share
 //!
 //! Invariant: nothing here keeps a second copy of a kind: two callers of [`Client::cache`] share one, as do clients made to share.
 //! Invariant: a cache goes back in revision only if the store was put back, and a reader sees each object at one of its real versions.
 
+mod causes;
 mod client;
 
 pub mod cache;
@@ -40,6 +41,7 @@ pub mod ingress;
 mod kind;
 pub mod load_balancer;
 pub mod metadata;
+mod mutex;
 pub mod object;
 mod objects;
 mod outline;
@@ -57,11 +59,13 @@ pub mod transport;
 mod watch;
 
 pub use cache::{Cache, Subscription, Update};
+pub use causes::with_causes;
 pub use client::{Client, Connected, Content};
 pub use error::{Error, Result};
 pub use informer::Informer;
 pub use kind::{AnyChange, Change};
 pub use metadata::Sighting;
+pub use mutex::lock;
 pub use object::{Key, Object};
 pub use outline::Metadata;
 pub use pulse::{Pulse, Pulses, keep};

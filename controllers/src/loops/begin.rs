@@ -1,6 +1,6 @@
 //! How a loop comes to run.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
@@ -25,9 +25,4 @@ impl Begin<'_> {
     pub fn run<C: Controller>(&mut self, controller: Arc<C>, feeds: Feeds) {
         self.tasks.spawn(runtime::drive(controller, self.actor.clone(), feeds));
     }
-}
-
-/// What loops remember is whole even if one of them has panicked with it.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::{catalog::Catalog, kind::Kind};
-use client::{Client, Key, Metadata, Pulse, Sighting, object, pulse};
+use client::{Client, Key, Metadata, Pulse, Sighting, lock, object, pulse};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use tokio::{
@@ -14,7 +14,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-use super::begin::{Begin, lock};
+use super::begin::Begin;
 use crate::{
     caches::Caches,
     event_limit::Events,

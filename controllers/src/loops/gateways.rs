@@ -13,16 +13,13 @@ use api::{
 use client::{
     Change, Client, Key, Metadata, Sighting,
     gateway::{Gateways, of},
-    object,
+    lock, object,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use tokio::sync::mpsc;
 
-use super::{
-    balancers::lends_other,
-    begin::{Begin, lock},
-};
+use super::{balancers::lends_other, begin::Begin};
 use crate::{
     Config,
     act::Actor,

@@ -6,12 +6,12 @@ use std::{
 };
 
 use api::selector::Selector;
-use client::{Change, Key, object, pod::Pod};
+use client::{Change, Key, lock, object, pod::Pod};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
 use super::{
-    begin::{Begin, lock},
+    begin::Begin,
     workloads::{owners, wanting},
 };
 use crate::{

@@ -7,14 +7,14 @@ use std::{
 };
 
 use api::{cidr::Cidr, family::Dual, hollow::HOLLOW};
-use client::{Change, Key, object, pod::Pod};
+use client::{Change, Key, lock, object, pod::Pod};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{Node, Taint},
 };
 
-use super::begin::{Begin, lock};
+use super::begin::Begin;
 use crate::{
     Config,
     caches::Caches,

@@ -6,16 +6,13 @@ use std::{
 };
 
 use api::{quantity::Quantity, selector::Selector, time};
-use client::{Client, Key, object, pod::Pod, request::with_query};
+use client::{Client, Key, lock, object, pod::Pod, request::with_query};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricIdentifier, MetricSpec};
 use serde_json::Value;
 
-use super::{
-    begin::{Begin, lock},
-    budgets::scale,
-};
+use super::{begin::Begin, budgets::scale};
 use crate::{
     autoscaler::{self, History, Input, Target, Used},
     caches::{Caches, matching},

@@ -10,10 +10,11 @@ use std::{
 };
 
 use api::health::{Measure, Page};
+use client::lock;
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
 use super::forward::Transport;
-use crate::{histogram::Histogram, mutex::lock};
+use crate::histogram::Histogram;
 
 /// From an answer that is here to one of another server's that had to be asked twice.
 const TOOK: &[f64] = &[

@@ -12,7 +12,7 @@ use std::{
 };
 
 use api::names::CUSTOM_DNS;
-use client::Client;
+use client::{Client, lock};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -35,7 +35,6 @@ use super::{
     figures::Figures,
     stubs::Stubs,
 };
-use crate::mutex::lock;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Mutex};
 
-use client::{Client, Patch, object};
+use client::{Client, Patch, lock, object, with_causes};
 use k8s_openapi::{
     api::{
         core::v1::Node,
@@ -15,10 +15,9 @@ use tokio::sync::watch;
 
 use super::messages::NodeInfo;
 use crate::{
-    causes::with_causes,
     grpc::{Callee, Empty, Error},
     paths::Kubelet,
-    turns::{Turns, lock},
+    turns::Turns,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,6 +21,7 @@ use api::quantity;
 use client::{
     Client, Patch, object,
     storage::{attachment_name, driven, in_use_as, is_block},
+    with_causes,
 };
 use k8s_openapi::api::{
     core::v1::{Node, Pod, Secret, SecretReference, Volume},
@@ -32,7 +33,6 @@ use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
 use crate::{
-    causes::with_causes,
     env::{Claimed, Sources, TokenKey},
     grpc::{Callee, Empty},
     image::hex,

@@ -18,7 +18,7 @@ use std::{
 use client::{
     Client, DeleteOptions, ListParams,
     devices::{is_reserved_for, name_of},
-    object,
+    lock, object, with_causes,
 };
 use k8s_openapi::api::{
     core::v1::{Container, Pod},
@@ -31,12 +31,7 @@ use super::{
     messages::{self, Claims, Prepared, Unprepared},
     records,
 };
-use crate::{
-    causes::with_causes,
-    grpc::Callee,
-    paths::Paths,
-    turns::{Turns, lock},
-};
+use crate::{grpc::Callee, paths::Paths, turns::Turns};
 
 /// In a pod's directory: the claims that were made ready for it.
 const RECORD: &str = "claims.json";

@@ -28,7 +28,7 @@ use std::{
 
 use api::{names, quantity};
 use bytes::Bytes;
-use client::{Pulse, object, pulse};
+use client::{Pulse, lock, object, pulse, with_causes};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use prost::Message;
 use tokio::{
@@ -38,12 +38,11 @@ use tokio::{
 };
 
 use crate::{
-    causes::with_causes,
     grpc::{self, Callee, Empty, server},
     notes,
     paths::{Kubelet, Paths, component},
     runtime::{Bound, DeviceNode, Edits},
-    turns::{Turns, lock},
+    turns::Turns,
 };
 use choice::{Given, OfPod, choose, offer};
 pub use messages::Counted;

@@ -3,9 +3,10 @@
 
 use std::{fs, io, path::Path};
 
+use client::with_causes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{causes::with_causes, notes};
+use crate::notes;
 
 pub fn read<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, String> {
     let Some(text) = notes::read(dir, name).map_err(|error| with_causes(&error))? else { return Ok(T::default()) };

@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use client::{Client, Connected, Https, ListParams};
+use client::{Client, Connected, Https, ListParams, with_causes};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
@@ -34,7 +34,6 @@ use tokio::{
 
 use super::*;
 use crate::{
-    causes::with_causes,
     renew::tests::{Issuer, issuer},
     tls,
 };

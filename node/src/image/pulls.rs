@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use client::lock;
 use futures_util::future::{BoxFuture, FutureExt, Shared, WeakShared};
 
 use super::{Image, ImageError, PullSecret};
-use crate::turns::lock;
 
 /// How far a pull is, in compressed bytes. The total is nothing until the manifest is there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use base64::Engine;
+use client::lock;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, RANGE, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Identity, Response, StatusCode, Url, redirect};
 use serde::Deserialize;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, timeout};
 use super::names::Names;
 use super::types::{DENIED, NOT_FOUND};
 use super::{Auth, Endpoint, ImageError};
-use crate::turns::lock;
 
 /// Manifests and configurations are kilobytes; what is longer is an attack.
 pub(super) const MAX_DOCUMENT: u64 = 4 << 20;

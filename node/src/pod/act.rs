@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use client::events::Note;
+use client::{events::Note, with_causes};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use netdata::cni::Wiring;
@@ -25,7 +25,6 @@ use super::{
     usage::{self, Places, Usage},
 };
 use crate::{
-    causes::with_causes,
     collectors,
     context::{Context, SANDBOX_TURN},
     csi,

@@ -2,12 +2,12 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use client::events::Note;
+use client::{events::Note, with_causes};
 use k8s_openapi::api::core::v1::Pod;
 use netdata::cni::Checked;
 
 use super::act::{Outcome, reachable, uid};
-use crate::{causes::with_causes, context::Context, runtime::SandboxState};
+use crate::{context::Context, runtime::SandboxState};
 
 /// Whether a sandbox is lost: not yet if only the runtime is silent, but if its address leads to another node or nowhere.
 pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, ips: Vec<IpAddr>) -> Outcome {

@@ -8,6 +8,7 @@ use std::{
 use client::{
     Client, Object, object,
     storage::{claim_of, is_bound, volume_name},
+    with_causes,
 };
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
@@ -18,7 +19,6 @@ use k8s_openapi::api::{
 
 use super::{credentials, spec, trust};
 use crate::{
-    causes::with_causes,
     env::{self, Claimed, NodeView, Sources, TokenKey},
     image::{PullSecret, Reference},
     pod_object::containers,

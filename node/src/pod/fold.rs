@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use client::events::Note;
+use client::{events::Note, with_causes};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
@@ -14,7 +14,6 @@ use super::{
     world::{ContainerNow, Exit, Failure, ImageStep, KillWish, Step, StopStage},
 };
 use crate::{
-    causes::with_causes,
     image::ImageError,
     probe::{ProbeKind, Report, state::Verdict},
     runtime::RunState,

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Cache, Object, Pulse, pulse};
+use client::{Cache, Object, Pulse, pulse, with_causes};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
@@ -30,7 +30,6 @@ use super::{
     worker::{self, Handle, Origin, Signals, Wanted},
 };
 use crate::{
-    causes::with_causes,
     collectors,
     context::Context,
     csi,

@@ -2,13 +2,12 @@
 
 use std::{path::Path, time::Duration};
 
-use client::{events::Note, object};
+use client::{events::Note, object, with_causes};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
 use super::fetch;
 use crate::{
-    causes::with_causes,
     context::Context,
     image::{Access, Image, ImageError, Progress, PullPolicy, PullSecret},
     mounts,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::selector::Selector;
-use client::{Client, ListParams, object};
+use client::{Client, ListParams, object, with_causes};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     ByteString,
@@ -21,7 +21,7 @@ use k8s_openapi::{
 };
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
-use crate::{causes::with_causes, env::Issued, volumes::payload};
+use crate::{env::Issued, volumes::payload};
 
 /// What a certificate lasts where the volume does not say.
 const LIFE_SECONDS: i32 = 86_400;

@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use client::lock;
 use jiff::Timestamp;
 use nix::mount::MsFlags;
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,6 @@ use crate::mounts;
 use crate::paths::component;
 use crate::protocol::{Answer, Create, Exit, Request, Resources, RunState, SandboxSpec, read_exit};
 use crate::traffic;
-use crate::turns::lock;
 
 /// Images declare a handful.
 const MAX_VOLUMES: usize = 64;

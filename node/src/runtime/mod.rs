@@ -29,6 +29,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use client::lock;
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast};
 
 pub use edits::{Bound, DeviceNode, Edits};
@@ -41,7 +42,6 @@ pub use crate::protocol::{Exit, Qos, Resources, RunState, SandboxSpec};
 
 use crate::image::ImageStore;
 use crate::paths::{component, private_dir};
-use crate::turns::lock;
 use machine::Machine;
 use seal::Sealed;
 

@@ -37,7 +37,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use client::{Cache, Pulses, object};
+use client::{Cache, Pulses, object, with_causes};
 use futures_util::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -52,8 +52,7 @@ use self::{
 };
 use crate::{
     backend::ContainerRuntime,
-    causes::with_causes,
-    ephemeral, ingress, machine,
+    ephemeral, machine,
     network::Network,
     paths::Paths,
     pod_object::containers,

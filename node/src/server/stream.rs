@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use client::with_causes;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -18,7 +19,6 @@ use super::{
     Named, NamedPath, Served, flag, named, query,
     remote::{Channel, Gone, Remote, Said, Upgrade},
 };
-use crate::causes::with_causes;
 use crate::runtime::{self, AttachSpec, ContainerId, ExecSession, ExecSpec, ExitStatus, RunState};
 
 /// The most read at once from a process.

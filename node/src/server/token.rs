@@ -4,12 +4,10 @@
 use std::{collections::HashMap, sync::Mutex, time::Duration};
 
 use axum::http::{HeaderMap, StatusCode, header};
-use client::{Client, Content};
+use client::{Client, Content, lock};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::{sync::Semaphore, time::Instant};
-
-use crate::turns::lock;
 
 /// What there is to be seen with a token, and as which part of a node somebody is allowed to see it.
 const OPEN: [(&str, &str); 6] = [

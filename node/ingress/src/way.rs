@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use client::lock;
 use http::{
     Request, Response, Uri, Version, header,
     uri::{Authority, PathAndQuery, Scheme},
@@ -22,11 +23,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
+use crate::{
     body::{Answer, Body},
     trust::Tls,
 };
-use crate::turns::lock;
 
 /// Unless an ingress says otherwise.
 pub const CONNECT: Duration = Duration::from_secs(5);

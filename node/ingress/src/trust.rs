@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use x509_parser::extensions::GeneralName;
 
-use super::routes::{Identity, Trust};
+use crate::routes::{Identity, Trust};
 
 pub struct Tls {
     connector: TlsConnector,

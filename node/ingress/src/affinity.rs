@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use client::ingress::Cookie;
 use http::{HeaderMap, HeaderValue, header};
 
-use super::routes::share;
+use crate::routes::share;
 
 /// What stands for an endpoint in a cookie. It only chooses among those of the service, so a forged one gains nothing.
 pub fn mark(endpoint: SocketAddr) -> u64 {

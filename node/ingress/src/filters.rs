@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, hea
 use regex::Regex;
 use serde_json::Value;
 
-use super::routes::{Path, Target, plain};
+use crate::routes::{Path, Target, plain};
 
 #[derive(Debug, Default)]
 pub struct Filters {

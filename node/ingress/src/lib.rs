@@ -46,6 +46,7 @@ use client::{
     gateway::{Gateways, of, served},
     pulse::{LOOP_WITHIN, TICK},
 };
+use futures_util::future::BoxFuture;
 use k8s_openapi::api::{
     core::v1::{Namespace, Service},
     networking::v1::{Ingress, IngressClass},
@@ -64,8 +65,6 @@ use pass::Served;
 use record::AccessLog;
 use routes::Table;
 
-use crate::events::Events;
-
 pub const WITHIN: Duration = LOOP_WITHIN;
 
 /// Changes come in crowds, and each look is at everything.
@@ -78,8 +77,8 @@ const AWAITED: Duration = Duration::from_secs(5);
 /// What is needed to serve.
 pub struct Settings {
     pub client: Client,
-    pub events: Events,
-    pub node_name: String,
+    /// Hears what is worth an event of the node.
+    pub tell: Box<dyn Fn(Note) + Send + Sync>,
     /// Where it is served.
     pub node_ips: Dual<IpAddr>,
     /// Where the node writes down what it needs at its next start.
@@ -94,7 +93,13 @@ pub struct Settings {
 }
 
 /// Serves until it is to close, and then those who wait for their answers.
-pub async fn run(settings: Arc<Settings>, pulse: Arc<Pulse>) {
+///
+/// No async function: the code of one is made where it is awaited, and the node's crate is built to be small.
+pub fn run(settings: Arc<Settings>, pulse: Arc<Pulse>) -> BoxFuture<'static, ()> {
+    Box::pin(serve_and_close(settings, pulse))
+}
+
+async fn serve_and_close(settings: Arc<Settings>, pulse: Arc<Pulse>) {
     let (proxies, figures) = (Proxies(settings.trusted_proxies.clone()), Arc::clone(&settings.figures));
     let log = settings.has_access_log.then(|| AccessLog::new(io::stdout(), &figures));
     let log = log.and_then(|log| log.inspect_err(|error| tracing::error!(%error, "there is no access log")).ok());
@@ -156,7 +161,7 @@ async fn serve(
             let why = format!(
                 "ingresses and gateways are not reached at {address}: another program of this machine has that port"
             );
-            settings.events.node(&settings.node_name, Note::warning("PortTaken", why));
+            (settings.tell)(Note::warning("PortTaken", why));
         }
         if is_time {
             time.reset();

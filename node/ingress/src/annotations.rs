@@ -4,7 +4,7 @@ use client::ingress::{Annotations, Redirect};
 use http::uri::PathAndQuery;
 use serde_json::{Value, json};
 
-use super::filters::Filters;
+use crate::filters::Filters;
 
 /// What becomes of a request for a path. Where there is none, as for all that nobody else answers, it stays as it is.
 pub fn filters(wishes: &Annotations, path: &str) -> Filters {
@@ -47,10 +47,8 @@ mod tests {
     use k8s_openapi::api::networking::v1::Ingress;
     use serde_json::from_value;
 
-    use super::{
-        super::{filters::Asked, routes::Path},
-        *,
-    };
+    use super::*;
+    use crate::{filters::Asked, routes::Path};
 
     fn wishes(name: &str, value: &str) -> Annotations {
         let annotations = json!({(format!("nginx.ingress.kubernetes.io/{name}")): value});

@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use client::{Cache, Client, Key, object};
+use client::{Cache, Client, Key, object, with_causes};
 use http::StatusCode;
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Service, ServicePort, ServiceSpec},
@@ -17,13 +17,12 @@ use k8s_openapi::api::{
 };
 use netdata::compile::SERVICE_NAME_LABEL;
 
-use super::{
+use crate::{
     affinity::mark,
     routes::{Named, Port, Table, Target, Trust, share},
     trust::Tls,
     way::{CONNECT, Peer, Way},
 };
-use crate::causes::with_causes;
 
 const BY_SERVICE: &str = "service";
 

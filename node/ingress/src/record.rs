@@ -17,7 +17,7 @@ use std::{
 use http::{HeaderValue, Request, header, uri::PathAndQuery};
 use jiff::Timestamp;
 
-use super::figures::{Counts, Figures};
+use crate::figures::{Counts, Figures};
 
 /// Lines that may wait to be written. Further ones are dropped: no request waits for the log.
 const WAITING: usize = 4096;
@@ -129,7 +129,8 @@ mod tests {
 
     use client::Key;
 
-    use super::{super::figures::Meter, *};
+    use super::*;
+    use crate::figures::Meter;
 
     #[test]
     fn a_client_cannot_write_lines_of_its_own() {

@@ -18,7 +18,7 @@ use tokio::{
     time::{Sleep, sleep, timeout},
 };
 
-use super::{
+use crate::{
     figures::Counts,
     record::Record,
     way::{Lent, Room},

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-use client::Client;
+use client::{Client, with_causes};
 use k8s_openapi::api::core::v1::Secret;
 use rustls::{
     crypto::CryptoProvider,
@@ -15,8 +15,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::routes::{Named, Table};
-use crate::causes::with_causes;
+use crate::routes::{Named, Table};
 
 /// For a host without a certificate one is shown that nobody believes.
 pub struct Certificates {

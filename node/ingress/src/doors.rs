@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
+    fs,
     io::{self, Cursor, ErrorKind},
     net::{IpAddr, SocketAddr},
     path::PathBuf,
@@ -31,7 +32,7 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use super::{
+use crate::{
     certificates::{Certificates, Shown},
     forwarded::Begin,
     pass::{Asker, Served, TRIES, answer},
@@ -39,7 +40,6 @@ use super::{
     services::Place,
     way::{AHEAD, Stream, connect, watch_over},
 };
-use crate::notes;
 
 /// Connections at a time, of each port.
 const MOST: usize = 10_000;
@@ -79,7 +79,7 @@ impl Doors {
     /// Takes the ports again that the node had before it was started anew. Whoever calls there waits, and is not refused,
     /// until it is known what is served.
     pub async fn keep(&mut self) {
-        self.noted = notes::read(&self.dir, FILE).ok().flatten().unwrap_or_default();
+        self.noted = fs::read_to_string(self.dir.join(FILE)).unwrap_or_default();
         let known: Vec<SocketAddr> = self.noted.lines().filter_map(|line| line.parse().ok()).collect();
         for address in known {
             // Who else has it by now is told of when it is wanted.
@@ -129,7 +129,9 @@ impl Doors {
         self.kept.clear();
         let open: String = self.open.keys().map(|address| format!("{address}\n")).collect();
         if open != self.noted {
-            if let Err(error) = notes::write(&self.dir, FILE, &open) {
+            // Whole or not at all. After a power cut nobody calls who could wait.
+            let (file, next) = (self.dir.join(FILE), self.dir.join(format!("{FILE}.next")));
+            if let Err(error) = fs::write(&next, &open).and_then(|()| fs::rename(&next, file)) {
                 tracing::warn!(%error, "callers will be refused while this agent is started again");
             }
             self.noted = open;
@@ -371,7 +373,8 @@ mod tests {
     use tokio::io::{AsyncWriteExt, duplex};
     use tokio_rustls::TlsConnector;
 
-    use super::{super::routes::Table, *};
+    use super::*;
+    use crate::routes::Table;
 
     /// A server that never answers.
     struct Silent;

@@ -23,7 +23,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
+use crate::{
     affinity::{self, mark},
     auth::{self, Verdict},
     body::{Answer, Body, Progress},

@@ -12,7 +12,7 @@ use client::{Key, ingress::BackendProtocol};
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;
 
-use super::{
+use crate::{
     figures::Meter,
     filters::Filters,
     routes::{Again, Backend, Identity, Path, Port, Route, Rule, Table, Target, Text, Trust, When},

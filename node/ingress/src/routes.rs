@@ -17,7 +17,7 @@ use client::{
 use http::{HeaderName, Method, StatusCode, request::Parts};
 use regex::Regex;
 
-use super::{figures::Meter, filters::Filters};
+use crate::{figures::Meter, filters::Filters};
 
 /// Namespace and name of a secret, a config map or a policy.
 pub type Named = (String, String);

@@ -10,7 +10,7 @@ use client::{
 };
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule};
 
-use super::{
+use crate::{
     annotations,
     figures::Meter,
     routes::{Backend, Gate, Keeper, Listener, Path, Port, Route, Rule, Table, Target, When, is_about},
@@ -162,7 +162,8 @@ mod tests {
     use http::{Request, request::Parts};
     use serde_json::{Value, from_value, json};
 
-    use super::{super::routes::plain, *};
+    use super::*;
+    use crate::routes::plain;
 
     fn ingress(name: &str, created: u32, spec: Value) -> Arc<Ingress> {
         let created = format!("20{created}-01-01T00:00:00Z");

@@ -7,7 +7,7 @@ use http::{
     uri::{Authority, PathAndQuery},
 };
 
-use super::{filters::Asked, routes::plain};
+use crate::{filters::Asked, routes::plain};
 
 /// They are about a body or an upgrade, and the question has neither.
 const LEFT_OUT: [HeaderName; 5] =
@@ -112,7 +112,8 @@ fn request_uri<'a>(asked: &Asked<'a>) -> &'a str {
 mod tests {
     use client::ingress::{AuthServer, AuthUrl};
 
-    use super::{super::routes::Path, *};
+    use super::*;
+    use crate::routes::Path;
 
     fn auth(signin: Option<&str>) -> Auth {
         let (host, path) = (Some(HeaderValue::from_static("sso.org")), PathAndQuery::from_static("/verify"));
