@@ -146,7 +146,7 @@ mod tests {
     fn a_wrong_annotation_is_named() {
         let prefix = "nginx.ingress.kubernetes.io";
         let refused = format!("All its requests are refused: the annotation {prefix}/auth-type is not supported");
-        let ignored = format!("The annotation {prefix}/proxy-read-timeout must be a number of seconds");
+        let ignored = format!("It is ignored: the annotation {prefix}/proxy-read-timeout must be a number of seconds");
         for (name, value, wanted) in [
             ("auth-type", "basic", vec![Note::warning("UnsupportedAnnotation", refused)]),
             ("proxy-read-timeout", "long", vec![Note::warning("InvalidAnnotation", ignored)]),

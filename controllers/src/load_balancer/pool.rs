@@ -170,6 +170,9 @@ impl FromStr for Range {
         let range = match (text.trim().parse(), first.trim().parse::<IpAddr>(), last.trim().parse::<IpAddr>()) {
             (Ok(network), ..) => Range::of(network),
             (_, Ok(first), Ok(last)) if first.family() == last.family() && first <= last => Range { first, last },
+            (_, Ok(first), Ok(last)) if first.family() == last.family() => {
+                return Err("must begin with the lower address".to_owned());
+            }
             _ => {
                 return Err("must be such as 192.168.1.240-192.168.1.250, 192.168.1.240/29 or 192.168.1.240".to_owned());
             }

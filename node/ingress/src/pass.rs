@@ -79,7 +79,11 @@ const TOO_LARGE: Refusal = (StatusCode::PAYLOAD_TOO_LARGE, "the request is large
 const NO_HOST: Refusal = (StatusCode::BAD_REQUEST, "the request's host is no name\n");
 const NO_KEEPER: Refusal =
     (StatusCode::INTERNAL_SERVER_ERROR, "no ingress without an auth-url leads to the auth-url\n");
-const NO_VERDICT: Refusal = (StatusCode::INTERNAL_SERVER_ERROR, "the server of the auth-url says neither yes nor no\n");
+const NO_AUTH_SERVICE: Refusal =
+    (StatusCode::INTERNAL_SERVER_ERROR, "the auth-url names a service or a port that is not there\n");
+const AUTH_SILENT: Refusal = (StatusCode::INTERNAL_SERVER_ERROR, "the server of the auth-url does not answer\n");
+const NO_VERDICT: Refusal =
+    (StatusCode::INTERNAL_SERVER_ERROR, "the server of the auth-url answers with neither 2xx, 401 nor 403\n");
 const HUNG_UP: Refusal = (StatusCode::BAD_GATEWAY, "the service has ended the connection without an answer\n");
 
 /// What is served, and by whom.
@@ -291,7 +295,11 @@ impl Passing<'_> {
             }
         };
         let said = pin!(self.ask(to, Request::from_parts(question, Body::whole(Bytes::new()))));
-        Ok(within(Some(VERDICT), said).await.map_err(|_| NO_VERDICT)?.into_parts().0)
+        match within(Some(VERDICT), said).await {
+            Ok(answer) => Ok(answer.into_parts().0),
+            Err(NOWHERE) => Err(NO_AUTH_SERVICE),
+            Err(_) => Err(AUTH_SILENT),
+        }
     }
 
     async fn pass(

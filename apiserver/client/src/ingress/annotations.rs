@@ -25,6 +25,8 @@ const GUARDS: [&str; 9] = [
     "temporal-redirect",
 ];
 
+const ALLOWLISTS: [&str; 2] = ["whitelist-source-range", "allowlist-source-range"];
+
 /// What `auth-signin` may have behind a `$`. None of them begins with another.
 pub const SIGNIN_VARIABLES: [&str; 6] =
     ["scheme", "host", "http_host", "request_method", "request_uri", "escaped_request_uri"];
@@ -214,8 +216,13 @@ impl Wrong {
 
 impl fmt::Display for Wrong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let begin = if self.refuses() { "All its requests are refused: the" } else { "The" };
-        write!(f, "{begin} annotation {PREFIX}{} {}", self.name, self.why)
+        let follows = match self.name {
+            _ if self.refuses() => "All its requests are refused",
+            name if ALLOWLISTS.contains(&name) => "Only the ranges that can be read are let in",
+            name if name.starts_with("cors-allow-") => "It allows nothing",
+            _ => "It is ignored",
+        };
+        write!(f, "{follows}: the annotation {PREFIX}{} {}", self.name, self.why)
     }
 }
 
@@ -265,8 +272,7 @@ impl Reader<'_> {
     }
 
     fn sources(&mut self) -> Sources {
-        let names = ["whitelist-source-range", "allowlist-source-range"];
-        let allowed = names.into_iter().find_map(|name| Some((name, *self.given.get(name)?)));
+        let allowed = ALLOWLISTS.into_iter().find_map(|name| Some((name, *self.given.get(name)?)));
         // What is wrong in it lets nobody in, and keeps none of the others out.
         let allowed = allowed.map(|(name, text)| {
             self.read(name, |text| list(text, source_range));
