@@ -19,7 +19,8 @@ for ((i = 0; i < runs; i++)); do ready_ms "$dir/empty$i"; stop; echo "$took"; do
 for ((i = 0; i < runs; i++)); do ready_ms "$dir/empty0"; stop; echo "$took"; done | median | sed 's/^/server, exec to \/readyz, second start (ms): /'
 ready_ms "$dir/data"
 for ((i = 0; i < objects; i++)); do printf '{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c%d"},"data":{"note":"some sixty characters of text, more or less, stand in here"}}\n' "$i"; done >"$dir/objects.json"
-k create -f "$dir/objects.json" >/dev/null
+# To validate, kubectl would read the OpenAPI document anew for each object.
+k create --validate=false -f "$dir/objects.json" >/dev/null
 stop
 for ((i = 0; i < runs; i++)); do ready_ms "$dir/data"; stop; echo "$took"; done | median | sed "s/^/server, exec to \/readyz, $objects objects (ms): /"
 
