@@ -138,7 +138,8 @@ fn everything(cluster: &Cluster, host: &Host) -> Result<Vec<String>> {
         "ip -o link",
         "ip -4 route show table all",
         "cat /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv4/conf/all/send_redirects",
-        "find /sys/fs/cgroup -type d -path '*/minik8s/*' | sort",
+        // Cgroups are the whole kernel's: only those of nodes with the names that these tests give, or leave.
+        r#"find /sys/fs/cgroup -type d | grep -E "/minik8s/(one|$(uname -n))-" | sort"#,
     ];
     // Of claims only those of this test: others of this kernel come and go.
     let claims = format!("grep -ls -- {} /run/minik8s-claims/*.json || true", cluster.dir.path().display());
