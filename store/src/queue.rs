@@ -65,6 +65,15 @@ impl<T> Queue<T> {
         self.lock().waiting.is_empty()
     }
 
+    pub fn len(&self) -> usize {
+        self.lock().waiting.len()
+    }
+
+    /// Those that are `wanted`, in their order; the others stay.
+    pub fn take_only(&self, wanted: impl Fn(&T) -> bool) -> Vec<T> {
+        self.lock().waiting.extract_if(.., |item| wanted(item)).collect()
+    }
+
     fn add(&self, item: T) -> Option<MutexGuard<'_, Items<T>>> {
         let mut items = self.lock();
         if items.closed {

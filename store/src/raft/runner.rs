@@ -18,6 +18,11 @@ use crate::{Error, clock::unix_millis, input::Input, queue::Queue};
 
 /// A disk that is slower than this with a batch is waited for by the runner's own thread only.
 const QUICK: Duration = Duration::from_millis(5);
+/// A batch of so many proposals shows that many write at once, and that it pays to wait for them.
+const CROWD: usize = 4;
+/// A crowd's next batch gathers until nothing has come for one step, and for so many steps at most.
+const GATHER_STEP: Duration = Duration::from_micros(500);
+const GATHER_STEPS: usize = 8;
 /// How long each of the other threads may take to bring its last work to the disk.
 const LAST_WORK: Duration = Duration::from_secs(10);
 
@@ -69,11 +74,21 @@ impl Runner {
 
     /// Runs until it is stopped or something breaks that must not: then the store ends, with everyone told why.
     pub fn run(&self) {
-        let mut next = Some(Duration::ZERO);
+        let (mut next, mut is_crowded) = (Some(Duration::ZERO), false);
         while let Some(wait) = next {
             self.inbox.wait(wait);
-            next = self.work().as_mut().and_then(|work| {
-                let wait = work.round()?;
+            if is_crowded {
+                gather(|| self.inbox.len(), || std::thread::sleep(GATHER_STEP));
+            }
+            next = self.work().as_mut().filter(|work| work.end.is_none()).and_then(|work| {
+                let inputs = self.inbox.take(Duration::ZERO);
+                let is_proposal = |input: &Input| matches!(input, Input::Propose(_));
+                is_crowded = work.writer.is_some() && inputs.iter().filter(|input| is_proposal(input)).count() >= CROWD;
+                let mut wait = work.round(inputs)?;
+                if is_crowded {
+                    // They are answered now; who has come while the disk was written begins the next batch.
+                    wait = work.round(self.inbox.take_only(|input| !is_proposal(input)))?;
+                }
                 work.wakes_at = work.started.elapsed() + wait;
                 Some(wait)
             });
@@ -126,20 +141,17 @@ impl Work {
     }
 
     fn lent_rounds(&mut self) -> Option<Duration> {
-        let mut wait = self.round()?;
+        let mut wait = self.round(self.inbox.take(Duration::ZERO))?;
         if wait.is_zero() || !self.inbox.is_empty() {
             // Mostly the answers of what the first round has brought to the disk.
-            wait = self.round()?;
+            wait = self.round(self.inbox.take(Duration::ZERO))?;
         }
         (self.started.elapsed() + wait < self.wakes_at).then_some(wait)
     }
 
-    /// Takes what is in the inbox as far as it comes; answers after how long the next round is due, unless all has ended.
-    fn round(&mut self) -> Option<Duration> {
-        if self.end.is_some() {
-            return None;
-        }
-        self.end = match catch_unwind(AssertUnwindSafe(|| self.turn())) {
+    /// Takes inputs as far as they come; answers after how long the next round is due, unless all has ended.
+    fn round(&mut self, inputs: Vec<Input>) -> Option<Duration> {
+        self.end = match catch_unwind(AssertUnwindSafe(|| self.turn(inputs))) {
             Ok(Ok(wait)) => return Some(wait),
             Ok(Err(error @ (Error::Closed | Error::Fatal { .. }))) => Some(error),
             Ok(Err(error)) => Some(Error::Fatal { reason: error.to_string() }),
@@ -150,8 +162,7 @@ impl Work {
         None
     }
 
-    fn turn(&mut self) -> Result<Duration, Error> {
-        let inputs = self.inbox.take(Duration::ZERO);
+    fn turn(&mut self, inputs: Vec<Input>) -> Result<Duration, Error> {
         let now = Now { since_start: self.started.elapsed(), unix_ms: unix_millis() };
         let wait = match self.driver.turn(now, inputs)? {
             Turn::Wait(longest) => longest,
@@ -211,7 +222,39 @@ impl Work {
     }
 }
 
+/// Lets steps pass for as long as each brings more that is `waiting`.
+fn gather(waiting: impl Fn() -> usize, step: impl Fn()) {
+    let mut before = 0;
+    for _ in 0..GATHER_STEPS {
+        let now = waiting();
+        if now <= before {
+            return;
+        }
+        before = now;
+        step();
+    }
+}
+
 fn message_of(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "unknown".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_batch_gathers_while_it_grows() {
+        let endless: Vec<usize> = (1..100).collect();
+        for (waiting, expected) in
+            [(&[0][..], 0), (&[1, 1], 1), (&[1, 3, 4, 4], 3), (&[5, 0], 1), (&endless, GATHER_STEPS)]
+        {
+            let steps = Cell::new(0);
+            gather(|| waiting[steps.get()], || steps.set(steps.get() + 1));
+            assert_eq!(steps.get(), expected, "{waiting:?}");
+        }
+    }
 }
