@@ -320,7 +320,7 @@ fn label_terms<K: Object>(object: &K) -> Vec<String> {
 
 /// None of the three may hold a slash but the key, and that at most one: the term is unambiguous.
 fn label_term(namespace: &str, key: &str, value: &str) -> String {
-    format!("{namespace}/{key}={value}")
+    [namespace, "/", key, "=", value].concat()
 }
 
 /// A service is filed under one label that each of its pods must have: enough to find it by a pod.

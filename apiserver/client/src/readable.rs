@@ -3,16 +3,13 @@
 //! The first pass is the plain decode. Only where it fails is the object read once more with its nulls and absences given
 //! the meaning that the API gives them; what a type cannot take even then is told by its name, and left out.
 
-use std::borrow::Cow;
-
 use api::schema::{self, Message};
-use memchr::memmem;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::{
     object::{Key, Object, parse_revision},
-    outline,
+    outline::{self, without_owners},
 };
 
 /// An object that its type cannot take.
@@ -61,29 +58,6 @@ fn own<K: Object>(bytes: &[u8]) -> Result<K, serde_json::Error> {
     let mut object: K = serde_json::from_slice(&without_owners(bytes))?;
     object.meta_mut().managed_fields = None;
     Ok(object)
-}
-
-/// The text of an object without its `managedFields`, if the server has written it: where they end is seen without a look at
-/// what is in them, as nothing else in them ends like this but names, in which quotes are escaped.
-fn without_owners(bytes: &[u8]) -> Cow<'_, [u8]> {
-    const BEGIN: &[u8] = br#""managedFields":["#;
-    const END: &[u8] = br#""}]"#;
-    /// Stands behind them in an object's own metadata; a template's may have owners, too, and end in another way.
-    const UID: &[u8] = br#""uid":""#;
-    let cut = || {
-        let begin = memmem::find(bytes, BEGIN).filter(|begin| memmem::find(&bytes[..*begin], UID).is_none())?;
-        let mut ends = memmem::find_iter(&bytes[begin..], END).map(|at| begin + at);
-        let end = ends.find(|at| bytes[at - 1] != b'\\')? + END.len();
-        // One of the commas around it goes as well.
-        match bytes.get(end)? {
-            b',' => Some((begin, end + 1)),
-            _ => Some((begin - usize::from(bytes[..begin].ends_with(b",")), end)),
-        }
-    };
-    match cut() {
-        Some((begin, end)) => [&bytes[..begin], &bytes[end..]].concat().into(),
-        None => bytes.into(),
-    }
 }
 
 /// A whole answer: an object that says itself of what kind it is, or something else altogether.

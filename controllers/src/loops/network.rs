@@ -196,7 +196,10 @@ fn selecting(caches: &Caches, change: &Change<Pod>) -> Vec<Key> {
     {
         return Vec::new();
     }
-    let seen = change.old.iter().chain(&change.new);
+    // Without an address it is nobody's endpoint.
+    let has_address =
+        |pod: &&Arc<Pod>| [Family::V4, Family::V6].iter().any(|it| endpoints::address(pod, *it).is_some());
+    let seen = change.old.iter().chain(&change.new).filter(has_address);
     let services = seen.flat_map(|pod| caches.services_selecting(pod));
     services.map(|s| Key::of(&*s)).collect::<BTreeSet<Key>>().into_iter().collect()
 }

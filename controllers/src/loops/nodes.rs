@@ -218,9 +218,10 @@ fn health_feeds(health: &Arc<Health>) -> Feeds {
         .on(&caches.pods, "a pod is ready", move |change| for_pods.pod_changed(change))
 }
 
-/// A pod is looked at when it gets its node, when it is new to us, and when it is to go.
+/// A pod is looked at when it gets its node, when it is new to us with one, and when it is to go.
 fn placed(change: &Change<Pod>) -> Vec<Key> {
-    let Some(new) = &change.new else { return Vec::new() };
+    let matters = |pod: &&Arc<Pod>| !crate::pod::node(pod).is_empty() || object::is_deleting(&***pod);
+    let Some(new) = change.new.as_ref().filter(matters) else { return Vec::new() };
     let same = change.old.as_ref().is_some_and(|old| {
         crate::pod::node(old) == crate::pod::node(new)
             && object::is_deleting(&**old) == object::is_deleting(&**new)
