@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use api::{
-    kind::Kind,
-    protobuf::{put, write},
-};
+use api::{kind::Kind, protobuf::put};
+use codec::protobuf;
 use store::KeyValue;
 
 use crate::present::ListMeta;
@@ -16,17 +14,15 @@ const RESOURCE_VERSION: u32 = 6;
 const ITEMS: u32 = 2;
 
 /// A stored object as a whole answer.
-pub fn object(kind: &Kind, value: &[u8], revision: u64) -> Result<Vec<u8>, serde_json::Error> {
-    let (mut out, at) = write::begin(&kind.api_version(), &kind.kind);
+pub fn object(kind: &Kind, value: &[u8], revision: u64) -> Result<Vec<u8>, codec::Error> {
+    let (mut out, at) = protobuf::begin(&kind.api_version(), &kind.kind);
     fields(kind, value, revision, &mut out)?;
     put::end(&mut out, at);
     Ok(out)
 }
 
-fn fields(kind: &Kind, value: &[u8], revision: u64, out: &mut Vec<u8>) -> Result<(), serde_json::Error> {
-    // Checked as a whole it is cheaper than text by text.
-    let text = std::str::from_utf8(value).map_err(serde::de::Error::custom)?;
-    write::fields(&kind.schema, text, out)?;
+fn fields(kind: &Kind, value: &[u8], revision: u64, out: &mut Vec<u8>) -> Result<(), codec::Error> {
+    protobuf::fields(&kind.schema, value, out)?;
     // Whoever reads adds it to the rest of the metadata.
     if revision != 0 {
         put::nested(out, METADATA, |out| put::bytes(out, RESOURCE_VERSION, revision.to_string().as_bytes()));
@@ -61,8 +57,8 @@ pub fn list_head(kind: &Kind, list_meta: &ListMeta, items: usize) -> Vec<u8> {
             put::varint(out, 4, remaining as u64);
         }
     });
-    let mut out = write::name(&kind.api_version(), &kind.list_kind());
-    put::head(&mut out, write::OBJECT, metadata.len() + items);
+    let mut out = protobuf::name(&kind.api_version(), &kind.list_kind());
+    put::head(&mut out, protobuf::OBJECT, metadata.len() + items);
     out.extend_from_slice(&metadata);
     out
 }

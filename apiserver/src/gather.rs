@@ -4,13 +4,14 @@
 //! something holds them back each frame is a TLS record, a call of the kernel and a packet of its own:
 //! - HTTP/2 asks its connection whether it can write several buffers at once; of one that can, as TLS says of itself,
 //!   each frame of more than 256 bytes is written by itself. Told no, it puts frames of up to 1 KiB together first.
-//! - The task of the connection is run as soon as the first frame is there. So a flush of little first lets the tasks
-//!   run that are waiting to run, which may have more to write; that takes no time where there are none.
+//! - The task of the connection is run as soon as the first frame is there. So a flush first lets the tasks run that
+//!   are waiting to run, which may have more to write; that takes no time where there are none. In the same way the frames
+//!   of a long answer go to the kernel several at a time.
 
 use std::{
-    io,
+    io, mem,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
@@ -21,59 +22,89 @@ use hyper_util::{
 };
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf},
+    io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
 use tokio_rustls::server::TlsStream;
 
-/// The largest frame with its head, and the headers of a response before it.
-const BUFFER: usize = 20 << 10;
-
-/// With this much gathered a flush is worth its cost at once.
-const ENOUGH: usize = 4 << 10;
+/// No more is gathered: four records of TLS, which takes as much at once.
+const MOST: usize = 64 << 10;
+/// A connection that has said everything keeps no more room than this.
+const KEPT: usize = 32 << 10;
+/// How often a flush lets others run, as long as that brings more.
+const WAITS: u8 = 4;
 
 pub struct Gather<S> {
-    writer: BufWriter<S>,
-    /// The others have been let run since the last flush.
-    waited: bool,
+    stream: S,
+    gathered: Vec<u8>,
+    /// How much of it the stream has taken.
+    sent: usize,
+    /// Something has been written since the others were let run.
+    has_grown: bool,
+    /// How often they have been since the last flush.
+    waited: u8,
 }
 
-impl<S: AsyncWrite> Gather<S> {
+impl<S: AsyncWrite + Unpin> Gather<S> {
     pub fn new(stream: S) -> Gather<S> {
-        Gather { writer: BufWriter::with_capacity(BUFFER, stream), waited: false }
+        Gather { stream, gathered: Vec::new(), sent: 0, has_grown: false, waited: 0 }
     }
 
     pub fn get_ref(&self) -> &S {
-        self.writer.get_ref()
+        &self.stream
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.sent < self.gathered.len() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.gathered[self.sent..]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                taken => self.sent += taken,
+            }
+        }
+        self.gathered.clear();
+        (self.sent, self.waited) = (0, 0);
+        Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gather<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Gather<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.writer).poll_read(cx, into)
+        Pin::new(&mut self.stream).poll_read(cx, into)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.writer).poll_write(cx, bytes)
+        if self.gathered.len() == MOST {
+            ready!(self.poll_send(cx))?;
+        }
+        let taken = &bytes[..bytes.len().min(MOST - self.gathered.len())];
+        // In powers of two, of which the most is one.
+        let room = (self.gathered.len() + taken.len()).next_power_of_two() - self.gathered.len();
+        self.gathered.reserve_exact(room);
+        self.gathered.extend_from_slice(taken);
+        self.has_grown = true;
+        Poll::Ready(Ok(taken.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let gathered = self.writer.buffer().len();
-        if !self.waited && gathered > 0 && gathered < ENOUGH {
-            self.waited = true;
+        let has_grown = mem::take(&mut self.has_grown);
+        if has_grown && self.waited < WAITS {
+            self.waited += 1;
             // A task that wakes itself goes behind all those that are ready.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let flushed = Pin::new(&mut self.writer).poll_flush(cx);
-        self.waited = flushed.is_pending();
-        flushed
+        ready!(self.poll_send(cx))?;
+        if !has_grown && self.gathered.capacity() > KEPT {
+            self.gathered = Vec::new();
+        }
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.writer).poll_shutdown(cx)
+        ready!(self.poll_send(cx))?;
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -99,16 +130,19 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_written_arrives_whole_and_in_order() {
-        let (near, mut far) = tokio::io::duplex(64 << 10);
+        let (near, mut far) = tokio::io::duplex(1000);
         let mut gather = Gather::new(near);
-        let pieces: Vec<Vec<u8>> = [9, 300, BUFFER, 1, BUFFER + 7].iter().map(|&n| vec![n as u8; n]).collect();
-        for piece in &pieces {
-            gather.write_all(piece).await.unwrap();
-        }
-        gather.flush().await.unwrap();
+        let pieces: Vec<Vec<u8>> = [9, 300, MOST, 1, MOST + 7].iter().map(|&n| vec![n as u8; n]).collect();
+        let written = async {
+            for piece in &pieces {
+                gather.write_all(piece).await?;
+            }
+            gather.flush().await
+        };
         let mut arrived = vec![0; pieces.iter().map(Vec::len).sum()];
-        far.read_exact(&mut arrived).await.unwrap();
+        tokio::try_join!(written, far.read_exact(&mut arrived)).unwrap();
         assert!(arrived == pieces.concat());
+        assert_eq!(gather.gathered.capacity(), 0, "the room of a long answer is given back");
         assert!(!gather.is_write_vectored());
     }
 

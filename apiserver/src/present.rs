@@ -4,7 +4,7 @@ use std::{convert::Infallible, sync::Arc};
 
 use api::{
     kind::Kind,
-    meta, protobuf,
+    meta,
     status::Status,
     table::{self, Header, IncludeObject},
 };
@@ -112,7 +112,7 @@ pub fn text(body: impl Into<Body>) -> Response<Body> {
 /// Any value, in the format asked for. What has no form in protobuf is given as JSON.
 pub fn value(code: StatusCode, form: Form, value: &Value) -> Response<Body> {
     if let Format::Protobuf { .. } = form.format {
-        return match protobuf::write::encode(value) {
+        return match codec::protobuf::encode(value) {
             Some(written) => bytes(code, form.content_type(), written),
             None => self::value(code, Form { format: Format::Json, ..form }, value),
         };

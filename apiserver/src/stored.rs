@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use codec::json;
 use serde::{
     Deserialize, Deserializer,
     de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor},
@@ -26,6 +27,9 @@ const HEAD: &[u8] = b"{\"metadata\":{";
 /// Room that the spliced field takes at most: its name, quotes, a 20-digit number, a comma.
 pub const SPLICE: usize = 42;
 
+/// Room for most objects.
+const USUAL: usize = 4 << 10;
+
 /// A stored value, and the revision under which it is.
 #[derive(Clone, Copy)]
 pub struct Shown<'a> {
@@ -34,31 +38,21 @@ pub struct Shown<'a> {
 }
 
 /// An object's bytes for the store.
-///
-/// # Panics
-/// Never for a JSON value: all of them can be written.
 pub fn encode(object: &Value) -> Bytes {
     let empty = Map::new();
     let fields = object.as_object().unwrap_or(&empty);
     let metadata = object.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
-    let mut out = Vec::with_capacity(1024);
+    let mut out = Vec::with_capacity(USUAL);
     out.extend_from_slice(HEAD);
-    append(&mut out, metadata.iter().filter(|(name, _)| *name != "resourceVersion"), true);
+    json::members(&mut out, &mut metadata.iter().filter(|(name, _)| *name != "resourceVersion"));
     out.push(b'}');
-    append(&mut out, fields.iter().filter(|(name, _)| *name != "metadata"), false);
+    let mut rest = fields.iter().filter(|(name, _)| *name != "metadata").peekable();
+    if rest.peek().is_some() {
+        out.push(b',');
+        json::members(&mut out, &mut rest);
+    }
     out.push(b'}');
     out.into()
-}
-
-fn append<'a>(out: &mut Vec<u8>, fields: impl Iterator<Item = (&'a String, &'a Value)>, mut first: bool) {
-    for (name, value) in fields {
-        if !std::mem::take(&mut first) {
-            out.push(b',');
-        }
-        serde_json::to_writer(&mut *out, name).expect("a string can be written");
-        out.push(b':');
-        serde_json::to_writer(&mut *out, value).expect("a JSON value can be written");
-    }
 }
 
 /// Appends a stored value as clients see it; without a revision where that is 0, as nobody has stored it yet.

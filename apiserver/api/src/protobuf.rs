@@ -1,5 +1,5 @@
 //! Bodies in protobuf, which typed Go clients send for every built-in kind: the magic bytes `k8s\0`, an envelope
-//! `runtime.Unknown` that says which kind it is, and in it the object. [`write`] makes answers of this form.
+//! `runtime.Unknown` that says which kind it is, and in it the object. The crate `codec` makes answers of this form.
 //!
 //! The object becomes the JSON value that the same client would have sent as JSON. In protobuf a Go struct writes its
 //! empty fields where they are no pointers, and JSON leaves them out, so [`crate::schema`] says which is which.
@@ -12,7 +12,6 @@ use crate::schema::{self, Field, Form, Message, Presence, Type};
 
 pub mod put;
 pub(crate) mod wire;
-pub mod write;
 
 use wire::{Reader, Wire};
 

@@ -55,12 +55,16 @@ use std::{
     sync::{Arc, LazyLock, OnceLock},
 };
 
-use self::rules::{Ruled, Rules};
+use self::{
+    names::Names,
+    rules::{Ruled, Rules},
+};
 
 mod check;
 mod cross_field;
 mod decode;
 mod mend;
+mod names;
 mod outline;
 mod rules;
 mod structure;
@@ -110,6 +114,7 @@ pub struct Message {
     /// The lines of its fields, which are read when they are first asked for.
     text: &'static str,
     fields: OnceLock<Box<[Field]>>,
+    names: OnceLock<Names>,
     ruled: OnceLock<Box<[Ruled]>>,
     /// What is there in every object of the type, and what it is where nobody has said anything of it.
     always: OnceLock<Box<[(Text, Value)]>>,
@@ -219,6 +224,7 @@ impl Message {
             defined: Some(defined),
             text: "",
             fields: OnceLock::from(metadata.into_iter().collect::<Box<[Field]>>()),
+            names: OnceLock::new(),
             ruled: OnceLock::new(),
             always: OnceLock::new(),
         })
@@ -240,6 +246,7 @@ impl Message {
     }
 
     /// In the order of their numbers.
+    #[inline]
     pub fn fields(&self) -> &[Field] {
         self.fields.get_or_init(|| self.text.lines().map(|line| read_field(line, self.alias)).collect())
     }
@@ -251,9 +258,24 @@ impl Message {
 
     /// The field with this JSON name, also where it belongs to an inline field's type.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields().iter().find_map(|f| match &f.ty {
-            Type::Message(inner) if f.is_inline() => inner.field(name),
-            _ => (f.name == name).then_some(f),
+        let field = self.way_to(name.as_bytes())?;
+        match &field.ty {
+            Type::Message(inner) if field.is_inline() => inner.field(name),
+            _ => Some(field),
+        }
+    }
+
+    /// The field with this JSON name, or the inline field whose type has it.
+    #[inline]
+    pub fn way_to(&self, name: &[u8]) -> Option<&Field> {
+        let fields = self.fields();
+        self.names.get_or_init(|| Names::new(fields)).find(fields, name).or_else(|| self.inline_with(name))
+    }
+
+    fn inline_with(&self, name: &[u8]) -> Option<&Field> {
+        self.fields().iter().find(|field| match &field.ty {
+            Type::Message(inner) if field.is_inline() => inner.way_to(name).is_some(),
+            _ => false,
         })
     }
 
@@ -323,6 +345,7 @@ impl Field {
     }
 
     /// The field's own fields stand in the parent's JSON object.
+    #[inline]
     pub fn is_inline(&self) -> bool {
         self.name.is_empty()
     }
@@ -372,6 +395,7 @@ fn read_message(text: &'static str, package: &Package) -> Message {
         defined: None,
         text,
         fields: OnceLock::new(),
+        names: OnceLock::new(),
         ruled: OnceLock::new(),
         always: OnceLock::new(),
     };

@@ -166,7 +166,7 @@ fn protobuf() -> Vec<Vec<u8>> {
 
 fn read_protobuf(given: &[u8]) {
     let object = api::protobuf::decode(given).unwrap_or_default();
-    api::protobuf::write::encode(&object);
+    codec::protobuf::encode(&object);
     create("application/vnd.kubernetes.protobuf", &object, given);
 }
 

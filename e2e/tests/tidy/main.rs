@@ -12,9 +12,10 @@ use imports::explain;
 /// Which of our crates each crate may depend on. No arrow runs back.
 const EDGES: &[(&str, &str, &[&str])] = &[
     ("cmd", "minik8s", &["api", "apiserver", "client", "controllers", "netdata", "node", "scheduler", "store"]),
-    ("apiserver", "apiserver", &["api", "store"]),
+    ("apiserver", "apiserver", &["api", "codec", "store"]),
     ("apiserver/api", "api", &[]),
     ("apiserver/client", "client", &["api"]),
+    ("apiserver/codec", "codec", &["api"]),
     ("store", "store", &[]),
     ("scheduler", "scheduler", &["api", "client"]),
     ("controllers", "controllers", &["api", "client"]),
@@ -29,6 +30,7 @@ const PURE: &[&str] = &[
     "apiserver/api/src",
     "apiserver/client/src/ingress",
     "apiserver/client/src/resources.rs",
+    "apiserver/codec/src",
     "apiserver/src/allocate.rs",
     "apiserver/src/authorize.rs",
     "apiserver/src/encryption/envelope.rs",

@@ -1,28 +1,41 @@
-//! Writing the encoding: one function for each form of a field.
+//! Writing the encoding: one function for each form of a field. Inline, so that a caller that is built for speed has them so.
 
+#[inline]
 pub fn varint(out: &mut Vec<u8>, number: u32, value: u64) {
     tag(out, number, 0);
     raw(out, value);
 }
 
+#[inline]
 pub fn double(out: &mut Vec<u8>, number: u32, value: f64) {
     tag(out, number, 1);
     out.extend_from_slice(&value.to_le_bytes());
 }
 
 /// A string, bytes or an encoded message.
+#[inline]
 pub fn bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     head(out, number, value.len());
     out.extend_from_slice(value);
 }
 
+/// A message whose only field is a string or bytes.
+#[inline]
+pub fn wrapped(out: &mut Vec<u8>, number: u32, value: &[u8]) {
+    let length_of_length = (value.len() | 1).ilog2() as usize / 7 + 1;
+    head(out, number, 1 + length_of_length + value.len());
+    bytes(out, 1, value);
+}
+
 /// What stands before so many bytes of a string or message.
+#[inline]
 pub fn head(out: &mut Vec<u8>, number: u32, length: usize) {
     tag(out, number, 2);
     raw(out, length as u64);
 }
 
 /// A message that `fill` writes.
+#[inline]
 pub fn nested(out: &mut Vec<u8>, number: u32, fill: impl FnOnce(&mut Vec<u8>)) {
     let at = begin(out, number);
     fill(out);
@@ -30,6 +43,7 @@ pub fn nested(out: &mut Vec<u8>, number: u32, fill: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Begins a message of a length that nobody knows yet: what is written until [`end`] is told the place is in it.
+#[inline]
 pub fn begin(out: &mut Vec<u8>, number: u32) -> usize {
     tag(out, number, 2);
     // Most lengths have one byte.
@@ -37,6 +51,7 @@ pub fn begin(out: &mut Vec<u8>, number: u32) -> usize {
     out.len()
 }
 
+#[inline]
 pub fn end(out: &mut Vec<u8>, at: usize) {
     let length = out.len() - at;
     if length < 0x80 {
@@ -53,10 +68,12 @@ pub fn end(out: &mut Vec<u8>, at: usize) {
     }
 }
 
+#[inline]
 fn tag(out: &mut Vec<u8>, number: u32, wire_type: u64) {
     raw(out, u64::from(number) << 3 | wire_type);
 }
 
+#[inline]
 fn raw(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);

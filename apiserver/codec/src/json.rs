@@ -1,0 +1,83 @@
+//! A value as compact JSON: byte for byte what `serde_json` writes.
+
+use serde_json::Value;
+
+use crate::scan::plain;
+
+/// Appends members of an object, with commas between them and no braces around them.
+pub fn members(out: &mut Vec<u8>, members: &mut dyn Iterator<Item = (&String, &Value)>) {
+    for (nth, (name, member)) in members.enumerate() {
+        if nth > 0 {
+            out.push(b',');
+        }
+        string(out, name);
+        out.push(b':');
+        value(out, member);
+    }
+}
+
+pub fn value(out: &mut Vec<u8>, given: &Value) {
+    match given {
+        Value::String(text) => string(out, text),
+        Value::Object(object) => {
+            out.push(b'{');
+            members(out, &mut object.iter());
+            out.push(b'}');
+        }
+        Value::Array(items) => {
+            out.push(b'[');
+            for (nth, item) in items.iter().enumerate() {
+                if nth > 0 {
+                    out.push(b',');
+                }
+                value(out, item);
+            }
+            out.push(b']');
+        }
+        Value::Null => out.extend_from_slice(b"null"),
+        Value::Bool(truth) => out.extend_from_slice(if *truth { b"true" } else { b"false" }),
+        Value::Number(number) => serde_json::to_writer(out, number).expect("a number can be written"),
+    }
+}
+
+fn string(out: &mut Vec<u8>, text: &str) {
+    if plain(text.as_bytes()) < text.len() {
+        return serde_json::to_writer(out, text).expect("a string can be written");
+    }
+    out.push(b'"');
+    out.extend_from_slice(text.as_bytes());
+    out.push(b'"');
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    pub fn any_value() -> impl Strategy<Value = Value> {
+        const TEXT: &str = r#"[a-c"\\{}\[\],: \n\x01\x7fé😀]{0,20}|[a-z]{0,20}"#;
+        let leaf = prop_oneof![
+            Just(Value::Null),
+            any::<bool>().prop_map(Value::from),
+            any::<i64>().prop_map(Value::from),
+            any::<f64>().prop_map(Value::from),
+            TEXT.prop_map(Value::from),
+        ];
+        leaf.prop_recursive(4, 40, 5, |inner| {
+            prop_oneof![
+                prop::collection::vec(inner.clone(), 0..5).prop_map(Value::from),
+                prop::collection::vec((TEXT, inner), 0..5).prop_map(Value::from_iter),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn it_is_what_serde_writes(given in any_value()) {
+            let mut out = Vec::new();
+            value(&mut out, &given);
+            prop_assert_eq!(String::from_utf8(out).unwrap(), given.to_string());
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The loops that pass over every byte of an object on its way into the store and out of it. They are a crate so that they
+//! can be built for speed, while the rest of the server is built to be small.
+//!
+//! - [`json`]: a value as compact text
+//! - [`scan`]: that text again, token by token
+//! - [`protobuf`]: answers in protobuf, made of that text
+//!
+//! Invariant: only text that a server has written is scanned here. What clients send is read by `serde_json`, which is asked
+//! for whatever is rare here, too: escapes and fractions.
+
+pub mod json;
+pub mod protobuf;
+mod scan;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{expected} is expected at byte {at} of the object's JSON")]
+pub struct Error {
+    at: usize,
+    expected: &'static str,
+}

@@ -1,0 +1,212 @@
+//! Answers in protobuf, made of JSON as it is read: of a stored object's text there is never a tree of values.
+//!
+//! A message that stands inline in another is written once for each of its fields, in whatever order they come: whoever
+//! reads adds the parts of a message up.
+
+use api::{
+    protobuf::{MAGIC, put},
+    schema::{self, Field, Form, Message, Type},
+    time,
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use jiff::fmt::temporal::DateTimeParser;
+use serde_json::Value;
+
+use crate::{Error, json, scan::Scanner};
+
+/// A whole object with its kind; none where it is of a kind that has no form in protobuf.
+pub fn encode(object: &Value) -> Option<Vec<u8>> {
+    let text = |key: &str| object[key].as_str().unwrap_or_default();
+    let message = schema::by_kind(text("apiVersion"), text("kind"))?;
+    let (mut out, at) = begin(text("apiVersion"), text("kind"));
+    let mut text = Vec::new();
+    json::value(&mut text, object);
+    fields(message, &text, &mut out).ok()?;
+    put::end(&mut out, at);
+    Some(out)
+}
+
+/// The field in which an answer has its object.
+pub const OBJECT: u32 = 2;
+
+/// What an answer of that kind begins with.
+pub fn name(api_version: &str, kind: &str) -> Vec<u8> {
+    let mut out = Vec::with_capacity(MAGIC.len() + api_version.len() + kind.len() + 16);
+    out.extend_from_slice(MAGIC);
+    put::nested(&mut out, 1, |out| {
+        put::bytes(out, 1, api_version.as_bytes());
+        put::bytes(out, 2, kind.as_bytes());
+    });
+    out
+}
+
+/// Begins an answer of that kind: what is written from here on are its fields, until [`put::end`] is told the place.
+pub fn begin(api_version: &str, kind: &str) -> (Vec<u8>, usize) {
+    let mut out = name(api_version, kind);
+    let at = put::begin(&mut out, OBJECT);
+    (out, at)
+}
+
+/// Adds the fields of an object, which is given as JSON.
+pub fn fields(message: &Message, object: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
+    // What is written is hardly ever longer.
+    out.reserve(object.len());
+    members(message, &mut Scanner::new(object), out)
+}
+
+fn members(message: &Message, scanner: &mut Scanner<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
+    scanner.object(|scanner, name| member(message, name, scanner, out))
+}
+
+fn member(message: &Message, name: &[u8], scanner: &mut Scanner<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
+    match message.way_to(name) {
+        Some(inline @ Field { ty: Type::Message(inner), .. }) if inline.is_inline() => {
+            nested(out, inline.number, |out| member(inner, name, scanner, out))
+        }
+        Some(field) if scanner.peek() != b'n' => value(&field.ty, field.number, scanner, out),
+        // What is null is not there, and what says which kind it is stands elsewhere.
+        _ => scanner.skip().map(drop),
+    }
+}
+
+/// The next value as the field of that number. An item of a list or map is there even when it is null.
+fn value(ty: &Type, number: u32, scanner: &mut Scanner<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
+    match (ty, scanner.peek()) {
+        (Type::Raw, _) => put::wrapped(out, number, scanner.skip()?),
+        (Type::String, b'"') => put::bytes(out, number, &scanner.string()?),
+        (_, b'"') => {
+            let text = scanner.string()?;
+            of_text(ty, number, &text, out).ok_or_else(|| scanner.expected("a string of the field's format"))?;
+        }
+        (Type::Message(message), b'{') if message.form == Form::Object => {
+            nested(out, number, |out| members(message, scanner, out))?;
+        }
+        (Type::Map(inner), b'{') => scanner.object(|scanner, key| {
+            nested(out, number, |out| {
+                put::bytes(out, 1, key);
+                value(inner, 2, scanner, out)
+            })
+        })?,
+        (Type::List(inner), b'[') => scanner.array(|scanner| value(inner, number, scanner, out))?,
+        (_, b'n') => scanner.skip().map(|_| put::bytes(out, number, &[]))?,
+        (Type::Message(message), _) => nested(out, number, |out| one_field(message, scanner, out))?,
+        _ => {
+            of_word(ty, number, scanner.skip()?, out).ok_or_else(|| scanner.expected("a value of the field's type"))?
+        }
+    }
+    Ok(())
+}
+
+/// A message that JSON shows as one of its fields: its only list, or a side of a union.
+fn one_field(message: &Message, scanner: &mut Scanner<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
+    let field = match scanner.peek() {
+        b'{' => {
+            // Where there is a schema, something is allowed.
+            message.field("allows").iter().for_each(|allows| put::varint(out, allows.number, 1));
+            message.field("schema")
+        }
+        b'[' => message.fields().iter().find(|field| matches!(field.ty, Type::List(_))),
+        _ => message.field("allows"),
+    };
+    let field = field.filter(|_| message.form != Form::Object).ok_or_else(|| scanner.expected("an object"))?;
+    value(&field.ty, field.number, scanner, out)
+}
+
+/// What JSON has as a string; none if it is not what its type asks for.
+fn of_text(ty: &Type, number: u32, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    match ty {
+        Type::Bytes => put::bytes(out, number, &BASE64_STANDARD.decode(text).ok()?),
+        Type::Time | Type::MicroTime => {
+            let time = DateTimeParser::new().parse_timestamp(text).ok()?;
+            put::nested(out, number, |out| {
+                put::varint(out, 1, time.as_second() as u64);
+                put::varint(out, 2, time.subsec_nanosecond() as u64);
+            });
+        }
+        Type::Duration => {
+            let nanos = time::duration(str::from_utf8(text).ok()?).unwrap_or_default();
+            put::nested(out, number, |out| put::varint(out, 1, nanos as u64));
+        }
+        Type::Quantity => put::wrapped(out, number, text),
+        Type::IntOrString => put::nested(out, number, |out| {
+            put::varint(out, 1, 1);
+            put::bytes(out, 3, text);
+        }),
+        _ => put::bytes(out, number, text),
+    }
+    Some(())
+}
+
+/// A number or a truth; none if it is neither.
+fn of_word(ty: &Type, number: u32, word: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let fraction = || serde_json::from_slice::<f64>(word).ok();
+    let whole = || match word {
+        b"true" => Some(1),
+        b"false" => Some(0),
+        _ => str::from_utf8(word).ok()?.parse::<i64>().ok().or_else(|| Some(fraction()? as i64)),
+    };
+    match ty {
+        Type::Double => put::double(out, number, fraction()?),
+        Type::Quantity => put::wrapped(out, number, word),
+        Type::IntOrString => {
+            let whole = whole()?;
+            put::nested(out, number, |out| put::varint(out, 2, whole as u64));
+        }
+        _ => put::varint(out, number, whole()? as u64),
+    }
+    Some(())
+}
+
+fn nested(out: &mut Vec<u8>, number: u32, fill: impl FnOnce(&mut Vec<u8>) -> Result<(), Error>) -> Result<(), Error> {
+    let at = put::begin(out, number);
+    fill(out)?;
+    put::end(out, at);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::Path};
+
+    use api::protobuf::decode;
+
+    use super::*;
+
+    /// Whoever reads what is written has what was there, to the last field.
+    #[test]
+    fn what_is_written_is_read() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../api/testdata/protobuf");
+        let mut count = 0;
+        for entry in fs::read_dir(&dir).expect("there are cases") {
+            let path = entry.expect("a file").path();
+            if path.extension().is_none_or(|extension| extension != "json") {
+                continue;
+            }
+            let object: Value = serde_json::from_slice(&fs::read(&path).expect("a case")).expect("JSON");
+            let read =
+                decode(&encode(&object).expect("it has a form")).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+            assert!(read == object, "{}:\n{read:#}\n{object:#}", path.display());
+            count += 1;
+        }
+        assert!(count >= 20, "{count}");
+    }
+
+    #[test]
+    fn what_does_not_fit_its_type_is_refused() {
+        let pod = schema::by_kind("v1", "Pod").expect("a built-in kind");
+        for (text, expected) in [
+            (r#"{"spec":[]}"#, "an object is expected at byte 8"),
+            (r#"{"spec":{"priority":{}}}"#, "a value of the field's type is expected at byte 22"),
+            (r#"{"metadata":{"creationTimestamp":"now"}}"#, "a string of the field's format is expected at byte 38"),
+            (r#"{"spec":{}"#, "a closing bracket is expected at byte 10"),
+        ] {
+            let error = fields(pod, text.as_bytes(), &mut Vec::new()).expect_err(text);
+            assert_eq!(error.to_string(), format!("{expected} of the object's JSON"));
+        }
+    }
+
+    #[test]
+    fn what_has_no_form_is_not_written() {
+        assert_eq!(encode(&serde_json::json!({"apiVersion": "example.org/v1", "kind": "Widget"})), None);
+    }
+}

@@ -1,0 +1,222 @@
+//! JSON token by token, for a reader that knows what may come. What is skipped is not checked.
+
+use std::borrow::Cow;
+
+use crate::Error;
+
+/// As many levels as `serde_json` reads.
+const MAX_DEPTH: usize = 128;
+
+pub struct Scanner<'t> {
+    text: &'t [u8],
+    at: usize,
+    depth: usize,
+}
+
+impl<'t> Scanner<'t> {
+    pub fn new(text: &'t [u8]) -> Scanner<'t> {
+        Scanner { text, at: 0, depth: 0 }
+    }
+
+    pub fn expected(&self, expected: &'static str) -> Error {
+        Error { at: self.at, expected }
+    }
+
+    /// The first byte of the next token; zero at the end.
+    #[inline]
+    pub fn peek(&mut self) -> u8 {
+        loop {
+            match self.text.get(self.at) {
+                Some(..=b' ') => self.at += 1,
+                Some(byte) => return *byte,
+                None => return 0,
+            }
+        }
+    }
+
+    /// Gives `member` the name of each member of an object. It has to read or skip the value.
+    #[inline]
+    pub fn object(&mut self, mut member: impl FnMut(&mut Self, &[u8]) -> Result<(), Error>) -> Result<(), Error> {
+        self.sequence(*b"{}", |scanner| {
+            let name = scanner.string()?;
+            match scanner.takes(b':') {
+                true => member(scanner, &name),
+                false => Err(scanner.expected("a colon")),
+            }
+        })
+    }
+
+    /// Calls `item` before each item of an array.
+    #[inline]
+    pub fn array(&mut self, item: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
+        self.sequence(*b"[]", item)
+    }
+
+    /// A string without its quotes and escapes.
+    #[inline(always)]
+    pub fn string(&mut self) -> Result<Cow<'t, [u8]>, Error> {
+        if !self.takes(b'"') {
+            return Err(self.expected("a string"));
+        }
+        let begin = self.at;
+        self.at += plain(&self.text[begin..]);
+        if self.text.get(self.at) == Some(&b'"') {
+            self.at += 1;
+            return Ok(Cow::Borrowed(&self.text[begin..self.at - 1]));
+        }
+        self.escaped(begin - 1).map(Cow::Owned)
+    }
+
+    /// The text of the next value, whatever it is.
+    pub fn skip(&mut self) -> Result<&'t [u8], Error> {
+        let first = self.peek();
+        let begin = self.at;
+        if !matches!(first, b'{' | b'[' | b'"') {
+            let is_of_a_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+            self.at += self.text[begin..].iter().take_while(is_of_a_word).count();
+            return if self.at > begin { Ok(&self.text[begin..self.at]) } else { Err(self.expected("a value")) };
+        }
+        let mut open = 0_usize;
+        while let Some(byte) = self.text.get(self.at) {
+            self.at += 1;
+            match byte {
+                b'"' => self.end_string()?,
+                b'{' | b'[' => open += 1,
+                b'}' | b']' => open -= 1,
+                _ => {}
+            }
+            if open == 0 {
+                return Ok(&self.text[begin..self.at]);
+            }
+        }
+        Err(self.expected("a closing bracket"))
+    }
+
+    #[inline]
+    fn sequence(
+        &mut self,
+        [open, close]: [u8; 2],
+        mut each: impl FnMut(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        if !self.takes(open) {
+            return Err(self.expected("an opening bracket"));
+        }
+        if self.takes(close) {
+            return Ok(());
+        }
+        if self.depth == MAX_DEPTH {
+            return Err(self.expected("less nesting"));
+        }
+        self.depth += 1;
+        loop {
+            each(self)?;
+            if !self.takes(b',') {
+                break;
+            }
+        }
+        self.depth -= 1;
+        if self.takes(close) { Ok(()) } else { Err(self.expected("a closing bracket")) }
+    }
+
+    #[inline]
+    fn takes(&mut self, byte: u8) -> bool {
+        let is_there = self.text.get(self.at) == Some(&byte) || self.peek() == byte;
+        self.at += usize::from(is_there);
+        is_there
+    }
+
+    /// The string that this is in, whose opening quote stands there.
+    #[cold]
+    fn escaped(&mut self, quote: usize) -> Result<Vec<u8>, Error> {
+        self.end_string()?;
+        let text = serde_json::from_slice::<String>(&self.text[quote..self.at]);
+        text.map(String::into_bytes).map_err(|_| self.expected("a string"))
+    }
+
+    /// From within a string to behind its closing quote.
+    #[inline]
+    fn end_string(&mut self) -> Result<(), Error> {
+        loop {
+            self.at += plain(&self.text[self.at..]);
+            match self.text[self.at..] {
+                [b'"', ..] => {
+                    self.at += 1;
+                    return Ok(());
+                }
+                [b'\\', _, ..] => self.at += 2,
+                _ => return Err(self.expected("a closing quote")),
+            }
+        }
+    }
+}
+
+/// How many bytes at the start stand for themselves in a string: all but quotes, backslashes and control characters.
+///
+/// Most strings are too short for `memchr` to pay, so eight bytes are looked at as one number: of a byte that is less than
+/// what is taken from it, the highest bit comes on. Borrows reach only later bytes, so the first mark is right.
+#[inline]
+pub fn plain(text: &[u8]) -> usize {
+    const ONES: u64 = u64::MAX / 0xff;
+    let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
+    let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+    let (words, rest) = text.as_chunks::<8>();
+    for (nth, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
+        let marks = equal(word, b'"') | equal(word, b'\\') | below(word, b' ');
+        if marks != 0 {
+            return nth * 8 + marks.trailing_zeros() as usize / 8;
+        }
+    }
+    words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::{Map, Value};
+
+    use super::*;
+    use crate::json::tests::any_value;
+
+    fn read(scanner: &mut Scanner<'_>) -> Result<Value, Error> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        match scanner.peek() {
+            b'{' => {
+                let mut object = Map::new();
+                scanner.object(|scanner, name| read(scanner).map(|value| drop(object.insert(text(name), value))))?;
+                Ok(object.into())
+            }
+            b'[' => {
+                let mut items = Vec::new();
+                scanner.array(|scanner| read(scanner).map(|item| items.push(item)))?;
+                Ok(items.into())
+            }
+            b'"' => Ok(text(&scanner.string()?).into()),
+            _ => serde_json::from_slice(scanner.skip()?).map_err(|_| scanner.expected("a value")),
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn it_reads_what_serde_reads(value in any_value()) {
+            for text in [value.to_string(), format!("{value:#}")] {
+                let followed = format!("{text},1]");
+                prop_assert_eq!(read(&mut Scanner::new(followed.as_bytes())), Ok(serde_json::from_str(&text).unwrap()));
+                prop_assert_eq!(Scanner::new(followed.as_bytes()).skip(), Ok(text.as_bytes()));
+            }
+        }
+
+        #[test]
+        fn what_breaks_off_is_refused(value in any_value(), cut in any::<prop::sample::Index>()) {
+            let text = format!("[{value}]");
+            let part = &text.as_bytes()[..cut.index(text.len())];
+            prop_assert!(read(&mut Scanner::new(part)).is_err() && Scanner::new(part).skip().is_err());
+        }
+    }
+
+    #[test]
+    fn nesting_is_bounded() {
+        let deep = "[".repeat(100_000);
+        assert_eq!(read(&mut Scanner::new(deep.as_bytes())).unwrap_err().expected, "less nesting");
+    }
+}
