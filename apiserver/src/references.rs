@@ -1,7 +1,10 @@
 //! What a new pod refers to has to be there, and gives it something: its service account the secrets that its images are
 //! pulled with, its class its priority. The original does this by admission plugins, whose words these are.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use api::{
     catalog::{built_in, core},
@@ -70,6 +73,15 @@ const ACCESS_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Seconds that a token is good for: clients know by this number that theirs is renewed.
 const TOKEN_LIFE: i64 = 3607;
 
+/// That volume without its name. A copy costs half of what making it does.
+static TOKEN_VOLUME: LazyLock<Value> = LazyLock::new(|| {
+    json!({"projected": {"defaultMode": 0o644, "sources": [
+        {"serviceAccountToken": {"expirationSeconds": TOKEN_LIFE, "path": "token"}},
+        {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+        {"downwardAPI": {"items": [
+            {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}}]}})
+});
+
 /// Gives a pod's containers a token of its account, unless one of the two says that none is wanted.
 fn mount_token(pod: &mut Value, account: &Value, random: &[u8]) {
     const KEY: &str = "automountServiceAccountToken";
@@ -92,12 +104,8 @@ fn mount_token(pod: &mut Value, account: &Value, random: &[u8]) {
         }
     }
     if is_used && !is_known {
-        // In one piece: a value within another would be made twice.
-        let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [
-            {"serviceAccountToken": {"expirationSeconds": TOKEN_LIFE, "path": "token"}},
-            {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-            {"downwardAPI": {"items": [
-                {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}}]}});
+        let mut volume = TOKEN_VOLUME.clone();
+        volume["name"] = name.into();
         push(spec, "volumes", volume);
     }
 }

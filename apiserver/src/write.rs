@@ -320,11 +320,12 @@ fn validate(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
 
 /// What is wrong with a new object, or with going from the old one to it.
 fn wrong(kind: &Kind, new: &Value, old: Option<&Value>, part: Part) -> Vec<Cause> {
-    let mut causes = kind.validate(new);
     let Some(old) = old else {
+        let mut causes = kind.validate(new);
         causes.extend(kind.validate_create(new));
         return causes;
     };
+    let mut causes = kind.validate_changed(new, old);
     let is_settled =
         |cause: &Cause| kind.settled.iter().any(|field| cause.field.split(['.', '[']).next() == Some(field));
     causes.retain(|cause| !is_settled(cause));
@@ -360,5 +361,33 @@ mod tests {
             wrong(pods, &ended, Some(&old), Part::Main).into_iter().map(|cause| cause.field).collect();
         assert_eq!(fields, ["spec.containers[0].image"], "what is wrong only now is one");
         assert_eq!(wrong(pods, &old, None, Part::Main).len(), 1, "a new one is refused");
+    }
+
+    #[test]
+    fn a_spec_that_stays_is_passed_by_and_nothing_else() {
+        let kinds = [
+            ("", "pods"),
+            ("apps", "deployments"),
+            ("apps", "replicasets"),
+            ("apps", "statefulsets"),
+            ("apps", "daemonsets"),
+        ];
+        for (group, plural) in kinds {
+            let kind = api::catalog::built_in().by_plural(group, "v1", plural).unwrap();
+            let old =
+                json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {"containers": [{}], "template": {}}});
+            let mut new = old.clone();
+            new["metadata"]["labels"] = json!({"-": "-"});
+            new["status"] = json!({"replicas": -1, "numberReady": -1, "podIPs": [{"ip": "none"}]});
+            let (had, mut expected) = (kind.validate(&old), kind.validate(&new));
+            expected.retain(|cause| !had.contains(cause));
+            assert!(!had.is_empty() && !expected.is_empty(), "{plural}");
+            let mut found = kind.validate_changed(&new, &old);
+            assert!(found.iter().all(|cause| !cause.field.starts_with("spec")), "{plural}: {found:?}");
+            found.retain(|cause| !had.contains(cause));
+            assert_eq!(found, expected, "{plural}");
+            new["spec"]["minReadySeconds"] = 1.into();
+            assert_eq!(kind.validate_changed(&new, &old), kind.validate(&new), "{plural}");
+        }
     }
 }

@@ -7,7 +7,10 @@ use std::{
 
 use serde_json::Value;
 
-use crate::cause::{Cause, CauseReason};
+use crate::{
+    cause::{Cause, CauseReason},
+    lookup,
+};
 
 /// Where in an object a rule looks. Paths live on the stack and become text only when something is wrong.
 #[derive(Clone, Copy)]
@@ -301,45 +304,59 @@ pub fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
+/// A field, as [`Value::get`] finds it, with fewer calls.
+pub fn get<'v>(value: &'v Value, key: &str) -> Option<&'v Value> {
+    lookup::get(value.as_object()?, key)
+}
+
+fn get_mut<'v>(value: &'v mut Value, key: &str) -> Option<&'v mut Value> {
+    lookup::get_mut(value.as_object_mut()?, key)
+}
+
+/// A field; null when it is unset.
+pub fn member<'v>(value: &'v Value, key: &str) -> &'v Value {
+    get(value, key).unwrap_or(&Value::Null)
+}
+
 /// The text of a field; empty when it is unset or no text.
 pub fn text<'v>(value: &'v Value, key: &str) -> &'v str {
-    value.get(key).and_then(Value::as_str).unwrap_or_default()
+    get(value, key).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The text of a field that is set and not empty.
 pub fn some_text<'v>(value: &'v Value, key: &str) -> Option<&'v str> {
-    value.get(key).and_then(Value::as_str).filter(|text| !text.is_empty())
+    get(value, key).and_then(Value::as_str).filter(|text| !text.is_empty())
 }
 
 pub fn int(value: &Value, key: &str) -> Option<i64> {
-    value.get(key).and_then(Value::as_i64)
+    get(value, key).and_then(Value::as_i64)
 }
 
 /// Whether a boolean field is set to true.
 pub fn is_true(value: &Value, key: &str) -> bool {
-    value.get(key).and_then(Value::as_bool).unwrap_or_default()
+    get(value, key).and_then(Value::as_bool).unwrap_or_default()
 }
 
 /// The items of a list field; none when it is unset.
 pub fn items<'v>(value: &'v Value, key: &str) -> &'v [Value] {
-    value.get(key).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
+    get(value, key).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
 /// The items of a list field, to change.
 pub fn items_mut<'v>(value: &'v mut Value, key: &str) -> &'v mut [Value] {
-    value.get_mut(key).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
+    get_mut(value, key).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
 }
 
 /// The entries of a map field whose values are text, in the order of their keys.
 pub fn entries<'v>(value: &'v Value, key: &str) -> impl Iterator<Item = (&'v str, &'v str)> {
-    let map = value.get(key).and_then(Value::as_object);
+    let map = get(value, key).and_then(Value::as_object);
     map.into_iter().flatten().map(|(key, text)| (key.as_str(), text.as_str().unwrap_or_default()))
 }
 
 /// Sets a field that is unset.
 pub fn set_default(value: &mut Value, key: &str, default: impl Into<Value>) {
     if let Some(fields) = value.as_object_mut()
-        && !fields.contains_key(key)
+        && lookup::get(fields, key).is_none()
     {
         fields.insert(key.to_owned(), default.into());
     }
@@ -359,16 +376,15 @@ pub fn object_mut<'v>(value: &'v mut Value, key: &str) -> &'v mut Value {
     if !value.is_object() {
         *value = Value::Object(serde_json::Map::new());
     }
-    let field = &mut value[key];
-    if field.is_null() {
-        *field = Value::Object(serde_json::Map::new());
+    if member(value, key).is_null() {
+        value[key] = Value::Object(serde_json::Map::new());
     }
-    field
+    get_mut(value, key).expect("the field is there")
 }
 
 /// Puts something at the end of a list, made when it is unset.
 pub fn push(value: &mut Value, key: &str, item: Value) {
-    match value.get_mut(key) {
+    match get_mut(value, key) {
         Some(Value::Array(items)) => items.push(item),
         _ => value[key] = vec![item].into(),
     }
@@ -386,7 +402,7 @@ pub fn first_alone(object: &mut Value, single: &str, list: &str) {
 
 /// Copies a field, or its absence.
 pub fn copy_field(to: &mut Value, from: &Value, key: &str) {
-    match (to.as_object_mut(), from.get(key)) {
+    match (to.as_object_mut(), get(from, key)) {
         (Some(fields), Some(value)) => {
             fields.insert(key.to_owned(), value.clone());
         }

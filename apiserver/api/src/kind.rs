@@ -9,7 +9,7 @@ use crate::{
     cause::Cause,
     column::Column,
     decode::DecodeError,
-    field::{Errors, Path, some_text},
+    field::{Errors, Path, get, some_text},
     meta,
     names::{self, Rule},
     object_meta,
@@ -101,6 +101,8 @@ pub struct Kind {
     pub finalizers: Finalizers,
     /// Fields that cannot change once an object exists, so they are checked only when it is made.
     pub settled: &'static [&'static str],
+    /// [`Strategy::validate`] reads nothing but the spec, so an update that leaves that as it is need not ask it.
+    pub judged_by_spec: bool,
     /// What everybody is told who uses the kind; empty when nothing is.
     pub deprecated: Text,
     /// Who deletes an object and does not say what becomes of what it owns keeps that.
@@ -378,6 +380,7 @@ impl Kind {
             base: Base::Always,
             finalizers: Finalizers::Owned,
             settled: &[],
+            judged_by_spec: false,
             deprecated: Text::default(),
             orphans: false,
             given_back: false,
@@ -499,14 +502,28 @@ impl Kind {
 
     /// All that is wrong with an object, each cause naming its field.
     pub fn validate(&self, object: &Value) -> Vec<Cause> {
+        self.validate_but(object, None)
+    }
+
+    /// The same of an object that was `old`. It may leave out what was wrong with `old`, too: most updates are of the status
+    /// or of metadata, and most rules are about the spec.
+    pub fn validate_changed(&self, new: &Value, old: &Value) -> Vec<Cause> {
+        let is_same = self.judged_by_spec && get(new, "spec") == get(old, "spec");
+        self.validate_but(new, is_same.then_some("spec"))
+    }
+
+    /// `skipped` is a field that is all that the strategy reads.
+    fn validate_but(&self, object: &Value, skipped: Option<&str>) -> Vec<Cause> {
         let mut errors = Errors::new();
         self.check_name(&mut errors, object);
         object_meta::validate(&mut errors, object, self.finalizers);
         let first = errors.0.len();
-        schema::check(&mut errors, &self.schema, object);
+        schema::check_but(&mut errors, &self.schema, object, skipped);
         // Of a kind that somebody has defined, all that is wrong is told.
         let by_rules = first..if self.schema.defined.is_some() { first } else { errors.0.len() };
-        self.strategy.validate(&mut errors, object);
+        if skipped.is_none() {
+            self.strategy.validate(&mut errors, object);
+        }
         self.check_scale(&mut errors, object);
         let left = errors.drop_below(by_rules);
         // What the kind itself says of it comes first.

@@ -8,7 +8,7 @@
 //! - [`kinds`]: one file per built-in kind with all that is special about it
 //! - [`definition`]: from what somebody defines to kinds like these
 //! - [`decode`]: from a client's body to an object of a kind, saying what does not fit
-//! - [`field`], [`names`], `formats`, `url`: how rules are written, and [`cause`]: what they report
+//! - [`field`], [`names`], `formats`, `lookup`, `url`: how rules are written, and [`cause`]: what they report
 //! - [`meta`], [`status`], [`selector`], [`quantity`], [`time`], [`table`] and its [`column`]s: the vocabulary
 //! - [`json_path`]: how definitions say where something stands, and [`pattern`] what a text looks like
 //! - [`schedule`]: when something happens again and again
@@ -34,6 +34,7 @@ pub mod cause;
 pub mod decode;
 pub mod field;
 mod formats;
+mod lookup;
 pub mod names;
 mod object_meta;
 mod url;

@@ -23,6 +23,9 @@ fn limits<'r>(ranges: &'r [Value], of: &'static str) -> impl Iterator<Item = &'r
 
 /// Gives the containers of a new pod what they do not say.
 pub fn fill(ranges: &[Value], pod: &mut Value) {
+    if ranges.is_empty() {
+        return;
+    }
     let defaults = [("requests", "defaultRequest"), ("limits", "default")].map(|(part, from)| {
         let mut all: BTreeMap<&str, &Value> = BTreeMap::new();
         // The last word of a range counts, and the first range that has one.

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::field::{int, items, object_mut, text};
+use crate::field::{copy_field, get, int, items, member, object_mut, text};
 
 /// Random characters that `generateName` adds.
 pub const GENERATED_SUFFIX: usize = 5;
@@ -12,7 +12,7 @@ const GENERATED_BASE: usize = 63 - GENERATED_SUFFIX;
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 fn field<'v>(object: &'v Value, key: &str) -> &'v str {
-    object.get("metadata").map(|metadata| text(metadata, key)).unwrap_or_default()
+    get(object, "metadata").map(|metadata| text(metadata, key)).unwrap_or_default()
 }
 
 pub fn name(object: &Value) -> &str {
@@ -44,11 +44,11 @@ pub fn deletion_timestamp(object: &Value) -> Option<&str> {
 }
 
 pub fn deletion_grace_period(object: &Value) -> Option<i64> {
-    object.get("metadata")?.get("deletionGracePeriodSeconds")?.as_i64()
+    get(get(object, "metadata")?, "deletionGracePeriodSeconds")?.as_i64()
 }
 
 pub fn generation(object: &Value) -> i64 {
-    object.get("metadata").and_then(|metadata| int(metadata, "generation")).unwrap_or_default()
+    get(object, "metadata").and_then(|metadata| int(metadata, "generation")).unwrap_or_default()
 }
 
 /// One label's value.
@@ -57,7 +57,7 @@ pub fn label<'v>(object: &'v Value, key: &str) -> Option<&'v str> {
 }
 
 pub fn labels(object: &Value) -> Option<&Map<String, Value>> {
-    object.get("metadata")?.get("labels")?.as_object()
+    get(get(object, "metadata")?, "labels")?.as_object()
 }
 
 pub fn annotation<'v>(object: &'v Value, key: &str) -> Option<&'v str> {
@@ -65,7 +65,7 @@ pub fn annotation<'v>(object: &'v Value, key: &str) -> Option<&'v str> {
 }
 
 pub fn annotations(object: &Value) -> Option<&Map<String, Value>> {
-    object.get("metadata")?.get("annotations")?.as_object()
+    get(get(object, "metadata")?, "annotations")?.as_object()
 }
 
 pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
@@ -93,7 +93,7 @@ pub fn controller(object: &Value) -> Option<&Value> {
 }
 
 fn list<'v>(object: &'v Value, key: &str) -> &'v [Value] {
-    object.get("metadata").map(|metadata| items(metadata, key)).unwrap_or_default()
+    get(object, "metadata").map(|metadata| items(metadata, key)).unwrap_or_default()
 }
 
 /// Sets a field of `metadata`.
@@ -172,19 +172,19 @@ pub fn begin(object: &mut Value, identity: Identity<'_>) {
 
 /// Restores in `new` what no update may change, so that a client may leave it out.
 pub fn carry_over(new: &mut Value, old: &Value) {
-    object_mut(new, "metadata");
-    for key in ["uid", "creationTimestamp", "generation", "generateName", "selfLink"] {
-        if new["metadata"].get(key).is_none_or(|value| value == "") {
-            crate::field::copy_field(&mut new["metadata"], &old["metadata"], key);
+    let (new, old) = (object_mut(new, "metadata"), member(old, "metadata"));
+    for key in ["uid", "generateName", "selfLink"] {
+        if get(new, key).is_none_or(|value| value == "") {
+            copy_field(new, old, key);
         }
     }
     for key in ["creationTimestamp", "generation"] {
-        crate::field::copy_field(&mut new["metadata"], &old["metadata"], key);
+        copy_field(new, old, key);
     }
     // Only a delete says that an object goes.
     for key in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
-        if old["metadata"].get(key).is_some() {
-            crate::field::copy_field(&mut new["metadata"], &old["metadata"], key);
+        if get(old, key).is_some() {
+            copy_field(new, old, key);
         }
     }
 }
@@ -195,7 +195,7 @@ pub const ATTACHED: [&str; 4] = ["labels", "annotations", "finalizers", "ownerRe
 /// Takes back what is attached to an object, for those whose status comes without it.
 pub fn keep_attached(new: &mut Value, old: &Value) {
     for key in ATTACHED {
-        crate::field::copy_field(&mut new["metadata"], &old["metadata"], key);
+        copy_field(&mut new["metadata"], &old["metadata"], key);
     }
 }
 
@@ -207,7 +207,10 @@ pub fn generate_name(base: &str, random: &[u8]) -> String {
     }
     let suffix = random.iter().take(GENERATED_SUFFIX);
     let suffix = suffix.map(|byte| char::from(SUFFIX_ALPHABET[usize::from(*byte) % SUFFIX_ALPHABET.len()]));
-    base[..end].chars().chain(suffix).collect()
+    let mut name = String::with_capacity(end + GENERATED_SUFFIX);
+    name.push_str(&base[..end]);
+    name.extend(suffix);
+    name
 }
 
 #[cfg(test)]

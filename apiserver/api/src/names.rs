@@ -98,8 +98,8 @@ fn lower_alphanumeric(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-fn is_label(text: &str) -> bool {
-    let bytes = text.as_bytes();
+fn is_label(text: impl AsRef<[u8]>) -> bool {
+    let bytes = text.as_ref();
     let inner = bytes.iter().all(|&b| lower_alphanumeric(b) || b == b'-');
     inner && ends(bytes, lower_alphanumeric)
 }
@@ -158,7 +158,7 @@ pub fn dns1123_subdomain(text: &str) -> Vec<String> {
     if text.len() > SUBDOMAIN_LIMIT {
         out.push(too_long(SUBDOMAIN_LIMIT));
     }
-    if !text.split('.').all(is_label) {
+    if !text.as_bytes().split(|byte| *byte == b'.').all(is_label) {
         out.push(
             "must be a DNS-1123 subdomain: labels of lower-case letters, digits and '-', a letter or digit at both ends of \
              each, joined by '.' (such as 'example.com')".to_owned(),

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    field::{Errors, Path, entries, int, is_true, items, some_text, text},
+    field::{Errors, Path, entries, get, int, is_true, items, member, some_text, text},
     names,
 };
 
@@ -31,7 +31,7 @@ pub enum Base {
 /// What an object may not say of itself, whatever it is called: names are for its kind to judge.
 pub fn validate(errors: &mut Errors, object: &Value, called: Finalizers) {
     let path = Path::root("metadata");
-    let meta = object.get("metadata").unwrap_or(&Value::Null);
+    let meta = member(object, "metadata");
     if let Some(generation) = int(meta, "generation").filter(|generation| *generation < 0) {
         errors.invalid(&path.child("generation"), &generation.into(), "must be greater than or equal to 0");
     }
@@ -106,9 +106,9 @@ fn owner_references(errors: &mut Errors, path: &Path<'_>, meta: &Value) {
 /// What an update may not change.
 pub fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let path = Path::root("metadata");
-    let (new, old) = (new.get("metadata").unwrap_or(&Value::Null), old.get("metadata").unwrap_or(&Value::Null));
+    let (new, old) = (member(new, "metadata"), member(old, "metadata"));
     for key in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
-        errors.immutable(&path.child(key), new.get(key), old.get(key));
+        errors.immutable(&path.child(key), get(new, key), get(old, key));
     }
     // On its way out an object only loses finalizers: a new one might never be removed.
     if some_text(old, "deletionTimestamp").is_some() {

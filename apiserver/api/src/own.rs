@@ -212,7 +212,7 @@ pub fn place(message: &Message, object: &Value, path: &str) -> String {
         shape = shape.field(name, value).map_or(Shape::Whole, |part| part.shape);
         for index in indexes.split('[').filter_map(|index| index.trim_end_matches(']').parse::<usize>().ok()) {
             let item = shape.parts(value).and_then(|parts| parts.into_iter().nth(index));
-            out += &item.as_ref().map_or_else(|| format!("[{index}]"), |(step, _)| fields::shown(&step.text()));
+            out += &item.as_ref().map_or_else(|| format!("[{index}]"), |(step, _)| fields::shown(&step.clone().text()));
             shape = item.map_or(Shape::Whole, |(_, part)| part.shape);
             value = &value[index];
         }

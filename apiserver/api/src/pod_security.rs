@@ -72,7 +72,8 @@ impl Standard {
     /// What a namespace says, or else holds for all. Whoever is not told by another standard is told by the one that the
     /// namespace has enforced.
     pub fn of(namespace: &Value, mode: Mode, usual: &Usual) -> Standard {
-        let said = |key: &str| meta::label(namespace, &format!("{LABEL}{key}"));
+        let labels = meta::labels(namespace);
+        let said = |key: &str| labels?.iter().find(|(label, _)| label.strip_prefix(LABEL) == Some(key))?.1.as_str();
         let enforced = Standard {
             // What nobody can read lets nobody do more.
             level: said("enforce").map_or(usual.enforce.level, |name| level(name).unwrap_or(Level::Restricted)),

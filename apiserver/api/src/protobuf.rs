@@ -8,7 +8,10 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
 
-use crate::schema::{self, Field, Form, Message, Presence, Type};
+use crate::{
+    lookup,
+    schema::{self, Field, Form, Message, Presence, Type},
+};
 
 pub mod put;
 pub(crate) mod wire;
@@ -121,6 +124,8 @@ impl Decoder {
             return Err(Error::TooLarge { at: message.name(), limit: MAX_DEPTH, what: "levels" });
         }
         let mut reader = Reader::new(bytes);
+        // No field with a higher number is there yet. Clients write them in order, so few are looked for.
+        let mut highest = if object.is_empty() { 0 } else { u32::MAX };
         while let Some((number, wire)) = reader.next().map_err(|e| e.at(&*message.short_name))? {
             // Fields of a later version than ours are skipped, as JSON's unknown fields are.
             let Some(field) = message.field_numbered(number) else { continue };
@@ -128,9 +133,19 @@ impl Decoder {
                 self.fields(inner, wire.bytes().map_err(|e| e.at(&*message.short_name))?, object, depth + 1)?;
                 continue;
             }
-            let old = object.remove(&*field.name);
-            if let Some(value) = self.field(message, field, wire, old, depth)? {
-                object.insert(field.name.to_string(), value);
+            let known = if number > highest { None } else { lookup::get_mut(object, &field.name) };
+            highest = highest.max(number);
+            match known {
+                Some(known) => match self.field(message, field, wire, Some(known.take()), depth)? {
+                    Some(value) => *known = value,
+                    None => drop(object.remove(&*field.name)),
+                },
+                None if is_unset(field, wire) && self.left > 0 => self.left -= 1,
+                None => {
+                    if let Some(value) = self.field(message, field, wire, None, depth)? {
+                        object.insert(String::from(&*field.name), value);
+                    }
+                }
             }
         }
         Ok(())
@@ -247,6 +262,15 @@ impl Decoder {
         }
         Ok(value)
     }
+}
+
+/// Go writes a text or a number that is no pointer also where it is empty, as more than half of all fields are.
+fn is_unset(field: &Field, wire: Wire<'_>) -> bool {
+    field.presence == Presence::UnlessEmpty
+        && matches!(
+            (&field.ty, wire),
+            (Type::String, Wire::Bytes([])) | (Type::Bool | Type::Int32 | Type::Int64, Wire::Varint(0))
+        )
 }
 
 /// Go writes a struct that is no pointer whether anything is in it or not.

@@ -235,10 +235,11 @@ impl Scale {
         let lost = fraction.len() > FRACTION_DIGITS;
         let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS)];
         let places = i32::try_from(fraction.len()).unwrap_or(i32::MAX);
-        let number = |digits: &str| digits.parse::<i128>().unwrap_or_default();
+        let number = |digits: &str| digits.bytes().fold(0, |number, digit| number * 10 + i128::from(digit - b'0'));
         let nanos = match *self {
             Self::Decimal(power) => {
-                shift(number(&format!("0{whole}{fraction}")), power.saturating_add(9).saturating_sub(places))
+                let digits = number(whole) * 10_i128.pow(places.unsigned_abs()) + number(fraction);
+                shift(digits, power.saturating_add(9).saturating_sub(places))
             }
             Self::Binary(power) => {
                 let unit = 1024_i128.pow(power);

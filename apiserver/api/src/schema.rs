@@ -67,6 +67,7 @@ mod structure;
 
 use serde_json::Value;
 
+pub(crate) use check::check_but;
 pub use check::{check, check_rules, check_update, fill, is_fine};
 pub use decode::{Mismatch, blank, decode, depth};
 pub(crate) use decode::{is_empty, write_time, zero};
@@ -240,6 +241,7 @@ impl Message {
     }
 
     /// In the order of their numbers.
+    #[inline]
     pub fn fields(&self) -> &[Field] {
         self.fields.get_or_init(|| self.text.lines().map(|line| read_field(line, self.alias)).collect())
     }
@@ -250,11 +252,13 @@ impl Message {
     }
 
     /// The field with this JSON name, also where it belongs to an inline field's type.
-    pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields().iter().find_map(|f| match &f.ty {
-            Type::Message(inner) if f.is_inline() => inner.field(name),
-            _ => (f.name == name).then_some(f),
-        })
+    pub fn field<'m>(&'m self, name: &str) -> Option<&'m Field> {
+        let fields = self.fields();
+        let inner = |field: &'m Field| match &field.ty {
+            Type::Message(inner) if field.is_inline() => inner.field(name),
+            _ => None,
+        };
+        fields.iter().find(|field| field.name == name && !field.is_inline()).or_else(|| fields.iter().find_map(inner))
     }
 
     /// What a field is where nobody gives it.
@@ -279,7 +283,7 @@ impl Message {
 
     /// Every field as JSON shows them: those of inline fields stand among the others.
     pub fn json_fields(&self) -> Vec<&Field> {
-        let mut all = Vec::new();
+        let mut all = Vec::with_capacity(self.fields().len());
         for f in self.fields() {
             match &f.ty {
                 Type::Message(inner) if f.is_inline() => all.extend(inner.json_fields()),

@@ -32,6 +32,7 @@ pub fn kind() -> Kind {
         ],
         strategy: &DaemonSets,
         base: Base::InNewObjects,
+        judged_by_spec: true,
         ..Kind::built_in("apps", "DaemonSet", "daemonsets")
     }
 }

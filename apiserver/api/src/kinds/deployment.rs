@@ -27,6 +27,7 @@ pub fn kind() -> Kind {
         counted: &["spec", "metadata.annotations"],
         strategy: &Deployments,
         base: Base::InNewObjects,
+        judged_by_spec: true,
         ..Kind::built_in("apps", "Deployment", "deployments")
     }
 }

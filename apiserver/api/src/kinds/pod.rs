@@ -46,6 +46,7 @@ pub fn kind() -> Kind {
             "status.nominatedNodeName",
         ]),
         strategy: &Pods,
+        judged_by_spec: true,
         given_back: true,
         ..Kind::built_in("", "Pod", "pods")
     }

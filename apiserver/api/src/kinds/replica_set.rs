@@ -18,6 +18,7 @@ pub fn kind() -> Kind {
         selectable: words(&["status.replicas"]),
         strategy: &ReplicaSets,
         base: Base::InNewObjects,
+        judged_by_spec: true,
         ..Kind::built_in("apps", "ReplicaSet", "replicasets")
     }
 }

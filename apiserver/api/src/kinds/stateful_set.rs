@@ -28,6 +28,7 @@ pub fn kind() -> Kind {
         ],
         strategy: &StatefulSets,
         base: Base::InNewObjects,
+        judged_by_spec: true,
         ..Kind::built_in("apps", "StatefulSet", "statefulsets")
     }
 }

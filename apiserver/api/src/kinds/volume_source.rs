@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    field::{Below, Errors, Path, int, is_true, items, some_text, text},
+    field::{Below, Errors, Path, get, int, is_true, items, some_text, text},
     names,
 };
 
@@ -23,7 +23,7 @@ const MISNAMED: [(&str, &str); 2] = [("cephfs", "cephFS"), ("downwardAPI", "down
 impl Sources {
     /// The source of a volume, which has one: of several, the first.
     pub fn find<'v>(&self, errors: &mut Errors, at: &Path<'_>, volume: &'v Value) -> Option<(&'static str, &'v Value)> {
-        let mut found = self.kinds.iter().filter_map(|kind| Some((*kind, volume.get(*kind)?)));
+        let mut found = self.kinds.iter().filter_map(|kind| Some((*kind, get(volume, kind)?)));
         let first = found.next();
         if first.is_none() {
             errors.required(at, "a volume has one type");

@@ -1,10 +1,11 @@
 //! Which values have parts that can have different owners, and how those are told apart.
 
-use std::{borrow::Cow, fmt::Write};
-
 use serde_json::Value;
 
-use crate::schema::{Field, Form, ListType, Message, Ownership, Presence, Structure, Text, Type};
+use crate::{
+    field::get,
+    schema::{Field, Form, ListType, Message, Ownership, Presence, Structure, Text, Type},
+};
 
 /// How a value is owned.
 #[derive(Clone, Copy)]
@@ -34,10 +35,14 @@ pub enum Step<'v> {
 
 impl Step<'_> {
     /// As [`super::Fields`] have it.
-    pub fn text(&self) -> Cow<'_, str> {
+    pub fn text(self) -> String {
         match self {
-            Step::Entry(name) => ["f:", name].concat().into(),
-            Step::Item(text) => text.into(),
+            Step::Entry(name) => {
+                let mut text = String::with_capacity("f:".len() + name.len());
+                text.push_str("f:");
+                text + name
+            }
+            Step::Item(text) => text,
         }
     }
 }
@@ -160,18 +165,21 @@ fn of_entry<'s>(structure: &'s Structure, name: &str) -> Shape<'s> {
     structure.field(name).map_or(Shape::Free, Shape::of_defined)
 }
 
+/// Bytes in which most keys fit.
+const USUAL_KEY: usize = 64;
+
 /// What tells an item from others: `k:{"containerPort":80,"protocol":"TCP"}`. What it does not say is what it will be by
 /// default.
 fn key(ty: &Type, keys: &[Text], item: &Value) -> String {
     let default = |name: &str| ty.message().and_then(|message| message.default(name));
     let mut keys: Vec<&str> = keys.iter().map(|key| &**key).collect();
     keys.sort_unstable();
-    let mut text = "k:{".to_owned();
+    let mut text = String::with_capacity(USUAL_KEY) + "k:{";
     for name in keys {
-        let value = item.get(name).or_else(|| default(name)).unwrap_or(&Value::Null);
+        let value = get(item, name).or_else(|| default(name)).unwrap_or(&Value::Null);
         let comma = if text.ends_with('{') { "" } else { "," };
-        // Nothing can go wrong with a text.
-        let _ = write!(text, "{comma}\"{name}\":{value}");
+        // Nothing can go wrong with a value.
+        text = text + comma + "\"" + name + "\":" + &serde_json::to_string(value).unwrap_or_default();
     }
     text + "}"
 }

@@ -37,7 +37,7 @@ fn below(before: Parts<'_, '_>, after: Parts<'_, '_>) -> (Place, Place) {
         let [old, new] = [old, new].map(|value| value.filter(|value| !always || !is_nothing(value)).or(absent));
         for (all, place) in [&mut changed, &mut removed].into_iter().zip(at(shape, old, new)) {
             if let Some(place) = place {
-                all.insert(step.text().into_owned(), place);
+                all.insert(step.clone().text(), place);
             }
         }
     }
@@ -70,9 +70,12 @@ fn side_by_side<'s, 'v>(
     mut before: Parts<'s, 'v>,
     mut after: Parts<'s, 'v>,
 ) -> impl Iterator<Item = (Step<'v>, Option<Part<'s, 'v>>, Option<Part<'s, 'v>>)> {
-    // Those of an object are in order already.
-    before.sort_by(|(one, _), (other, _)| one.cmp(other));
-    after.sort_by(|(one, _), (other, _)| one.cmp(other));
+    for parts in [&mut before, &mut after] {
+        // Those of an object are in order already.
+        if let Some((Step::Item(_), _)) = parts.first() {
+            parts.sort_by(|(one, _), (other, _)| one.cmp(other));
+        }
+    }
     let (mut before, mut after) = (before.into_iter().peekable(), after.into_iter().peekable());
     iter::from_fn(move || {
         let order = match (before.peek(), after.peek()) {
@@ -93,12 +96,13 @@ fn side_by_side<'s, 'v>(
 /// Every place of a value that is new or gone.
 fn all(shape: Shape<'_>, value: &Value) -> Value {
     let mut place = Place::new();
-    for (step, part) in shape.parts(value).unwrap_or_default() {
+    let Some(parts) = shape.parts(value) else { return place.into() };
+    for (step, part) in parts {
         // In their order, in which a map is made without moving what it has.
         if place.is_empty() {
             place.insert(HERE.to_owned(), Place::new().into());
         }
-        place.insert(step.text().into_owned(), all(part.shape, part.value));
+        place.insert(step.text(), all(part.shape, part.value));
     }
     place.into()
 }
@@ -113,7 +117,7 @@ fn said_below(shape: Shape<'_>, value: &Value) -> Place {
     let below = shape.parts(value).unwrap_or_default().into_iter().map(|(step, part)| {
         let below = said_below(part.shape, part.value);
         // A struct is only there for its fields.
-        (step.text().into_owned(), fields::place(is_here(&below) || !is_struct, below))
+        (step.text(), fields::place(is_here(&below) || !is_struct, below))
     });
     below.collect()
 }
@@ -125,7 +129,7 @@ pub fn indistinct(shape: Shape<'_>, value: &Value) -> Option<String> {
         if let Some(keys) = shape.lacking_keys(part.value) {
             return Some(format!("[{at}]: one of a list is told from others by its {keys}, which is not there"));
         }
-        let shown = || fields::shown(&step.text());
+        let shown = || fields::shown(&step.clone().text());
         if let Some(below) = indistinct(part.shape, part.value) {
             return Some(shown() + &below);
         }
@@ -219,8 +223,7 @@ fn prune_below(shape: Shape<'_>, value: &mut Value, before: &Place, now: &Place)
         true
     };
     let items = if value.is_array() { shape.parts(value).unwrap_or_default() } else { Vec::new() };
-    let items: Vec<(String, Shape<'_>)> =
-        items.into_iter().map(|(step, part)| (step.text().into_owned(), part.shape)).collect();
+    let items: Vec<(String, Shape<'_>)> = items.into_iter().map(|(step, part)| (step.text(), part.shape)).collect();
     match value {
         Value::Object(entries) => {
             let kept = std::mem::take(entries).into_iter().filter_map(|(name, mut value)| {

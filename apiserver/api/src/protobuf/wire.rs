@@ -86,7 +86,15 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() { Ok(None) } else { Ok(Some(Wire::Fixed64(u64::from_le_bytes(self.array()?)))) }
     }
 
+    /// Nearly every tag and length is one byte.
+    #[inline]
     fn varint(&mut self) -> Result<u64, Error> {
+        let [byte @ ..0x80, rest @ ..] = self.rest else { return self.long_varint() };
+        self.rest = rest;
+        Ok(u64::from(*byte))
+    }
+
+    fn long_varint(&mut self) -> Result<u64, Error> {
         let mut value = 0;
         for i in 0..10 {
             let [byte] = self.array()?;

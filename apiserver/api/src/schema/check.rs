@@ -10,8 +10,8 @@ use super::{
     zero,
 };
 use crate::{
-    field::{Errors, Path, text},
-    names,
+    field::{Errors, Path, get, text},
+    lookup, names,
 };
 
 /// An object, and a hint at what it has.
@@ -27,7 +27,7 @@ impl<'v> Given<'v> {
     }
 
     fn get(self, ruled: &Ruled) -> Option<&'v Value> {
-        if self.hints & ruled.hint == 0 { None } else { self.object.get(&*ruled.name) }
+        if self.hints & ruled.hint == 0 { None } else { get(self.object, &ruled.name) }
     }
 }
 
@@ -42,12 +42,14 @@ pub fn fill(message: &Message, object: &mut Value) {
     for ruled in message.ruled() {
         let mut may_be_there = hints & ruled.hint != 0;
         if ruled.rules.off {
-            fields.remove(&*ruled.name);
+            if may_be_there {
+                fields.remove(&*ruled.name);
+            }
             continue;
         }
         let excluded = |(key, other): (&str, &str)| fields.get(key).is_some_and(|value| value == other);
         if let Some(default) = &ruled.rules.default
-            && (!may_be_there || is_unset(&ruled.ty, ruled.presence, fields.get(&*ruled.name)))
+            && (!may_be_there || is_unset(&ruled.ty, ruled.presence, lookup::get(fields, &ruled.name)))
             && !ruled.rules.not.is_some_and(excluded)
         {
             fields.insert(ruled.name.to_string(), default.clone());
@@ -55,7 +57,7 @@ pub fn fill(message: &Message, object: &mut Value) {
         }
         if may_be_there
             && let Some(message) = ruled.ty.message()
-            && let Some(value) = fields.get_mut(&*ruled.name)
+            && let Some(value) = lookup::get_mut(fields, &ruled.name)
         {
             fill_each(message, &ruled.ty, value);
         }
@@ -77,8 +79,13 @@ fn fill_each(message: &Message, ty: &Type, value: &mut Value) {
 
 /// Names all that is wrong with a whole object.
 pub fn check(errors: &mut Errors, message: &Message, object: &Value) {
+    check_but(errors, message, object, None);
+}
+
+/// The same, but for what is in one of its fields.
+pub fn check_but(errors: &mut Errors, message: &Message, object: &Value, skipped: Option<&str>) {
     let given = Given::new(object);
-    for ruled in message.ruled() {
+    for ruled in message.ruled().iter().filter(|ruled| skipped != Some(&ruled.name)) {
         field(errors, &Path::root(&ruled.name), ruled, given);
     }
     if let Some(structure) = message.structure() {
@@ -112,10 +119,10 @@ pub fn check_update(errors: &mut Errors, message: &Message, new: &Value, old: &V
 /// Looks at a field of `new` and `old`.
 fn unchanged(errors: &mut Errors, at: &Path<'_>, ruled: &Ruled, (new, old): (&Value, &Value)) {
     if ruled.rules.immutable {
-        return errors.immutable(at, new.get(&*ruled.name), old.get(&*ruled.name));
+        return errors.immutable(at, get(new, &ruled.name), get(old, &ruled.name));
     }
     if let Type::Message(message) = &ruled.ty
-        && let Some(both) = new.get(&*ruled.name).zip(old.get(&*ruled.name))
+        && let Some(both) = get(new, &ruled.name).zip(get(old, &ruled.name))
     {
         for ruled in message.ruled() {
             unchanged(errors, &at.child(&ruled.name), ruled, both);
@@ -177,7 +184,9 @@ fn check_value(errors: &mut Errors, at: &Path<'_>, ruled: &Ruled, ty: &Type, val
             let given = Given::new(value);
             one_member(errors, at, message, given);
             for ruled in message.ruled() {
-                field(errors, &at.child(&ruled.name), ruled, given);
+                if ruled.counts_unset || given.hints & ruled.hint != 0 {
+                    field(errors, &at.child(&ruled.name), ruled, given);
+                }
             }
         }
         (Type::List(inner), Value::Array(items)) => {

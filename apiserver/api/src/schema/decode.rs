@@ -1,14 +1,12 @@
 //! What a client sent as JSON, against the table: wrong types are errors, unknown fields are found and dropped, and
 //! what is left is in the form in which the server would write it itself.
 
-use std::fmt::Write;
-
 use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::{Field, Form, Message, Presence, Text, Type, structure::Meets};
-use crate::quantity;
+use crate::{field::Path, lookup, quantity};
 
 /// A value of the wrong type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,8 +23,8 @@ pub struct Mismatch {
 /// times and quantities are normalized. Fields that the type does not have are dropped too, and their paths returned
 /// (`spec.containers[0].imagee`), for the caller to refuse, warn of or ignore.
 pub fn decode(message: &Message, value: &mut Value) -> Result<Vec<String>, Mismatch> {
-    let mut decoder = Decoder { path: String::new(), unknown: Vec::new(), within: None };
-    decoder.message(message, value)?;
+    let mut decoder = Decoder { unknown: Vec::new(), within: None };
+    decoder.message(&Path::whole(), message, value)?;
     decoder.within.map_or(Ok(decoder.unknown), Err)
 }
 
@@ -39,46 +37,41 @@ const MAX_UNKNOWN: usize = 100;
 const MAX_UNKNOWN_BYTES: usize = 64 << 10;
 
 struct Decoder {
-    path: String,
     unknown: Vec<String>,
     /// What is wrong with the metadata of an object within the object.
     within: Option<Mismatch>,
 }
 
 impl Decoder {
-    fn message(&mut self, message: &Message, value: &mut Value) -> Result<(), Mismatch> {
+    fn message(&mut self, at: &Path<'_>, message: &Message, value: &mut Value) -> Result<(), Mismatch> {
         match message.form {
-            Form::List => self.value(&message.fields()[0].ty, value),
+            Form::List => self.value(at, &message.fields()[0].ty, value),
             Form::Union => match message.fields().iter().find(|f| f.name == "schema") {
-                Some(f) if value.is_object() => self.value(&f.ty, value),
+                Some(f) if value.is_object() => self.value(at, &f.ty, value),
                 _ => Ok(()),
             },
             Form::Object => {
-                let Value::Object(object) = value else { return Err(self.mismatch("object", value)) };
-                self.object(message, object)
+                let Value::Object(object) = value else { return Err(mismatch(at, "object", value)) };
+                self.object(at, message, object)
             }
         }
     }
 
-    fn object(&mut self, message: &Message, object: &mut Map<String, Value>) -> Result<(), Mismatch> {
+    fn object(&mut self, at: &Path<'_>, message: &Message, object: &mut Map<String, Value>) -> Result<(), Mismatch> {
         let mut drop = Vec::new();
         for (name, value) in object.iter_mut() {
             let Some(field) = message.field(name) else {
                 if message.defined.is_some() || message.is_kind && (name == "apiVersion" || name == "kind") {
                     continue;
                 }
-                let length = self.push(name);
-                let path = std::mem::take(&mut self.path);
-                self.unknown(&path);
-                self.path = path;
-                self.path.truncate(length);
+                if self.has_room() {
+                    self.unknown.push(at.child(name).to_string());
+                }
                 drop.push(name.clone());
                 continue;
             };
             if !value.is_null() {
-                let length = self.push(name);
-                self.value(&field.ty, value)?;
-                self.path.truncate(length);
+                self.value(&at.child(name), &field.ty, value)?;
             }
             let is_nothing = field.presence == Presence::UnlessEmpty && is_empty(&field.ty, value);
             // An empty list where something has to be is a mistake: left out, somebody might fill it in.
@@ -93,50 +86,48 @@ impl Decoder {
             structure.prune(object, self);
         }
         for (name, value) in message.always() {
-            if !object.contains_key(&**name) {
+            if lookup::get(object, name).is_none() {
                 object.insert(name.to_string(), value.clone());
             }
         }
         Ok(())
     }
 
-    fn value(&mut self, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
+    fn value(&mut self, at: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
         match ty {
-            Type::Message(message) => self.message(message, value),
+            Type::Message(message) => self.message(at, message, value),
             Type::List(inner) => {
-                let Value::Array(items) = value else { return Err(self.mismatch("array", value)) };
+                let Value::Array(items) = value else { return Err(mismatch(at, "array", value)) };
                 for (i, item) in items.iter_mut().enumerate() {
-                    let length = self.path.len();
-                    // Nothing can go wrong with a text.
-                    let _ = write!(self.path, "[{i}]");
-                    self.element(inner, item)?;
-                    self.path.truncate(length);
+                    self.element(&at.index(i), inner, item)?;
                 }
                 Ok(())
             }
             Type::Map(inner) => {
-                let Value::Object(entries) = value else { return Err(self.mismatch("map", value)) };
+                let Value::Object(entries) = value else { return Err(mismatch(at, "map", value)) };
                 for (name, item) in entries {
-                    let length = self.push(name);
-                    self.element(inner, item)?;
-                    self.path.truncate(length);
+                    self.element(&at.child(name), inner, item)?;
                 }
                 Ok(())
             }
-            _ => self.scalar(ty, value),
+            _ => self.scalar(at, ty, value),
         }
     }
 
+    fn has_room(&self) -> bool {
+        self.unknown.len() < MAX_UNKNOWN && self.unknown.iter().map(String::len).sum::<usize>() < MAX_UNKNOWN_BYTES
+    }
+
     /// A null within a list or map is its type's empty value.
-    fn element(&mut self, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
+    fn element(&mut self, at: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
         if value.is_null() {
             *value = zero(ty);
             return Ok(());
         }
-        self.value(ty, value)
+        self.value(at, ty, value)
     }
 
-    fn scalar(&mut self, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
+    fn scalar(&mut self, at: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
         let expected = match (ty, &*value) {
             (Type::String, Value::String(_)) | (Type::Bool, Value::Bool(_)) | (Type::Double, Value::Number(_)) => {
                 return Ok(());
@@ -153,7 +144,7 @@ impl Decoder {
             (Type::Bytes, Value::String(s)) if s.contains(['\r', '\n']) => {
                 // Long ones come in lines, which count for nothing.
                 *value = s.replace(['\r', '\n'], "").into();
-                return self.scalar(ty, value);
+                return self.scalar(at, ty, value);
             }
             (Type::Time | Type::MicroTime, Value::String(s)) => match s.parse::<Timestamp>() {
                 // The zero of a time is how typed clients say that there is none.
@@ -161,6 +152,7 @@ impl Decoder {
                     *value = Value::Null;
                     return Ok(());
                 }
+                Ok(_) if matches!(ty, Type::Time) && is_plain_time(s) => return Ok(()),
                 // So exact that the zeros count.
                 Ok(_) if matches!(ty, Type::MicroTime) && fraction(s) != 6 => "RFC 3339 time with six decimals",
                 Ok(time) => {
@@ -179,38 +171,28 @@ impl Decoder {
             (Type::Bytes, _) => "base64 string",
             _ => "string",
         };
-        Err(self.mismatch(expected, value))
+        Err(mismatch(at, expected, value))
     }
+}
 
-    /// Goes one name deeper; gives back the length to cut the path to afterwards.
-    fn push(&mut self, name: &str) -> usize {
-        let length = self.path.len();
-        if length > 0 {
-            self.path.push('.');
-        }
-        self.path.push_str(name);
-        length
-    }
-
-    fn mismatch(&self, expected: &'static str, value: &Value) -> Mismatch {
-        let found = match value {
-            Value::Null => "null".to_owned(),
-            Value::Bool(b) => format!("bool {b}"),
-            Value::Number(n) => format!("number {n}"),
-            Value::String(s) if s.len() <= 64 => format!("string {s:?}"),
-            Value::String(_) => "string".to_owned(),
-            Value::Array(_) => "array".to_owned(),
-            Value::Object(_) => "object".to_owned(),
-        };
-        let path = if self.path.is_empty() { "(root)".to_owned() } else { self.path.clone() };
-        Mismatch { path, expected, found }
-    }
+#[cold]
+fn mismatch(at: &Path<'_>, expected: &'static str, value: &Value) -> Mismatch {
+    let found = match value {
+        Value::Null => "null".to_owned(),
+        Value::Bool(b) => format!("bool {b}"),
+        Value::Number(n) => format!("number {n}"),
+        Value::String(s) if s.len() <= 64 => format!("string {s:?}"),
+        Value::String(_) => "string".to_owned(),
+        Value::Array(_) => "array".to_owned(),
+        Value::Object(_) => "object".to_owned(),
+    };
+    let path = if at.is_whole() { "(root)".to_owned() } else { at.to_string() };
+    Mismatch { path, expected, found }
 }
 
 impl Meets for Decoder {
     fn unknown(&mut self, path: &str) {
-        let has_room = || self.unknown.iter().map(String::len).sum::<usize>() < MAX_UNKNOWN_BYTES;
-        if self.unknown.len() < MAX_UNKNOWN && has_room() {
+        if self.has_room() {
             self.unknown.push(path.to_owned());
         }
     }
@@ -218,11 +200,9 @@ impl Meets for Decoder {
     fn metadata(&mut self, path: &str, value: &mut Value) {
         // A null says as little as none.
         let Some(message) = super::message(super::OBJECT_META).filter(|_| !value.is_null()) else { return };
-        let whole = std::mem::replace(&mut self.path, path.to_owned());
-        if let Err(wrong) = self.message(message, value) {
+        if let Err(wrong) = self.message(&Path::root(path), message, value) {
             self.within.get_or_insert(wrong);
         }
-        self.path = whole;
     }
 }
 
@@ -293,6 +273,11 @@ pub fn blank(message: &Message) -> Value {
     message.json_fields().into_iter().filter_map(|field| Some((&*field.name, always(field)?))).collect()
 }
 
+/// Whether a time that can be read is as [`write_time`] writes it: in UTC, in whole seconds, and no leap second.
+fn is_plain_time(time: &str) -> bool {
+    matches!(time.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'T', _, _, b':', _, _, b':', b'0'..=b'5', _, b'Z'])
+}
+
 /// How many decimals the seconds of a time have.
 fn fraction(time: &str) -> usize {
     let decimals = time.split_once('.').map_or("", |(_, rest)| rest);
@@ -302,9 +287,15 @@ fn fraction(time: &str) -> usize {
 /// How deep a value nests; stops counting a little past `limit`, so that no value is too deep to be measured.
 pub fn depth(value: &Value, limit: usize) -> usize {
     let Some(limit) = limit.checked_sub(1) else { return 1 };
+    let deeper = |deepest: usize, inner: &Value| match inner {
+        // Most of what `managedFields` has.
+        Value::Object(fields) if fields.is_empty() => deepest.max(1),
+        Value::Array(_) | Value::Object(_) => deepest.max(depth(inner, limit)),
+        _ => deepest,
+    };
     match value {
-        Value::Array(items) => 1 + items.iter().map(|v| depth(v, limit)).max().unwrap_or(0),
-        Value::Object(fields) => 1 + fields.values().map(|v| depth(v, limit)).max().unwrap_or(0),
+        Value::Array(items) => 1 + items.iter().fold(0, deeper),
+        Value::Object(fields) => 1 + fields.values().fold(0, deeper),
         _ => 0,
     }
 }

@@ -102,6 +102,8 @@ pub struct Ruled {
     pub name: Text,
     /// [`hint`] of the name.
     pub hint: u64,
+    /// Something may be wrong also where the field is not there, so a check cannot pass it by.
+    pub counts_unset: bool,
     pub ty: Type,
     pub presence: Presence,
     pub rules: Rules,
@@ -193,7 +195,9 @@ fn all(message: &Message) -> Vec<Ruled> {
             }
         }
         let (name, hint) = (field.name.clone(), hint(&field.name));
-        Ruled { name, hint, ty: field.ty.clone(), presence: field.presence, rules }
+        let is_held = field.presence == Presence::UnlessEmpty && matches!(field.ty, Type::Message(_));
+        let counts_unset = rules.required || rules.anyway || field.presence == Presence::Always || is_held;
+        Ruled { name, hint, counts_unset, ty: field.ty.clone(), presence: field.presence, rules }
     });
     fields.collect()
 }

@@ -1,12 +1,12 @@
 //! What is wrong with the containers of a pod.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde_json::{Map, Value, json};
 
 use super::{security, together};
 use crate::{
-    field::{Errors, Path, int, is_true, items, some_text, text},
+    field::{Errors, Path, get, int, is_true, items, member, some_text, text},
     kinds::resources::{OF_PODS, amount, amounts, check_amount, check_name, is_extended, is_of_containers, is_of_pods},
     names,
     quantity::Quantity,
@@ -26,7 +26,7 @@ enum Role {
 
 /// What the containers of a pod share.
 struct Shared<'v> {
-    names: HashSet<&'v str>,
+    names: BTreeSet<&'v str>,
     host_ports: HashSet<String>,
     volumes: Volumes<'v>,
     /// The claims for devices.
@@ -41,14 +41,15 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let volumes = items(spec, "volumes").iter().enumerate();
     let volumes = volumes.filter(|(index, _)| errors.about(&list.index(*index)) == 0);
     let mut shared = Shared {
-        names: HashSet::new(),
+        names: BTreeSet::new(),
         host_ports: HashSet::new(),
         volumes: volumes.map(|(_, volume)| (text(volume, "name"), volume)).collect(),
         claims: items(spec, "resourceClaims").iter().map(|claim| text(claim, "name")).collect(),
     };
     of_pod(errors, &path.child("resources"), spec, &shared.claims);
     let host_network = is_true(spec, "hostNetwork");
-    let lasting = ["containers", "initContainers"].into_iter().flat_map(|key| items(spec, key));
+    let is_debugged = get(spec, "ephemeralContainers").is_some();
+    let lasting = ["containers", "initContainers"].into_iter().filter(|_| is_debugged).flat_map(|key| items(spec, key));
     let lasting: HashSet<&str> = lasting.map(|container| text(container, "name")).collect();
     for key in ["containers", "initContainers", "ephemeralContainers"] {
         let list = path.child(key);
@@ -78,7 +79,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 probes(errors, &at, container, role);
                 restart_rules(errors, &at, container);
             }
-            security::container(errors, &at.child("securityContext"), &container["securityContext"], spec);
+            security::container(errors, &at.child("securityContext"), member(container, "securityContext"), spec);
         }
     }
 }
@@ -96,7 +97,7 @@ fn only_looks(errors: &mut Errors, at: &Path<'_>, container: &Value, others: &Ha
         "restartPolicy",
         "restartPolicyRules",
     ];
-    let is_there = |key: &str| match container.get(key) {
+    let is_there = |key: &str| match get(container, key) {
         None => false,
         Some(Value::Array(list)) => !list.is_empty(),
         Some(value) => key != "resources" || *value != json!({}),
@@ -114,7 +115,7 @@ fn only_looks(errors: &mut Errors, at: &Path<'_>, container: &Value, others: &Ha
     }
 }
 
-fn identity<'v>(errors: &mut Errors, at: &Path<'_>, container: &'v Value, names: &mut HashSet<&'v str>) {
+fn identity<'v>(errors: &mut Errors, at: &Path<'_>, container: &'v Value, names: &mut BTreeSet<&'v str>) {
     if let Some(name) = some_text(container, "name")
         && !names.insert(name)
     {
@@ -164,7 +165,7 @@ fn environment(errors: &mut Errors, at: &Path<'_>, container: &Value, volumes: &
             let (at, name) = (at.child("fileKeyRef"), text(file, "volumeName"));
             match volumes.get(name) {
                 None => errors.not_found(&at.child("volumeName"), name),
-                Some(volume) if volume.get("emptyDir").is_none() => {
+                Some(volume) if get(volume, "emptyDir").is_none() => {
                     errors.invalid_str(&at.child("volumeName"), name, "must be an `emptyDir`");
                 }
                 Some(_) => {}
@@ -263,7 +264,7 @@ fn all<'v>(container: &'v Value, list: &str, key: &str) -> HashSet<&'v str> {
 fn mounts(errors: &mut Errors, at: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
     let list = at.child("volumeMounts");
     let devices = ["name", "devicePath"].map(|key| all(container, "volumeDevices", key));
-    let mut paths = HashSet::new();
+    let mut paths = BTreeSet::new();
     for (index, mount) in items(container, "volumeMounts").iter().enumerate() {
         let at = list.index(index);
         let (name, path) = (text(mount, "name"), text(mount, "mountPath"));
@@ -295,9 +296,13 @@ fn mounts(errors: &mut Errors, at: &Path<'_>, container: &Value, volumes: &Volum
 
 /// Volumes that a container gets as they are, without a file system.
 fn devices(errors: &mut Errors, list: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
+    let devices = items(container, "volumeDevices");
+    if devices.is_empty() {
+        return;
+    }
     let mounts = ["name", "mountPath"].map(|key| all(container, "volumeMounts", key));
     let (mut names, mut paths) = (HashSet::new(), HashSet::new());
-    for (index, device) in items(container, "volumeDevices").iter().enumerate() {
+    for (index, device) in devices.iter().enumerate() {
         let at = list.index(index);
         let (name, path) = (text(device, "name"), text(device, "devicePath"));
         let (name_at, path_at) = (at.child("name"), at.child("devicePath"));
@@ -328,7 +333,7 @@ fn propagation(errors: &mut Errors, list: &Path<'_>, mount: &Value, container: &
     let at = list.child("mountPropagation");
     let propagation = mount.get("mountPropagation").and_then(Value::as_str);
     errors.one_of(&at, propagation, &["None", "HostToContainer", "Bidirectional"]);
-    let security = container.get("securityContext").unwrap_or(&Value::Null);
+    let security = member(container, "securityContext");
     if propagation == Some("Bidirectional") && !is_true(security, "privileged") {
         errors.forbidden(&at, "only privileged containers may propagate mounts to the host");
     }
@@ -363,7 +368,7 @@ fn pod_resource(errors: &mut Errors, at: &Path<'_>, name: &str) {
 
 /// What all containers of a pod may take together.
 fn of_pod(errors: &mut Errors, at: &Path<'_>, spec: &Value, known: &HashSet<&str>) {
-    let Some(given) = spec.get("resources") else { return };
+    let Some(given) = get(spec, "resources") else { return };
     if spec["os"]["name"] == "windows" {
         return errors.forbidden(at, "there is nothing of the kind on Windows");
     }
@@ -476,7 +481,7 @@ fn resizing(errors: &mut Errors, list: &Path<'_>, container: &Value, role: Role,
 /// What becomes of a container that has ended, by how it did.
 fn restart_rules(errors: &mut Errors, at: &Path<'_>, container: &Value) {
     let rules = items(container, "restartPolicyRules");
-    if !rules.is_empty() && container.get("restartPolicy").is_none() {
+    if !rules.is_empty() && get(container, "restartPolicy").is_none() {
         errors.required(&at.child("restartPolicy"), "must be set where there are rules");
     }
     let list = at.child("restartPolicyRules");
@@ -493,7 +498,7 @@ fn restart_rules(errors: &mut Errors, at: &Path<'_>, container: &Value) {
 
 fn probes(errors: &mut Errors, at: &Path<'_>, container: &Value, role: Role) {
     for key in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        let Some(probe) = container.get(key) else { continue };
+        let Some(probe) = get(container, key) else { continue };
         let at = at.child(key);
         if role == Role::Init {
             errors.forbidden(&at, "an init container that does not restart always has none");
@@ -508,7 +513,7 @@ fn probes(errors: &mut Errors, at: &Path<'_>, container: &Value, role: Role) {
             errors.invalid(&at.child("successThreshold"), &successes.into(), "must be 1");
         }
     }
-    let Some(lifecycle) = container.get("lifecycle") else { return };
+    let Some(lifecycle) = get(container, "lifecycle") else { return };
     let at = at.child("lifecycle");
     if role == Role::Init {
         return errors.forbidden(&at, "an init container that does not restart always has none");

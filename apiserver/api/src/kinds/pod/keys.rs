@@ -4,12 +4,14 @@
 use serde_json::{Map, Value, json};
 
 use crate::{
-    field::{items, items_mut},
+    field::{get, items, items_mut, member},
     meta,
 };
 
 pub fn write_out(object: &mut Value) {
-    let Some(labels) = meta::labels(object).cloned() else { return };
+    let is_asked =
+        ["affinity", "topologySpreadConstraints"].iter().any(|key| get(member(object, "spec"), key).is_some());
+    let Some(labels) = meta::labels(object).filter(|_| is_asked).cloned() else { return };
     let Some(spec) = object.get_mut("spec") else { return };
     for way in ["podAffinity", "podAntiAffinity"] {
         let Some(affinity) = spec.get_mut("affinity").and_then(|affinity| affinity.get_mut(way)) else { continue };

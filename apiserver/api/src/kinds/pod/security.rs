@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use crate::field::{Errors, Path, is_true, items, text};
+use crate::field::{Errors, Path, is_true, items, member, text};
 use crate::names;
 
 /// As long as any name.
@@ -16,7 +16,7 @@ const NET_SYSCTLS: &[&str] = &["net."];
 const IPC_SYSCTLS: &[&str] = &["kernel.sem", "kernel.shm", "kernel.msg", "fs.mqueue."];
 
 pub fn pod(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
-    let context = spec.get("securityContext").unwrap_or(&Value::Null);
+    let context = member(spec, "securityContext");
     sysctls(errors, &at.child("sysctls"), context, spec);
     profiles(errors, at, context);
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{containers, security, volumes};
 use crate::{
-    field::{Below, Errors, Path, is_true, items, text},
+    field::{Below, Errors, Path, get, is_true, items, member, text},
     names, object_meta,
 };
 
@@ -25,7 +25,7 @@ pub fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
     hostname(errors, path, spec);
     resource_claims(errors, &path.child("resourceClaims"), spec);
-    if let Some(overhead) = spec.get("overhead") {
+    if let Some(overhead) = get(spec, "overhead") {
         let (at, limits) = (path.child("overhead"), json!({ "limits": overhead }));
         containers::resources(errors, &at, &limits, &HashSet::new(), containers::container_resource);
     }
@@ -78,7 +78,7 @@ fn spread(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
 
 /// The name that a pod has instead of its own.
 fn hostname(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let Some(name) = spec.get("hostnameOverride").and_then(Value::as_str) else { return };
+    let Some(name) = get(spec, "hostnameOverride").and_then(Value::as_str) else { return };
     let at = path.child("hostnameOverride");
     for key in ["hostNetwork", "setHostnameAsFQDN"].into_iter().filter(|key| is_true(spec, key)) {
         errors.forbidden(&at, &format!("may not be set together with {key}"));
@@ -103,9 +103,9 @@ fn resource_claims(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
 
 fn dns(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let policy = text(spec, "dnsPolicy");
-    let config = spec.get("dnsConfig").unwrap_or(&Value::Null);
+    let config = member(spec, "dnsConfig");
     let at = path.child("dnsConfig");
-    if policy == "None" && spec.get("dnsConfig").is_none() {
+    if policy == "None" && get(spec, "dnsConfig").is_none() {
         errors.required(&at, "must be set when `dnsPolicy` is None");
     } else if policy == "None" && items(config, "nameservers").is_empty() {
         errors.required(&at.child("nameservers"), "must name a server when `dnsPolicy` is None");

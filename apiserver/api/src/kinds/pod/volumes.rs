@@ -1,6 +1,6 @@
 //! What is wrong with the volumes of a pod.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 
@@ -229,7 +229,7 @@ fn path_of_file(errors: &mut Errors, at: &Path<'_>, path: &str) {
 
 /// Two files of one name would be one of them, whichever is written last.
 fn conflicts(errors: &mut Errors, at: &Path<'_>, source: &Value) {
-    let mut paths = HashSet::new();
+    let mut paths = BTreeSet::new();
     for each in items(source, "sources") {
         for key in ["secret", "configMap", "downwardAPI"] {
             let Some(found) = each.get(key) else { continue };

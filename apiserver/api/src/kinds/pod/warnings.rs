@@ -2,7 +2,7 @@
 //! nothing. The texts are the original's, as people look for them; those about what only this cluster lacks are ours.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap},
     fmt,
     net::IpAddr,
 };
@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::volumes::PROVIDED;
 use crate::{
-    field::{Path, int, is_true, items, some_text, text},
-    names,
+    field::{Path, get, int, is_true, items, member, some_text, text},
+    meta, names,
     quantity::Quantity,
 };
 
@@ -104,12 +104,12 @@ fn has_annotation(object: &Value, key: &str) -> bool {
 }
 
 fn all(out: &mut Warnings, (metadata, path): (&Path<'_>, &Path<'_>), object: &Value) {
-    let spec = object.get("spec").unwrap_or(&Value::Null);
+    let spec = member(object, "spec");
     node_labels(out, path, spec);
     annotations(out, metadata, object);
     volumes(out, path, spec);
     duplicates(out, path, spec);
-    bytes(out, &path.child("overhead"), &spec["overhead"]);
+    bytes(out, &path.child("overhead"), member(spec, "overhead"));
     for (list, index, container) in containers(spec) {
         let list = path.child(list);
         let at = list.index(index);
@@ -123,7 +123,7 @@ fn all(out: &mut Warnings, (metadata, path): (&Path<'_>, &Path<'_>), object: &Va
         let why = "must be >= 0; negative values are invalid and will be treated as 1";
         out.say(&path.child("terminationGracePeriodSeconds"), why);
     }
-    affinity(out, &path.child("affinity"), &spec["affinity"]);
+    affinity(out, &path.child("affinity"), member(spec, "affinity"));
 }
 
 /// With the name of the list and the place in it.
@@ -140,7 +140,7 @@ pub fn deprecated(label: &str) -> Option<&'static str> {
 
 /// What to say of where something may run.
 pub fn node_labels(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
-    for label in spec.get("nodeSelector").and_then(Value::as_object).into_iter().flat_map(|map| map.keys()) {
+    for label in get(spec, "nodeSelector").and_then(Value::as_object).into_iter().flat_map(|map| map.keys()) {
         if let Some(instead) = deprecated(label) {
             out.say(&path.child("nodeSelector").key(label), instead);
         }
@@ -203,18 +203,19 @@ fn affinity(out: &mut Warnings, at: &Path<'_>, affinity: &Value) {
 
 fn annotations(out: &mut Warnings, metadata: &Path<'_>, object: &Value) {
     let list = metadata.child("annotations");
+    let Some(all) = meta::annotations(object) else { return };
     for (key, instead) in ANNOTATIONS {
-        if has_annotation(object, key) {
+        if all.contains_key(*key) {
             out.say(&list.key(key), instead);
         }
     }
-    let spec = object.get("spec").unwrap_or(&Value::Null);
-    if has_annotation(object, SECCOMP) && spec.pointer("/securityContext/seccompProfile").is_none() {
+    let spec = member(object, "spec");
+    if all.contains_key(SECCOMP) && spec.pointer("/securityContext/seccompProfile").is_none() {
         out.say(&list.key(SECCOMP), SECCOMP_SAYS);
     }
     for (_, _, container) in containers(spec) {
-        let key = format!("{SECCOMP_CONTAINER}{}", text(container, "name"));
-        if has_annotation(object, &key) && container.pointer("/securityContext/seccompProfile").is_none() {
+        let key = [SECCOMP_CONTAINER, text(container, "name")].concat();
+        if all.contains_key(&key) && container.pointer("/securityContext/seccompProfile").is_none() {
             out.say(&list.key(&key), SECCOMP_SAYS);
         }
     }
@@ -240,7 +241,7 @@ fn volumes(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
 /// What to say of where a volume's content is.
 pub fn volume_source(out: &mut Warnings, at: &Path<'_>, volume: &Value) {
     for (key, what) in VOLUMES {
-        if volume.get(*key).is_some() {
+        if get(volume, key).is_some() {
             out.say(&at.child(key), what);
         }
     }
@@ -272,20 +273,20 @@ fn overlaps(out: &mut Warnings, volume: &Value) {
         ("secret", "Secret", Some("secretName")),
         ("downwardAPI", "DownwardAPI", None),
     ] {
-        let Some(source) = volume.get(key) else { continue };
+        let Some(source) = get(volume, key) else { continue };
         let origin = Origin(what, field.map(|field| text(source, field)));
         overlap(out, format_args!("volume {name:?} ({origin})"), &files(source, None));
     }
-    let Some(projected) = volume.get("projected") else { return };
+    let Some(projected) = get(volume, "projected") else { return };
     let mut all = Vec::new();
     for source in items(projected, "sources") {
         if source.as_object().is_none_or(|fields| fields.is_empty()) {
             out.0.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
         for (key, what) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
-            all.extend(files(&source[key], Some(Origin(what, Some(text(&source[key], "name"))))));
+            all.extend(files(member(source, key), Some(Origin(what, Some(text(member(source, key), "name"))))));
         }
-        all.extend(files(&source["downwardAPI"], Some(Origin("DownwardAPI", None))));
+        all.extend(files(member(source, "downwardAPI"), Some(Origin("DownwardAPI", None))));
         if let Some(token) = source.get("serviceAccountToken") {
             all.push((text(token, "path").trim_end_matches('/'), Some(Origin("ServiceAccountToken", None))));
         }
@@ -313,7 +314,7 @@ fn overlap(out: &mut Warnings, subject: fmt::Arguments<'_>, files: &[File<'_>]) 
 
 fn duplicates(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
     for (key, field) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
-        let (list, mut seen) = (path.child(key), HashSet::new());
+        let (list, mut seen) = (path.child(key), BTreeSet::new());
         for (index, item) in items(spec, key).iter().enumerate() {
             let value = text(item, field);
             if !seen.insert(value) {
@@ -335,7 +336,7 @@ pub fn bytes(out: &mut Warnings, at: &Path<'_>, amounts: &Value) {
 }
 
 fn environment(out: &mut Warnings, list: &Path<'_>, container: &Value) {
-    let mut seen = HashSet::new();
+    let mut seen = BTreeSet::new();
     for (index, variable) in items(container, "env").iter().enumerate() {
         let (name, value) = (text(variable, "name"), text(variable, "value"));
         if seen.insert(name) {
