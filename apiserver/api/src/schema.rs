@@ -71,6 +71,7 @@ mod structure;
 
 use serde_json::Value;
 
+pub(crate) use check::check_but;
 pub use check::{check, check_rules, check_update, fill, is_fine};
 pub use decode::{Mismatch, blank, decode, depth};
 pub(crate) use decode::{is_empty, write_time, zero};
@@ -301,7 +302,7 @@ impl Message {
 
     /// Every field as JSON shows them: those of inline fields stand among the others.
     pub fn json_fields(&self) -> Vec<&Field> {
-        let mut all = Vec::new();
+        let mut all = Vec::with_capacity(self.fields().len());
         for f in self.fields() {
             match &f.ty {
                 Type::Message(inner) if f.is_inline() => all.extend(inner.json_fields()),
