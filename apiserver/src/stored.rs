@@ -72,7 +72,12 @@ pub fn splice(out: &mut Vec<u8>, value: &[u8], revision: u64) {
 
 /// A stored value as an object, with its revision.
 pub fn decode(value: &[u8], revision: u64) -> Result<Value, serde_json::Error> {
-    Ok(with_revision(serde_json::from_slice(value)?, revision))
+    Ok(with_revision(serde_json::from_str(text(value)?)?, revision))
+}
+
+/// Checked as a whole it is cheaper than string by string.
+fn text(value: &[u8]) -> Result<&str, serde_json::Error> {
+    str::from_utf8(value).map_err(serde::de::Error::custom)
 }
 
 fn with_revision(mut object: Value, revision: u64) -> Value {
@@ -84,7 +89,7 @@ fn with_revision(mut object: Value, revision: u64) -> Value {
 
 /// The same without its [`owners`], which are up to half of what there is to read.
 pub fn decode_bare(value: &[u8], revision: u64) -> Result<Value, serde_json::Error> {
-    let mut deserializer = serde_json::Deserializer::from_slice(value);
+    let mut deserializer = serde_json::Deserializer::from_str(text(value)?);
     let object = Without(&["metadata", "managedFields"]).deserialize(&mut deserializer)?;
     deserializer.end()?;
     Ok(with_revision(object, revision))
