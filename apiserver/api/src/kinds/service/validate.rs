@@ -59,26 +59,29 @@ pub fn addresses(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
     let (list, all) = (path.child("clusterIPs"), items(spec, "clusterIPs"));
     let given: Vec<&str> = all.iter().filter_map(Value::as_str).collect();
-    if given.first().is_some_and(|first| *first != text(spec, "clusterIP")) {
-        errors.invalid(&list, &all.to_vec().into(), "must begin with `clusterIP`");
+    let refuse = |errors: &mut Errors, detail| errors.invalid(&list, &all.to_vec().into(), detail);
+    if given.first().is_some_and(|first| Some(*first) != some_text(spec, "clusterIP")) {
+        refuse(errors, "must begin with `clusterIP`");
     }
-    if given.first() == Some(&HEADLESS) {
-        if given.len() > 1 {
-            errors.invalid(&list, &all.to_vec().into(), "`None` must be the only one");
-        }
-        return;
+    let is_headless = given.first() == Some(&HEADLESS);
+    if is_headless && given.len() > 1 {
+        refuse(errors, "`None` must be the only one");
     }
-    for (index, address) in given.iter().enumerate() {
+    for (index, address) in given.iter().enumerate().skip(is_headless.into()) {
         errors.complaints(&list.index(index), address, names::ip(address));
     }
-    // There is one address of each family at most, and each is of the family in its place.
-    let ips: Vec<Family> = given.iter().filter_map(|ip| ip.parse().ok()).map(Family::of).collect();
-    if given.len() > 2 || matches!(ips[..], [first, second, ..] if first == second) {
-        errors.invalid(&list, &all.to_vec().into(), "may hold one address of each family");
+    if given.len() > 2 {
+        refuse(errors, "may hold two addresses at most");
+    }
+    // Families are compared only where each item is an address.
+    let family = |ip: &&str| ip.parse().ok().filter(|_| names::ip(ip).is_empty()).map(Family::of);
+    let Some(ips) = given.iter().map(family).collect::<Option<Vec<Family>>>() else { return };
+    if ips.len() > 1 && ips.iter().all(|family| *family == ips[0]) {
+        refuse(errors, "may hold one address of each family");
     }
     // Of a name that there is not its own place tells.
     let named = families.iter().map(|name| Family::parse(name.as_str()?));
-    for (index, (family, ip)) in named.zip(&ips).enumerate().filter(|_| ips.len() == given.len()) {
+    for (index, (family, ip)) in named.zip(&ips).enumerate() {
         if let Some(family) = family.filter(|family| family != ip) {
             let detail = format!("is of {}, and `ipFamilies[{index}]` says {}", ip.name(), family.name());
             errors.invalid_str(&list.index(index), given[index], &detail);
