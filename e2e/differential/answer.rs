@@ -18,8 +18,6 @@ const MEANT: &[(&str, &str, u16, u16)] = &[
     ("", "apply-patch", 422, 409),
     ("PersistentVolumeClaim", ".apiGroup", 422, 422),
     ("Role", "rules[].nonResourceURLs", 422, 403),
-    ("PersistentVolumeClaim", "spec.resources null", 422, 422),
-    ("PersistentVolumeClaim", "spec.resources.requests null", 422, 422),
     ("EndpointSlice", "addressType", 422, 422),
     // It says no more than that somebody may not ask for a face that there is not.
     ("", "/NAME/", 404, 403),
@@ -38,6 +36,10 @@ const MEANT: &[(&str, &str, u16, u16)] = &[
     // It has finalizers there.
     ("ServiceCIDR", "metadata.finalizers", 422, 422),
     ("VolumeAttributesClass", "metadata.finalizers", 422, 422),
+    // It has one cause more for a bound claim without requests than for one whose requests are empty.
+    ("PersistentVolumeClaim", "spec.resources null", 422, 422),
+    ("PersistentVolumeClaim", "spec.resources empty", 422, 422),
+    ("PersistentVolumeClaim", "spec.resources.requests null", 422, 422),
     // Nothing is an empty list, and nothing else.
     ("ResourceClaimTemplate", "spec.metadata.", 200, 422),
     ("ResourceClaimTemplate", "spec.metadata.", 201, 422),

@@ -1,20 +1,18 @@
-//! Puts the same requests to two clusters, ours and the original, and tells where their answers differ. By hand; each run
-//! asks other things, by its seed:
+//! Puts the same requests to two clusters, ours and the original, and tells where their answers differ. By hand, through
+//! `run.sh`, which starts both; each run asks other things, by its seed:
 //!
 //! ```sh
-//! kubectl --kubeconfig OURS proxy --unix-socket=/tmp/ours &
-//! kubectl --kubeconfig THEIRS proxy --unix-socket=/tmp/theirs &
-//! cargo run --package e2e --example differential -- --ours /tmp/ours --theirs /tmp/theirs --seed 7 --kind Service
+//! SEEDS="7 8" e2e/differential/run.sh target/release/minik8s ORACLE --kind Service
 //! ```
 //!
 //! `--record FILE` keeps the answers that are alike, for the tests to ask for them again with `--replay FILE`:
 //! `testdata/answers.json.gz`.
 //!
-//! `--objects differential/customs.yaml` starts from custom resources instead, whose definitions both clusters then need.
+//! `--objects e2e/differential/customs.yaml` starts from custom resources instead; `DEFINITIONS` names the directory of
+//! their definitions.
 //!
 //! The objects that it starts from are the golden ones of the API server; what else their kinds may have, the original's
-//! own OpenAPI tells. Everything but those objects themselves is a dry run. Of the original's controllers, run only those
-//! that ours has, too: not `ttl-controller`, nor `service-cidr-controller`. Give it our default class of storage.
+//! own OpenAPI tells. Everything but those objects themselves is a dry run.
 
 mod answer;
 mod change;
@@ -65,6 +63,9 @@ struct Args {
     /// How many requests there are at most.
     #[arg(long, default_value_t = 20_000)]
     count: usize,
+    /// Tries each change in every object that has the field, and not in one that the seed chooses.
+    #[arg(long)]
+    everywhere: bool,
     /// Starts from the objects of this YAML file.
     #[arg(long)]
     objects: Option<PathBuf>,
@@ -159,7 +160,7 @@ fn requests(args: &Args, kinds: &Kinds, schemas: &Schemas, objects: &[Value]) ->
     }
     fastrand::Rng::with_seed(args.seed).shuffle(&mut requests);
     let mut tried = HashSet::new();
-    requests.retain(|(what, _)| tried.insert(what.clone()));
+    requests.retain(|(what, _)| args.everywhere || tried.insert(what.clone()));
     println!("{} of {} requests", args.count.min(requests.len()), requests.len());
     requests.truncate(args.count);
     Ok(requests.into_iter().map(|(_, request)| (request, None)).collect())

@@ -1,0 +1,57 @@
+#!/bin/bash
+# The differential run: starts our server and the original, puts the same requests to both, and prints where their answers differ.
+# Fails if any do. Needs root and kubectl. Everything goes when the script ends.
+#
+# usage: run.sh MINIK8S ORACLE [flags of main.rs]     (ORACLE: the script that runs the original; it must have been built)
+#
+# SEEDS          one run for each, on the same two clusters (default: one seed by chance)
+# DEFINITIONS    a directory of CustomResourceDefinitions that both clusters are given, for `--objects customs.yaml`
+# DIFFERENTIAL   main.rs, already built (default: cargo builds it)
+set -euo pipefail
+usage="usage: run.sh MINIK8S ORACLE [flags of main.rs]"
+bin=$(realpath "${1:?$usage}") oracle=${2:?$usage} here=$(realpath "$(dirname "$0")")
+shift 2
+example=${DIFFERENTIAL:-$(cargo build --manifest-path "$here/../Cargo.toml" --example differential --message-format json-render-diagnostics |
+  sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')}
+. "$here/../bench/lib.sh"
+ns=m8s-differential node=differential # A benchmark may run meanwhile.
+enter="nsenter --net=/var/run/netns/$ns"
+trap 'set +e; "$oracle" down; tear_down' EXIT
+theirs() { "$oracle" in kubectl "$@"; }
+soon() { # COMMAND...
+  local end=$((SECONDS + 60))
+  until "$@" >/dev/null 2>&1; do
+    [ $SECONDS -lt $end ] || { echo "still fails after a minute: $*" >&2; exit 1; }
+    sleep 0.2
+  done
+}
+
+# What is started in the background runs in the namespace of its cluster, and ends with it.
+host_up
+in_ns "$bin" server --data-dir "$dir/data" --advertise-address 10.78.0.1 >"$dir/server.log" 2>&1 &
+soon k get storageclass local
+"$oracle" up >/dev/null
+
+# The original runs only those controllers that ours has, too, and has the same class for claims that name none.
+manager=$(cat "${ORACLE:-/tmp/oracle}/run/kcm.pid")
+soon grep -q '^[^ ]*/kube-controller-manager' "/proc/$manager/cmdline"
+mapfile -d '' command <"/proc/$manager/cmdline"
+kill -KILL "$manager"
+"$oracle" in "${command[@]}" --secure-port 0 --controllers '*,-ttl-controller,-service-cidr-controller' >"$dir/manager.log" 2>&1 &
+k get storageclass local -o yaml | theirs create -f - >/dev/null
+
+for kubectl in k theirs; do
+  if [ "${DEFINITIONS:-}" ]; then
+    $kubectl create --recursive -f "$DEFINITIONS" >/dev/null
+    $kubectl wait --for condition=Established --all --timeout 60s customresourcedefinitions >/dev/null
+  fi
+  $kubectl proxy --unix-socket "$dir/$kubectl.socket" >"$dir/$kubectl.log" 2>&1 &
+  soon test -S "$dir/$kubectl.socket"
+done
+disown -a # Their end is no news.
+
+failed=0
+for seed in ${SEEDS:-$SRANDOM}; do
+  in_ns "$example" --ours "$dir/k.socket" --theirs "$dir/theirs.socket" --seed "$seed" "$@" || failed=1
+done
+exit $failed
