@@ -75,8 +75,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gather<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.gathered.len() == MOST {
+        if self.gathered.len() == MOST || bytes.len() >= MOST {
             ready!(self.poll_send(cx))?;
+        }
+        if bytes.len() >= MOST {
+            // It gains nothing by company, and would only be copied.
+            return Pin::new(&mut self.stream).poll_write(cx, bytes);
         }
         let taken = &bytes[..bytes.len().min(MOST - self.gathered.len())];
         // In powers of two, of which the most is one.
@@ -132,7 +136,7 @@ mod tests {
     async fn what_is_written_arrives_whole_and_in_order() {
         let (near, mut far) = tokio::io::duplex(1000);
         let mut gather = Gather::new(near);
-        let pieces: Vec<Vec<u8>> = [9, 300, MOST, 1, MOST + 7].iter().map(|&n| vec![n as u8; n]).collect();
+        let pieces: Vec<Vec<u8>> = [9, 300, MOST, 1, MOST + 7, KEPT, KEPT + 5, KEPT].iter().map(|&n| vec![n as u8; n]).collect();
         let written = async {
             for piece in &pieces {
                 gather.write_all(piece).await?;

@@ -16,7 +16,7 @@
 //!   them and the store
 //! - [`convert`] asks a [`webhook`] what an object is in another version, [`reach`]ing it in the cluster
 //! - [`present`] writes the answers; those that many get alike are in [`frames`] and [`documents`]; a [`socket`] has them for
-//!   browsers; a watch lies [`dormant`] between its events
+//!   browsers
 //!
 //! Beside them: [`discovery`], [`reviews`] (who may do what), [`join`] (how nodes come) with [`tokens`], [`node_name`] and
 //! [`beside`] (the server's own node), [`members`] (how further servers come and go) over [`wire`], which leads to the
@@ -79,7 +79,6 @@ mod crowd;
 mod definitions;
 mod discovery;
 mod documents;
-mod dormant;
 mod encryption;
 mod entropy;
 mod error;

@@ -1,12 +1,11 @@
 //! Watch: the state as it is, if asked for, and then every change, as one line of JSON each.
 
-use std::{convert::Infallible, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration};
+use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 
 use api::{catalog::Catalog, kind::Kind, status::Status, table::Header};
 use axum::body::Body;
 use bytes::Bytes;
 use codec::protobuf;
-use futures_util::{StreamExt, stream};
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use store::{Batch, Event, EventKind, KeyValue, WatchError, Watcher};
@@ -17,9 +16,7 @@ use crate::{
     app::App,
     binary,
     call::Call,
-    clock, convert,
-    dormant::Dormant,
-    entropy,
+    clock, convert, entropy,
     error::store_failure,
     filter::Filter,
     members::no_leader,
@@ -84,11 +81,8 @@ pub async fn watch(call: Call) -> Result<Response<Body>, Status> {
         _ => DEFAULT_TIMEOUT + Duration::from_secs(entropy::number() % DEFAULT_TIMEOUT.as_secs()),
     };
     let (now, content_type, kind) = (clock::instant(), content_type(&view), view.kind.clone());
-    // In a box, as it is handed on with each piece.
-    let stream = Box::new(Stream {
-        app: app.clone(),
-        alike: alike(&view, &filter),
-        encoder: Encoder { app: app.clone(), view, filter, header: Header::Show },
+    let stream = Stream {
+        encoder: Encoder { app: app.clone(), alike: alike(&view, &filter), view, filter, header: Header::Show },
         watcher,
         next: None,
         state: Some(State { items: backlog.into_iter(), end, revision: seen }),
@@ -96,15 +90,12 @@ pub async fn watch(call: Call) -> Result<Response<Body>, Status> {
         deadline: now + lasts,
         timer: Box::pin(sleep_until((now + BOOKMARK_INTERVAL).min(now + lasts))),
         stop: Box::pin(stopping(app.clone(), kind)),
-        seldom: Dormant::new(),
         ended: false,
-    });
-    let mut frames = Box::pin(stream::unfold(stream, |mut stream| async move {
+    };
+    let frames = futures_util::stream::unfold(stream, |mut stream| async move {
         let frame = stream.next().await?;
         Some((Ok::<_, Infallible>(frame), stream))
-    }));
-    let dormant = Dormant::new();
-    let frames = stream::poll_fn(move |cx| dormant.poll(cx, |cx| frames.poll_next_unpin(cx)));
+    });
     Ok(present::bytes(StatusCode::OK, content_type, Body::from_stream(frames)))
 }
 
@@ -116,9 +107,6 @@ struct State {
 }
 
 struct Stream {
-    app: Arc<App>,
-    /// The same for all who are sent the same.
-    alike: Arc<str>,
     encoder: Encoder,
     watcher: Watcher,
     /// What did not fit behind the last piece.
@@ -130,8 +118,6 @@ struct Stream {
     timer: Pin<Box<Sleep>>,
     /// Resolves when the server stops. Made once: to ask anew at each event would cost a lock that all watches share.
     stop: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// For these two.
-    seldom: Dormant,
     ended: bool,
 }
 
@@ -171,21 +157,16 @@ impl Stream {
             return Some(frame);
         }
         loop {
-            let other = poll_fn(|cx| {
-                self.seldom.poll(cx, |cx| match self.timer.as_mut().poll(cx) {
-                    Poll::Ready(()) => Poll::Ready(Wake::Timer),
-                    Poll::Pending => self.stop.as_mut().poll(cx).map(|()| Wake::Stop),
-                })
-            });
             let wake = tokio::select! {
                 biased;
                 batch = self.watcher.next() => Wake::Batch(batch),
-                wake = other => wake,
+                () = &mut self.timer => Wake::Timer,
+                () = &mut self.stop => Wake::Stop,
             };
             match wake {
                 Wake::Batch(Ok(batch)) => {
                     let frame = match convert::is_needed(&self.encoder.view) {
-                        true => Box::pin(self.converted(&batch)).await,
+                        true => self.converted(&batch).await,
                         false => self.gather(&batch),
                     };
                     if !frame.is_empty() {
@@ -254,7 +235,7 @@ impl Stream {
 
     /// A batch in which a webhook has its say.
     async fn converted(&mut self, batch: &Batch) -> Bytes {
-        match convert::changes(&self.app, &self.encoder.view, batch).await {
+        match convert::changes(&self.encoder.app, &self.encoder.view, batch).await {
             Ok(batch) => self.frame(&Arc::new(batch)),
             Err(status) => self.broken(&status),
         }
@@ -263,12 +244,7 @@ impl Stream {
     /// A batch that cannot be read ends the watch. Clients list anew after a 410, and no other code: then they are told
     /// what is wrong, or it is gone.
     fn frame(&mut self, batch: &Arc<Batch>) -> Bytes {
-        // Those who watch alike share one copy of the lines, but a table's first event differs from those that follow.
-        let lines = match self.encoder.view.is_plain() || self.encoder.view.is_binary() {
-            true => self.app.frames.get(batch, &self.alike, || self.encoder.lines(batch)),
-            false => self.encoder.lines(batch),
-        };
-        lines.unwrap_or_else(|status| self.broken(&status))
+        self.encoder.frame(batch).unwrap_or_else(|status| self.broken(&status))
     }
 
     fn broken(&mut self, why: &Status) -> Bytes {
@@ -296,11 +272,23 @@ struct Encoder {
     app: Arc<App>,
     view: View,
     filter: Filter,
+    /// The same for all who are sent the same.
+    alike: Arc<str>,
     /// A table names its columns in the first event only.
     header: Header,
 }
 
 impl Encoder {
+    /// A batch as lines. Those who watch alike share one copy of them.
+    fn frame(&mut self, batch: &Arc<Batch>) -> Result<Bytes, Status> {
+        // A table's first event differs from those that follow.
+        if !self.view.is_plain() && !self.view.is_binary() {
+            return self.lines(batch);
+        }
+        let app = self.app.clone();
+        app.frames.get(batch, &self.alike.clone(), || self.lines(batch))
+    }
+
     fn lines(&mut self, batch: &Batch) -> Result<Bytes, Status> {
         let app = self.app.clone();
         let mut out = Vec::new();
