@@ -136,7 +136,8 @@ mod tests {
     async fn what_is_written_arrives_whole_and_in_order() {
         let (near, mut far) = tokio::io::duplex(1000);
         let mut gather = Gather::new(near);
-        let pieces: Vec<Vec<u8>> = [9, 300, MOST, 1, MOST + 7, KEPT, KEPT + 5, KEPT].iter().map(|&n| vec![n as u8; n]).collect();
+        let pieces: Vec<Vec<u8>> =
+            [9, 300, MOST, 1, MOST + 7, KEPT, KEPT + 5, KEPT].iter().map(|&n| vec![n as u8; n]).collect();
         let written = async {
             for piece in &pieces {
                 gather.write_all(piece).await?;

@@ -21,6 +21,11 @@ pub use crate::{
     schema::Text,
 };
 
+mod face;
+
+pub(crate) use face::READ_WRITE;
+pub use face::{Body, Does, Face, Scale};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     Cluster,
@@ -164,107 +169,6 @@ pub enum Claim {
 /// The verbs of a kind that can do everything.
 pub const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// Another side of an object, with an address of its own below the object's: a subresource.
-#[derive(Debug)]
-pub struct Face {
-    pub name: Text,
-    /// What is read and written there.
-    pub body: Body,
-    pub verbs: &'static [&'static str],
-    pub does: Does,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Body {
-    /// The object itself.
-    Object,
-    /// Something of another type, which may have no fields that anybody sends.
-    Type { group: &'static str, version: &'static str, kind: &'static str },
-}
-
-/// What requests to a face do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Does {
-    /// Reads and writes `status` alone.
-    Status,
-    /// Reads the object, and writes whether somebody has agreed to what it asks for.
-    Approve,
-    /// Reads and writes how many there are.
-    Scale(Scale),
-    /// Writes what holds an object that is on its way out.
-    Finalize,
-    /// Gives a pod its node.
-    Bind,
-    /// Reads a pod, and puts containers into it that look at the others.
-    Debug,
-    /// Reads a pod, and changes what its containers may take.
-    Resize,
-    /// Deletes a pod that may be spared.
-    Evict,
-    /// Issues a token.
-    Token,
-    /// These are the node's to answer.
-    Log,
-    Exec,
-    Attach,
-    Forward,
-    /// What a pod, a service or a node serves itself.
-    Proxy,
-}
-
-/// Where a kind keeps what `/scale` shows, as JSON pointers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scale {
-    pub replicas: Text,
-    pub status_replicas: Text,
-    /// A label selector object, a plain map of labels, or the text of a selector.
-    pub selector: Text,
-}
-
-impl Scale {
-    /// Where built-in kinds keep it.
-    pub const USUAL: Scale = Scale {
-        replicas: Text::Borrowed("/spec/replicas"),
-        status_replicas: Text::Borrowed("/status/replicas"),
-        selector: Text::Borrowed("/spec/selector"),
-    };
-}
-
-pub(crate) const READ_WRITE: &[&str] = &["get", "patch", "update"];
-/// What HTTP can ask for.
-const EVERYTHING: &[&str] = &["create", "delete", "get", "patch", "update"];
-
-impl Face {
-    pub fn status() -> Arc<Face> {
-        Face::new("status", Body::Object, READ_WRITE, Does::Status)
-    }
-
-    pub fn scale(scale: Scale) -> Arc<Face> {
-        let body = Body::Type { group: "autoscaling", version: "v1", kind: "Scale" };
-        Face::new("scale", body, READ_WRITE, Does::Scale(scale))
-    }
-
-    pub fn proxy(options: &'static str) -> Arc<Face> {
-        Face::new("proxy", Body::Type { group: "", version: "v1", kind: options }, EVERYTHING, Does::Proxy)
-    }
-
-    pub fn new(name: &'static str, body: Body, verbs: &'static [&'static str], does: Does) -> Arc<Face> {
-        Arc::new(Face { name: name.into(), body, verbs, does })
-    }
-
-    pub fn is_read_and_written(&self) -> bool {
-        self.verbs == READ_WRITE
-    }
-
-    /// Group, version and kind of the body.
-    pub fn speaks<'a>(&'a self, kind: &'a Kind) -> (&'a str, &'a str, &'a str) {
-        match self.body {
-            Body::Object => (&kind.group, &kind.version, &kind.kind),
-            Body::Type { group, version, kind } => (group, version, kind),
-        }
-    }
-}
-
 /// What is special about a kind and no row says, neither here nor in the rules of its type ([`schema`]); the defaults are right for a plain object.
 pub trait Strategy: Send + Sync {
     /// Fills in what the client left out, after what the type's rules have. Runs on every decoded object, before
@@ -345,6 +249,16 @@ pub fn api_version(group: &str, version: &str) -> String {
 
 fn field_at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
     path.split('.').try_fold(object, |value, step| value.get(step))
+}
+
+impl Face {
+    /// Group, version and kind of the body.
+    pub fn speaks<'a>(&'a self, kind: &'a Kind) -> (&'a str, &'a str, &'a str) {
+        match self.body {
+            Body::Object => (&kind.group, &kind.version, &kind.kind),
+            Body::Type { group, version, kind } => (group, version, kind),
+        }
+    }
 }
 
 impl Kind {

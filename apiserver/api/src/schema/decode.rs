@@ -344,6 +344,15 @@ mod tests {
         let mut meta = json!({"creationTimestamp": "2024-01-02T04:04:05.9+01:00", "labels": {"a": null}});
         decode(schema::message("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").unwrap(), &mut meta).unwrap();
         assert_eq!(meta, json!({"creationTimestamp": "2024-01-02T03:04:05Z", "labels": {"a": ""}}));
+        for (given, kept) in [
+            ("2024-01-02T03:04:05Z", "2024-01-02T03:04:05Z"),
+            ("2024-01-02T03:04:05.5Z", "2024-01-02T03:04:05Z"),
+            ("2024-01-02T03:04:05+00:00", "2024-01-02T03:04:05Z"),
+        ] {
+            let mut meta = json!({"creationTimestamp": given});
+            decode(schema::message("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").unwrap(), &mut meta).unwrap();
+            assert_eq!(meta, json!({"creationTimestamp": kept}));
+        }
         let mut rules = json!({"policies": [], "selectPolicy": null});
         decode(schema::message("io.k8s.api.autoscaling.v2.HPAScalingRules").unwrap(), &mut rules).unwrap();
         assert_eq!(rules, json!({"policies": []}), "there has to be one");
