@@ -4,9 +4,9 @@
 //! something holds them back each frame is a TLS record, a call of the kernel and a packet of its own:
 //! - HTTP/2 asks its connection whether it can write several buffers at once; of one that can, as TLS says of itself,
 //!   each frame of more than 256 bytes is written by itself. Told no, it puts frames of up to 1 KiB together first.
-//! - The task of the connection is run as soon as the first frame is there. So a flush first lets the tasks run that
-//!   are waiting to run, which may have more to write; that takes no time where there are none. In the same way the frames
-//!   of a long answer go to the kernel several at a time.
+//! - The task of the connection is run as soon as the first frame is there. So a flush first lets the tasks run
+//!   that are waiting to run, which may have more to write; that takes no time where there are none. In the same way the
+//!   frames of a long answer go to the kernel several at a time.
 
 use std::{
     io, mem,
@@ -29,7 +29,7 @@ use tokio_rustls::server::TlsStream;
 
 /// No more is gathered: four records of TLS, which takes as much at once.
 const MOST: usize = 64 << 10;
-/// A connection that has said everything keeps no more room than this.
+/// A flush that finds nothing new gives back more room than this.
 const KEPT: usize = 32 << 10;
 /// How often a flush lets others run, as long as that brings more.
 const WAITS: u8 = 4;

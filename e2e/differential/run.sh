@@ -13,6 +13,9 @@ bin=$(realpath "${1:?$usage}") oracle=${2:?$usage} here=$(realpath "$(dirname "$
 shift 2
 example=${DIFFERENTIAL:-$(cargo build --manifest-path "$here/../Cargo.toml" --example differential --message-format json-render-diagnostics |
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')}
+for name in m8s-differential oracle; do
+  [ ! -e /var/run/netns/$name ] || { echo "the network namespace $name is in use: somebody else is at it" >&2; exit 1; }
+done
 . "$here/../bench/lib.sh"
 ns=m8s-differential node=differential # A benchmark may run meanwhile.
 enter="nsenter --net=/var/run/netns/$ns"

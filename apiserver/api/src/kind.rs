@@ -251,6 +251,13 @@ fn field_at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
     path.split('.').try_fold(object, |value, step| value.get(step))
 }
 
+/// What validation does with the spec, and so with the strategy's rules.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Spec {
+    Checked,
+    PassedBy,
+}
+
 impl Face {
     /// Group, version and kind of the body.
     pub fn speaks<'a>(&'a self, kind: &'a Kind) -> (&'a str, &'a str, &'a str) {
@@ -416,26 +423,25 @@ impl Kind {
 
     /// All that is wrong with an object, each cause naming its field.
     pub fn validate(&self, object: &Value) -> Vec<Cause> {
-        self.validate_but(object, None)
+        self.judge(object, Spec::Checked)
     }
 
     /// The same of an object that was `old`. It may leave out what was wrong with `old`, too: most updates are of the status
     /// or of metadata, and most rules are about the spec.
     pub fn validate_changed(&self, new: &Value, old: &Value) -> Vec<Cause> {
         let is_same = self.judged_by_spec && get(new, "spec") == get(old, "spec");
-        self.validate_but(new, is_same.then_some("spec"))
+        self.judge(new, if is_same { Spec::PassedBy } else { Spec::Checked })
     }
 
-    /// `skipped` is a field that is all that the strategy reads.
-    fn validate_but(&self, object: &Value, skipped: Option<&str>) -> Vec<Cause> {
+    fn judge(&self, object: &Value, spec: Spec) -> Vec<Cause> {
         let mut errors = Errors::new();
         self.check_name(&mut errors, object);
         object_meta::validate(&mut errors, object, self.finalizers);
         let first = errors.0.len();
-        schema::check_but(&mut errors, &self.schema, object, skipped);
+        schema::check_but(&mut errors, &self.schema, object, (spec == Spec::PassedBy).then_some("spec"));
         // Of a kind that somebody has defined, all that is wrong is told.
         let by_rules = first..if self.schema.defined.is_some() { first } else { errors.0.len() };
-        if skipped.is_none() {
+        if spec == Spec::Checked {
             self.strategy.validate(&mut errors, object);
         }
         self.check_scale(&mut errors, object);

@@ -1,9 +1,7 @@
 //! What an object says about itself, whatever its kind.
 
-use std::borrow::Cow;
-
+use codec::owners;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
-use memchr::memmem;
 use serde::Deserialize;
 use serde_json::{Deserializer, Value};
 
@@ -47,8 +45,8 @@ pub(crate) struct Only {
 
 /// Reads an object's metadata alone: no further than that where it comes first, as it does from the server.
 pub(crate) fn only(object: &[u8]) -> serde_json::Result<Metadata> {
-    let bare = without_owners(object);
-    let first = bare.strip_prefix(br#"{"metadata":"#);
+    let bare = owners::cut(object).map(|bare| bare.metadata.concat());
+    let first = bare.as_deref().or_else(|| object.strip_prefix(br#"{"metadata":"#));
     if let Some(Ok(metadata)) = first.map(|rest| Metadata::deserialize(&mut Deserializer::from_slice(rest))) {
         return Ok(metadata);
     }
@@ -56,27 +54,4 @@ pub(crate) fn only(object: &[u8]) -> serde_json::Result<Metadata> {
         let object: Value = serde_json::from_slice(object).map_err(|_| error)?;
         Ok(Metadata::of(&object))
     })
-}
-
-/// The text of an object without its `managedFields`, if the server has written it: where they end is seen without a look at
-/// what is in them, as nothing else in them ends like this but names, in which quotes are escaped.
-pub(crate) fn without_owners(bytes: &[u8]) -> Cow<'_, [u8]> {
-    const BEGIN: &[u8] = br#""managedFields":["#;
-    const END: &[u8] = br#""}]"#;
-    /// Stands behind them in an object's own metadata; a template's may have owners, too, and end in another way.
-    const UID: &[u8] = br#""uid":""#;
-    let cut = || {
-        let begin = memmem::find(bytes, BEGIN).filter(|begin| memmem::find(&bytes[..*begin], UID).is_none())?;
-        let mut ends = memmem::find_iter(&bytes[begin..], END).map(|at| begin + at);
-        let end = ends.find(|at| bytes[at - 1] != b'\\')? + END.len();
-        // One of the commas around it goes as well.
-        match bytes.get(end)? {
-            b',' => Some((begin, end + 1)),
-            _ => Some((begin - usize::from(bytes[..begin].ends_with(b",")), end)),
-        }
-    };
-    match cut() {
-        Some((begin, end)) => [&bytes[..begin], &bytes[end..]].concat().into(),
-        None => bytes.into(),
-    }
 }

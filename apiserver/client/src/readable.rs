@@ -4,12 +4,13 @@
 //! the meaning that the API gives them; what a type cannot take even then is told by its name, and left out.
 
 use api::schema::{self, Message};
+use codec::owners::{self, Bare};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::{
     object::{Key, Object, parse_revision},
-    outline::{self, without_owners},
+    outline,
 };
 
 /// An object that its type cannot take.
@@ -55,7 +56,8 @@ pub(crate) fn object<K: Object>(bytes: &[u8]) -> Result<K, Unreadable> {
 
 /// An object without what no part of the cluster asks for: whose each field is takes as much room as all else.
 fn own<K: Object>(bytes: &[u8]) -> Result<K, serde_json::Error> {
-    let mut object: K = serde_json::from_slice(&without_owners(bytes))?;
+    let bare = owners::cut(bytes).map(|Bare { head, metadata, rest }| [head, metadata[0], metadata[1], rest].concat());
+    let mut object: K = serde_json::from_slice(bare.as_deref().unwrap_or(bytes))?;
     object.meta_mut().managed_fields = None;
     Ok(object)
 }
@@ -103,22 +105,14 @@ mod tests {
 
     #[test]
     fn owners_are_passed_over() {
-        const TEMPLATE: &str = r#"{"metadata":{"name":"d","uid":"u"},"spec":{"template":{"metadata":{"managedFields":[{}],"name":"a"},"spec":{"containers":[{"name":"c"}]}}}}"#;
-        let owners =
-            r#""managedFields":[{"fieldsV1":{"k:{\"a\":\"\"}]":{}},"manager":"m"},{"manager":"n","time":"t"}]"#;
-        for (text, left) in [
-            (
-                format!(r#"{{"metadata":{{"labels":{{}},{owners},"name":"a"}}}}"#),
-                r#"{"metadata":{"labels":{},"name":"a"}}"#,
-            ),
-            (format!(r#"{{"metadata":{{"name":"a",{owners}}}}}"#), r#"{"metadata":{"name":"a"}}"#),
-            (format!(r#"{{"metadata":{{{owners}}}}}"#), r#"{"metadata":{}}"#),
-            (r#"{"metadata":{"managedFields":[]}}"#.to_owned(), r#"{"metadata":{"managedFields":[]}}"#),
-            (TEMPLATE.to_owned(), TEMPLATE),
-        ] {
-            assert_eq!(std::str::from_utf8(&without_owners(text.as_bytes())), Ok(left));
-            let read = object::<PodTemplate>(text.as_bytes());
-            assert!(read.is_ok_and(|template| template.metadata.managed_fields.is_none()), "{text}");
+        // Users choose these names, and what stands in the template.
+        for owner in [r#"{"manager":"m"}"#, r#"{"manager":"}]}"}"#, r#"{"subresource":"x\\"}"#] {
+            let rest = r#""template":{"spec":{"containers":[{"name":"c"}]},"name":"other","uid":"other"}"#;
+            let text = format!(r#"{{"metadata":{{"managedFields":[{owner}],"name":"a","uid":"u"}},{rest}}}"#);
+            let metadata = object::<PodTemplate>(text.as_bytes()).expect(owner).metadata;
+            assert_eq!((metadata.name.as_deref(), metadata.managed_fields), (Some("a"), None), "{owner}");
+            let head = Head::read(text.as_bytes()).expect(owner);
+            assert_eq!((head.key, &*head.uid), (Key::new("", "a"), "u"), "{owner}");
         }
     }
 

@@ -3,12 +3,14 @@
 //!
 //! - [`json`]: a value as compact text
 //! - [`scan`]: that text again, token by token
+//! - [`owners`]: that text without `managedFields`
 //! - [`protobuf`]: answers in protobuf, made of that text
 //!
 //! Invariant: only text that a server has written is scanned here. What clients send is read by `serde_json`, which is asked
 //! for whatever is rare here, too: escapes and fractions.
 
 pub mod json;
+pub mod owners;
 pub mod protobuf;
 mod scan;
 

@@ -18,6 +18,11 @@ impl<'t> Scanner<'t> {
         Scanner { text, at: 0, depth: 0 }
     }
 
+    /// How many bytes have been read.
+    pub fn at(&self) -> usize {
+        self.at
+    }
+
     pub fn expected(&self, expected: &'static str) -> Error {
         Error { at: self.at, expected }
     }

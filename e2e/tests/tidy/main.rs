@@ -14,7 +14,7 @@ const EDGES: &[(&str, &str, &[&str])] = &[
     ("cmd", "minik8s", &["api", "apiserver", "client", "controllers", "netdata", "node", "scheduler", "store"]),
     ("apiserver", "apiserver", &["api", "codec", "store"]),
     ("apiserver/api", "api", &[]),
-    ("apiserver/client", "client", &["api"]),
+    ("apiserver/client", "client", &["api", "codec"]),
     ("apiserver/codec", "codec", &["api"]),
     ("store", "store", &[]),
     ("scheduler", "scheduler", &["api", "client"]),

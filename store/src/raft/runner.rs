@@ -82,12 +82,12 @@ impl Runner {
             }
             next = self.work().as_mut().filter(|work| work.end.is_none()).and_then(|work| {
                 let inputs = self.inbox.take(Duration::ZERO);
-                let is_proposal = |input: &Input| matches!(input, Input::Propose(_));
-                is_crowded = work.writer.is_some() && inputs.iter().filter(|input| is_proposal(input)).count() >= CROWD;
+                let proposals = inputs.iter().filter(|input| matches!(input, Input::Propose(_))).count();
+                is_crowded = work.writer.is_some() && proposals >= CROWD;
                 let mut wait = work.round(inputs)?;
                 if is_crowded {
                     // They are answered now; who has come while the disk was written begins the next batch.
-                    wait = work.round(self.inbox.take_only(|input| !is_proposal(input)))?;
+                    wait = work.round(self.inbox.take_only(|input| matches!(input, Input::Persisted { .. })))?;
                 }
                 work.wakes_at = work.started.elapsed() + wait;
                 Some(wait)
@@ -151,6 +151,7 @@ impl Work {
 
     /// Takes inputs as far as they come; answers after how long the next round is due, unless all has ended.
     fn round(&mut self, inputs: Vec<Input>) -> Option<Duration> {
+        debug_assert!(self.end.is_none(), "what comes after the end stays in the inbox, and is refused from there");
         self.end = match catch_unwind(AssertUnwindSafe(|| self.turn(inputs))) {
             Ok(Ok(wait)) => return Some(wait),
             Ok(Err(error @ (Error::Closed | Error::Fatal { .. }))) => Some(error),
