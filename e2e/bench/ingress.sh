@@ -75,6 +75,7 @@ host_up; registry_up; cluster_up; upstream_up
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench -keyout "$dir/tls.key" -out "$dir/tls.crt" 2>/dev/null
 k create secret tls bench --cert="$dir/tls.crt" --key="$dir/tls.key" >/dev/null
 ingresses | k create --validate=false -f - >/dev/null
+until [ "$(k get ingresses --no-headers | grep -c $at)" -gt "$routes" ]; do sleep 1; done
 nginx_conf >"$dir/nginx.conf"
 $enter nginx -c "$dir/nginx.conf" & nginx=$!
 disown

@@ -124,6 +124,7 @@ impl Nodes {
         self.pulse.while_waiting(self.nodes.synced()).await;
         let mut look = Look::AtTheKernelToo;
         loop {
+            changes.skip();
             let synced = self.sync(&mut fabrics, interface.as_mut(), look).await;
             self.troubles.tell(Part::Routes, &synced);
             let failed = synced.is_err();

@@ -62,6 +62,7 @@ impl Probes<'_> {
         let mut told: BTreeMap<(String, Family), Found> = BTreeMap::new();
         loop {
             pulse.beat();
+            changes.skip();
             let begin = Progress { failures: 0, due: Some(Instant::now()) };
             let with_progress = |target: Target| (target.clone(), targets.get(&target).copied().unwrap_or(begin));
             targets = self.targets().await.into_iter().map(with_progress).collect();

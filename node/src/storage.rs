@@ -32,6 +32,7 @@ pub async fn run(client: Client, node: String, paths: Paths, pulse: Arc<Pulse>) 
     pulse.while_waiting(volumes.synced()).await;
     loop {
         pulse.beat();
+        changes.skip();
         let mut wait = TICK;
         for volume in volumes.list().iter().filter(|volume| is_left(volume)) {
             if let Err(error) = clear(&client, volume, &paths).await {

@@ -139,4 +139,10 @@ impl<K: Object> Subscription<K> {
         let next = self.changes.next().await?;
         Some(next.map_or(Update::Resync, |change| Update::Change(typed_change(change))))
     }
+
+    /// Passes over the changes that wait. For who is about to look at the whole cache: else a thousand changes that came
+    /// during one look are a thousand looks.
+    pub fn skip(&mut self) {
+        self.changes.skip();
+    }
 }

@@ -176,12 +176,17 @@ pub struct Missed;
 impl Changes {
     /// The next change, or none when the informer is gone.
     pub async fn next(&mut self) -> Option<std::result::Result<Arc<AnyChange>, Missed>> {
-        if self.missed.swap(false, Ordering::AcqRel) {
-            // Whoever looks at the whole sees all that still waits here.
-            while self.from.try_recv().is_ok() {}
+        if self.missed.load(Ordering::Acquire) {
+            self.skip();
             return Some(Err(Missed));
         }
         self.from.recv().await.map(Ok)
+    }
+
+    /// Passes over all that waits: whoever looks at the whole next sees it there.
+    pub fn skip(&mut self) {
+        self.missed.swap(false, Ordering::AcqRel);
+        while self.from.try_recv().is_ok() {}
     }
 }
 
@@ -417,6 +422,18 @@ mod tests {
         assert!(matches!(changes.next().await, Some(Ok(change)) if change.key().name == "b"));
         drop(shared);
         assert!(changes.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn what_is_skipped_is_not_told() {
+        let shared = Shared::new(Kind::of::<ConfigMap>());
+        let mut changes = shared.subscribe();
+        for waiting in [3, CHANGES_KEPT as u64 + 2] {
+            (1..=waiting).for_each(|revision| shared.put(map("a", "1", revision)));
+            changes.skip();
+            shared.put(map("b", "2", 9000));
+            assert!(matches!(changes.next().await, Some(Ok(change)) if change.key().name == "b"), "{waiting}");
+        }
     }
 
     #[test]

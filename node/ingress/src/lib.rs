@@ -124,7 +124,12 @@ async fn serve(
     let client = &settings.client;
     let (ingresses, services): (Arc<Cache<Ingress>>, Arc<Cache<Service>>) = (client.cache(), client.cache());
     let (namespaces, classes): (Arc<Cache<Namespace>>, Arc<Cache<IngressClass>>) = (client.cache(), client.cache());
-    let mut changes = (ingresses.subscribe(), services.subscribe(), namespaces.subscribe(), classes.subscribe());
+    let mut changes = Changes {
+        ingresses: ingresses.subscribe(),
+        services: services.subscribe(),
+        namespaces: namespaces.subscribe(),
+        classes: classes.subscribe(),
+    };
     doors.keep().await;
     let synced = async { tokio::join!(ingresses.synced(), served.services.synced(), namespaces.synced()) };
     let mut synced = pin!(pulse.while_waiting(synced));
@@ -137,6 +142,7 @@ async fn serve(
     let (mut seen, mut told, mut time, mut is_time) = (Seen::default(), BTreeMap::new(), interval(TICK), true);
     loop {
         pulse.beat();
+        changes.skip();
         let own = services.list().into_iter().filter_map(|service| Some((of(&service)?.to_owned(), service)));
         let own: gateways::Services = own.collect();
         pulse.while_waiting(seen.look(client, !own.is_empty(), is_time)).await;
@@ -168,15 +174,38 @@ async fn serve(
         }
         is_time = tokio::select! {
             _ = time.tick() => true,
-            () = changed(&mut changes.0, |_| true) => false,
-            () = changed(&mut changes.1, |service| of(service).is_some()) => false,
-            () = changed(&mut changes.2, |_| true) => false,
-            () = changed(&mut changes.3, |_| true) => false,
+            () = changes.next() => false,
             () = seen.changed() => false,
         };
         if !is_time {
             sleep(GATHER).await;
         }
+    }
+}
+
+/// Of all that routes are made of, but for the Gateway API.
+struct Changes {
+    ingresses: Subscription<Ingress>,
+    services: Subscription<Service>,
+    namespaces: Subscription<Namespace>,
+    classes: Subscription<IngressClass>,
+}
+
+impl Changes {
+    async fn next(&mut self) {
+        tokio::select! {
+            () = changed(&mut self.ingresses, |_| true) => {}
+            () = changed(&mut self.services, |service| of(service).is_some()) => {}
+            () = changed(&mut self.namespaces, |_| true) => {}
+            () = changed(&mut self.classes, |_| true) => {}
+        }
+    }
+
+    fn skip(&mut self) {
+        self.ingresses.skip();
+        self.services.skip();
+        self.namespaces.skip();
+        self.classes.skip();
     }
 }
 
