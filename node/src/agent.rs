@@ -282,6 +282,7 @@ impl Parts {
             network: network.clone(),
             volumes: Arc::clone(&context.volume_stats),
             ingress: Arc::default(),
+            readings: Arc::default(),
         };
         let (closing, events) = (watch::Sender::new(false), context.events.clone());
         let ingress = ingress::Settings {

@@ -26,7 +26,11 @@ mod stream;
 pub mod token;
 mod usage;
 
-use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc};
+use std::{
+    net::SocketAddr,
+    panic::AssertUnwindSafe,
+    sync::{Arc, Mutex},
+};
 
 use api::health::{self, Check, Page, Part};
 use axum::{
@@ -37,7 +41,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use client::{Cache, Pulses, object, with_causes};
+use client::{Cache, Pulses, lock, object, with_causes};
 use futures_util::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -48,7 +52,7 @@ use tokio::{net::TcpListener, sync::watch};
 
 use self::{
     token::Tokens,
-    usage::{Machine, Used},
+    usage::{Machine, Readings, Used},
 };
 use crate::{
     backend::ContainerRuntime,
@@ -74,6 +78,7 @@ pub struct Served {
     pub network: Network,
     pub volumes: Arc<VolumeStats>,
     pub ingress: Arc<ingress::Figures>,
+    pub readings: Arc<Mutex<Readings>>,
 }
 
 impl Served {
@@ -139,8 +144,7 @@ async fn cadvisor(State(served): State<Served>) -> Response {
 
 async fn summary(State(served): State<Served>) -> Response {
     let (machine, used) = served.used().await;
-    let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    answer(&usage::summary(served.tokens.node(), &machine, &used, &now))
+    answer(&usage::summary(served.tokens.node(), (&machine, &used), &mut lock(&served.readings), Timestamp::now()))
 }
 
 async fn pods(State(served): State<Served>) -> Response {

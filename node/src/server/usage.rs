@@ -1,6 +1,6 @@
 //! What the node and its pods use of the machine, under the names that the original's kubelet gives them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::health::{
     Measure::{self, Counter, Gauge},
@@ -8,6 +8,7 @@ use api::health::{
 };
 use client::{Cache, Key, object};
 use futures_util::{StreamExt, future::BoxFuture, stream};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
@@ -21,6 +22,9 @@ use crate::{
 
 /// Pods that are asked side by side.
 const AT_ONCE: usize = 16;
+
+/// CPU usage is told as the mean of so long at least, once there is a summary of that age.
+const SPAN: Duration = Duration::from_secs(10);
 
 /// What a pod uses.
 pub struct Used {
@@ -169,11 +173,52 @@ pub fn volumes(page: &mut Page, claims: &BTreeMap<Key, Stats>) {
     write(page, "kubelet_volume_stats", VOLUMES, &claims.collect::<Vec<_>>());
 }
 
-/// The kubelet's Summary API. `now` is in RFC 3339.
-pub fn summary(node: &str, machine: &Machine, used: &[Used], now: &str) -> Value {
-    let stats = |usage: &Usage| {
-        json!({"cpu": {"time": now, "usageCoreNanoSeconds": usage.cpu.as_nanos() as u64},
-            "memory": {"time": now, "workingSetBytes": usage.memory, "usageBytes": usage.charged, "rssBytes": usage.rss}})
+/// CPU time at one moment, by a pod's uid and the name of a container. Both are empty for the machine, the name for a pod.
+struct Reading {
+    at: Timestamp,
+    cpu: BTreeMap<(String, String), Duration>,
+}
+
+/// What earlier summaries have read: two at most, the older one first.
+#[derive(Default)]
+pub struct Readings(Vec<Reading>);
+
+impl Readings {
+    /// Keeps what is used now if the last reading is [`SPAN`] old, and answers with the oldest one.
+    fn add(&mut self, at: Timestamp, machine: &Machine, used: &[Used]) -> &Reading {
+        if self.0.last().is_none_or(|last| at.duration_since(last.at).unsigned_abs() >= SPAN) {
+            let mut cpu = BTreeMap::from([(Default::default(), machine.usage.cpu)]);
+            for pod in used {
+                let containers = pod.containers.iter().map(|(name, usage)| (name.clone(), usage.cpu));
+                let all = containers.chain([(String::new(), pod.sum().cpu)]);
+                cpu.extend(all.map(|(name, time)| ((object::uid(&*pod.pod).to_owned(), name), time)));
+            }
+            self.0.drain(..self.0.len().saturating_sub(1));
+            self.0.push(Reading { at, cpu });
+        }
+        &self.0[0]
+    }
+}
+
+impl Reading {
+    /// The mean since then. None for what was not there, or has begun anew.
+    fn nanocores(&self, (uid, name): (&str, &str), cpu: Duration, now: Timestamp) -> Option<u64> {
+        let spent = cpu.checked_sub(*self.cpu.get(&(uid.to_owned(), name.to_owned()))?)?;
+        let span = now.duration_since(self.at);
+        span.is_positive().then(|| (spent.as_nanos() as f64 / span.as_secs_f64()) as u64)
+    }
+}
+
+/// The kubelet's Summary API. Nothing is measured while nobody asks, so the first one has no `usageNanoCores`.
+pub fn summary(node: &str, (machine, used): (&Machine, &[Used]), readings: &mut Readings, at: Timestamp) -> Value {
+    let (before, now) = (readings.add(at, machine, used), &*at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
+    let stats = |whose: (&str, &str), usage: &Usage| {
+        let mut stats = json!({"cpu": {"time": now, "usageCoreNanoSeconds": usage.cpu.as_nanos() as u64},
+            "memory": {"time": now, "workingSetBytes": usage.memory, "usageBytes": usage.charged, "rssBytes": usage.rss}});
+        if let Some(nanocores) = before.nanocores(whose, usage.cpu, at) {
+            stats["cpu"]["usageNanoCores"] = nanocores.into();
+        }
+        stats
     };
     let file_system = |stats: &Stats| {
         json!({"time": now, "capacityBytes": stats.capacity, "usedBytes": stats.used, "availableBytes": stats.available,
@@ -189,10 +234,11 @@ pub fn summary(node: &str, machine: &Machine, used: &[Used], now: &str) -> Value
         with(with(file_system(stats), "name", &*mounted.name), "pvcRef", claim)
     };
     let pod = |used: &Used| {
-        let (mut all, pod) = (stats(&used.sum()), &*used.pod);
-        all["podRef"] =
-            json!({"name": object::name(pod), "namespace": object::namespace(pod), "uid": object::uid(pod)});
-        all["containers"] = used.containers.iter().map(|(name, usage)| with(stats(usage), "name", &**name)).collect();
+        let (pod, uid) = (&*used.pod, object::uid(&*used.pod));
+        let mut all = stats((uid, ""), &used.sum());
+        all["podRef"] = json!({"name": object::name(pod), "namespace": object::namespace(pod), "uid": uid});
+        let container = |(name, usage): &(String, Usage)| with(stats((uid, name), usage), "name", &**name);
+        all["containers"] = used.containers.iter().map(container).collect();
         if let Some(usual) = used.interfaces.iter().find(|it| it.name == "eth0").or(used.interfaces.first()) {
             let each: Value = used.interfaces.iter().map(interface).collect();
             all["network"] = with(with(interface(usual), "time", now), "interfaces", each);
@@ -202,7 +248,7 @@ pub fn summary(node: &str, machine: &Machine, used: &[Used], now: &str) -> Value
         }
         all
     };
-    let mut of_node = with(stats(&machine.usage), "nodeName", node);
+    let mut of_node = with(stats(("", ""), &machine.usage), "nodeName", node);
     of_node["memory"]["availableBytes"] = machine.memory.saturating_sub(machine.usage.memory).into();
     if let Some(disk) = &machine.disk {
         of_node["fs"] = file_system(disk);
@@ -217,8 +263,6 @@ fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn example() -> (Machine, [Used; 1]) {
@@ -258,10 +302,24 @@ mod tests {
     #[test]
     fn a_summary_adds_containers_up() {
         let (machine, used) = example();
-        let summary = summary("x", &machine, &used, "now");
+        let summary = summary("x", (&machine, &used), &mut Readings::default(), Timestamp::UNIX_EPOCH);
         let (node, pod) = (&summary["node"], &summary["pods"][0]);
         assert_eq!((&node["nodeName"], &node["memory"]["availableBytes"]), (&json!("x"), &json!(10)));
-        assert_eq!(pod["cpu"], json!({"time": "now", "usageCoreNanoSeconds": 3_000_000_000_u64}));
+        assert_eq!(pod["cpu"], json!({"time": "1970-01-01T00:00:00Z", "usageCoreNanoSeconds": 3_000_000_000_u64}));
         assert_eq!((&pod["network"]["rxBytes"], &pod["containers"][1]["name"]), (&json!(7), &json!("b")));
+    }
+
+    #[test]
+    fn a_summary_has_the_mean_cpu_usage_since_an_earlier_one() {
+        let (mut readings, (machine, mut used)) = (Readings::default(), example());
+        // (the time, the container's CPU time, both in seconds; thousandths of a core)
+        for (at, cpu, expected) in
+            [(0, 1, None), (2, 2, Some(500)), (10, 3, Some(200)), (16, 5, Some(250)), (20, 7, Some(400)), (21, 0, None)]
+        {
+            used[0].containers[0].1.cpu = Duration::from_secs(cpu);
+            let summary = summary("x", (&machine, &used), &mut readings, Timestamp::constant(at, 0));
+            let told = summary["pods"][0]["containers"][0]["cpu"]["usageNanoCores"].as_u64();
+            assert_eq!(told, expected.map(|thousandths| thousandths * 1_000_000), "at {at} s");
+        }
     }
 }

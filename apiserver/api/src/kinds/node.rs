@@ -90,13 +90,17 @@ impl Strategy for Nodes {
         let status = object.get("status").unwrap_or(&Value::Null);
         let info = status.get("nodeInfo").unwrap_or(&Value::Null);
         let or_unknown = |key| print::or_text(text(info, key), "<unknown>");
+        let kernel = match text(info, "architecture") {
+            "" => or_unknown("kernelVersion").to_owned(),
+            architecture => format!("{} ({architecture})", or_unknown("kernelVersion")),
+        };
         vec![
             conditions(object).into(),
             roles(object).into(),
             address(status, "InternalIP").into(),
             address(status, "ExternalIP").into(),
             or_unknown("osImage").into(),
-            or_unknown("kernelVersion").into(),
+            kernel.into(),
             or_unknown("containerRuntimeVersion").into(),
         ]
     }
