@@ -28,6 +28,7 @@ use crate::{
     audit::Audit,
     authorizers::Authorizers,
     beside::Beside,
+    clock::Reminder,
     crowd::Crowd,
     documents::Documents,
     encryption::Vault,
@@ -41,7 +42,7 @@ use crate::{
     pki::Pki,
     plugins::Plugins,
     relations::Relations,
-    requests::Requests,
+    requests::{Calls, Requests},
     rights::Rights,
     settings::File,
     signing::Signing,
@@ -74,6 +75,9 @@ pub struct App {
     pub crowd: Arc<Crowd>,
     pub answers: Arc<Answers>,
     pub requests: Requests,
+    pub calls: Calls,
+    /// When the log last told of a failed request.
+    pub failures: std::sync::Mutex<Reminder>,
     pub turns: Turns,
     /// Set once, by whoever wires the process.
     pub watched: OnceLock<Parts>,

@@ -2,18 +2,19 @@
 //! the form that Kubernetes has for it.
 
 use std::{
+    cell::RefCell,
     net::IpAddr,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use api::{field::items_mut, status::Status, time};
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Collected};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::{
     body, clock, crowd, entropy,
@@ -35,8 +36,59 @@ use log::Log;
 pub use log::Place;
 use policy::{Level, Policy, Stage};
 
-/// By which a request is found again.
+/// The header with a request's [`Id`].
 const ID: &str = "audit-id";
+/// In characters: the longest id that a client may give, and the longest annotation, as the original has them.
+const LONGEST_ID: usize = 64;
+const LONGEST_ANNOTATION: usize = 10 << 10;
+
+/// By which a request is found again in the audit log and the server's own. Its client may name it. Else it is made when
+/// one of the two tells of the request, and only then does the answer have it.
+#[derive(Default)]
+pub struct Id(OnceLock<String>);
+
+impl Id {
+    pub fn of(headers: &HeaderMap) -> Id {
+        match header_text(headers, header::HeaderName::from_static(ID)) {
+            "" => Id::default(),
+            given => Id(given.chars().take(LONGEST_ID).collect::<String>().into()),
+        }
+    }
+
+    pub fn get(&self) -> &str {
+        self.0.get_or_init(entropy::uid)
+    }
+
+    pub fn mark(&self, headers: &mut HeaderMap) {
+        if let Some(id) = self.0.get().and_then(|id| HeaderValue::from_str(id).ok()) {
+            headers.insert(ID, id);
+        }
+    }
+}
+
+tokio::task_local! {
+    /// Of the request that is being answered; none unless it is written down. Like a span, it is not handed from one stage
+    /// to the next: few have something to say, and few requests are heard.
+    static ANNOTATIONS: RefCell<Option<Map<String, Value>>>;
+}
+
+/// An answer, and what has been said by [`annotate`] while it was made.
+pub async fn annotated<T>(answer: impl Future<Output = T>) -> (T, Map<String, Value>) {
+    let both = async { (answer.await, ANNOTATIONS.with(RefCell::take).unwrap_or_default()) };
+    ANNOTATIONS.scope(RefCell::default(), both).await
+}
+
+/// Adds to the entry of the request that is being answered. `said` gives a key and its value, and is asked only if there
+/// is such an entry.
+pub fn annotate(said: impl FnOnce() -> Option<(String, String)>) {
+    let _ = ANNOTATIONS.try_with(|all| {
+        if let Some(all) = &mut *all.borrow_mut()
+            && let Some((key, value)) = said()
+        {
+            all.insert(key, value.chars().take(LONGEST_ANNOTATION).collect::<String>().into());
+        }
+    });
+}
 
 pub struct Audit {
     place: Option<Place>,
@@ -95,19 +147,16 @@ impl Audit {
     }
 
     /// Begins to write a request down, if it is to be. It is somebody's, who may act as another.
-    pub async fn begin(&self, head: &Parts, who: [&Identity; 2], asked: &Asked<'_>) -> Option<Record> {
+    pub async fn begin(&self, (head, id): (&Parts, &Id), who: [&Identity; 2], asked: &Asked<'_>) -> Option<Record> {
         let (ears, [own, other]) = (self.ears.as_ref()?, who);
         let about = self.policy.now().about(own, asked)?;
-        let id = match header_text(&head.headers, header::HeaderName::from_static(ID)) {
-            "" => entropy::uid(),
-            given => given.chars().take(64).collect(),
-        };
+        let _ = ANNOTATIONS.try_with(|all| all.replace(Some(Map::new())));
         let address = head.extensions.get::<ClientAddress>().map_or(IpAddr::from([127, 0, 0, 1]), |it| it.0);
         let mut event = json!({
             "kind": "Event",
             "apiVersion": "audit.k8s.io/v1",
             "level": about.level,
-            "auditID": id,
+            "auditID": id.get(),
             "requestURI": head.uri.path_and_query().map_or("/", |path| path.as_str()),
             "user": own.info(),
             "sourceIPs": [address],
@@ -121,7 +170,7 @@ impl Audit {
         if own != other {
             event["impersonatedUser"] = other.info();
         }
-        let record = Record { ears: ears.clone(), about, event: Mutex::new(event), id, is_over: false };
+        let record = Record { ears: ears.clone(), about, event: Mutex::new(event), is_over: false };
         record.write(Stage::RequestReceived).await;
         Some(record)
     }
@@ -132,7 +181,6 @@ pub struct Record {
     ears: Ears,
     about: policy::About,
     event: Mutex<Value>,
-    id: String,
     is_over: bool,
 }
 
@@ -149,6 +197,16 @@ impl Record {
         let reason = refused.unwrap_or_default();
         let about = json!({"authorization.k8s.io/decision": decision, "authorization.k8s.io/reason": reason});
         self.set("annotations", about);
+    }
+
+    /// Takes in what others have had to say. None of it replaces what this server has decided.
+    pub fn add(&self, annotations: Map<String, Value>) {
+        let Ok(mut event) = self.event.lock() else { return };
+        for (key, value) in annotations {
+            if event.get("annotations").is_none_or(|known| known.get(&key).is_none()) {
+                event["annotations"][key] = value;
+            }
+        }
     }
 
     /// The line of a stage; none where it is not wanted.
@@ -211,10 +269,7 @@ impl Record {
             None => json!({"metadata": {}, "code": code}),
         };
         self.set("responseStatus", status);
-        let (mut head, mut body) = response.into_parts();
-        if let Ok(id) = HeaderValue::from_str(&self.id) {
-            head.headers.insert(ID, id);
-        }
+        let (head, mut body) = response.into_parts();
         if body.size_hint().exact().is_none() {
             self.write(Stage::ResponseStarted).await;
             let going_on = body.map_frame(move |frame| {

@@ -1,8 +1,9 @@
-//! Who asks: a client certificate of the cluster's CA, a service account's token, one of somebody whom others know, or nobody.
+//! Who asks: a client certificate of the cluster's CA, a service account's token, a bootstrap token, one of
+//! somebody whom others know, or nobody.
 
 use std::sync::Arc;
 
-use api::{field::text, meta, status::Status, time};
+use api::{catalog::core, field::text, meta, status::Status, time};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::HeaderMap;
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,7 @@ use serde_json::Value;
 
 use crate::{
     app::App,
+    bootstrap_token::{self, BootstrapToken},
     clock,
     encryption::Vault,
     identity::{AUTHENTICATED, CREDENTIAL, Extra, ISSUER, Identity, SERVICE_ACCOUNTS},
@@ -88,6 +90,11 @@ pub async fn whose(app: &App, token: &str, audiences: &[&str]) -> Result<Option<
     // Others know nothing of audiences here: their tokens are for the API.
     if !audiences.contains(&ISSUER) {
         return Ok(None);
+    }
+    if let Some(token) = BootstrapToken::read(token)
+        && let Some(secret) = app.find(core("secrets"), bootstrap_token::NAMESPACE, &token.secret_name())?
+    {
+        return Ok(token.identity(&secret, clock::seconds()).map(|user| (user, vec![ISSUER.to_owned()])));
     }
     let user = match app.issuers.now().identify(token).await {
         Some(user) => Some(user),

@@ -4,7 +4,7 @@
 //!
 //! - [`serve`]: TCP, TLS and HTTP, over [`gather`], for as many as [`guests`] lets in
 //! - [`pipeline`]: the stations themselves: [`route`], [`authenticate`] (which finds an [`identity`] by a certificate or a
-//!   [`jwt`] with a key of [`signing`], asks [`issuers`] outside, or has somebody [`impersonate`] another), [`permit`] (in the
+//!   [`jwt`] with a key of [`signing`] or a [`bootstrap_token`], asks [`issuers`] outside, or has somebody [`impersonate`] another), [`permit`] (in the
 //!   order of [`authorizers`]: by [`authorize`], by what is [`followed`] of roles, [`rights`], and by [`relations`], what the pods of
 //!   each node refer to), and the bounds of [`crowd`], which hold until [`answers`] has seen the answer go; [`flows`] and [`levels`]
 //!   say who waits for whom
@@ -70,6 +70,7 @@ mod beside;
 mod binary;
 mod body;
 mod bootstrap;
+mod bootstrap_token;
 mod call;
 mod certificates;
 mod clock;
@@ -216,6 +217,8 @@ impl Server {
             crowd: crowd::Crowd::new(crowd::BOUNDS),
             answers: Arc::default(),
             requests: requests::Requests::default(),
+            calls: requests::Calls::default(),
+            failures: std::sync::Mutex::default(),
             turns: turns::Turns::default(),
             watched: OnceLock::new(),
             parsed: stored::Parsed::default(),

@@ -5,6 +5,7 @@ use std::{
     mem,
     panic::AssertUnwindSafe,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use api::status::Status;
@@ -16,10 +17,10 @@ use tracing::Instrument;
 use crate::{
     answers::Seated,
     app::App,
-    audit::Record,
+    audit::{self, Id, Record},
     authenticate::{Peer, authenticate},
     authorize::{forbidden, name_of},
-    body,
+    body, clock,
     crowd::{self, Access, Seat},
     definitions,
     flows::Flow,
@@ -36,9 +37,13 @@ use crate::{
     socket::{self, Socket},
 };
 
+/// The log has one failed request in this time at most: a dead webhook fails all that it is asked about.
+const FAILURES: Duration = Duration::from_secs(1);
+
 /// What is known of a request when its answer is there, however far it came.
 #[derive(Default)]
 struct Known {
+    id: Id,
     row: Option<Row>,
     record: Option<Record>,
     /// What others hold for as long as they talk.
@@ -63,22 +68,36 @@ impl Known {
 
 /// One request to its answer. A panic in a handler costs its own request and nothing else.
 pub async fn handle(app: Arc<App>, peer: Peer, request: Request<Body>) -> Response<Body> {
-    let span = tracing::debug_span!("request", verb = %request.method(), path = request.uri().path(), user = tracing::field::Empty);
+    let mut known = Known { id: Id::of(request.headers()), ..Known::default() };
+    let (begun, verb, uri) = (clock::instant(), request.method().clone(), request.uri().clone());
+    let span =
+        tracing::debug_span!("request", id = known.id.get(), %verb, path = uri.path(), user = tracing::field::Empty);
     let is_outside = matches!(peer, Peer::Tls(_));
     let guest = request.extensions().get::<Arc<Guest>>().cloned();
-    let mut known = Known::default();
     // It is large: in a box it is not moved about, and leaves its room as soon as there is an answer.
-    let answer = Box::pin(answer(app, peer, request, &mut known));
-    let answer = AssertUnwindSafe(answer.instrument(span)).catch_unwind().await;
+    let answer = Box::pin(answer(app.clone(), peer, request, &mut known));
+    let (answer, annotations) =
+        audit::annotated(AssertUnwindSafe(answer.instrument(span.clone())).catch_unwind()).await;
     let answer =
         answer.unwrap_or_else(|_| Err(Status::internal("the request ran into a bug; the server's log has the place")));
-    let (response, refused) = match answer {
+    let (mut response, refused) = match answer {
         Ok(response) => (response, None),
         Err(status) => (present::failure(&status), Some(status)),
     };
-    let Known { row, record, going, seat, flow } = known;
+    let Known { id, row, record, going, seat, flow } = known;
+    let (code, took) = (response.status().as_u16(), clock::instant() - begun);
+    match &refused {
+        Some(Status { code: 500, message, .. }) if app.failures.lock().is_ok_and(|mut told| told.is_due(FAILURES)) => {
+            tracing::warn!(id = id.get(), %verb, path = uri.path(), error = message, "a request has failed");
+        }
+        _ => tracing::debug!(parent: &span, code, ?took, "a request is answered"),
+    }
+    id.mark(response.headers_mut());
     if let Some(row) = row {
-        row.count(response.status().as_u16());
+        row.count(code, took);
+    }
+    if let Some(record) = &record {
+        record.add(annotations);
     }
     let is_taken_over = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let going = going.and_then(|going| going.upgrade()).filter(|_| is_taken_over);
@@ -209,13 +228,13 @@ async fn admit(app: &Arc<App>, peer: &Peer, head: &Parts, known: &mut Known) -> 
     let identity = match identity {
         Ok(identity) => identity,
         Err(status) => {
-            known.record = app.audit.begin(head, [&Identity::default(); 2], &asked).await;
+            known.record = app.audit.begin((head, &known.id), [&Identity::default(); 2], &asked).await;
             return Err(status);
         }
     };
     let is_stranger = identity.in_group(UNAUTHENTICATED);
     let acting = impersonate::impersonate(app, identity.clone(), &head.headers).await;
-    known.record = app.audit.begin(head, [&identity, acting.as_ref().unwrap_or(&identity)], &asked).await;
+    known.record = app.audit.begin((head, &known.id), [&identity, acting.as_ref().unwrap_or(&identity)], &asked).await;
     let is_of_the_cluster = route.as_ref().is_ok_and(Route::is_of_the_cluster);
     if is_stranger && !is_of_the_cluster && !app.issuers.now().let_strangers(path) {
         return Err(Status::unauthorized());

@@ -721,8 +721,10 @@ mod tests {
             let node = pki.sign_node(&csr, name, "10.85.0.1".parse().unwrap(), NOW).unwrap();
             for pem in [&node.client, &node.serving] {
                 assert!(!believed(pem, "10.85.0.1") && !believed(pem, name), "{name}");
+                assert!(!admits_to_etcd(&parse_certificate(pem).unwrap()), "{name}");
             }
         }
+        assert!(admits_to_etcd(&parse_certificate(&pki.node_client.certificate).unwrap()));
     }
 
     #[test]

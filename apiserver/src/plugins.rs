@@ -148,8 +148,8 @@ impl Pods {
         let usual = Usual {
             enforce: standard("enforce", &of.enforce, &of.enforce_version)?,
             warn: standard("warn", &of.warn, &of.warn_version)?,
+            audit: standard("audit", &of.audit, &of.audit_version)?,
         };
-        standard("audit", &of.audit, &of.audit_version)?;
         type IsName = fn(&str) -> bool;
         let is_good: [(&str, &[String], IsName); 3] = [
             ("usernames", &exempt.usernames, |name| !name.is_empty()),

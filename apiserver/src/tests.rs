@@ -16,6 +16,7 @@ use super::*;
 mod admitted;
 mod aggregated;
 mod apply;
+mod audited;
 mod bad_servers;
 mod binary;
 mod converted;

@@ -61,7 +61,11 @@ pub fn health(app: &App, asked: &HealthCheck, query: &Query) -> Result<Response<
 pub fn metrics(app: &App) -> Response<Body> {
     let mut page = Page::default();
     app.requests.write(&mut page);
+    app.calls.write(&mut page);
     app.crowd.write(&mut page);
+    let (name, (major, minor)) = ("kubernetes_build_info", api::release());
+    page.family(name, Measure::Gauge, "The version of Kubernetes that is served.");
+    page.number(name, &[("major", major), ("minor", minor), ("git_version", api::VERSION)], 1.0);
     let status = app.store.raw().status();
     for (name, help, value) in [
         ("apiserver_storage_size_bytes", "Bytes that the store holds.", status.bytes as f64),

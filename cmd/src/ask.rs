@@ -31,6 +31,11 @@ impl Running {
         open(&find_kubeconfig(&installed, kubeconfig)?)
     }
 
+    /// Another server of the same cluster.
+    pub fn beside(&self, url: &str) -> Running {
+        Running { client: self.client.clone(), server: url.to_owned(), token: self.token.clone() }
+    }
+
     /// The server's URL.
     pub fn server(&self) -> &str {
         &self.server
@@ -107,7 +112,7 @@ fn find_kubeconfig(installed: &Installed, named: Option<PathBuf>) -> Result<Path
 }
 
 /// The client and the server that a kubeconfig names.
-fn open(kubeconfig: &Path) -> Result<Running> {
+pub fn open(kubeconfig: &Path) -> Result<Running> {
     let text = fs::read_to_string(kubeconfig).with_context(|| format!("read {}", kubeconfig.display()))?;
     let config: Value = serde_saphyr::from_str(&text).with_context(|| format!("read {}", kubeconfig.display()))?;
     let within = || format!("use {}", kubeconfig.display());

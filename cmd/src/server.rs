@@ -1,5 +1,7 @@
 //! `minik8s server`: store, API server, scheduler and controllers in one process.
 
+mod recover;
+
 use std::{
     io::IsTerminal,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -52,8 +54,8 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         Some(ServerAction::Recover { data, .. }) if !store::is_there(&store_dir(&data.data_dir)) => {
             anyhow::bail!("there is no server in {}: name the directory of one by --data-dir", data.data_dir.display())
         }
-        Some(ServerAction::Recover { data, force: true }) => return recover(&data.data_dir),
-        Some(ServerAction::Recover { data, force: false }) => return Err(warn_of_recovery(&data.data_dir)),
+        Some(ServerAction::Recover { data, force: true }) => return recover::run(&data.data_dir).await,
+        Some(ServerAction::Recover { data, force: false }) => return Err(recover::warning(&data.data_dir)),
         None => {}
     }
     // One listener throughout: a signal between two would be lost.
@@ -186,42 +188,6 @@ const WITH_NODE: &str = "minik8s server --node";
 /// For whoever would look for it among the nodes.
 const NO_NODE: &str =
     "this server is no node, and pods need one: start it with --node to make it one, or join another machine as above";
-
-/// What whoever recovers a server has to know before.
-fn warn_of_recovery(data_dir: &Path) -> anyhow::Error {
-    anyhow::anyhow!(
-        "this makes a cluster of one of the store in {}: what the other servers acknowledged without this one is lost. If a \
-         majority of them can still be brought back, bring them back instead. To go on all the same, add --force",
-        store_dir(data_dir).display()
-    )
-}
-
-/// Makes a cluster of one of what this server has.
-fn recover(data_dir: &Path) -> Result<()> {
-    let dir = store_dir(data_dir);
-    let recovered = store::recover(&store::Config::new(dir)).map_err(|error| match error {
-        store::Error::InUse { .. } => {
-            anyhow::anyhow!("the server in {} runs: stop it, recover it, and start it again", data_dir.display())
-        }
-        error => anyhow::Error::new(error).context("recover the store"),
-    })?;
-    println!("recovered {} keys as of revision {}", recovered.keys, recovered.revision);
-    if recovered.unconfirmed > 0 {
-        println!("{} of the changes were not known to be confirmed; they are kept", recovered.unconfirmed);
-    }
-    for left in &recovered.lost {
-        println!("left behind: {} at {}", left.name, left.peer_urls.join(", "));
-    }
-    if !recovered.lost.is_empty() {
-        println!(
-            "what they acknowledged and this server had not been sent is lost; once started, they join this one anew"
-        );
-    }
-    println!("the store as it was: {}", recovered.before.display());
-    let server = if node::uninstall::run_dir(data_dir)?.is_some() { WITH_NODE } else { "minik8s server" };
-    println!("start it with:  {server} --data-dir {}", data_dir.display());
-    Ok(())
-}
 
 fn store_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("store")

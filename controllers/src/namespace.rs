@@ -229,6 +229,9 @@ mod tests {
         assert_eq!(emptied(&run(&leaving, &[rest(maps, false, None), rest(pods, false, None)])), ["pods"]);
         assert!(emptied(&run(&leaving, &[rest(maps, false, None), rest(pods, true, None)])).is_empty());
         assert_eq!(emptied(&run(&leaving, &[rest(maps, false, None)])), ["configmaps"]);
+        let policies = &Resource::of::<k8s_openapi::api::networking::v1::NetworkPolicy>();
+        let unguarded = run(&leaving, &[rest(policies, false, None), rest(pods, true, None)]);
+        assert!(emptied(&unguarded).is_empty(), "no pod outlives its policies: CVE-2024-7598");
         let held = [rest(maps, false, None), rest(pods, true, Some("mine.io/hold"))];
         let late = plan(&Input { namespace: &leaving, rest: &held, silent: &[], now: at(9) });
         assert!(emptied(&late).is_empty(), "what a pod may use stays while somebody holds it");

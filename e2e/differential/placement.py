@@ -11,13 +11,13 @@ of `kubectl proxy --unix-socket`. Other nodes and pods may be there, if they are
 usage: placement.py SEED OUR-SOCKET THEIR-SOCKET THEIR-LOG [ROUNDS]
 """
 
-import http.client
 import json
 import random
 import re
-import socket
 import sys
 import time
+
+import proxied
 
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
 MARK = "placement"
@@ -33,46 +33,7 @@ GPU = "example.com/gpu"
 WAIT = "pl-wait"
 
 
-class Proxy(http.client.HTTPConnection):
-    def __init__(self, path):
-        super().__init__("localhost")
-        self.path = path
-
-    def connect(self):
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.connect(self.path)
-
-
-class Cluster:
-    def __init__(self, path):
-        self.proxy = Proxy(path)
-
-    def ask(self, method, url, body=None):
-        try:
-            return self.ask_once(method, url, body)
-        except (http.client.HTTPException, OSError):
-            # The proxy closes a connection now and then.
-            self.proxy.close()
-            if method == "POST":
-                raise
-            return self.ask_once(method, url, body)
-
-    def ask_once(self, method, url, body):
-        self.proxy.request(method, url, json.dumps(body), {"Content-Type": "application/json"})
-        answer = self.proxy.getresponse()
-        return answer.status, json.loads(answer.read())
-
-    def get(self, url):
-        return self.ask("GET", url)[1]
-
-    def create(self, url, body):
-        code, said = self.ask("POST", url, body)
-        if code != 201:
-            sys.exit(f"{url}: {json.dumps(body)}: {said['message']}")
-
-    def delete(self, url):
-        self.ask("DELETE", url, {"gracePeriodSeconds": 0})
-
+class Cluster(proxied.Cluster):
     def decision(self, url):
         """The node that a pod got, or why it got none."""
         def made():

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use api::histogram::Histogram;
 use api::{
     family::Family,
     health::{Measure, Page},
@@ -18,7 +19,6 @@ use crate::{
     batch::{BARRED, CALLED, REFUSE, SILENT, Table},
     counted::{self, Called},
     frontend::{Face, Frontend, Protocol},
-    histogram::Histogram,
     netfilter::Layer,
     ruleset::{Owner, Ruleset},
 };

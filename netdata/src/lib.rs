@@ -7,7 +7,7 @@
 //! `policy` (whom they may speak to); `trace` (where a connection goes by all that); `index` and `dns::answer` (a question ->
 //! an answer); `dns::cache`; `ips` (addresses); `bandwidth` (a pod -> its limits); `reach` (the self-test).
 //! Shells: `claims` (what others on this kernel have), `changes` (what the kernel tells of), `records`, `nft`, `passage`
-//! (through the firewalls of others), `netfilter` and over it `conntrack` and `counted`, `figures` and `histogram` (what there
+//! (through the firewalls of others), `netfilter` and over it `conntrack` and `counted`, `figures` (what there
 //! is to tell in numbers), `listeners`, `links`, `shaping`, `fabric`, `sysctl`, `dns`, `health`,
 //! `trouble` (what does not work), `preflight`, `removal`; and the loops `services`, `policies`, `announce`, `probes` and
 //! `network`. `cni` replaces `network` where plugins connect pods, and `wireguard` replaces `fabric` where pod traffic
@@ -41,7 +41,6 @@ pub mod figures;
 pub mod frontend;
 pub mod guard;
 pub mod health;
-pub mod histogram;
 pub mod host_ports;
 pub mod index;
 pub mod ips;

@@ -17,7 +17,7 @@
 //!   every part that decides by them
 //! - [`gateway`]: the Gateway API, whose kinds somebody installs, as every part reads them
 //! - [`occupied`]: how much a pod takes; [`quota`] and [`limits`]: what a namespace lets it take
-//! - [`health`]: how a server says how its parts are
+//! - [`health`]: how a server says how its parts are; [`histogram`]: how long things take
 //! - [`hollow`]: nodes without containers, and whose certificate speaks for them
 //! - [`own`]: who owns which field of an object, and server-side apply
 //! - [`schema`]: one table of fields, from which strict decoding, [`protobuf`], [`patch`] and [`openapi`] derive
@@ -44,6 +44,7 @@ pub mod column;
 pub mod family;
 pub mod gateway;
 pub mod health;
+pub mod histogram;
 pub mod hollow;
 pub mod host_port;
 pub mod indexes;

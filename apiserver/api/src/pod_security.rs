@@ -32,6 +32,8 @@ pub enum Mode {
     Enforce,
     /// Its author is told.
     Warn,
+    /// The audit log tells of it.
+    Audit,
 }
 
 /// A level, as it was in some version of Kubernetes.
@@ -49,12 +51,13 @@ const LATEST: u32 = u32::MAX;
 pub struct Usual {
     pub enforce: Standard,
     pub warn: Standard,
+    pub audit: Standard,
 }
 
 impl Default for Usual {
     fn default() -> Self {
         let nothing = Standard { level: Level::Privileged, minor: LATEST };
-        Self { enforce: nothing, warn: nothing }
+        Self { enforce: nothing, warn: nothing, audit: nothing }
     }
 }
 
@@ -79,19 +82,22 @@ impl Standard {
             level: said("enforce").map_or(usual.enforce.level, |name| level(name).unwrap_or(Level::Restricted)),
             minor: said("enforce-version").map_or(usual.enforce.minor, |version| minor(version).unwrap_or(LATEST)),
         };
-        if mode == Mode::Enforce {
-            return enforced;
-        }
-        let version = said("warn-version").map(|version| minor(version).unwrap_or(LATEST));
-        match said("warn") {
+        let (label, version, usual) = match mode {
+            Mode::Enforce => return enforced,
+            Mode::Warn => ("warn", "warn-version", usual.warn),
+            Mode::Audit => ("audit", "audit-version", usual.audit),
+        };
+        let version = said(version).map(|version| minor(version).unwrap_or(LATEST));
+        let is_enforced = said("enforce").is_some_and(|name| level(name).is_some());
+        match said(label) {
             Some(name) => {
                 let level = level(name).unwrap_or(Level::Privileged);
-                Standard { level, minor: version.unwrap_or(usual.warn.minor) }
+                Standard { level, minor: version.unwrap_or(usual.minor) }
             }
-            None if said("enforce").is_some_and(|name| level(name).is_some()) && enforced.level > usual.warn.level => {
+            None if mode == Mode::Warn && is_enforced && enforced.level > usual.level => {
                 Standard { minor: version.unwrap_or(enforced.minor), ..enforced }
             }
-            None => Standard { minor: version.unwrap_or(usual.warn.minor), ..usual.warn },
+            None => Standard { minor: version.unwrap_or(usual.minor), ..usual },
         }
     }
 

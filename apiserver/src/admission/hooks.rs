@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
     catalog::{Catalog, built_in},
-    field::{items, text},
+    field::{entries, items, text},
     kind::Kind,
     status::{Reason, Status},
 };
@@ -14,6 +14,9 @@ use store::KeyValue;
 
 use super::{Concern, Conditions, GROUP, Phase, Request, named};
 use crate::{followed::Index, keys};
+
+/// Of one answer; an entry of the audit log is one line.
+const MOST_ANNOTATIONS: usize = 64;
 
 #[derive(Debug)]
 pub struct Hook {
@@ -92,6 +95,12 @@ impl Hook {
             }
         };
         Ok(Said::Allowed(patch, warnings))
+    }
+
+    /// What an answer has for the audit log, by keys that say whose it is.
+    pub fn annotations<'a>(&'a self, answer: &'a Value) -> impl Iterator<Item = (String, String)> + 'a {
+        let all = entries(&answer["response"], "auditAnnotations");
+        all.take(MOST_ANNOTATIONS).map(|(key, value)| (format!("{}/{key}", self.name), value.to_owned()))
     }
 
     fn denial(&self, given: &Value) -> Status {

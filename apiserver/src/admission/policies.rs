@@ -9,7 +9,7 @@ use api::{
     kind::Kind,
     status::Reason,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use store::KeyValue;
 
 use super::{Concern, Conditions, GROUP, Phase, Request, mutation::Mutation, named};
@@ -22,6 +22,8 @@ pub struct Policy {
     conditions: Conditions,
     variables: Vec<(String, Result<Program, String>)>,
     says: Says,
+    /// What it tells the audit log, by keys.
+    annotations: Vec<(String, Result<Program, String>)>,
     /// A write about which an expression cannot say anything is refused.
     is_needed: bool,
     /// The kind of the objects that tell it more.
@@ -58,6 +60,7 @@ impl Policy {
             reason: serde_json::from_value(given["reason"].clone()).unwrap_or(Reason::Invalid),
         };
         let variable = |given: &Value| (text(given, "name").to_owned(), Program::read(text(given, "expression")));
+        let annotation = |given: &Value| (text(given, "key").to_owned(), Program::read(text(given, "valueExpression")));
         let says = match phase {
             Phase::Validating => Says::Validations(items(spec, "validations").iter().map(validation).collect()),
             Phase::Mutating => Says::Mutations {
@@ -72,27 +75,10 @@ impl Policy {
             conditions: Conditions::read(spec),
             variables: items(spec, "variables").iter().map(variable).collect(),
             says,
+            annotations: items(spec, "auditAnnotations").iter().map(annotation).collect(),
             is_needed: text(spec, "failurePolicy") != "Ignore",
             param_kind: param_kind.map(|kind| (text(kind, "apiVersion").to_owned(), text(kind, "kind").to_owned())),
         }
-    }
-
-    /// What it has against a write, of which these are the facts.
-    fn faults(&self, mut facts: Facts) -> Vec<(Reason, String)> {
-        let Says::Validations(validations) = &self.says else { return Vec::new() };
-        let failed = |why: String| self.is_needed.then_some((Reason::Invalid, why));
-        match self.conditions.hold(&facts) {
-            Ok(true) => {}
-            Ok(false) => return Vec::new(),
-            Err(why) => return failed(why).into_iter().collect(),
-        }
-        self.add_variables(&mut facts);
-        let fault = |it: &Validation| match it.program.as_ref().map_err(Clone::clone).and_then(|it| facts.is_true(it)) {
-            Ok(true) => None,
-            Ok(false) => Some((it.reason, it.words(&facts))),
-            Err(why) => failed(format!("expression '{}' resulted in error: {why}", it.text)),
-        };
-        validations.iter().filter_map(fault).collect()
     }
 
     /// What it makes of an object, of which there are other facts after each change.
@@ -155,19 +141,25 @@ impl Binding {
             actions: actions.map(str::to_owned).collect(),
         }
     }
-
-    fn does(&self, action: &str) -> bool {
-        self.actions.iter().any(|it| it == action)
-    }
 }
 
-/// What comes of a fault.
+/// Why a write is refused.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fault {
     pub reason: Reason,
     pub message: String,
-    /// Otherwise its author is only told.
-    pub is_refused: bool,
+}
+
+/// What comes of asking a validating policy.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Finding {
+    Refusal(Fault),
+    /// For the write's author.
+    Warning(String),
+    /// A validation that has failed, as the audit log lists it.
+    Failure(Value),
+    /// A key and its value for the audit log.
+    Annotation(String, String),
 }
 
 /// A policy where it is bound.
@@ -202,7 +194,7 @@ impl Held {
     /// That nothing can be written now.
     pub fn refusal(&self, why: &str) -> Fault {
         let message = format!("{} denied request: {why}", self.named());
-        Fault { reason: Reason::Invalid, message, is_refused: true }
+        Fault { reason: Reason::Invalid, message }
     }
 
     /// What it is called where it is complained of.
@@ -214,17 +206,53 @@ impl Held {
         format!("{kind} '{}' with binding '{}'", self.policy.name, self.binding.name)
     }
 
-    pub fn faults(&self, facts: Facts) -> Vec<Fault> {
-        self.policy.faults(facts).into_iter().flat_map(|(reason, why)| self.fault(reason, &why)).collect()
+    /// What it finds in a write, of which these are the facts.
+    pub fn findings(&self, mut facts: Facts) -> Vec<Finding> {
+        let policy = &*self.policy;
+        let Says::Validations(validations) = &policy.says else { return Vec::new() };
+        match policy.conditions.hold(&facts) {
+            Ok(true) => {}
+            Ok(false) => return Vec::new(),
+            Err(why) => return self.failed(0, &why),
+        }
+        policy.add_variables(&mut facts);
+        let mut found = Vec::new();
+        for (index, it) in validations.iter().enumerate() {
+            found.extend(match it.program.as_ref().map_err(Clone::clone).and_then(|it| facts.is_true(it)) {
+                Ok(true) => continue,
+                Ok(false) => self.fault(index, it.reason, &it.words(&facts)),
+                Err(why) => self.failed(index, &format!("expression '{}' resulted in error: {why}", it.text)),
+            });
+        }
+        for (key, program) in &policy.annotations {
+            match program.as_ref().map_err(Clone::clone).and_then(|program| facts.json(program)) {
+                Ok(Value::String(value)) if !value.trim().is_empty() => {
+                    found.push(Finding::Annotation(format!("{}/{key}", policy.name), value.trim().to_owned()));
+                }
+                Err(why) if policy.is_needed => {
+                    found.push(Finding::Refusal(self.refusal(&format!("the audit annotation {key:?} fails: {why}"))));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        found
     }
 
-    /// What is said of a fault; nothing where only an audit would tell of it.
-    pub fn fault(&self, reason: Reason, why: &str) -> Option<Fault> {
-        if self.binding.does("Deny") {
-            return Some(Fault { reason, ..self.refusal(why) });
-        }
-        let message = format!("Validation failed for {}: {why}", self.named());
-        self.binding.does("Warn").then_some(Fault { reason, message, is_refused: false })
+    /// What follows if the validation at `index` cannot say anything.
+    pub fn failed(&self, index: usize, why: &str) -> Vec<Finding> {
+        if self.policy.is_needed { self.fault(index, Reason::Invalid, why) } else { Vec::new() }
+    }
+
+    /// What its binding does about a fault.
+    fn fault(&self, index: usize, reason: Reason, why: &str) -> Vec<Finding> {
+        let Binding { name, actions, .. } = &*self.binding;
+        let finding = |action: &String| match &**action {
+            "Deny" => Finding::Refusal(Fault { reason, ..self.refusal(why) }),
+            "Warn" => Finding::Warning(format!("Validation failed for {}: {why}", self.named())),
+            _ => Finding::Failure(json!({"message": why, "policy": self.policy.name, "binding": name,
+                "expressionIndex": index, "validationActions": actions})),
+        };
+        actions.iter().map(finding).collect()
     }
 }
 
@@ -315,8 +343,7 @@ mod tests {
         let faults = |spec: Value, actions: Value| {
             let kind = api::catalog::core("pods").clone();
             let held = Held { policy: policy(spec), binding: bound(actions), kind };
-            let faults = held.faults(Facts::new([("object", &object), ("request", &request)]));
-            faults.into_iter().map(|fault| (fault.is_refused, fault.message)).collect::<Vec<_>>()
+            held.findings(Facts::new([("object", &object), ("request", &request)]))
         };
         let few = |more: Value| {
             let mut validation = json!({"expression": "object.spec.replicas <= variables.most"});
@@ -325,22 +352,27 @@ mod tests {
         };
         let denied = "ValidatingAdmissionPolicy 'few' with binding 'here' denied request: ";
         let deny = || json!(["Deny"]);
+        let refusal =
+            |why: &str| Finding::Refusal(Fault { reason: Reason::Invalid, message: format!("{denied}{why}") });
+        let annotation = |expression: &str| json!({"auditAnnotations": [{"key": "k", "valueExpression": expression}]});
         for (spec, actions, want) in [
-            (
-                few(json!({})),
-                deny(),
-                vec![(true, format!("{denied}failed expression: object.spec.replicas <= variables.most"))],
-            ),
-            (few(json!({"message": "too many"})), deny(), vec![(true, format!("{denied}too many"))]),
+            (few(json!({})), deny(), vec![refusal("failed expression: object.spec.replicas <= variables.most")]),
+            (few(json!({"message": "too many"})), deny(), vec![refusal("too many")]),
             (
                 few(json!({"messageExpression": "'not ' + string(object.spec.replicas)"})),
                 json!(["Warn"]),
-                vec![(
-                    false,
+                vec![Finding::Warning(
                     "Validation failed for ValidatingAdmissionPolicy 'few' with binding 'here': not 7".into(),
                 )],
             ),
-            (few(json!({})), json!(["Audit"]), vec![]),
+            (
+                few(json!({"message": "too many"})),
+                json!(["Audit"]),
+                vec![Finding::Failure(json!({"message": "too many", "policy": "few", "binding": "here",
+                    "expressionIndex": 0, "validationActions": ["Audit"]}))],
+            ),
+            (annotation("string(object.spec.replicas)"), deny(), vec![Finding::Annotation("few/k".into(), "7".into())]),
+            (annotation("null"), deny(), vec![]),
             (
                 json!({"matchConditions": [{"expression": "request.operation == 'UPDATE'"}], "validations": [{"expression": "false"}]}),
                 deny(),
@@ -355,5 +387,6 @@ mod tests {
             assert_eq!(faults(spec.clone(), actions), want, "{spec}");
         }
         assert_eq!(faults(json!({"validations": [{"expression": "object.spec.missing > 1"}]}), deny()).len(), 1);
+        assert!(matches!(faults(annotation("object.spec.missing"), deny())[..], [Finding::Refusal(_)]));
     }
 }

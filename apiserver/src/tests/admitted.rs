@@ -172,6 +172,44 @@ async fn policies_refuse_where_they_are_bound() {
 }
 
 #[tokio::test]
+async fn a_policy_that_would_run_for_ever_or_makes_another_object_is_named() {
+    let cluster = Cluster::start().await;
+    let rules = |resource: &str| json!({"resourceRules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": [resource]}]});
+    let endless = (0..9).fold("true".to_owned(), |inner, i| format!("[0,1,2,3,4,5,6,7,8,9].all(x{i}, {inner})"));
+    let moved = json!({"patchType": "JSONPatch",
+        "jsonPatch": {"expression": "[JSONPatch{op: 'replace', path: '/metadata/namespace', value: 'kube-system'}]"}});
+    for (plural, spec) in [
+        (
+            "validatingadmissionpolicies",
+            json!({"matchConstraints": rules("configmaps"), "validations": [{"expression": endless}]}),
+        ),
+        ("validatingadmissionpolicybindings", json!({"policyName": "bad", "validationActions": ["Deny"]})),
+        (
+            "mutatingadmissionpolicies",
+            json!({"matchConstraints": rules("pods"), "reinvocationPolicy": "Never", "mutations": [moved]}),
+        ),
+        ("mutatingadmissionpolicybindings", json!({"policyName": "bad"})),
+    ] {
+        let made = cluster
+            .call("POST", &format!("{GROUP}/{plural}"), json!({"metadata": {"name": "bad"}, "spec": spec}))
+            .await;
+        assert_eq!(made.code, 201, "{}", made.body);
+    }
+    for (uri, object, why) in [(MAPS, config_map("a", "1"), "cost limit"), (PODS, pod("p"), "metadata.namespace")] {
+        let refused = cluster.call("POST", uri, object).await;
+        let message = refused.body["message"].as_str().unwrap();
+        assert!(message.contains("AdmissionPolicy 'bad' with binding 'bad'") && message.contains(why), "{message}");
+    }
+    assert_eq!(
+        cluster
+            .call("POST", SERVICES, json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}}))
+            .await
+            .code,
+        201
+    );
+}
+
+#[tokio::test]
 async fn policies_change_what_is_written() {
     let cluster = Cluster::start().await;
     let rules =

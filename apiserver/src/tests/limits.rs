@@ -319,3 +319,12 @@ async fn a_stop_waits_for_whole_requests_only() {
     let ((), code) = tokio::time::timeout(PATIENCE, both).await.expect("the others are closed first");
     assert_eq!(code, 200);
 }
+
+#[tokio::test]
+async fn a_handshake_that_never_ends_is_ended() {
+    let cluster = Cluster::start().await;
+    let mut silent = tokio::net::TcpStream::connect(cluster.server.address()).await.unwrap();
+    silent.write_all(&[0x16, 3, 1]).await.unwrap();
+    let ended = tokio::time::timeout(3 * PATIENCE, silent.read(&mut [0])).await;
+    assert!(matches!(ended, Ok(Ok(0) | Err(_))), "{ended:?}");
+}

@@ -280,6 +280,14 @@ async fn logs_and_exec_come_from_the_node() {
     let mut client = https(&cluster, Some(&cluster.server.app.pki.node_client)).await;
     let refused = client.send_request(exec("evil")).await.unwrap();
     assert_eq!(refused.status(), 500, "no tunnel without the node's consent");
+    refused.into_body().collect().await.unwrap();
+    client.ready().await.unwrap();
+    let next = Request::get("/containerLogs/default/p/c").header("host", "h").body(Body::empty()).unwrap();
+    assert_eq!(
+        client.send_request(next).await.unwrap().status(),
+        404,
+        "this server answers the next one, not the node"
+    );
     let mut client = https(&cluster, Some(&cluster.server.app.pki.node_client)).await;
     let mut response = client.send_request(exec("c")).await.unwrap();
     assert_eq!(

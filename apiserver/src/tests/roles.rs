@@ -191,3 +191,68 @@ async fn nobody_gives_or_becomes_what_he_is_not() {
     assert_eq!(cluster.call("POST", &everywhere("clusterrolebindings"), bound).await.code, 201);
     assert_eq!(as_admin(robot).await.status(), 200);
 }
+
+impl Cluster {
+    /// Gives the account `robot` a rule in all namespaces.
+    async fn grant(&self, name: &str, rule: Value) {
+        let mut bound = binding(name, name, "robot");
+        bound["roleRef"]["kind"] = "ClusterRole".into();
+        for (plural, object) in [("clusterroles", role(name, json!([rule]))), ("clusterrolebindings", bound)] {
+            let made = self.call("POST", &format!("/apis/rbac.authorization.k8s.io/v1/{plural}"), object).await;
+            assert_eq!(made.code, 201, "{}", made.body);
+        }
+    }
+}
+
+fn rule(verb: &str, group: &str, resource: &str, names: &[&str]) -> Value {
+    json!({"verbs": [verb], "apiGroups": [group], "resources": [resource], "resourceNames": names})
+}
+
+#[tokio::test]
+async fn escalate_and_bind_are_the_exceptions() {
+    let (cluster, robot, rbac) = (Cluster::start().await, account("robot"), "rbac.authorization.k8s.io");
+    cluster.grant("create", rule("create", rbac, "*", &[])).await;
+    let secrets = role("secrets", json!([rule("get", "", "secrets", &[])]));
+    for (uri, object, exception) in [
+        (ROLES, secrets, rule("escalate", rbac, "roles", &[])),
+        (BINDINGS, binding("b", "secrets", "robot"), rule("bind", rbac, "roles", &["secrets"])),
+    ] {
+        assert_eq!(cluster.ask(&robot, "POST", uri, object.clone()).await.code, 403, "{exception}");
+        cluster.grant(exception["verbs"][0].as_str().unwrap(), exception.clone()).await;
+        assert_eq!(cluster.ask(&robot, "POST", uri, object).await.code, 201, "{exception}");
+    }
+}
+
+#[tokio::test]
+async fn impersonating_a_uid_and_extras_takes_rights_of_their_own() {
+    let (cluster, group) = (Cluster::start().await, "authentication.k8s.io");
+    let code = async || {
+        let request = Request::get("/version").header("impersonate-user", "eve").header("impersonate-uid", "7");
+        let request = request.header("impersonate-extra-scopes", "view").body(Body::empty()).unwrap();
+        cluster.send(account("robot"), request).await.status()
+    };
+    for (name, rule) in [
+        ("user", rule("impersonate", "", "users", &["eve"])),
+        ("uid", rule("impersonate", group, "uids", &["7"])),
+        ("extra", rule("impersonate", group, "userextras/scopes", &["view"])),
+    ] {
+        assert_eq!(code().await, 403, "without the right for the {name}");
+        cluster.grant(name, rule).await;
+    }
+    assert_eq!(code().await, 200);
+}
+
+#[tokio::test]
+async fn a_signers_trust_bundle_is_written_by_who_may_attest_for_it() {
+    let (cluster, robot, group) = (Cluster::start().await, account("robot"), "certificates.k8s.io");
+    cluster.grant("bundles", rule("create", group, "clustertrustbundles", &[])).await;
+    cluster.grant("attest", rule("attest", group, "signers", &["mine.org/*"])).await;
+    for (name, signer, code) in
+        [("a", "", 201), ("mine.org:s:a", "mine.org/s", 201), ("yours.org:s:a", "yours.org/s", 403)]
+    {
+        let spec = json!({"signerName": signer, "trustBundle": cluster.server.app.pki.ca_pem});
+        let bundle = json!({"metadata": {"name": name}, "spec": spec});
+        let made = cluster.ask(&robot, "POST", &format!("/apis/{group}/v1/clustertrustbundles"), bundle).await;
+        assert_eq!(made.code, code, "{}", made.body);
+    }
+}

@@ -4,6 +4,7 @@ use api::meta;
 
 use super::{
     encryption::{joined, start},
+    known::ask,
     *,
 };
 
@@ -152,6 +153,44 @@ async fn tokens_end_with_what_they_are_bound_to() {
     assert_eq!(ask(reference("ConfigMap", "x")).await.code, 400, "to nothing else");
     cluster.call("POST", PODS, pod("q")).await;
     assert_eq!(ask(reference("Pod", "q")).await.code, 400, "nor to another account's pod");
+}
+
+#[tokio::test]
+async fn a_token_holds_for_its_audience_and_until_it_expires() {
+    let cluster = Cluster::start().await;
+    let token = async |audiences: Value| {
+        let made =
+            cluster.call("POST", &format!("{ACCOUNTS}/default/token"), json!({"spec": {"audiences": audiences}})).await;
+        made.body["status"]["token"].as_str().unwrap().to_owned()
+    };
+    let (usual, vault) = (token(json!([])).await, token(json!(["vault"])).await);
+    assert_eq!((ask(&cluster, &usual, "/api").await.code, ask(&cluster, &vault, "/api").await.code), (200, 401));
+    for (token, holds) in [(&vault, true), (&usual, false)] {
+        let review = json!({"spec": {"token": token, "audiences": ["vault"]}});
+        let said = cluster.call("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review).await.body;
+        assert_eq!(said["status"]["authenticated"] == true, holds, "{said}");
+    }
+    // No token can be asked for that ends in less than ten minutes.
+    let mut claims: authenticate::Claims = serde_json::from_value(jwt::Jwt::read(&usual).unwrap().claims).unwrap();
+    for (end, code) in [(claims.exp, 200), (clock::seconds() - 1, 401)] {
+        claims.exp = end;
+        let token = authenticate::sign(&cluster.server.app.pki.service_accounts, &claims);
+        assert_eq!(ask(&cluster, &token, "/api").await.code, code);
+    }
+}
+
+#[tokio::test]
+async fn a_bootstrap_token_ends_with_its_secret() {
+    let (cluster, secrets) = (Cluster::start().await, "/api/v1/namespaces/kube-system/secrets");
+    let data =
+        json!({"token-id": "abcdef", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true"});
+    let secret = json!({"metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token", "stringData": data});
+    assert_eq!(cluster.call("POST", secrets, secret).await.code, 201);
+    let refused = ask(&cluster, "abcdef.0123456789abcdef", PODS).await;
+    assert!(refused.body["message"].as_str().unwrap().contains("User \"system:bootstrap:abcdef\" cannot list"));
+    assert_eq!(ask(&cluster, "abcdef.0123456789abcdee", PODS).await.code, 401);
+    assert_eq!(cluster.call("DELETE", &format!("{secrets}/bootstrap-token-abcdef"), json!({})).await.code, 200);
+    assert_eq!(ask(&cluster, "abcdef.0123456789abcdef", PODS).await.code, 401);
 }
 
 #[tokio::test]

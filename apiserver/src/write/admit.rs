@@ -24,13 +24,14 @@ use crate::{
     admission::{
         Phase, Request,
         hooks::{Hook, Said},
-        policies::{Fault, Held},
+        policies::{Fault, Finding, Held},
     },
     app::App,
-    convert, entropy, faces,
+    audit, clock, convert, entropy, faces,
     identity::{Identity, SERVER},
     options::DryRun,
     query::Query,
+    requests::Call,
     route::RequestInfo,
     webhook,
 };
@@ -235,14 +236,14 @@ async fn ask_to_change(app: &App, change: &mut Change<'_>, concerned: Concerned)
     // How often the object had been changed when each was asked last.
     let (mut changes, mut known) = (0, vec![0; asked.len()]);
     for is_again in [false, true] {
-        for (asked, known) in asked.iter().zip(&mut known) {
+        for (index, (asked, known)) in asked.iter().zip(&mut known).enumerate() {
             if is_again && (!asked.comes_again() || *known == changes) {
                 continue;
             }
             let (patched, warnings) = match asked {
                 Asked::Policy(held) => match policies::changed(app, held, &request, &seen).await? {
                     Ok(patched) => (patched, Vec::new()),
-                    Err(Fault { reason, message, .. }) => return Err(denied(change.kind, &name, reason, message)),
+                    Err(Fault { reason, message }) => return Err(denied(change.kind, &name, reason, message)),
                 },
                 Asked::Hook(hook, kind) => ask(app, phase, (hook, kind), &request, &seen).await?,
             };
@@ -250,6 +251,11 @@ async fn ask_to_change(app: &App, change: &mut Change<'_>, concerned: Concerned)
             if let Some(mut patched) = patched.filter(|patched| *patched != seen.object) {
                 let checked = seen.check(&request, &mut patched);
                 checked.map_err(|why| Status::internal(format!("{} may not change it so: {why}", asked.name())))?;
+                if let Asked::Hook(hook, _) = asked {
+                    let key =
+                        || format!("mutation.webhook.admission.k8s.io/round_{}_index_{index}", u8::from(is_again));
+                    audit::annotate(|| Some((key(), json!({"webhook": hook.name, "mutated": true}).to_string())));
+                }
                 seen.object = patched;
                 changes += 1;
             }
@@ -379,14 +385,24 @@ impl Concerned {
 
     /// Fails if one of them does refuse it, and gives what the others warn of.
     async fn ask(&self, app: &App, request: &Request<'_>, seen: &Seen) -> Result<Vec<String>, Status> {
-        let mut all = Vec::new();
+        let (mut all, mut failures, mut refusal) = (Vec::new(), Vec::new(), None);
+        // All have their say in the audit log, also after one has refused.
         for held in &self.policies {
-            for Fault { reason, message, is_refused } in policies::faults(app, held, request, seen).await? {
-                if is_refused {
-                    return Err(denied(&request.target.kind, request.name, reason, message));
+            for finding in policies::findings(app, held, request, seen).await? {
+                match finding {
+                    Finding::Refusal(fault) => refusal = refusal.or(Some(fault)),
+                    Finding::Warning(warning) => all.push(warning),
+                    Finding::Failure(failure) => failures.push(failure),
+                    Finding::Annotation(key, value) => audit::annotate(|| Some((key, value))),
                 }
-                all.push(message);
             }
+        }
+        if !failures.is_empty() {
+            let key = "validation.policy.admission.k8s.io/validation_failure";
+            audit::annotate(|| Some((key.to_owned(), Value::from(failures).to_string())));
+        }
+        if let Some(Fault { reason, message }) = refusal {
+            return Err(denied(&request.target.kind, request.name, reason, message));
         }
         let asked = self.hooks.iter().map(|(hook, kind)| ask(app, self.phase, (hook, kind), request, seen));
         for (_, warnings) in try_join_all(asked).await? {
@@ -439,12 +455,7 @@ async fn ask(
         hook.refuse_trial()?;
     }
     (told["object"], told["oldObject"]) = (object.clone(), old);
-    let answer = webhook::call(app, &hook.client, &hook.review(told), hook.patience).await;
-    let answer = answer.map_err(|why| format!("failed to call webhook: {why}"));
-    let understood = answer.and_then(|answer| {
-        let said = hook.understand(phase, &answer, &uid);
-        said.map_err(|why| format!("received invalid webhook response: {why}"))
-    });
+    let understood = call(app, (phase, hook), request, (told, &uid)).await;
     let (patch, warnings) = match understood {
         Ok(Said::Allowed(Some(patch), warnings)) => (patch, warnings),
         Ok(Said::Allowed(None, warnings)) => return Ok((None, warnings)),
@@ -461,4 +472,29 @@ async fn ask(
     let patched =
         patched.map_err(|error| Status::internal(format!("the patch of webhook {:?}: {error}", hook.name)))?;
     Ok((Some(seen.own_kind(app, request, kind, patched).await?), warnings))
+}
+
+/// Puts a review to a webhook, and notes for others how that went.
+async fn call(
+    app: &App,
+    (phase, hook): (Phase, &Hook),
+    request: &Request<'_>,
+    (told, uid): (Value, &str),
+) -> Result<Said, String> {
+    let begun = clock::instant();
+    let answer = webhook::call(app, &hook.client, &hook.review(told), hook.patience).await;
+    let understood = answer.map_err(|why| format!("failed to call webhook: {why}")).and_then(|answer| {
+        let said = hook.understand(phase, &answer, uid);
+        let said = said.map_err(|why| format!("received invalid webhook response: {why}"))?;
+        hook.annotations(&answer).for_each(|annotation| audit::annotate(|| Some(annotation)));
+        Ok(said)
+    });
+    let call = Call {
+        name: hook.name.clone(),
+        phase: if phase == Phase::Mutating { "admit" } else { "validating" },
+        operation: request.operation.to_owned(),
+        is_rejected: understood.as_ref().map_or(hook.is_needed, |said| matches!(said, Said::Denied(..))),
+    };
+    app.calls.count(call, clock::instant() - begun);
+    understood
 }

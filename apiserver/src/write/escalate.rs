@@ -26,7 +26,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
 
 /// Whether nothing has changed but what an object's end hangs on. A label is no such thing: by it a role may become a part of
 /// others.
-fn is_as_before(old: &Value, new: &Value) -> bool {
+pub fn is_as_before(old: &Value, new: &Value) -> bool {
     const OF_ITS_END: [&str; 5] = ["ownerReferences", "finalizers", "managedFields", "resourceVersion", "generation"];
     let rest = |object: &Value| {
         let mut object = object.clone();

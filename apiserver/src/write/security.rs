@@ -13,7 +13,7 @@ use api::{
 use serde_json::Value;
 
 use super::change::{Change, Wants};
-use crate::{app::App, keys, references, stored};
+use crate::{app::App, audit, keys, references, stored};
 
 /// Where the kinds of workloads have what their pods are made of.
 const TEMPLATES: [&str; 3] = ["/spec/template", "/spec/jobTemplate/spec/template", "/template"];
@@ -57,6 +57,10 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         let found: Vec<String> = standard.violations(pod).iter().map(Violation::to_string).collect();
         (!found.is_empty()).then(|| format!("{word} PodSecurity \"{standard}\": {}", found.join(", ")))
     };
+    let key = |name: &str| format!("pod-security.kubernetes.io/{name}");
+    let enforced = || Standard::of(&namespace, Mode::Enforce, &settings.pods.usual).to_string();
+    audit::annotate(|| is_pod.then(|| (key("enforce-policy"), enforced())));
+    audit::annotate(|| Some((key("audit-violations"), found(Mode::Audit, "would violate")?)));
     if let Some(why) = found(Mode::Enforce, "violates").filter(|_| is_pod) {
         return Err(Status::forbidden(change.kind, meta::name(&change.new), &why));
     }

@@ -1,4 +1,5 @@
-//! Certificates that people ask for: they are signed as soon as somebody who may has agreed.
+//! Who may speak for a signer. Certificates that people ask for are signed as soon as somebody who may has agreed, and a
+//! signer's trust bundles are written only by who may attest for it.
 
 use api::{
     field::{items, some_text, text},
@@ -10,7 +11,10 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
-use super::change::{Change, Wants};
+use super::{
+    change::{Change, Wants},
+    escalate::is_as_before,
+};
 use crate::{
     app::App,
     clock,
@@ -20,18 +24,23 @@ use crate::{
     rights::Asked,
 };
 
+const GROUP: &str = "certificates.k8s.io";
+const BUNDLE: &str = "ClusterTrustBundle";
+
 pub fn is_needed(change: &Change<'_>) -> bool {
-    change.kind.kind == "CertificateSigningRequest" && !matches!(change.write.wants, Wants::Delete(_))
+    let has_signer = ["CertificateSigningRequest", BUNDLE].contains(&&*change.kind.kind) && change.kind.group == GROUP;
+    has_signer && !matches!(change.write.wants, Wants::Delete(_))
 }
 
 pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let (kind, name) = (change.kind, meta::name(&change.new).to_owned());
         let signer = text(&change.new["spec"], "signerName").to_owned();
-        if change.is_new() {
-            return refuse_masters(kind, &name, &signer, &change.new);
-        }
         let verb = match change.write.target.does() {
+            // The garbage collector has to be able to let go of one.
+            _ if kind.kind == BUNDLE && (signer.is_empty() || is_as_before(&change.old, &change.new)) => return Ok(()),
+            _ if kind.kind == BUNDLE => "attest",
+            _ if change.is_new() => return refuse_masters(kind, &name, &signer, &change.new),
             Some(Does::Approve) => "approve",
             Some(Does::Status) if change.new["status"]["certificate"] != change.old["status"]["certificate"] => "sign",
             _ => return Ok(()),
@@ -39,13 +48,14 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
         let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
         let mut is_allowed = false;
         for about in [signer.as_str(), domain.as_str()] {
-            let (group, resource) = ("certificates.k8s.io", "signers");
+            let (group, resource) = (GROUP, "signers");
             let asked =
                 Asked::Resource { verb, group, version: "", resource, subresource: "", namespace: "", name: about };
             is_allowed |= may(app, &change.write.who, &asked).await?;
         }
         if !is_allowed {
-            let why = format!("user not permitted to {verb} requests with signerName {signer:?}");
+            let what = if verb == "attest" { "for" } else { "requests with" };
+            let why = format!("user not permitted to {verb} {what} signerName {signer:?}");
             return Err(Status::forbidden(kind, &name, &why));
         }
         if verb == "approve" {

@@ -22,7 +22,11 @@ pub const ALL: &[Check] = &[
         "files that start the control plane's parts are root's alone",
         Nothing(ONE_PROCESS),
     ),
-    row(&["1.1.9", "1.1.10"], "files of CNI are root's alone", Nothing("nodes make the pods' network without CNI")),
+    row(
+        &["1.1.9", "1.1.10"],
+        "files of CNI are root's alone",
+        Nothing("minik8s has none; those of --cni-conf are to be checked by hand"),
+    ),
     row(&["1.1.11", "1.1.12"], "nobody else enters the store's directory", Judge::Server(store)),
     row(&["1.1.13", "1.1.14"], "nobody else reads the administrator's kubeconfig", Judge::Server(kubeconfig)),
     row(

@@ -102,6 +102,9 @@ fn three_servers_are_one_cluster() -> Result<()> {
         for at in 0..3 {
             servers.all[at].ask_to_stop()?;
             servers.all[at].stopped()?;
+            // Nobody takes the cluster from the others while they lead it.
+            wait("another leader", seconds(20), || Ok((servers.leader()? != at).then_some(())))?;
+            refused("a recovery", &servers.all[at].recover()?, &["has a leader"])?;
             servers.spawn(at)?;
             servers.wait_members(3)?;
         }

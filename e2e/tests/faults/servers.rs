@@ -60,6 +60,12 @@ impl Server {
         Ok(command)
     }
 
+    /// Tries to make a cluster of one of it.
+    pub fn recover(&self) -> Result<Output> {
+        let mut command = self.host.command(binary()?.to_str().context("a path in UTF-8")?);
+        Ok(command.args(["server", "recover", "--force", "--data-dir"]).arg(self.data()).output()?)
+    }
+
     fn server(&self, more: &[&str]) -> Result<Command> {
         let mut command = self.command("server")?;
         command.env("MINIK8S_ADVERTISE_ADDRESS", &self.host.address).args(more);

@@ -49,6 +49,8 @@ fn a_node_has_what_is_its_own() -> Result<()> {
     let token = fs::read_to_string(cluster.path("m/token"))?.trim().to_owned();
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", cluster.agent_pid(0)?))?;
     ensure!(arguments.contains("--token") && !arguments.contains(&token), "{arguments}");
+    let ports = cluster.workers[0].host.command("ss").args(["-Hltn", "sport = :10255"]).output()?;
+    ensure!(ports.status.success() && ports.stdout.is_empty(), "a node has no port that answers without credentials");
     // Set-uid programs that containers write are out of reach of the node's users.
     for dir in ["a/agent/pods", "a/containers"] {
         let mode = fs::metadata(cluster.path(dir))?.permissions().mode();

@@ -10,11 +10,11 @@ use std::{
 };
 
 use api::health::{Measure, Page};
+use api::histogram::Histogram;
 use client::lock;
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
 use super::forward::Transport;
-use crate::histogram::Histogram;
 
 /// From an answer that is here to one of another server's that had to be asked twice.
 const TOOK: &[f64] = &[

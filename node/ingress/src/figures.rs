@@ -12,8 +12,8 @@ use std::{
 };
 
 use api::health::{Measure, Page};
+use api::histogram::Histogram;
 use client::{Key, lock};
-use netdata::histogram::Histogram;
 
 /// Bounds in seconds, those of ingress-nginx.
 const TOOK: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];

@@ -4,7 +4,7 @@ use api::{
     expression::{Facts, Rights},
     field::{some_text, text},
     selector::Selector,
-    status::{Reason, Status},
+    status::Status,
 };
 use serde_json::Value;
 
@@ -12,31 +12,28 @@ use super::{Seen, rights};
 use crate::{
     admission::{
         Request,
-        policies::{Fault, Held},
+        policies::{Fault, Finding, Held},
     },
     app::App,
     keys, stored,
 };
 
-/// What a policy has against a write.
-pub async fn faults(app: &App, held: &Held, request: &Request<'_>, seen: &Seen) -> Result<Vec<Fault>, Status> {
+/// What a policy finds in a write.
+pub async fn findings(app: &App, held: &Held, request: &Request<'_>, seen: &Seen) -> Result<Vec<Finding>, Status> {
     if !held.selects(seen.namespace.as_ref(), [&seen.object, &seen.old]) {
         return Ok(Vec::new());
     }
     let params = match params(app, held, &request.target.namespace)? {
         Ok(params) => params,
-        Err(why) => {
-            let fault = held.fault(Reason::Invalid, &why).filter(|_| held.is_needed());
-            return Ok(fault.into_iter().collect());
-        }
+        Err(why) => return Ok(held.failed(0, &why)),
     };
     let [object, old] = seen.as_kind(app, request, &held.kind).await?;
     let told = request.to_json("", &held.kind);
-    let faults = |rights: &Rights, resource: &Value| {
+    let findings = |rights: &Rights, resource: &Value| {
         let facts = |params| facts(seen, [&object, &old, &told, params]).with_rights(rights, resource);
-        params.iter().flat_map(|params| held.faults(facts(params))).collect()
+        params.iter().flat_map(|params| held.findings(facts(params))).collect()
     };
-    rights::settle(app, request, faults).await
+    rights::settle(app, request, findings).await
 }
 
 /// What a policy makes of the object, if it has something to say of it.

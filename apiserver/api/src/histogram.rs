@@ -1,9 +1,11 @@
 //! How long something takes, again and again, in the form of Prometheus' histograms.
 
-use std::{sync::Mutex, time::Duration};
+use std::{
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
-use api::health::{Labels, Measure, Page};
-use client::lock;
+use crate::health::{Labels, Measure, Page};
 
 #[derive(Debug)]
 pub struct Histogram {
@@ -26,7 +28,7 @@ impl Histogram {
 
     pub fn observe(&self, took: Duration) {
         let place = self.bounds.partition_point(|bound| *bound < took.as_secs_f64());
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.counts[place] += 1;
         seen.sum += took;
     }
@@ -38,7 +40,7 @@ impl Histogram {
 
     /// As one of several in a family that has been begun.
     pub fn numbers(&self, page: &mut Page, name: &str, labels: Labels<'_>) {
-        let seen = lock(&self.seen);
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let mut sum: u64 = 0;
         let bounds = self.bounds.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
         for (bound, count) in bounds.zip(&seen.counts) {
