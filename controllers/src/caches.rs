@@ -16,7 +16,7 @@ use k8s_openapi::api::{
     },
     discovery::v1::EndpointSlice,
     flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration},
-    networking::v1::{Ingress, IngressClass, NetworkPolicy, ServiceCIDR},
+    networking::v1::{IPAddress, Ingress, IngressClass, NetworkPolicy, ServiceCIDR},
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
     resource::v1::{DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice},
@@ -26,7 +26,7 @@ use k8s_openapi::api::{
 
 use crate::{
     definition::Definition,
-    endpoints,
+    endpoints, ip_address,
     plan::{ObjectRef, Resource},
     service_account,
 };
@@ -40,6 +40,7 @@ const BY_SELECTOR: &str = "selector";
 const BY_SERVICE: &str = "service";
 const BY_MIRRORED: &str = "mirrored";
 const BY_POOL: &str = "pool";
+const BY_ADDRESS: &str = "address";
 const BY_GROUP: &str = "group";
 
 #[derive(Clone)]
@@ -67,6 +68,7 @@ pub struct Caches {
     pub ingress_classes: Arc<Cache<IngressClass>>,
     pub network_policies: Arc<Cache<NetworkPolicy>>,
     pub service_ranges: Arc<Cache<ServiceCIDR>>,
+    pub addresses: Arc<Cache<IPAddress>>,
     pub services: Arc<Cache<Service>>,
     pub endpoints: Arc<Cache<Endpoints>>,
     pub slices: Arc<Cache<EndpointSlice>>,
@@ -144,6 +146,7 @@ impl Caches {
             ingress_classes: read.all(),
             network_policies: read.all(),
             service_ranges: read.all(),
+            addresses: read.all(),
             services: read.all(),
             endpoints: read.all(),
             slices: read.all(),
@@ -177,6 +180,7 @@ impl Caches {
         caches.device_claims.add_index(BY_OWNER, owner_term);
         caches.devices.add_index(BY_POOL, |slice| vec![pool_term(&slice.spec.driver, &slice.spec.pool.name)]);
         caches.services.add_index(BY_SELECTOR, selector_term);
+        caches.services.add_index(BY_ADDRESS, ip_address::names);
         caches.slices.add_index(BY_OWNER, owner_term);
         caches.slices.add_index(BY_SERVICE, |slice| slice_service(slice).map(|k| k.to_string()).into_iter().collect());
         caches.slices.add_index(BY_MIRRORED, |slice| mirrored(slice).map(|k| k.to_string()).into_iter().collect());
@@ -187,6 +191,11 @@ impl Caches {
     /// The definitions of kinds of an API group.
     pub fn definitions_in(&self, group: &str) -> Vec<Arc<Definition>> {
         self.definitions.by_index(BY_GROUP, group)
+    }
+
+    /// The service that has a cluster IP.
+    pub fn service_at(&self, address: &str) -> Option<Arc<Service>> {
+        self.services.by_index(BY_ADDRESS, address).pop()
     }
 
     pub fn quotas_in(&self, namespace: &str) -> Vec<Key> {

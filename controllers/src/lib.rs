@@ -7,7 +7,7 @@
 //! - [`claim`], [`pod`]: what several plans ask
 //! - the plans: [`replicaset`] (with [`ranking`]), [`deployment`], [`stateful_set`] and [`daemon_set`] (with [`history`]),
 //!   [`job`], [`cron_job`], [`storage`], [`attachment`], [`device_claim`], [`device_taint`], [`autoscaler`],
-//!   [`endpoints`], [`load_balancer`], [`network_policy`], [`ingress`], [`gateway`], [`node`], [`service_account`],
+//!   [`endpoints`], [`ip_address`], [`load_balancer`], [`network_policy`], [`ingress`], [`gateway`], [`node`], [`service_account`],
 //!   [`token_secret`], [`cluster_role`], [`namespace`], [`quota`], [`disruption`], [`definition`], [`migration`],
 //!   [`garbage`] (over the [`graph`] of owners), [`event_limit`]
 //! - the shell: [`loops`], [`runtime`] with its [`queue`], [`caches`], [`act`], [`events`]
@@ -43,6 +43,7 @@ pub mod gateway;
 pub mod graph;
 pub mod history;
 pub mod ingress;
+mod ip_address;
 pub mod job;
 pub mod load_balancer;
 mod migration;

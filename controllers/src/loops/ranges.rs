@@ -1,13 +1,15 @@
-//! Ranges that services have their addresses from.
+//! Ranges that services have their addresses from, and the addresses that they have.
 
 use std::sync::Arc;
 
 use client::Key;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Service;
 
 use super::begin::Begin;
 use crate::{
     caches::Caches,
+    ip_address,
     plan::Plan,
     queue::Turn,
     runtime::{Controller, Feeds},
@@ -17,7 +19,13 @@ use crate::{
 pub fn start(begin: &mut Begin<'_>) {
     let caches = begin.caches().clone();
     let feeds = Feeds::new().on(&caches.service_ranges, "the range changed", |change| vec![change.key.clone()]);
-    begin.run(Arc::new(Ranges { caches }), feeds);
+    begin.run(Arc::new(Ranges { caches: caches.clone() }), feeds);
+    let feeds = Feeds::new().on(&caches.addresses, "the address changed", |change| vec![change.key.clone()]).on(
+        &caches.services,
+        "its service changed",
+        |change| change.old.iter().chain(&change.new).flat_map(|service| addresses(service)).collect(),
+    );
+    begin.run(Arc::new(Addresses { caches }), feeds);
 }
 
 struct Ranges {
@@ -35,5 +43,28 @@ impl Controller for Ranges {
     async fn plan(&self, turn: &Turn, now: Timestamp) -> client::Result<Plan> {
         let range = self.caches.service_ranges.by_key(&turn.key);
         Ok(range.map_or_else(Plan::nothing, |range| service_range::plan(&range, now)))
+    }
+}
+
+struct Addresses {
+    caches: Caches,
+}
+
+fn addresses(service: &Service) -> Vec<Key> {
+    ip_address::names(service).iter().map(|name| Key::new("", name)).collect()
+}
+
+impl Controller for Addresses {
+    const NAME: &'static str = "ipallocator-repair-controller";
+    const WORKERS: usize = 4;
+
+    fn keys(&self) -> Vec<Key> {
+        let shown = self.caches.addresses.list().into_iter().map(|address| Key::of(&*address));
+        shown.chain(self.caches.services.list().iter().flat_map(|service| addresses(service))).collect()
+    }
+
+    async fn plan(&self, turn: &Turn, _now: Timestamp) -> client::Result<Plan> {
+        let (holder, shown) = (self.caches.service_at(&turn.key.name), self.caches.addresses.by_key(&turn.key));
+        Ok(ip_address::plan(&turn.key.name, holder.as_deref(), shown.as_deref()))
     }
 }

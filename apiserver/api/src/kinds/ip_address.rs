@@ -18,7 +18,6 @@ pub fn kind() -> Kind {
         columns: vec![Column::name(), Column::text("ParentRef", "Whose address it is.")],
         counted: &[],
         strategy: &IpAddresses,
-        idle: true,
         ..Kind::built_in("networking.k8s.io", "IPAddress", "ipaddresses")
     }
 }
