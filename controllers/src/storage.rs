@@ -168,7 +168,8 @@ fn find(input: &ClaimInput<'_>) -> Plan {
         })
     };
     let is_meant = |volume: &PersistentVolume| volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some());
-    let good = input.volumes.iter().filter(|volume| fits(volume, claim) && is_there(volume));
+    // One that is this claim's already is where it is, and pods follow it.
+    let good = input.volumes.iter().filter(|volume| fits(volume, claim) && (is_meant(volume) || is_there(volume)));
     // One that was made for this claim needs no node to be chosen.
     let good = good.filter(|volume| !waits || node.is_some() || is_meant(volume));
     if let Some(volume) = good.min_by_key(|volume| (!is_meant(volume), size(volume), object::name(&***volume))) {

@@ -18,7 +18,7 @@ use crate::{
 /// Beyond this many nodes on which room could be made, looking for a better one costs more than it gives.
 const ENOUGH: usize = 100;
 
-/// A node, and those who have to leave it.
+/// A node, and those who have to leave it: none where it is enough to wait for those who are leaving.
 #[derive(Debug)]
 pub struct Room {
     pub node: String,
@@ -40,7 +40,7 @@ type Cost = (usize, i32, i64, usize);
 pub fn make_room(snapshot: &mut Snapshot, pod: &PodInfo, budgets: &[Budget]) -> Option<Room> {
     let mut lesser: BTreeMap<usize, Vec<PodInfo>> = BTreeMap::new();
     for (slot, other) in snapshot.pods() {
-        if other.priority < pod.priority && !other.ending && snapshot.slots()[slot].facts.is_some() {
+        if other.priority < pod.priority && snapshot.slots()[slot].facts.is_some() {
             lesser.entry(slot).or_default().push(other.clone());
         }
     }
@@ -51,6 +51,8 @@ pub fn make_room(snapshot: &mut Snapshot, pod: &PodInfo, budgets: &[Budget]) -> 
         }
         let mut victims = Vec::new();
         let is_of_use = fits(snapshot, pod, slot);
+        // Those who are leaving make their room without being asked.
+        let leaving: Vec<PodInfo> = others.extract_if(.., |other| other.ending).collect();
         // Whoever can stay does: first those who are missed, then the more urgent.
         others.sort_by_key(|other| (Reverse(other.priority), other.key.clone()));
         let missed = missed(&others, budgets);
@@ -62,11 +64,11 @@ pub fn make_room(snapshot: &mut Snapshot, pod: &PodInfo, budgets: &[Budget]) -> 
                 victims.push(other.clone());
             }
         }
-        for victim in &victims {
-            snapshot.set_pod(victim.clone());
+        for gone in victims.iter().chain(&leaving) {
+            snapshot.set_pod(gone.clone());
         }
         let node = snapshot.slots()[slot].facts.as_ref().map(|facts| facts.name.clone());
-        let Some(node) = node.filter(|_| !victims.is_empty()) else { continue };
+        let Some(node) = node.filter(|_| is_of_use && victims.len() + leaving.len() > 0) else { continue };
         let cost = (
             victims.iter().filter(|victim| missed.contains(&victim.key)).count(),
             victims.iter().map(|victim| victim.priority).max().unwrap_or(i32::MIN),
@@ -161,5 +163,14 @@ mod tests {
         assert_eq!(look(&pod("p", "", 2, 600), nobody), "");
         assert_eq!(look(&pod("p", "", 1, 100), nobody), "", "nobody is less urgent");
         assert_eq!(look(&pod("p", "", 10, 2000), nobody), "", "no node is as large");
+
+        let mut snapshot = Snapshot::default();
+        snapshot.set_node(node("b"));
+        snapshot.set_pod(PodInfo { ending: true, ..pod("a-leaving", "b", 2, 500) });
+        snapshot.set_pod(pod("b-well", "b", 1, 500));
+        for (cpu, victims) in [(500, 0), (1000, 1)] {
+            let room = make_room(&mut snapshot, &pod("p", "", 10, cpu), &[]).expect("room");
+            assert_eq!((&*room.node, room.victims.len(), snapshot.pods().count()), ("b", victims, 2));
+        }
     }
 }

@@ -14,11 +14,11 @@ use client::{
     object,
     pod::Pod,
     pulse::{self, Gauge},
-    storage::{self, SELECTED_NODE, holder},
+    storage::{self, holder},
 };
 use futures_util::FutureExt;
 use k8s_openapi::api::{
-    core::v1::{Namespace, Node, PersistentVolumeClaim},
+    core::v1::{Namespace, Node},
     policy::v1::PodDisruptionBudget,
 };
 use serde_json::json;
@@ -382,7 +382,7 @@ impl Shell {
             return false;
         }
         self.nominated.remove(&pod.key);
-        let is_lesser = |(_, other): (usize, &PodInfo)| other.priority < pod.priority && !other.ending;
+        let is_lesser = |(_, other): (usize, &PodInfo)| other.priority < pod.priority;
         if !pod.preempts || self.caches.budgets.revision() == 0 || !self.snapshot.pods().any(is_lesser) {
             return false;
         }
@@ -402,19 +402,11 @@ impl Shell {
     fn select(&mut self, pod: PodInfo, node: String) {
         self.queue.park(&pod.key);
         let needs = pod.volumes.iter().flat_map(|needs| &needs.claims);
-        for (claim, _) in pod.claims.iter().zip(needs).filter(|(_, need)| matches!(need, Need::Open(_))) {
-            let (client, key) = (self.client.clone(), Key::new(&pod.key.namespace, claim));
-            let patch = json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
-            self.selections.spawn(async move {
-                let patched =
-                    client.patch::<PersistentVolumeClaim>(&key.namespace, &key.name, &Patch::Merge(patch)).await;
-                if let Err(error) = &patched {
-                    tracing::warn!(claim = %key, %error, "no node can be chosen for a claim: trying again");
-                    tokio::time::sleep(SELECT_AGAIN).await;
-                }
-                patched.is_ok()
-            });
-        }
+        let open = pod.claims.iter().zip(needs).filter_map(|(claim, need)| match need {
+            Need::Open(open) => Some((Key::new(&pod.key.namespace, claim), open.version.clone())),
+            Need::Bound(_) | Need::On(_) => None,
+        });
+        self.selections.spawn(selection::select(self.client.clone(), open.collect(), node.clone()));
         // Nobody else gets its place meanwhile.
         self.nominated.insert(pod.key.clone(), PodInfo { node: Some(node), ..pod });
     }
@@ -626,6 +618,8 @@ async fn evict(client: Client, reporter: Reporter, pod: PodInfo, (node, victims)
 fn now() -> Instant {
     Instant::now()
 }
+
+mod selection;
 
 #[cfg(test)]
 mod tests;

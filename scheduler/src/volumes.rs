@@ -47,6 +47,8 @@ pub enum Need {
 /// A claim that gets its volume where its pod runs: one that is there, or a new one.
 #[derive(Debug, PartialEq)]
 pub struct Open {
+    /// Of the claim as it was found open.
+    pub version: Option<String>,
     bytes: i64,
     /// Those that will do, the smallest first.
     volumes: Vec<Arc<PersistentVolume>>,
@@ -231,7 +233,7 @@ impl Volumes {
             other => !other.ends_with("/no-provisioner"),
         };
         let made = is_made.then(|| Made { room: self.room(&class), class });
-        Open { bytes: bytes(wanted), volumes, made }
+        Open { version: claim.metadata.resource_version.clone(), bytes: bytes(wanted), volumes, made }
     }
 
     fn room(&self, class: &StorageClass) -> Option<Vec<Room>> {
@@ -321,7 +323,12 @@ mod tests {
     }
 
     fn open(bytes: i64, volumes: &[&Arc<PersistentVolume>], made: Option<Made>) -> Need {
-        Need::Open(Open { bytes, volumes: volumes.iter().map(|volume| Arc::clone(volume)).collect(), made })
+        Need::Open(Open {
+            version: None,
+            bytes,
+            volumes: volumes.iter().map(|volume| Arc::clone(volume)).collect(),
+            made,
+        })
     }
 
     fn made(allowed: Value, room: Option<&[(&str, &str, Value)]>) -> Option<Made> {

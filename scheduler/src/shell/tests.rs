@@ -45,3 +45,26 @@ async fn why_a_pod_waits_is_told_anew_after_its_devices_failed_it() {
     shell.bound(Ok(Binding { pod: pod.clone(), result }));
     assert!(!shell.said.contains_key(&pod.key));
 }
+
+/// A server that keeps what it is sent, and never answers.
+struct Listener(std::sync::mpsc::Sender<http::Request<bytes::Bytes>>);
+
+impl Transport for Listener {
+    fn send(&self, request: http::Request<bytes::Bytes>) -> Answer {
+        self.0.send(request).expect("a test that listens");
+        Box::pin(std::future::pending())
+    }
+}
+
+#[tokio::test]
+async fn claims_get_their_node_one_by_one_and_only_as_they_were_seen() {
+    let (to, sent) = std::sync::mpsc::channel();
+    let claims = [("b", "8"), ("a", "7")].map(|(name, version)| (Key::new("d", name), Some(version.to_owned())));
+    assert_eq!(selection::select(Client::new(Listener(to)), claims.into(), "n".to_owned()).now_or_never(), None);
+    let read = |request: http::Request<bytes::Bytes>| {
+        (request.uri().path().to_owned(), serde_json::from_slice(request.body()).expect("a patch"))
+    };
+    let patch = json!({"metadata": {"resourceVersion": "7", "annotations": {storage::SELECTED_NODE: "n"}}});
+    let expected = ("/api/v1/namespaces/d/persistentvolumeclaims/a".to_owned(), patch);
+    assert_eq!(sent.try_iter().map(read).collect::<Vec<(String, serde_json::Value)>>(), [expected]);
+}
