@@ -334,7 +334,7 @@ impl Work<'_> {
         let replicas = i32::try_from(pods.len()).unwrap_or(i32::MAX);
         // All have come to the present template: from now on that is what they come from.
         let wanted = self.end() - self.start();
-        if self.partition().is_some() && [replicas, updated, ready] == [wanted; 3] {
+        if [replicas, updated, ready] == [wanted; 3] {
             (self.current, current) = (self.update.clone(), updated);
         }
         let some = |count: i32| (count != 0).then_some(count);

@@ -116,6 +116,7 @@ impl Worker {
         }
         self.world.containers.values_mut().for_each(|view| {
             broken(&mut view.start);
+            broken(&mut view.recheck);
             if let ImageStep::Pulling { before } = &view.image {
                 let tries = before.as_ref().map_or(0, |failure| failure.tries);
                 let message = "the pull broke down".to_owned();
@@ -172,6 +173,12 @@ impl Worker {
         now: Timestamp,
     ) {
         let view = self.world.view_mut(container);
+        if matches!(view.recheck, Step::Doing { .. }) {
+            view.recheck = Step::Done;
+            if result.is_err() {
+                return;
+            }
+        }
         let tries = view.image.failure().map_or(0, |failure| failure.tries);
         view.image = match result {
             Ok(image) => ImageStep::Present { reference: image.repo_digest(), id: image.id },
@@ -261,7 +268,6 @@ impl Worker {
                 RunState::Exited(exit) => {
                     view.now = ContainerNow::Exited(exit_seen(&state, exit, message));
                     view.stopping = None;
-                    view.kill = None;
                     if view.start != (Step::Doing { tries: view.start.tries() }) {
                         view.start = Step::Done;
                     }

@@ -12,7 +12,7 @@ use super::{
     resize::{self, Change},
     world::{
         ContainerNow, ContainerView, Desired, ImageStep, Member, Phase, Role, Step, StopStage, Terminal, World,
-        init_done, restarts, restarts_all, shape, started,
+        init_done, restarts_all, shape, started,
     },
 };
 use crate::probe::ProbeKind;
@@ -225,7 +225,7 @@ fn end(pod: &Pod, world: &World, now: Timestamp, plan: &mut Plan) -> Option<Term
     let members = shape(pod);
     let over = |member: &&Member<'_>| {
         let view = world.view(member.name());
-        view.exit().filter(|exit| !view.renews && !restarts(pod, **member, exit.code)).cloned()
+        view.exit().filter(|exit| !view.renews && !view.restarts(pod, **member, exit)).cloned()
     };
     let failed = Terminal { phase: Phase::Failed, reason: None, message: None };
     let init_failed = members.iter().filter(|m| m.role == Role::Init).filter_map(|m| over(&m)).any(|e| e.code != 0);
@@ -256,12 +256,24 @@ fn run(pod: &Pod, world: &World, now: Timestamp, plan: &mut Plan) {
     for member in shape(pod).into_iter().filter(|member| !again || member.role == Role::Ephemeral) {
         // Init containers stand one before the other; a sidecar that has died is restarted although later ones wait.
         let view = world.view(member.name());
-        let done = init_done(member, &view);
+        let done = init_done(member, &view) && !holds_up(member, &view);
         if open || member.role == Role::Ephemeral || !matches!(view.now, ContainerNow::Absent) {
             advance(pod, world, member, &view, now, plan);
         }
         open &= done;
     }
+}
+
+/// Whether those after a container wait for its post-start hook, by which proxies of meshes keep an application back until
+/// they are ready. One that cannot begin holds up nobody.
+fn holds_up(member: Member<'_>, view: &ContainerView) -> bool {
+    let has_hook = member.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
+    let is_coming = match view.start {
+        Step::Idle => view.image.failure().is_none() && view.exit().is_none(),
+        Step::Doing { .. } => true,
+        Step::Done | Step::Failed(_) => false,
+    };
+    member.role == Role::Main && has_hook && is_coming
 }
 
 /// Ends what still runs, at once and without hooks, as everything is about to begin again; who only came to look stays.
@@ -321,7 +333,7 @@ fn advance(pod: &Pod, world: &World, member: Member<'_>, view: &ContainerView, n
         ContainerNow::Absent => launch(world, member, view, view.attempt, now, plan),
         ContainerNow::Exited(exit) if view.renews => launch(world, member, view, exit.attempt + 1, now, plan),
         ContainerNow::Exited(exit) => {
-            if restarts(pod, member, exit.code) && !backs_off(pod, member, view, now, plan) {
+            if view.restarts(pod, member, exit) && !backs_off(pod, member, view, now, plan) {
                 launch(world, member, view, exit.attempt + 1, now, plan);
             }
         }
@@ -338,10 +350,14 @@ pub fn title(pod: &Pod) -> String {
 /// Starts a container when its image, the sandbox and the volumes are there; asks for the image meanwhile.
 fn launch(world: &World, member: Member<'_>, view: &ContainerView, attempt: u32, now: Timestamp, plan: &mut Plan) {
     let container = member.name().to_owned();
-    // An image that a former attempt ran is not pulled again, unless the spec names another one: a container must be
-    // able to restart while the registry is out of reach.
     let stale = view.image_name.is_some() && view.image_name != member.spec.image;
+    // A tag may have moved since the former attempt. If the registry is out of reach, the image of that one will do.
+    let may_have_moved = member.spec.image_pull_policy.as_deref() == Some("Always") && view.exit().is_some();
     match &view.image {
+        ImageStep::Present { .. } if matches!(view.recheck, Step::Doing { .. }) => return,
+        ImageStep::Present { .. } if may_have_moved && view.recheck == Step::Idle => {
+            return plan.actions.push(Action::PullImage { container });
+        }
         ImageStep::Present { .. } if !stale => {}
         ImageStep::Present { .. } | ImageStep::Unknown => return plan.actions.push(Action::PullImage { container }),
         ImageStep::Pulling { .. } => return,
@@ -376,7 +392,7 @@ fn launch(world: &World, member: Member<'_>, view: &ContainerView, attempt: u32,
 /// Brings one running container closer to its end.
 fn stop_one(member: Member<'_>, view: &ContainerView, now: Timestamp, deadline: Timestamp, why: &str, plan: &mut Plan) {
     let container = member.name().to_owned();
-    let hook = member.spec.lifecycle.as_ref().and_then(|l| l.pre_stop.as_ref()).is_some();
+    let hook = has_pre_stop(member);
     let Some(stopping) = &view.stopping else {
         plan.actions.push(Action::Record { container: Some(container.clone()), note: Note::normal("Killing", why) });
         plan.actions.push(if deadline <= now {
@@ -403,7 +419,12 @@ fn stop_one(member: Member<'_>, view: &ContainerView, now: Timestamp, deadline: 
     }
 }
 
-/// Stops every container, main ones first, then sidecars from the last to the first; then tears the sandbox down.
+fn has_pre_stop(member: Member<'_>) -> bool {
+    member.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.pre_stop.is_some())
+}
+
+/// Stops every container, main ones first, then sidecars from the last to the first; then tears the sandbox down. Only
+/// signals have that order: all pre-stop hooks begin at once, as a sidecar's may be what ends the others.
 fn stop_all(pod: &Pod, world: &World, now: Timestamp, deadline: Timestamp, plan: &mut Plan) {
     let members = shape(pod);
     let running = |member: &&Member<'_>| world.view(member.name()).running();
@@ -412,14 +433,16 @@ fn stop_all(pod: &Pod, world: &World, now: Timestamp, deadline: Timestamp, plan:
         stop_one(*member, &world.view(member.name()), now, deadline, &why, plan);
     };
     let others: Vec<_> = members.iter().filter(|m| m.role != Role::Sidecar).filter(running).collect();
+    let mut sidecars = members.iter().rev().filter(|m| m.role == Role::Sidecar).filter(running);
     if others.is_empty() {
         let ends = members.iter().filter_map(|m| Some(world.view(m.name()).exit()?.finished_at));
         let least = ends.max().map_or(deadline, |last| last.min(now) + AT_LEAST);
-        let last = members.iter().rev().filter(|m| m.role == Role::Sidecar).find(running);
-        last.into_iter().for_each(|member| go(member, deadline.max(least)));
+        sidecars.next().into_iter().for_each(|member| go(member, deadline.max(least)));
     } else {
         others.into_iter().for_each(|member| go(member, deadline));
     }
+    let is_unwarned = |member: &&Member<'_>| has_pre_stop(**member) && world.view(member.name()).stopping.is_none();
+    sidecars.filter(is_unwarned).filter(|_| now < deadline).for_each(|member| go(member, deadline));
     // What is being created is waited for, so that it can be removed whole: its outcome wakes the worker.
     let busy = |step: &Step| matches!(step, Step::Doing { .. });
     if world.anything_alive() || busy(&world.sandbox) || busy(&world.volumes) {

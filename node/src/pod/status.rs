@@ -15,7 +15,7 @@ use super::{
     resize::{FAILED, RESIZING, granted, in_force, is_under_way},
     world::{
         ContainerNow, ContainerView, Desired, Exit, ImageStep, Member, Phase, RESTART_ALL, Role, Step, World,
-        init_done, ready, restarts, shape, started,
+        init_done, ready, shape, started,
     },
 };
 use crate::{image::Reference, pod_object::is_over};
@@ -153,7 +153,7 @@ fn container(pod: &Pod, world: &World, members: &[Member<'_>], member: Member<'_
             None => waiting(world, members, &view),
         },
         ContainerNow::Exited(exit) => {
-            let again = restarts(pod, member, exit.code) && world.desired == Desired::Run && world.terminal.is_none();
+            let again = view.restarts(pod, member, exit) && world.desired == Desired::Run && world.terminal.is_none();
             match view.backoff.until(exit.finished_at).filter(|until| again && *until > now) {
                 Some(_) => {
                     last = Some(exit.clone());

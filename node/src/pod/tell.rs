@@ -15,7 +15,7 @@ use super::{
     resize::{self, RESIZING},
     status::status,
     worker::Worker,
-    world::{Desired, Member, Phase, Role, World, restarts, shape},
+    world::{Desired, Member, Phase, Role, World, shape},
 };
 use crate::{context::Context, pod_object::is_ready};
 
@@ -173,7 +173,7 @@ fn is_restarting(pod: &Pod, world: &World, now: Timestamp) -> bool {
         // One that has ended before, and does not show that end any more, is being made again.
         view.exit().map_or(view.last.is_some(), |exit| {
             let until = view.backoff.until(exit.finished_at);
-            view.renews || restarts(pod, member, exit.code) && until.is_none_or(|until| until <= now)
+            view.renews || view.restarts(pod, member, exit) && until.is_none_or(|until| until <= now)
         })
     };
     let mut still = lasting().filter(|member| !world.view(member.name()).running()).peekable();

@@ -22,6 +22,8 @@ pub const RESTART_DELAY_MAX: SignedDuration = SignedDuration::from_secs(300);
 pub const RESTART_FORGIVEN: SignedDuration = SignedDuration::from_secs(600);
 /// What a rule says after whose container all of the pod's begin again.
 pub const RESTART_ALL: &str = "RestartAllContainers";
+/// Stands for the exit code of a failure that has none of its own.
+const UNWELL: i32 = -1;
 /// First delay before another attempt at a step (volumes, sandbox, creation) that failed; it doubles.
 const STEP_DELAY: SignedDuration = SignedDuration::from_millis(500);
 /// The same for pulling an image: registries dislike haste.
@@ -229,11 +231,14 @@ pub struct ContainerView {
     pub image: ImageStep,
     /// `image` of the spec that `image` stands for, and that the current attempt was started from.
     pub image_name: Option<String>,
+    /// Whether the registry has been asked anew about an image that is there, before the next attempt.
+    pub recheck: Step,
     /// Creation, start and post-start hook of the current attempt.
     pub start: Step,
     pub backoff: Backoff,
     pub stopping: Option<Stopping>,
     pub probes: ProbeView,
+    /// It stays when the attempt has ended, until the next one begins.
     pub kill: Option<KillWish>,
     /// It is ended so that it begins anew as its spec has it now: at once, and however it ends.
     pub renews: bool,
@@ -251,6 +256,11 @@ impl ContainerView {
             ContainerNow::Exited(exit) => Some(exit),
             ContainerNow::Absent | ContainerNow::Running { .. } => None,
         }
+    }
+
+    /// Whether it is started again after this end. One that was ended for being unwell has failed, however politely it left.
+    pub fn restarts(&self, pod: &Pod, member: Member<'_>, exit: &Exit) -> bool {
+        restarts(pod, member, if exit.code == 0 && self.kill.is_some() { UNWELL } else { exit.code })
     }
 
     /// Something of it may be alive: a process, or a creation under way.
@@ -276,7 +286,7 @@ impl ContainerView {
             ContainerNow::Exited(exit) => Some(exit),
         };
         let is_over = |exit: &Exit| match member.role {
-            Role::Main => !restarts(pod, member, exit.code),
+            Role::Main => !self.restarts(pod, member, exit),
             // Those that went well prepare the new sandbox, too.
             Role::Init => exit.code != 0 && !restarts(pod, member, exit.code),
             Role::Sidecar | Role::Ephemeral => false,
@@ -477,9 +487,12 @@ impl World {
             Action::PullImage { container } => {
                 let name = image_of(pod, container);
                 let view = self.view_mut(container);
+                if matches!(view.image, ImageStep::Present { .. }) && view.image_name == name {
+                    return view.recheck.begin();
+                }
                 // Another image has not failed yet.
                 let before = view.image.failure().filter(|_| view.image_name == name).cloned();
-                view.image = ImageStep::Pulling { before };
+                (view.image, view.recheck) = (ImageStep::Pulling { before }, Step::Done);
                 view.image_name = name;
             }
             Action::StartContainer { container, attempt } => {
@@ -496,7 +509,7 @@ impl World {
                     view.last = Some(exit);
                     view.start = Step::Idle;
                 }
-                view.attempt = *attempt;
+                (view.attempt, view.recheck) = (*attempt, Step::Idle);
                 view.image_name = name;
                 view.stopping = None;
                 view.kill = None;
@@ -578,7 +591,7 @@ pub fn restarts_all(member: Member<'_>, view: &ContainerView) -> bool {
 }
 
 /// Whether a container that exited with `code` is to be started again.
-pub fn restarts(pod: &Pod, member: Member<'_>, code: i32) -> bool {
+fn restarts(pod: &Pod, member: Member<'_>, code: i32) -> bool {
     let of_pod = pod.spec.as_ref().and_then(|s| s.restart_policy.as_deref()).unwrap_or("Always");
     // All that a rule can say is that the container runs again, alone or with the others.
     let has_rule = rule(member, code).is_some();
