@@ -131,11 +131,11 @@ fn frontends(
     }
 
     let external_local = spec.external_traffic_policy.as_deref() == Some("Local");
-    let sources = source_ranges(spec, family);
+    let sources = source_ranges(service, family);
     let outside_ips = external_ips(spec, family).into_iter().map(|ip| (ip, &[][..]));
     let ingress_ips = ingress_ips(service, family).into_iter().map(|ip| (ip, &sources[..]));
     // Who names callers of the other family alone lets in nobody of this one.
-    let names_others = sources.is_empty() && !source_ranges(spec, family.other()).is_empty();
+    let names_others = sources.is_empty() && !source_ranges(service, family.other()).is_empty();
     let ingress_ips = ingress_ips.filter(|_| !names_others);
     for (ip, sources) in outside_ips.chain(ingress_ips) {
         all.push((at(Face::Vip, ip, number), load(&chosen.anywhere, sources)));
@@ -200,8 +200,12 @@ fn ingress_ips(service: &Service, family: Family) -> BTreeSet<IpAddr> {
     addresses(ours.filter_map(|ingress| ingress.ip.as_ref()), family)
 }
 
-fn source_ranges(spec: &ServiceSpec, family: Family) -> Vec<Cidr> {
-    let ranges = spec.load_balancer_source_ranges.iter().flatten();
+fn source_ranges(service: &Service, family: Family) -> Vec<Cidr> {
+    let given = service.spec.as_ref().and_then(|spec| spec.load_balancer_source_ranges.as_deref()).unwrap_or_default();
+    // Manifests from before there was the field say it so.
+    let annotated = client::object::annotation(service, "service.beta.kubernetes.io/load-balancer-source-ranges");
+    let annotated = annotated.filter(|_| given.is_empty()).into_iter().flat_map(|list| list.split(','));
+    let ranges = given.iter().map(String::as_str).chain(annotated);
     let parsed = ranges.filter_map(|range| range.trim().parse().ok());
     let parsed: BTreeSet<Cidr> = parsed.filter(|range: &Cidr| range.family() == family).collect();
     // nft refuses overlapping intervals in one set, so a range within another is left out.

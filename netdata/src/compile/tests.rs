@@ -268,3 +268,13 @@ fn each_family_is_compiled_for_itself() {
     assert_eq!(shown(&v6, both), of_v6);
     assert_eq!(shown(&v6, json!(["10.96.1.1"])), [""; 0], "it has no address of that family");
 }
+
+#[test]
+fn source_ranges_of_the_annotation_count_where_the_field_has_none() {
+    let annotations = json!({"service.beta.kubernetes.io/load-balancer-source-ranges": "10.0.0.0/8, 192.0.2.0/24"});
+    for (field, expected) in [(json!([]), "10.0.0.0/8 192.0.2.0/24"), (json!(["10.1.0.0/16"]), "10.1.0.0/16")] {
+        let service = json!({"metadata": {"annotations": annotations}, "spec": {"loadBalancerSourceRanges": field}});
+        let ranges = source_ranges(&serde_json::from_value(service).unwrap(), Family::V4);
+        assert_eq!(ranges.iter().map(Cidr::to_string).collect::<Vec<_>>().join(" "), expected);
+    }
+}

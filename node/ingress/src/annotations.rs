@@ -63,6 +63,9 @@ mod tests {
         let (mut parts, ()) = Request::new(()).into_parts();
         filters(&wishes("upstream-vhost", "b.org"), "/").change(&mut parts, &Path::Prefix("/".to_owned()));
         assert_eq!(parts.headers[header::HOST], "b.org");
+        parts.uri = "/x?q=1".parse().expect("a path");
+        filters(&wishes("rewrite-target", "/i.php?p=1"), "/").change(&mut parts, &Path::Prefix("/".to_owned()));
+        assert_eq!(parts.uri, "/i.php?p=1&q=1");
         let origin = "https://c.org".parse().expect("an origin");
         filters(&wishes("enable-cors", "true"), "/").finish(Some(&origin), &mut parts.headers);
         let said = ["origin", "credentials"].map(|name| parts.headers.get(format!("access-control-allow-{name}")));

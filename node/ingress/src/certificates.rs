@@ -92,7 +92,16 @@ fn read(secret: &Secret) -> Result<CertifiedKey, String> {
 
 fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey, String> {
     let provider = CryptoProvider::get_default().ok_or("there is no cryptography")?;
-    CertifiedKey::from_der(chain, key, provider).map_err(|error| error.to_string())
+    let key = provider.key_provider.load_private_key(key);
+    let key =
+        key.map_err(|_| "tls.key is none of RSA with 2048 bits or more, ECDSA with P-256 or P-384, and Ed25519")?;
+    // rustls would compare them itself, but reads no certificates of version 1, which `openssl x509 -req` makes.
+    let own = chain.first().ok_or("tls.crt has no certificate")?;
+    let (_, own) = x509_parser::parse_x509_certificate(own).map_err(|error| format!("tls.crt: {error}"))?;
+    if key.public_key().is_some_and(|public| *public != *own.public_key().raw) {
+        return Err("tls.key is not the key of the first certificate in tls.crt".to_owned());
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 impl ResolvesServerCert for Shown {
@@ -102,5 +111,27 @@ impl ResolvesServerCert for Shown {
         let listener = known.table.doors.get(&self.port).and_then(|door| door.listener(&host));
         let secret = listener.and_then(|listener| listener.certificate(&host));
         secret.and_then(|secret| known.keys.get(secret)).or(self.certificates.other.as_ref()).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_of_any_version_is_shown_with_its_own_key() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.org".to_owned()]).expect("made"));
+        let mut first = own.cert.der().to_vec();
+        let version = first.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).expect("version 3");
+        first[version + 4] = 0;
+        for (certificate, key, expected) in [
+            (own.cert.der().clone(), &own, Ok(())),
+            (first.into(), &own, Ok(())),
+            (own.cert.der().clone(), &other, Err("tls.key is not the key of the first certificate in tls.crt".into())),
+        ] {
+            let key = PrivatePkcs8KeyDer::from(key.signing_key.serialize_der()).into();
+            assert_eq!(certified(vec![certificate], key).map(drop), expected);
+        }
     }
 }

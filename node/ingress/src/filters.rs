@@ -154,8 +154,10 @@ impl Filters {
             parts.headers.insert(header::HOST, host.clone());
         }
         if let Some(path) = &self.path {
-            let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-            let new = format!("{}{query}", path.put_on(parts.uri.path(), matched));
+            let mut new = path.put_on(parts.uri.path(), matched).to_string();
+            if let Some(query) = parts.uri.query() {
+                new = format!("{new}{}{query}", if new.contains('?') { '&' } else { '?' });
+            }
             parts.uri = new.parse().unwrap_or_else(|_| parts.uri.clone());
         }
     }

@@ -27,6 +27,9 @@ pub fn add(table: &mut Table, ingresses: &[Arc<Ingress>], classes: &[Arc<Ingress
     let mut rest = Vec::new();
     for ingress in ours {
         let (wishes, Some(spec)) = (Annotations::of(ingress), &ingress.spec) else { continue };
+        if wishes.is_canary() {
+            continue;
+        }
         let namespace = object::namespace(&**ingress);
         let any = Host { ingress, wishes: &wishes, name: "", is_for_tls: false };
         rest.extend(spec.default_backend.as_ref().and_then(|backend| any.to("", backend)));
@@ -344,6 +347,16 @@ mod tests {
     }
 
     /// The cases of <https://github.com/kubernetes-sigs/ingress-controller-conformance>.
+    #[test]
+    fn a_canary_takes_nothing_from_the_ingress_that_it_stands_beside() {
+        let to = |service| json!({"rules": [rule("a.org", &[("/", "Prefix", service)])]});
+        let mut canary = Ingress::clone(&ingress("canary", 30, to("new")));
+        canary.metadata.annotations = from_value(json!({"nginx.ingress.kubernetes.io/canary": "true"})).expect("a map");
+        let mut table = Table::default();
+        add(&mut table, &[Arc::new(canary), ingress("main", 31, to("old"))], &[]);
+        assert_eq!(led(&table.sorted(), 80, "a.org", "/"), Some("old"));
+    }
+
     #[test]
     fn requests_are_led_as_kubernetes_asks_of_all_who_lead_them() {
         let paths = json!({"rules": [

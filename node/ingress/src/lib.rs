@@ -157,6 +157,10 @@ async fn serve(
         wrong.extend(pulse.while_waiting(served.services.prepare(client, &table, is_time)).await);
         for (what, error) in wrong.iter().filter(|(what, error)| told.get(*what) != Some(*error)) {
             tracing::warn!(what, error, "its certificate cannot be used: TLS that needs it does not work");
+            (settings.tell)(Note::warning(
+                "InvalidCertificate",
+                format!("TLS that needs {what} does not work: {error}"),
+            ));
         }
         told = wrong;
         *served.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&table);

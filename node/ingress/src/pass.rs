@@ -448,6 +448,13 @@ fn prepare(headers: &mut HeaderMap, host: HeaderValue, caller: &Caller) {
             headers.insert(header::TE, HeaderValue::from_static("trailers"));
         }
     }
+    // HTTP/2 may have each cookie in a line of its own, and HTTP/1.1 may not: RFC 9113, 8.2.3.
+    if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
+        let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
+            headers.insert(header::COOKIE, joined);
+        }
+    }
     // Whoever is asked believes this one and nobody before it.
     remove(headers, &CLAIMS);
     let (scheme, port) = if caller.is_secure { ("https", "443") } else { ("http", "80") };
@@ -480,6 +487,7 @@ mod tests {
         for (sent, wanted) in [
             ("te: trailers, transfer-encoding: chunked, x-real-ip: 1.1.1.1", "te: trailers"),
             ("x-forwarded-for: 1.1.1.1, x-forwarded-proto: http", ""),
+            ("cookie: a=1, cookie: b=2", "cookie: a=1; b=2"),
             ("connection: upgrade, upgrade: websocket", "connection: upgrade, upgrade: websocket"),
             ("connection: upgrade, upgrade: x, upgrade: H2C, http2-settings: A", "http2-settings: A"),
             ("connection: Keep-Alive,a, keep-alive: 5, a: 1, b: 2", "b: 2"),

@@ -31,6 +31,8 @@ pub type Refusal = (StatusCode, &'static str);
 
 pub const NOWHERE: Refusal =
     (StatusCode::INTERNAL_SERVER_ERROR, "the route names a service or a port that is not there, or may not\n");
+const EXTERNAL: Refusal =
+    (StatusCode::SERVICE_UNAVAILABLE, "nodes look up no ExternalName: give the service an EndpointSlice instead\n");
 pub const SILENT: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "the service does not answer\n");
 
 /// One place at which a service answers.
@@ -96,6 +98,9 @@ impl Services {
     pub fn find(&self, table: &Table, to: &Target, wanted: Option<u64>) -> Result<Place, Refusal> {
         let service = self.services.by_key(&to.service).ok_or(NOWHERE)?;
         let spec = service.spec.as_ref().ok_or(NOWHERE)?;
+        if spec.type_.as_deref() == Some("ExternalName") {
+            return Err(EXTERNAL);
+        }
         let is_meant = |port: &&ServicePort| match &to.port {
             Port::Number(number) => port.port == *number,
             Port::Name(name) => port.name.as_ref() == Some(name),

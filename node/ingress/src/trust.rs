@@ -112,6 +112,10 @@ impl ServerCertVerifier for Verifier {
         shown: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        // Where anybody's certificate will do, it proves nothing that its key is his. And it need not be readable.
+        if self.roots.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         verify_tls12_signature(message, shown, signed, &self.algorithms)
     }
 
@@ -121,11 +125,15 @@ impl ServerCertVerifier for Verifier {
         shown: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if self.roots.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         verify_tls13_signature(message, shown, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        let unchecked = self.roots.is_none().then_some(SignatureScheme::ECDSA_NISTP521_SHA512);
+        self.algorithms.supported_schemes().into_iter().chain(unchecked).collect()
     }
 }
 

@@ -35,6 +35,7 @@ const CORS_METHODS: &str = "GET,PUT,POST,DELETE,PATCH,OPTIONS";
 const CORS_HEADERS: &str =
     "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE: u32 = 1_728_000;
+const CANARY: &str = "canary";
 const COOKIE: &str = "INGRESSCOOKIE";
 
 /// What an ingress wants beyond its paths. One that is wrong counts as not given, and stands in `wrong`.
@@ -161,7 +162,7 @@ impl Annotations {
         let permanent = reader.read("permanent-redirect", |text| redirect(text, 301));
         Annotations {
             use_regex: reader.is("use-regex"),
-            rewrite_target: reader.read("rewrite-target", |text| Ok(text.to_owned())),
+            rewrite_target: reader.read("rewrite-target", new_path),
             upstream_vhost: reader.read("upstream-vhost", host),
             ssl_redirect: reader.is("ssl-redirect"),
             force_ssl_redirect: reader.is("force-ssl-redirect"),
@@ -198,6 +199,11 @@ impl Annotations {
     pub fn is_refused(&self) -> bool {
         self.wrong.iter().any(Wrong::refuses)
     }
+
+    /// It is meant to have a share of another's requests. Taken for an ingress like others, it might get them all.
+    pub fn is_canary(&self) -> bool {
+        self.wrong.iter().any(|wrong| wrong.name == CANARY)
+    }
 }
 
 impl Sources {
@@ -218,6 +224,7 @@ impl fmt::Display for Wrong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let follows = match self.name {
             _ if self.refuses() => "All its requests are refused",
+            CANARY => "It gets no requests",
             name if ALLOWLISTS.contains(&name) => "Only the ranges that can be read are let in",
             name if name.starts_with("cors-allow-") => "It allows nothing",
             _ => "It is ignored",
@@ -259,6 +266,7 @@ impl Reader<'_> {
         for name in ["auth-type", "auth-tls-secret"] {
             self.read::<()>(name, |_| Err("is not supported"));
         }
+        self.read(CANARY, |text| must(boolean(text) != Ok(true), "is not supported: an HTTPRoute has weights"));
         self.read("proxy-ssl-verify", |text| must(text == "off", "is not supported: use a BackendTLSPolicy"));
     }
 
@@ -311,6 +319,11 @@ impl Reader<'_> {
             seconds: max_age.or_else(|| self.read("session-cookie-expires", seconds)),
         })
     }
+}
+
+fn new_path(text: &str) -> Parsed<String> {
+    let is_url = text.starts_with("http://") || text.starts_with("https://");
+    must(!is_url, "must be a path: temporal-redirect takes a URL").map(|()| text.to_owned())
 }
 
 fn must(holds: bool, why: &'static str) -> Parsed<()> {
