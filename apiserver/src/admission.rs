@@ -147,7 +147,10 @@ impl Concern {
         if is_about(own) {
             return Some(own.clone());
         }
-        let is_same = |kind: &&Arc<Kind>| kind.group == own.group && kind.plural == own.plural;
+        let is_same = |kind: &&Arc<Kind>| {
+            let is_event = |kind: &Kind| kind.plural == "events" && ["", "events.k8s.io"].contains(&&*kind.group);
+            kind.group == own.group && kind.plural == own.plural || is_event(kind) && is_event(own)
+        };
         let mut others = catalog.iter().filter(is_same);
         others.find(|kind| !self.is_exact && is_about(kind)).cloned()
     }

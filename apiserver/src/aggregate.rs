@@ -229,7 +229,14 @@ pub async fn answer(
     identify(headers, who);
     let lasts = info.verb == Verb::Watch || headers.contains_key(header::UPGRADE);
     let place = place(&remote.spec);
-    let answer = async { proxy::pass(passed, connect(app, remote).await?, &place).await };
+    let answer = async {
+        let answer = proxy::pass(passed, connect(app, remote).await?, &place).await?;
+        // Clients would follow it with their credentials: CVE-2022-3172.
+        if answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION) {
+            return Err(Status { code: 502, ..Status::internal(format!("{place} answers with a redirect")) });
+        }
+        Ok(answer)
+    };
     if lasts {
         return answer.await;
     }

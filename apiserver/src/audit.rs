@@ -69,24 +69,39 @@ impl Id {
 tokio::task_local! {
     /// Of the request that is being answered; none unless it is written down. Like a span, it is not handed from one stage
     /// to the next: few have something to say, and few requests are heard.
-    static ANNOTATIONS: RefCell<Option<Map<String, Value>>>;
+    static NOTES: RefCell<Option<Notes>>;
+}
+
+/// What is learned of a request while it is answered.
+#[derive(Default)]
+pub struct Notes {
+    annotations: Map<String, Value>,
+    /// Of the object that it makes.
+    name: Option<String>,
+}
+
+fn note(change: impl FnOnce(&mut Notes)) {
+    let _ = NOTES.try_with(|notes| notes.borrow_mut().as_mut().map(change));
+}
+
+/// Says what a new object is called, which its URL does not.
+pub fn name(name: &str) {
+    note(|notes| notes.name = Some(name.to_owned()).filter(|name| !name.is_empty()));
 }
 
 /// An answer, and what has been said by [`annotate`] while it was made.
-pub async fn annotated<T>(answer: impl Future<Output = T>) -> (T, Map<String, Value>) {
-    let both = async { (answer.await, ANNOTATIONS.with(RefCell::take).unwrap_or_default()) };
-    ANNOTATIONS.scope(RefCell::default(), both).await
+pub async fn annotated<T>(answer: impl Future<Output = T>) -> (T, Notes) {
+    let both = async { (answer.await, NOTES.with(RefCell::take).unwrap_or_default()) };
+    NOTES.scope(RefCell::default(), both).await
 }
 
 /// Adds to the entry of the request that is being answered. `said` gives a key and its value, and is asked only if there
 /// is such an entry.
 pub fn annotate(said: impl FnOnce() -> Option<(String, String)>) {
-    let _ = ANNOTATIONS.try_with(|all| {
-        if let Some(all) = &mut *all.borrow_mut()
-            && let Some((key, value)) = said()
-        {
-            all.insert(key, value.chars().take(LONGEST_ANNOTATION).collect::<String>().into());
-        }
+    note(|notes| {
+        let cut =
+            |(key, value): (String, String)| (key, value.chars().take(LONGEST_ANNOTATION).collect::<String>().into());
+        notes.annotations.extend(said().map(cut));
     });
 }
 
@@ -150,7 +165,7 @@ impl Audit {
     pub async fn begin(&self, (head, id): (&Parts, &Id), who: [&Identity; 2], asked: &Asked<'_>) -> Option<Record> {
         let (ears, [own, other]) = (self.ears.as_ref()?, who);
         let about = self.policy.now().about(own, asked)?;
-        let _ = ANNOTATIONS.try_with(|all| all.replace(Some(Map::new())));
+        let _ = NOTES.try_with(|notes| notes.replace(Some(Notes::default())));
         let address = head.extensions.get::<ClientAddress>().map_or(IpAddr::from([127, 0, 0, 1]), |it| it.0);
         let mut event = json!({
             "kind": "Event",
@@ -200,8 +215,11 @@ impl Record {
     }
 
     /// Takes in what others have had to say. None of it replaces what this server has decided.
-    pub fn add(&self, annotations: Map<String, Value>) {
+    pub fn add(&self, Notes { annotations, name }: Notes) {
         let Ok(mut event) = self.event.lock() else { return };
+        if let Some((name, about)) = name.zip(event.get_mut("objectRef").and_then(Value::as_object_mut)) {
+            about.entry("name").or_insert(name.into());
+        }
         for (key, value) in annotations {
             if event.get("annotations").is_none_or(|known| known.get(&key).is_none()) {
                 event["annotations"][key] = value;

@@ -18,14 +18,14 @@ use serde_json::Value;
 
 use crate::{
     app::App,
-    authorize::{Verdict, authorize},
+    authorize::{Verdict, authorize, forbidden},
     authorizers::{Authorizer, Opinion},
     identity::{Identity, MASTERS},
     keys,
     query::Query,
     relations::{Name, Relative},
     rights::Asked,
-    route::Route,
+    route::{RequestInfo, Route, Verb},
 };
 
 /// What is to be said to somebody who may not do what is asked for, as the state is now; none if they may.
@@ -46,6 +46,17 @@ pub async fn refusal(
 /// Whether somebody may do what no request asks for by itself: by a role, or because somebody outside says so.
 pub async fn may(app: &App, identity: &Identity, asked: &Asked<'_>) -> Result<bool, Status> {
     Ok(by_all(app, identity, None, asked).await?.is_none())
+}
+
+/// Refuses a request that turns out to create something, unless its author may do that, too: an update or an apply of what
+/// is not there, or the GET with which a WebSocket into a pod begins.
+pub async fn to_create(app: &App, identity: &Identity, target: &RequestInfo) -> Result<(), Status> {
+    let target = RequestInfo { verb: Verb::Create, ..target.clone() };
+    let route = Route::Resource(target.clone());
+    match refusal(app, identity, (&route, &Query::parse(None)), &Asked::of(&target, &target.name)).await? {
+        None => Ok(()),
+        Some(why) => Err(forbidden(identity, &route, "", &why)),
+    }
 }
 
 /// Asks one after another, until somebody knows.

@@ -76,8 +76,7 @@ pub async fn handle(app: Arc<App>, peer: Peer, request: Request<Body>) -> Respon
     let guest = request.extensions().get::<Arc<Guest>>().cloned();
     // It is large: in a box it is not moved about, and leaves its room as soon as there is an answer.
     let answer = Box::pin(answer(app.clone(), peer, request, &mut known));
-    let (answer, annotations) =
-        audit::annotated(AssertUnwindSafe(answer.instrument(span.clone())).catch_unwind()).await;
+    let (answer, notes) = audit::annotated(AssertUnwindSafe(answer.instrument(span.clone())).catch_unwind()).await;
     let answer =
         answer.unwrap_or_else(|_| Err(Status::internal("the request ran into a bug; the server's log has the place")));
     let (mut response, refused) = match answer {
@@ -97,7 +96,7 @@ pub async fn handle(app: Arc<App>, peer: Peer, request: Request<Body>) -> Respon
         row.count(code, took);
     }
     if let Some(record) = &record {
-        record.add(annotations);
+        record.add(notes);
     }
     let is_taken_over = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let going = going.and_then(|going| going.upgrade()).filter(|_| is_taken_over);

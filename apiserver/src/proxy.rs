@@ -18,8 +18,9 @@ use tokio_rustls::TlsConnector;
 use crate::{
     app::App,
     call::Call,
-    crowd, nodeproxy,
+    crowd, nodeproxy, query,
     reach::{self, Place, Stream},
+    route::RequestInfo,
     trust,
 };
 
@@ -51,12 +52,23 @@ impl<'a> Named<'a> {
     }
 }
 
+/// The path that is asked for behind a proxy, without its escapes; empty where there is none.
+pub fn path(target: &RequestInfo, uri: &Uri) -> String {
+    let here = behind(uri, depth(target)).map_or(uri.path().len(), |(here, _)| here.len());
+    query::decode(&uri.path()[here..]).into_owned()
+}
+
+/// How many parts a path has up to what lies behind its proxy.
+fn depth(target: &RequestInfo) -> usize {
+    if target.kind.namespaced() { 8 } else { 6 }
+}
+
 pub async fn proxy(call: Call) -> Result<Response<Body>, Status> {
     let (kind, name) = (call.target.kind.clone(), call.target.name.clone());
     let wrong = || Status::bad_request(format!("invalid {} request {name:?}", kind.singular));
     let named = Named::parse(&name).ok_or_else(wrong)?;
     let uri = &call.parts.uri;
-    let (here, path) = match behind(uri, if kind.namespaced() { 8 } else { 6 }) {
+    let (here, path) = match behind(uri, depth(&call.target)) {
         Some(found) => found,
         None if call.parts.method.is_safe() && call.parts.method != Method::OPTIONS => return Ok(elsewhere(uri)),
         None => (uri.path().to_owned(), format!("/{}", query_of(uri))),

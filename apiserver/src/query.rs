@@ -24,7 +24,7 @@ impl Query {
 
     /// Whether a flag is set: `1`, `true`, or the bare name.
     pub fn flag(&self, name: &str) -> bool {
-        self.0.iter().any(|(n, v)| n == name && !matches!(v.as_str(), "0" | "false" | "False" | "FALSE" | "f" | "F"))
+        self.0.iter().any(|(n, v)| n == name && api::field::is_yes(v))
     }
 }
 

@@ -68,7 +68,11 @@ impl Socket {
         let (mut head, body) = std::mem::take(request).into_parts();
         let upgrade = WebSocketUpgrade::from_request_parts(&mut head, &()).await;
         *request = Request::from_parts(head, body);
-        let upgrade = upgrade.map_err(|error| Status::bad_request(error.to_string()))?.protocols(PROTOCOLS);
+        // A watch is the same in any protocol, and a browser that has named one hangs up unless it is agreed to.
+        let offered = header_text(request.headers(), header::SEC_WEBSOCKET_PROTOCOL).split(',').map(str::trim);
+        let known = offered.filter(|it| PROTOCOLS.contains(it) || !is_log && !it.is_empty() && !it.starts_with(TOKEN));
+        let upgrade = upgrade.map_err(|error| Status::bad_request(error.to_string()))?;
+        let upgrade = upgrade.protocols(known.map(str::to_owned));
         let form = match upgrade.selected_protocol() {
             _ if !is_log => Form::Lines,
             Some(protocol) if protocol == BASE64 => Form::Base64,

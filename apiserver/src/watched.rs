@@ -76,8 +76,26 @@ pub fn metrics(app: &App) -> Response<Body> {
         page.family(name, Measure::Gauge, help);
         page.number(name, &[], value);
     }
+    process(&mut page);
     if let Some(parts) = app.watched.get() {
         (parts.write)(&mut page);
     }
     present::bytes(StatusCode::OK, METRICS, page.into_text())
+}
+
+/// What the kernel counts of this process: proc_pid_stat(5).
+fn process(page: &mut Page) {
+    const TICK: f64 = 0.01;
+    const PAGE: f64 = 4096.0;
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // The second field is the program's name, which may have spaces.
+    let field = |nth: usize| stat.rsplit_once(") ")?.1.split(' ').nth(nth - 3)?.parse::<f64>().ok();
+    let (Some(user), Some(system), Some(resident)) = (field(14), field(15), field(24)) else { return };
+    for (name, measure, help, value) in [
+        ("process_cpu_seconds_total", Measure::Counter, "CPU time used.", (user + system) * TICK),
+        ("process_resident_memory_bytes", Measure::Gauge, "Resident memory.", resident * PAGE),
+    ] {
+        page.family(name, measure, help);
+        page.number(name, &[], value);
+    }
 }

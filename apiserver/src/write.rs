@@ -32,7 +32,10 @@ use serde_json::Value;
 use store::{Compare, Op, Txn};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{app::App, clock, entropy, faces, identity::Identity, keys, options::DryRun, restrict, stored};
+use crate::{
+    app::App, audit, clock, entropy, faces, identity::Identity, keys, options::DryRun, permit, restrict, route::Verb,
+    stored,
+};
 
 mod account_token;
 mod admit;
@@ -78,7 +81,8 @@ enum Run {
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What every write passes before it is committed. A face's body is no object before `prepare` has made one of it.
-const STAGES: [Stage; 26] = [
+const STAGES: [Stage; 27] = [
+    Stage { name: "permit", run: Run::Waiting(creates_unasked, permit_to_create) },
     Stage { name: "version", run: Run::Waiting(version::is_needed, version::read) },
     Stage { name: "decode", run: Run::Now(decode::run) },
     Stage { name: "default", run: Run::Now(default) },
@@ -143,10 +147,22 @@ async fn attempt(app: &App, write: &Write, late: Instant) -> Result<Step<Written
         };
         if let Err(status) = passed {
             tracing::debug!(stage = stage.name, %status, "refused");
+            audit::name(meta::name(&change.new));
             return Err(status.into());
         }
     }
+    audit::name(meta::name(&change.new));
     change.commit(app).await
+}
+
+/// Its author has been permitted to change an object, and there is none.
+fn creates_unasked(change: &Change<'_>) -> bool {
+    let target = &change.write.target;
+    change.is_new() && target.verb != Verb::Create && target.face.is_none()
+}
+
+fn permit_to_create<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+    Box::pin(permit::to_create(app, &change.write.who, &change.write.target))
 }
 
 /// Nothing has been written yet.

@@ -347,6 +347,11 @@ pub fn items_mut<'v>(value: &'v mut Value, key: &str) -> &'v mut [Value] {
     get_mut(value, key).and_then(Value::as_array_mut).map(Vec::as_mut_slice).unwrap_or_default()
 }
 
+/// Whether a parameter of a query says yes: all do but the ways to write no.
+pub fn is_yes(text: &str) -> bool {
+    !matches!(text, "0" | "false" | "False" | "FALSE" | "f" | "F")
+}
+
 /// The entries of a map field whose values are text, in the order of their keys.
 pub fn entries<'v>(value: &'v Value, key: &str) -> impl Iterator<Item = (&'v str, &'v str)> {
     let map = get(value, key).and_then(Value::as_object);

@@ -30,6 +30,13 @@ pub enum Error {
     TooLarge { what: &'static str, limit: usize },
 }
 
+impl Error {
+    /// Whether a `test` of a JSON patch has found another value.
+    pub fn is_failed_test(&self) -> bool {
+        matches!(self, Error::NotApplicable { what, .. } if what == steps::UNLIKE)
+    }
+}
+
 /// The object that the patch makes of `current`, which is of the type `message`: strategic patches go by it.
 pub fn apply(kind: PatchKind, message: &Message, current: Value, patch: &Value) -> Result<Value, Error> {
     let patched = match kind {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
     catalog::{Catalog, built_in},
+    cause::{Cause, CauseReason},
     field::{entries, items, text},
     kind::Kind,
     status::{Reason, Status},
@@ -112,7 +113,18 @@ impl Hook {
         };
         let code = given["code"].as_u64().and_then(|code| u16::try_from(code).ok()).filter(|code| *code >= 400);
         let reason = serde_json::from_value(given["reason"].clone()).unwrap_or(Reason::Unknown);
-        Status { code: code.unwrap_or(400), ..Status::new(reason, message) }
+        let mut status = Status { code: code.unwrap_or(400), ..Status::new(reason, message) };
+        // kubectl shows these in place of the message of what is invalid.
+        let cause = |cause: &Value| Cause {
+            reason: serde_json::from_value(cause["reason"].clone()).unwrap_or(CauseReason::None),
+            message: text(cause, "message").to_owned(),
+            field: text(cause, "field").to_owned(),
+        };
+        let details = &given["details"];
+        status.details.causes = items(details, "causes").iter().map(cause).collect();
+        [status.details.name, status.details.group, status.details.kind] =
+            ["name", "group", "kind"].map(|key| text(details, key).to_owned());
+        status
     }
 }
 

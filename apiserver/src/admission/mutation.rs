@@ -42,7 +42,11 @@ impl Mutation {
         let other = schema::by_kind(text(&object, "apiVersion"), text(&object, "kind")).filter(|_| is_other);
         let message = other.unwrap_or(&kind.schema);
         let changed = match self.patch {
-            Patch::Json => patch::apply(PatchKind::Json, message, object, &said).map_err(|error| error.to_string())?,
+            Patch::Json => match patch::apply(PatchKind::Json, message, object.clone(), &said) {
+                // That is how such a patch says for which objects it is.
+                Err(error) if error.is_failed_test() => return Ok(object),
+                patched => patched.map_err(|error| error.to_string())?,
+            },
             Patch::Apply if !said.is_object() => return Err("an ApplyConfiguration must be an object".to_owned()),
             Patch::Apply => own::merged(message, &object, &said).map_err(|place| {
                 format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {place}")
@@ -78,6 +82,7 @@ mod tests {
                 Some(json!({"containers": [{"name": "c", "image": "j"}]})),
             ),
             (patch("op: 'remove', path: '/spec/none'"), None),
+            (patch("op: 'test', path: '/metadata/name', value: 'b'"), Some(pod["spec"].clone())),
             (spec("nodeNam: 'a'"), None),
             (spec("containers: [Object.spec.container{name: 'c', tty: true}]"), None),
             (spec("activeDeadlineSeconds: '5'"), None),

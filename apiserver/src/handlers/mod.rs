@@ -16,7 +16,7 @@ use crate::{
     identity::{ISSUER, Identity},
     join, members, metrics,
     negotiate::{self, Binary, Form, Indent, header_text},
-    nodeproxy, present, proxy,
+    nodeproxy, permit, present, proxy,
     query::Query,
     reviews,
     route::{RequestInfo, Route, Verb},
@@ -120,9 +120,12 @@ async fn dispatch(call: Call) -> Result<Response<Body>, Status> {
         (Some(Does::Token), _) => token::create(call).await,
         (Some(Does::Log), _) => nodeproxy::log(call).await,
         (Some(Does::Exec | Does::Attach | Does::Forward | Does::Proxy), _) => {
-            let Call { app, identity, target, query, .. } = &call;
-            crate::write::connect(app, identity, target, query).await?;
+            let Call { app, identity, target, query, parts, .. } = &call;
             let is_http = matches!(target.does(), Some(Does::Proxy));
+            if !is_http && *verb == Verb::Get {
+                permit::to_create(app, identity, target).await?;
+            }
+            crate::write::connect(app, identity, target, (query, &proxy::path(target, &parts.uri))).await?;
             if is_http { proxy::proxy(call).await } else { nodeproxy::tunnel(call).await }
         }
         (_, Verb::Get | Verb::List) if kind.is_told => components::answer(&call),

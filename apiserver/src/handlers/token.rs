@@ -36,6 +36,13 @@ pub async fn create(mut call: Call) -> Result<Response<Body>, Status> {
     let (app, namespace, name) = (&call.app, call.target.namespace.as_str(), call.target.name.as_str());
     let account =
         app.find(&call.target.kind, namespace, name)?.ok_or_else(|| Status::not_found(&call.target.kind, name))?;
+    request["spec"]["expirationSeconds"] = life(&call, &request["spec"]["expirationSeconds"])?.into();
+    let dry_run = options::dry_run(&call.query)?;
+    let warnings = Box::pin(write::order(app, &call.identity, &call.target, dry_run, &mut request)).await?;
+    // A webhook may have put anything there.
+    if !request["spec"].is_object() {
+        return Err(Status::internal("admission has left the request for a token without a spec"));
+    }
     let spec = &request["spec"];
     let life = life(&call, &spec["expirationSeconds"])?;
     let mut bound = Bound {
@@ -66,8 +73,6 @@ pub async fn create(mut call: Call) -> Result<Response<Body>, Status> {
     }
     request["spec"]["audiences"] = json!(aud);
     request["spec"]["expirationSeconds"] = life.into();
-    let dry_run = options::dry_run(&call.query)?;
-    let warnings = Box::pin(write::order(app, &call.identity, &call.target, dry_run, &request)).await?;
     let now = clock::seconds();
     let exp = now + life;
     let keys = app.signing.lasting(exp, now).await?;

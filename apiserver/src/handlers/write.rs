@@ -83,9 +83,14 @@ async fn understand(call: &mut Call) -> Result<(Write, Vec<String>), Status> {
     let manager = write::manager(&name, operation, &call.target);
     let bytes = body::read(std::mem::take(&mut call.body)).await?;
     if call.target.kind.resource() == "bindings" {
-        let (binding, _) = body::parse(negotiate::body(&content_type)?, &bytes, FieldValidation::Ignore)?;
+        let (mut binding, _) = body::parse(negotiate::body(&content_type)?, &bytes, FieldValidation::Ignore)?;
         let pods = core("pods");
         let (name, face) = (meta::name(&binding).to_owned(), pods.face("binding").cloned());
+        // Who is asked about these is asked first; from then on it is a write to the pod's face.
+        if binding.is_object() {
+            let named = RequestInfo { name: name.clone(), ..call.target.clone() };
+            warnings = Box::pin(write::order(&call.app, &call.identity, &named, dry_run, &mut binding)).await?;
+        }
         call.target = RequestInfo { kind: pods.clone(), name, face, ..call.target.clone() };
     }
     let wants = match (call.target.verb, call.target.does()) {
@@ -107,18 +112,19 @@ async fn understand(call: &mut Call) -> Result<(Write, Vec<String>), Status> {
         (_, Some(Does::Evict)) => {
             let Some(face) = &call.target.face else { return Err(Status::no_such_resource()) };
             let eviction = Wanted::face(&call.target.kind, face)?;
-            let (eviction, _) = eviction.read(negotiate::body(&content_type)?, &bytes, validation)?;
-            let options = eviction.get("deleteOptions").filter(|o| o.is_object());
-            let options = options.map(Value::to_string).unwrap_or_default();
-            let options = delete_options(BodyFormat::Json, options.as_bytes(), &call.query)?;
+            let (mut eviction, _) = eviction.read(negotiate::body(&content_type)?, &bytes, validation)?;
+            let query = &call.query;
+            let wanted = |eviction: &Value| {
+                let options = eviction.get("deleteOptions").filter(|o| o.is_object());
+                delete_options(BodyFormat::Json, options.map(Value::to_string).unwrap_or_default().as_bytes(), query)
+            };
+            let dry_run = wanted(&eviction)?.dry_run(dry_run);
             let name = meta::name(&eviction);
             if !name.is_empty() && name != call.target.name {
                 return Err(Status::bad_request("name in URL does not match name in Eviction object"));
             }
-            let dry_run = options.dry_run(dry_run);
-            let asked = write::order(&call.app, &call.identity, &call.target, dry_run, &eviction);
-            warnings = Box::pin(asked).await?;
-            Wants::Delete(options)
+            warnings = Box::pin(write::order(&call.app, &call.identity, &call.target, dry_run, &mut eviction)).await?;
+            Wants::Delete(wanted(&eviction)?)
         }
         (Verb::Delete, _) => Wants::Delete(delete_options(negotiate::body(&content_type)?, &bytes, &call.query)?),
         (Verb::Create, None) => Wants::Create(Given::Bytes(negotiate::body(&content_type)?, bytes)),

@@ -1,9 +1,19 @@
 //! Certificates that people ask for themselves, to be users of the API, or nodes.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
-use rcgen::{CertificateSigningRequestParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
-use x509_parser::{certification_request::X509CertificationRequest, prelude::FromDer, x509::AttributeTypeAndValue};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use rcgen::{
+    CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType, SigningKey,
+    SubjectPublicKeyInfo,
+};
+use x509_parser::{
+    asn1_rs::Any,
+    certification_request::X509CertificationRequest,
+    extensions::{GeneralName, ParsedExtension},
+    prelude::FromDer,
+    x509::AttributeTypeAndValue,
+};
 
 use super::{LEAF_LIFE, Pki, node_user, set_life};
 use crate::identity::NODES;
@@ -48,8 +58,7 @@ impl Signer {
             return Some(format!("usages must include {missing:?}"));
         }
         if self == Signer::Users {
-            let is_too_much = asks.organizations.len() > 1;
-            return is_too_much.then(|| "a certificate of this server's names one organization at most".to_owned());
+            return None;
         }
         if asks.organizations != [NODES] {
             return Some(format!("the subject's organization is not {NODES}"));
@@ -57,7 +66,7 @@ impl Signer {
         if asks.name.strip_prefix(&node_user("")).is_none_or(str::is_empty) {
             return Some(format!("the subject's common name is not {}NAME", node_user("")));
         }
-        let names = &asks.request.params.subject_alt_names;
+        let names = &asks.names;
         let is_address = |name: &SanType| matches!(name, SanType::DnsName(_) | SanType::IpAddress(_));
         match self {
             Signer::Users | Signer::Nodes => (!names.is_empty()).then(|| "it may have no subjectAltName".to_owned()),
@@ -72,7 +81,11 @@ const ENCIPHERMENT: &str = "key encipherment";
 
 /// A request in PEM that somebody has signed with his own key.
 pub struct Asks {
-    request: CertificateSigningRequestParams,
+    key: SubjectPublicKeyInfo,
+    /// In DER, as it was given.
+    subject: Vec<u8>,
+    /// Its subjectAltNames.
+    names: Vec<SanType>,
     /// The subject's common name.
     name: String,
     organizations: Vec<String>,
@@ -89,14 +102,24 @@ pub struct Terms<'a> {
 impl Asks {
     pub fn read(pem: &str) -> Result<Asks, String> {
         let wrong = |error: &dyn std::fmt::Display| format!("the request cannot be read: {error}");
-        let request = CertificateSigningRequestParams::from_pem(pem).map_err(|error| wrong(&error))?;
         let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|error| wrong(&error))?;
         let (_, parsed) = X509CertificationRequest::from_der(&pem.contents).map_err(|error| wrong(&error))?;
-        let subject = &parsed.certification_request_info.subject;
+        let (subject, key) =
+            (&parsed.certification_request_info.subject, &parsed.certification_request_info.subject_pki);
+        let key = SubjectPublicKeyInfo::from_der(key.raw);
+        let key = key.map_err(|_| "its key is none of RSA, ECDSA with P-256 or P-384, and Ed25519".to_owned())?;
+        parsed.verify_signature().map_err(|error| wrong(&error))?;
+        // Whatever else it asks for is the signer's to say.
+        let names = parsed.requested_extensions().into_iter().flatten().flat_map(|extension| match extension {
+            ParsedExtension::SubjectAlternativeName(names) => &names.general_names[..],
+            _ => &[],
+        });
+        let names =
+            names.map(alternative).collect::<Option<_>>().ok_or_else(|| wrong(&"a subjectAltName of an odd kind"))?;
         let text = |name: &AttributeTypeAndValue<'_>| name.as_str().ok().map(str::to_owned);
         let name = subject.iter_common_name().find_map(text).unwrap_or_default();
         let organizations = subject.iter_organization().filter_map(text).collect();
-        Ok(Asks { request, name, organizations })
+        Ok(Asks { key, subject: subject.as_raw().to_vec(), names, name, organizations })
     }
 
     pub fn in_organization(&self, name: &str) -> bool {
@@ -110,16 +133,67 @@ impl Pki {
         if let Some(why) = terms.signer.refuses(&asks, terms.usages) {
             return Err(why);
         }
-        let mut request = asks.request;
+        let mut params = CertificateParams::default();
+        params.subject_alt_names = asks.names;
         let usages = [(SIGNATURE, KeyUsagePurpose::DigitalSignature), (ENCIPHERMENT, KeyUsagePurpose::KeyEncipherment)];
         let wanted = usages.into_iter().filter(|(name, _)| terms.usages.contains(name));
-        request.params.key_usages = wanted.map(|(_, usage)| usage).collect();
-        request.params.extended_key_usages = vec![terms.signer.purpose().1];
-        request.params.is_ca = IsCa::ExplicitNoCa;
-        request.params.use_authority_key_identifier_extension = true;
-        set_life(&mut request.params, now, terms.life.map_or(LEAF_LIFE, Duration::from_secs).min(LEAF_LIFE));
+        params.key_usages = wanted.map(|(_, usage)| usage).collect();
+        params.extended_key_usages = vec![terms.signer.purpose().1];
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        set_life(&mut params, now, terms.life.map_or(LEAF_LIFE, Duration::from_secs).min(LEAF_LIFE));
         // Nobody but servers that ask nodes believes what nodes serve with, as its names are the nodes' to choose.
         let issuer = if terms.signer == Signer::NodeServers { &self.nodes.issuer } else { &self.ca };
-        request.signed_by(issuer).map(|certificate| certificate.pem()).map_err(|error| error.to_string())
+        let draft = params.signed_by(&asks.key, issuer).map_err(|error| error.to_string())?;
+        let der = with_subject(draft.der(), &asks.subject, issuer.key()).ok_or("the certificate cannot be signed")?;
+        let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+        Ok(format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"))
+    }
+}
+
+fn alternative(name: &GeneralName<'_>) -> Option<SanType> {
+    Some(match *name {
+        GeneralName::DNSName(name) => SanType::DnsName(name.try_into().ok()?),
+        GeneralName::RFC822Name(name) => SanType::Rfc822Name(name.try_into().ok()?),
+        GeneralName::URI(name) => SanType::URI(name.try_into().ok()?),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            SanType::IpAddress(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?)
+        }
+        _ => return None,
+    })
+}
+
+/// The same certificate for another subject, signed anew. A user may be in any number of groups, and rcgen writes one
+/// organization at most. <https://www.rfc-editor.org/rfc/rfc5280#section-4.1>
+fn with_subject(draft: &[u8], subject: &[u8], key: &KeyPair) -> Option<Vec<u8>> {
+    const SEQUENCE: u8 = 0x30;
+    const BIT_STRING: u8 = 0x03;
+    let [unsigned, algorithm, _] = members(draft)?[..] else { return None };
+    let mut fields = members(unsigned)?;
+    // After version, serial number, algorithm, issuer and validity.
+    *fields.get_mut(5)? = subject;
+    let unsigned = tagged(SEQUENCE, &fields.concat());
+    let signature = tagged(BIT_STRING, &[&[0], &key.sign(&unsigned).ok()?[..]].concat());
+    Some(tagged(SEQUENCE, &[&unsigned[..], algorithm, &signature].concat()))
+}
+
+/// What a sequence in DER holds, each with its tag and its length.
+fn members(sequence: &[u8]) -> Option<Vec<&[u8]>> {
+    let (mut rest, mut all) = (Any::from_der(sequence).ok()?.1.data, Vec::new());
+    while !rest.is_empty() {
+        let (member, next) = rest.split_at(rest.len() - Any::from_der(rest).ok()?.0.len());
+        all.push(member);
+        rest = next;
+    }
+    Some(all)
+}
+
+fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
+    let length = content.len().to_be_bytes();
+    let length = &length[length.iter().take_while(|byte| **byte == 0).count()..];
+    match length {
+        [short @ ..0x80] => [&[tag, *short], content].concat(),
+        long => [&[tag, 0x80 | long.len() as u8], long, content].concat(),
     }
 }

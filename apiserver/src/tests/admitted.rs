@@ -131,6 +131,70 @@ async fn webhooks_refuse_evictions_and_tokens() {
     assert_eq!(cluster.get(&format!("{PODS}/p"), "").await.body["metadata"].get("deletionTimestamp"), None);
 }
 
+fn change_by_kind(review: &Value) -> Value {
+    let object = &review["request"]["object"];
+    let operation = match object["kind"].as_str().unwrap() {
+        "Pod" => {
+            assert_eq!(
+                (&object["spec"]["serviceAccountName"], &object["spec"]["priority"]),
+                (&json!("default"), &json!(0))
+            );
+            assert_eq!(object["status"], json!({}));
+            json!({"op": "add", "path": "/spec/tolerations/-", "value": {"key": "spot", "operator": "Exists"}})
+        }
+        "Eviction" => json!({"op": "add", "path": "/deleteOptions", "value": {"dryRun": ["All"]}}),
+        "TokenRequest" => json!({"op": "replace", "path": "/spec/expirationSeconds", "value": 700}),
+        _ => json!({"op": "replace", "path": "/message", "value": "seen"}),
+    };
+    patched(review, json!([operation]))
+}
+
+#[tokio::test]
+async fn webhooks_find_what_the_original_shows_them_and_change_orders_too() {
+    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
+    let (changer, _) = webhook(&mut running, change_by_kind).await;
+    let rules = json!({"rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"],
+        "resources": ["pods", "pods/eviction", "serviceaccounts/token", "events"]}]});
+    let hook = configuration("changer", &changer, rules);
+    assert_eq!(cluster.call("POST", &format!("{GROUP}/mutatingwebhookconfigurations"), hook).await.code, 201);
+    let event = json!({"metadata": {"name": "e"}, "eventTime": "2020-01-01T00:00:00.000000Z", "note": "new", "type": "Normal",
+        "reason": "R", "action": "A", "reportingController": "a.org/c", "reportingInstance": "i", "regarding": {"namespace": "default"}});
+    for (uri, object, pointer, expected) in [
+        (PODS, pod("p"), "/spec/tolerations/2/key", json!("spot")),
+        (&format!("{PODS}/p/eviction"), json!({"metadata": {"name": "p"}}), "/status", json!("Success")),
+        (
+            "/api/v1/namespaces/default/serviceaccounts/default/token",
+            json!({"spec": {}}),
+            "/spec/expirationSeconds",
+            json!(700),
+        ),
+        ("/apis/events.k8s.io/v1/namespaces/default/events", event, "/note", json!("seen")),
+    ] {
+        let made = cluster.call("POST", uri, object).await;
+        assert_eq!(made.body.pointer(pointer), Some(&expected), "{}", made.body);
+    }
+    assert_eq!(cluster.get(&format!("{PODS}/p"), "").await.code, 200, "its eviction was only tried");
+}
+
+#[tokio::test]
+async fn no_other_spelling_leads_round_a_policy() {
+    let cluster = Cluster::start().await;
+    let rules = json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods/proxy", "bindings"]}]);
+    let policy = json!({"matchConstraints": {"resourceRules": rules},
+        "validations": [{"expression": "request.operation == 'CONNECT' && object.path == '/metrics'"}]});
+    let binding = json!({"policyName": "x", "validationActions": ["Deny"]});
+    for (plural, spec) in [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)] {
+        let made =
+            cluster.call("POST", &format!("{GROUP}/{plural}"), json!({"metadata": {"name": "x"}, "spec": spec})).await;
+        assert_eq!(made.code, 201, "{}", made.body);
+    }
+    for (path, code) in [("metrics", 404), ("%6detrics", 404), ("admin?path=/metrics", 422)] {
+        assert_eq!(cluster.get(&format!("{PODS}/p/proxy/{path}"), "").await.code, code, "{path}");
+    }
+    let binding = json!({"metadata": {"name": "p"}, "target": {"name": "n"}});
+    assert_eq!(cluster.call("POST", "/api/v1/namespaces/default/bindings", binding).await.code, 422);
+}
+
 #[tokio::test]
 async fn policies_refuse_where_they_are_bound() {
     let cluster = Cluster::start().await;

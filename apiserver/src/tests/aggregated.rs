@@ -2,7 +2,7 @@
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{network::tls, webhooks::serve, *};
+use super::{network::tls, webhooks::respond, *};
 
 const THINGS: &str = "/apis/things.example.org/v1/namespaces/default/things";
 
@@ -20,7 +20,13 @@ fn answer(parts: http::request::Parts, _: Value) -> Value {
 #[tokio::test]
 async fn others_serve_a_part_of_the_api() {
     let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
-    let (at, _) = serve(&mut running, answer).await;
+    let (at, _) = respond(&mut running, async |parts: http::request::Parts, body| {
+        match parts.uri.path().ends_with("/elsewhere") {
+            true => Response::builder().status(302).header("location", "https://a.org/").body(Body::empty()).unwrap(),
+            false => Response::new(Body::from(answer(parts, body).to_string())),
+        }
+    })
+    .await;
     let port: u16 = at["url"].as_str().unwrap().split([':', '/']).nth(4).unwrap().parse().unwrap();
     let service = json!({"metadata": {"name": "s"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
     assert_eq!(cluster.call("POST", SERVICES, service).await.code, 201);
@@ -67,6 +73,9 @@ async fn others_serve_a_part_of_the_api() {
     // Some close without a goodbye.
     let _ = client.read_to_end(&mut said).await;
     assert!(String::from_utf8_lossy(&said).contains("gitVersion"), "this server answers, and no other");
+
+    let redirected = cluster.get(&format!("{THINGS}/elsewhere"), "").await;
+    assert_eq!((redirected.code, redirected.headers.get("location")), (502, None));
 
     running.shutdown().await;
     let gone = cluster.call("DELETE", &format!("{services}/v1.things.example.org"), json!({})).await;

@@ -252,7 +252,7 @@ async fn requests_are_written_down() {
     let want = want.into_iter().chain(rest).map(|(verb, stage, code)| (verb.to_owned(), stage.to_owned(), code));
     assert_eq!(all, want.collect::<Vec<_>>());
     let made = events.iter().find(|event| event["responseStatus"]["code"] == 201).unwrap();
-    let place = json!({"apiVersion": "v1", "resource": "configmaps", "namespace": "default"});
+    let place = json!({"apiVersion": "v1", "resource": "configmaps", "namespace": "default", "name": "a"});
     assert_eq!((&made["objectRef"], &made["requestObject"]["data"]["x"]), (&place, &json!("1")));
     assert!(!api::meta::uid(&made["responseObject"]).is_empty());
     assert!(made["responseObject"]["metadata"].get("managedFields").is_none());

@@ -93,6 +93,22 @@ async fn who_is_agreed_to_becomes_a_user() {
 }
 
 #[tokio::test]
+async fn a_user_may_be_in_many_groups_and_have_a_key_that_his_hash_does_not_go_with() {
+    let cluster = Cluster::start().await;
+    // By openssl: `/O=g1+O=g2/O=g3/CN=bob`, P-384 with SHA-256.
+    let mut asked = request("kube-apiserver-client", ("", ""), &[], &["client auth"]);
+    asked["spec"]["request"] = BASE64_STANDARD.encode(include_str!("../../testdata/groups.csr")).into();
+    let (approval, asked) = approved(cluster.call("POST", REQUESTS, asked).await.body);
+    let der = certificate(&cluster.call("PUT", &approval, asked).await).expect("a certificate");
+    assert_eq!(Identity::from_certificate(&der).unwrap().groups, ["g1", "g2", "g3", "system:authenticated"]);
+    let authority = x509_parser::pem::parse_x509_pem(cluster.server.app.pki.ca_pem.as_bytes()).unwrap().1;
+    let signed = x509_parser::parse_x509_certificate(&der).unwrap().1;
+    assert_eq!(signed.verify_signature(Some(authority.parse_x509().unwrap().public_key())), Ok(()));
+    let curve = signed.public_key().algorithm.parameters.as_ref().unwrap().as_oid().unwrap();
+    assert_eq!(curve, x509_parser::oid_registry::OID_NIST_EC_P384);
+}
+
+#[tokio::test]
 async fn each_signer_has_its_rules() {
     let cluster = Cluster::start().await;
     let (users, nodes, servers) = ("kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving");
@@ -206,6 +222,36 @@ impl Cluster {
 
 fn rule(verb: &str, group: &str, resource: &str, names: &[&str]) -> Value {
     json!({"verbs": [verb], "apiGroups": [group], "resources": [resource], "resourceNames": names})
+}
+
+#[tokio::test]
+async fn who_may_only_read_gets_into_no_pod_by_a_websocket() {
+    let (cluster, robot) = (Cluster::start().await, account("robot"));
+    cluster.grant("read", rule("get", "*", "*", &[])).await;
+    for face in ["exec", "attach", "portforward"] {
+        let uri = format!("{PODS}/p/{face}?command=id&stdout=true");
+        let refused = cluster.ask(&robot, "GET", &uri, json!({})).await;
+        let why = format!("cannot create resource \"pods/{face}\"");
+        assert!(refused.code == 403 && refused.body["message"].as_str().unwrap().contains(&why), "{}", refused.body);
+        cluster.grant(face, rule("create", "", &format!("pods/{face}"), &[])).await;
+        assert_ne!(cluster.ask(&robot, "GET", &uri, json!({})).await.code, 403);
+    }
+}
+
+#[tokio::test]
+async fn an_update_or_an_apply_makes_an_object_only_for_who_may_create_it() {
+    let (cluster, robot) = (Cluster::start().await, account("robot"));
+    let uri = "/apis/coordination.k8s.io/v1/namespaces/default/leases/l?fieldManager=m";
+    let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "l"}});
+    let apply = || cluster.call_as(robot.clone(), "PATCH", uri, "application/apply-patch+yaml", lease.to_string());
+    for verb in ["update", "patch"] {
+        cluster.grant(verb, rule(verb, "*", "leases", &[])).await;
+    }
+    assert_eq!((cluster.ask(&robot, "PUT", uri, lease.clone()).await.code, apply().await.code), (403, 403));
+    cluster.grant("create", rule("create", "*", "leases", &[])).await;
+    let deleted = json!({"metadata": {"name": "l", "uid": "of one that was deleted"}});
+    assert_eq!(cluster.ask(&robot, "PUT", uri, deleted).await.code, 409);
+    assert_eq!((cluster.ask(&robot, "PUT", uri, lease.clone()).await.code, apply().await.code), (201, 200));
 }
 
 #[tokio::test]

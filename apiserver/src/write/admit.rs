@@ -9,8 +9,10 @@ use api::{
     expression::{Facts, Rights},
     field::text,
     kind::{Does, Kind, api_version},
+    kinds::pod,
     meta,
     patch::{self, PatchKind},
+    schema::{self, Presence},
     status::{Reason, Status},
 };
 use futures_util::future::{BoxFuture, try_join_all};
@@ -106,6 +108,13 @@ impl Seen {
         if object.is_object() && target.kind.namespaced() && meta::namespace(&object).is_empty() {
             meta::set_namespace(&mut object, &target.namespace);
         }
+        // Patches take for granted what the original always writes.
+        let status = target.kind.schema.field("status").filter(|field| field.presence != Presence::Optional);
+        if let Some(status) = status.and_then(|field| field.ty.message()).filter(|_| faces::is_whole(does))
+            && let Some(fields) = object.as_object_mut()
+        {
+            fields.entry("status").or_insert_with(|| schema::blank(status));
+        }
         let is_made = change.old.is_null() || matches!(does, Some(Does::Bind));
         let old = if is_made { Value::Null } else { faces::show(&target.kind, does, &change.old) };
         let namespace = match &*target.kind.kind {
@@ -155,7 +164,8 @@ impl Seen {
     /// What somebody has made of the object in another version, in its own again.
     async fn own_kind(&self, app: &App, request: &Request<'_>, kind: &Kind, object: Value) -> Result<Value, Status> {
         let own = &request.target.kind;
-        let is_other = own.version != kind.version && faces::is_whole(request.target.does());
+        let is_other =
+            (&own.group, &own.version) != (&kind.group, &kind.version) && faces::is_whole(request.target.does());
         if is_other { translated(app, kind, own, object).await } else { Ok(object) }
     }
 }
@@ -224,44 +234,16 @@ pub fn mutate<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Res
     })
 }
 
-/// One after the other.
 async fn ask_to_change(app: &App, change: &mut Change<'_>, concerned: Concerned) -> Result<(), Status> {
     change.recall_owners();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), (&name, &options));
-    let phase = concerned.phase;
-    let hooks = concerned.hooks.into_iter().map(|(hook, kind)| Asked::Hook(hook, kind));
-    let asked: Vec<Asked> = concerned.policies.into_iter().map(Asked::Policy).chain(hooks).collect();
-    let mut seen = Seen::new(app, phase, change)?;
-    // How often the object had been changed when each was asked last.
-    let (mut changes, mut known) = (0, vec![0; asked.len()]);
-    for is_again in [false, true] {
-        for (index, (asked, known)) in asked.iter().zip(&mut known).enumerate() {
-            if is_again && (!asked.comes_again() || *known == changes) {
-                continue;
-            }
-            let (patched, warnings) = match asked {
-                Asked::Policy(held) => match policies::changed(app, held, &request, &seen).await? {
-                    Ok(patched) => (patched, Vec::new()),
-                    Err(Fault { reason, message }) => return Err(denied(change.kind, &name, reason, message)),
-                },
-                Asked::Hook(hook, kind) => ask(app, phase, (hook, kind), &request, &seen).await?,
-            };
-            change.warnings.extend(warnings);
-            if let Some(mut patched) = patched.filter(|patched| *patched != seen.object) {
-                let checked = seen.check(&request, &mut patched);
-                checked.map_err(|why| Status::internal(format!("{} may not change it so: {why}", asked.name())))?;
-                if let Asked::Hook(hook, _) = asked {
-                    let key =
-                        || format!("mutation.webhook.admission.k8s.io/round_{}_index_{index}", u8::from(is_again));
-                    audit::annotate(|| Some((key(), json!({"webhook": hook.name, "mutated": true}).to_string())));
-                }
-                seen.object = patched;
-                changes += 1;
-            }
-            *known = changes;
-        }
+    if mutate::is_needed(change) {
+        pod::admit(&mut change.new);
     }
+    let mut seen = Seen::new(app, concerned.phase, change)?;
+    let (changes, warnings) = concerned.change(app, &request, &mut seen).await?;
+    change.warnings.extend(warnings);
     if changes == 0 {
         return Ok(());
     }
@@ -295,35 +277,46 @@ async fn ask_whether(app: &App, change: &mut Change<'_>, concerned: Concerned) -
     Ok(())
 }
 
-/// The same for somebody who wants to be connected with what an object stands for.
-pub async fn connect(app: &App, who: &Identity, target: &RequestInfo, query: &Query) -> Result<(), Status> {
+/// The same for somebody who wants to be connected with what an object stands for; by a proxy, at `path` there.
+pub async fn connect(
+    app: &App,
+    who: &Identity,
+    target: &RequestInfo,
+    (query, path): (&Query, &str),
+) -> Result<(), Status> {
     let (name, options) = (&target.name, Value::Null);
     let request = Request { operation: "CONNECT", target, name, who, dry_run: DryRun::No, options: &options };
-    let said = || {
-        let mut object = json!({});
-        for flag in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|flag| query.flag(flag)) {
-            object[flag] = true.into();
+    let mut object = json!({});
+    match target.does() {
+        Some(Does::Proxy) if !path.is_empty() => object["path"] = path.into(),
+        Some(Does::Forward) if query.get("ports").is_some() => {
+            let ports = query.all("ports").flat_map(|list| list.split(','));
+            object["ports"] = ports.filter_map(|port| port.parse::<u16>().ok()).collect();
         }
-        for text in ["container", "path"] {
-            if let Some(given) = query.get(text) {
-                object[text] = given.into();
+        Some(Does::Exec | Does::Attach) => {
+            for flag in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|flag| query.flag(flag)) {
+                object[flag] = true.into();
+            }
+            if let Some(container) = query.get("container") {
+                object["container"] = container.into();
+            }
+            if query.get("command").is_some() {
+                object["command"] = query.all("command").collect();
             }
         }
-        if query.get("command").is_some() {
-            object["command"] = query.all("command").collect();
-        }
-        object
-    };
-    ask_about(app, &request, said).await.map(drop)
+        _ => {}
+    }
+    ask_about(app, &request, &mut object).await.map(drop)
 }
 
-/// The same for an order that is carried out and not kept: an eviction, a token.
+/// The same for an order that is carried out and not kept: an eviction, a token, a binding. It is what they have made of it
+/// afterwards.
 pub async fn order(
     app: &App,
     who: &Identity,
     target: &RequestInfo,
     dry_run: DryRun,
-    order: &Value,
+    order: &mut Value,
 ) -> Result<Vec<String>, Status> {
     if who.user == SERVER {
         return Ok(Vec::new());
@@ -333,34 +326,27 @@ pub async fn order(
         options["dryRun"] = json!(["All"]);
     }
     let request = Request { operation: "CREATE", target, name: &target.name, who, dry_run, options: &options };
-    let said = || {
-        let mut object = order.clone();
-        object["metadata"]["name"] = target.name.as_str().into();
-        object["metadata"]["namespace"] = target.namespace.as_str().into();
-        object
-    };
-    ask_about(app, &request, said).await
+    meta::set_name(order, &target.name);
+    meta::set_namespace(order, &target.namespace);
+    ask_about(app, &request, order).await
 }
 
-/// Asks about what is said to a face and changes no object. Who may change what is written may only refuse it here.
-async fn ask_about(
-    app: &App,
-    request: &Request<'_>,
-    said: impl FnOnce() -> Value + Send,
-) -> Result<Vec<String>, Status> {
+/// Asks about what is said to a face, and is no object that is kept.
+async fn ask_about(app: &App, request: &Request<'_>, said: &mut Value) -> Result<Vec<String>, Status> {
     let target = request.target;
     let first = Concerned::of(app, Phase::Mutating, request).await?;
     let last = Concerned::of(app, Phase::Validating, request).await?;
     if first.is_empty() && last.is_empty() {
         return Ok(Vec::new());
     }
-    let (group, version, kind) = target.face.as_ref().map_or(("", "", ""), |face| face.speaks(&target.kind));
-    let mut object = said();
-    object["kind"] = kind.into();
-    object["apiVersion"] = api_version(group, version).into();
-    let seen = Seen { object, old: Value::Null, namespace: namespace(app, target)? };
-    let mut warnings = first.ask(app, request, &seen).await?;
+    let own = (&*target.kind.group, &*target.kind.version, &*target.kind.kind);
+    let (group, version, kind) = target.face.as_ref().map_or(own, |face| face.speaks(&target.kind));
+    said["kind"] = kind.into();
+    said["apiVersion"] = api_version(group, version).into();
+    let mut seen = Seen { object: said.take(), old: Value::Null, namespace: namespace(app, target)? };
+    let (_, mut warnings) = first.change(app, request, &mut seen).await?;
     warnings.extend(last.ask(app, request, &seen).await?);
+    *said = seen.object;
     Ok(warnings)
 }
 
@@ -381,6 +367,46 @@ impl Concerned {
 
     fn is_empty(&self) -> bool {
         self.policies.is_empty() && self.hooks.is_empty()
+    }
+
+    /// Has one after the other change what is seen. Answers how often that was done, and what they warn of.
+    async fn change(self, app: &App, request: &Request<'_>, seen: &mut Seen) -> Result<(usize, Vec<String>), Status> {
+        let phase = self.phase;
+        let hooks = self.hooks.into_iter().map(|(hook, kind)| Asked::Hook(hook, kind));
+        let asked: Vec<Asked> = self.policies.into_iter().map(Asked::Policy).chain(hooks).collect();
+        let mut all = Vec::new();
+        // How often the object had been changed when each was asked last.
+        let (mut changes, mut known) = (0, vec![0; asked.len()]);
+        for is_again in [false, true] {
+            for (index, (asked, known)) in asked.iter().zip(&mut known).enumerate() {
+                if is_again && (!asked.comes_again() || *known == changes) {
+                    continue;
+                }
+                let (patched, warnings) = match asked {
+                    Asked::Policy(held) => match policies::changed(app, held, request, seen).await? {
+                        Ok(patched) => (patched, Vec::new()),
+                        Err(Fault { reason, message }) => {
+                            return Err(denied(&request.target.kind, request.name, reason, message));
+                        }
+                    },
+                    Asked::Hook(hook, kind) => ask(app, phase, (hook, kind), request, seen).await?,
+                };
+                all.extend(warnings);
+                if let Some(mut patched) = patched.filter(|patched| *patched != seen.object) {
+                    let checked = seen.check(request, &mut patched);
+                    checked.map_err(|why| Status::internal(format!("{} may not change it so: {why}", asked.name())))?;
+                    if let Asked::Hook(hook, _) = asked {
+                        let key =
+                            || format!("mutation.webhook.admission.k8s.io/round_{}_index_{index}", u8::from(is_again));
+                        audit::annotate(|| Some((key(), json!({"webhook": hook.name, "mutated": true}).to_string())));
+                    }
+                    seen.object = patched;
+                    changes += 1;
+                }
+                *known = changes;
+            }
+        }
+        Ok((changes, all))
     }
 
     /// Fails if one of them does refuse it, and gives what the others warn of.

@@ -246,8 +246,9 @@ pub(crate) fn query(uri: &Uri) -> Vec<(String, String)> {
     parsed.map(|url| url.query_pairs().into_owned().collect()).unwrap_or_default()
 }
 
+/// Python's client says `True`.
 pub(crate) fn flag(query: &[(String, String)], name: &str) -> bool {
-    query.iter().any(|(key, value)| key == name && matches!(value.as_str(), "true" | "1"))
+    query.iter().any(|(key, value)| key == name && api::field::is_yes(value))
 }
 
 pub(crate) fn value<'a>(query: &'a [(String, String)], name: &str) -> Option<&'a str> {

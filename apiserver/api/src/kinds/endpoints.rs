@@ -17,6 +17,7 @@ pub fn kind() -> Kind {
         columns: vec![Column::name(), Column::text("Endpoints", "The first addresses that are ready."), Column::age()],
         strategy: &EndpointsStrategy,
         deprecated: "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".into(),
+        upserted: true,
         ..Kind::built_in("", "Endpoints", "endpoints")
     }
 }

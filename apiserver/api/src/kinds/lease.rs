@@ -16,6 +16,7 @@ pub fn kind() -> Kind {
         conditional: true,
         finalizers: Finalizers::Free,
         base: Base::InNewObjects,
+        upserted: true,
         ..Kind::built_in("coordination.k8s.io", "Lease", "leases")
     }
 }

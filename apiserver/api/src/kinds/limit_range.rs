@@ -19,6 +19,7 @@ pub fn kind() -> Kind {
         columns: vec![Column::name(), Column::created()],
         counted: &[],
         strategy: &LimitRanges,
+        upserted: true,
         ..Kind::built_in("", "LimitRange", "limitranges")
     }
 }

@@ -19,6 +19,7 @@ pub(crate) use admit::qos_class;
 pub(crate) use together::of_containers;
 pub use volumes::{PROVIDED as PROVIDED_VOLUMES, claim_made_for};
 
+pub use admit::admit;
 pub use volumes::TOKEN_LIFE;
 
 mod admit;

@@ -26,6 +26,7 @@ pub fn kind() -> Kind {
         strategy: &RuntimeClasses,
         conditional: true,
         finalizers: Finalizers::Free,
+        upserted: true,
         ..Kind::built_in("node.k8s.io", "RuntimeClass", "runtimeclasses")
     }
 }

@@ -26,6 +26,7 @@ pub fn kind() -> Kind {
         claim: Some(Claim::Addresses),
         base: Base::InNewObjects,
         given_back: true,
+        upserted: true,
         ..Kind::built_in("", "Service", "services")
     }
 }

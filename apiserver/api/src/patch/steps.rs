@@ -40,6 +40,7 @@ enum Op {
 /// Why an operation does not fit the document.
 type Misfit = &'static str;
 
+pub const UNLIKE: Misfit = "value did not match";
 const NO_PLACE: Misfit = "path is invalid";
 const NO_SOURCE: Misfit = "\"from\" path is invalid";
 
@@ -86,7 +87,7 @@ pub fn apply(mut document: Value, patch: &Value) -> Result<Value, Error> {
             Op::Replace => replace(&mut document, &path, value).map(|()| 0),
             Op::Remove => remove(&mut document, &path),
             Op::Test if find(&document, &path).ok_or_else(|| misfit(NO_PLACE))? == &value => Ok(0),
-            Op::Test => Err("value did not match"),
+            Op::Test => Err(UNLIKE),
         };
         shifted += done.map_err(misfit)?;
         if shifted > MAX_SHIFTED {

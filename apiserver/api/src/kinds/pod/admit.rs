@@ -15,20 +15,26 @@ use crate::{
 const LOST_NODE_SECONDS: i64 = 300;
 const LOST_NODE_TAINTS: [&str; 2] = [NOT_READY, UNREACHABLE];
 
-pub fn new_pod(object: &mut Value) {
-    let created = meta::creation_timestamp(object).to_owned();
+/// What the original's own admission gives a new pod, and so what webhooks find in it.
+pub fn admit(object: &mut Value) {
     let is_mirror = meta::annotation(object, MIRROR).is_some();
     let spec = object_mut(object, "spec");
     if !is_mirror {
         set_default_text(spec, "serviceAccountName", "default");
     }
     defaults::service_account(spec);
-    // By now the namespace's limits have given its containers what they did not say.
-    together::default(spec);
     // Its class has given it these, where it has one.
     set_default(spec, "priority", 0);
     set_default_text(spec, "preemptionPolicy", "PreemptLowerPriority");
     tolerate_lost_nodes(spec);
+}
+
+pub fn new_pod(object: &mut Value) {
+    admit(object);
+    let created = meta::creation_timestamp(object).to_owned();
+    let spec = object_mut(object, "spec");
+    // By now the namespace's limits have given its containers what they did not say.
+    together::default(spec);
     let gated = !items(spec, "schedulingGates").is_empty();
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(spec)});
     if gated {
