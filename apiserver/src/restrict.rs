@@ -17,6 +17,16 @@ use crate::relations::references;
 /// Fields of a Node that the cluster gives it.
 const GIVEN: &[&str] = &["podCIDR", "podCIDRs"];
 
+/// What is not a node's to change by the status of a claim.
+const OF_CLAIMS: &[&str] = &[
+    "/metadata/annotations",
+    "/metadata/finalizers",
+    "/metadata/labels",
+    "/metadata/ownerReferences",
+    "/status/accessModes",
+    "/status/phase",
+];
+
 /// Refuses a new object that is not the node's to make.
 pub fn create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
     let refuse = |why: String| Err(Status::forbidden(kind, meta::name(object), &why));
@@ -87,6 +97,9 @@ pub fn update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(), S
         // Whoever names a claim there may read it, and has its devices.
         "Pod" if differ(old, new, "/status/resourceClaimStatuses") => {
             Some(format!("node {node:?} cannot update resource claim statuses"))
+        }
+        "PersistentVolumeClaim" if OF_CLAIMS.iter().any(|pointer| differ(old, new, pointer)) => {
+            Some(format!("node {node:?} can say how large a claim is, and change nothing else of it"))
         }
         "PersistentVolume" if released(old) != released(new) => {
             Some(format!("node {node:?} can let go of a volume, and change nothing else of it"))
@@ -301,6 +314,18 @@ mod tests {
             new.pointer_mut(parent).unwrap()[key] = value;
             let message = said(update("a", kind("", "pods"), &old, &new));
             assert!(message.contains(part), "{pointer}: {message}");
+        }
+    }
+
+    #[test]
+    fn of_a_claim_only_its_size() {
+        let (kind, old) = (api::catalog::core("persistentvolumeclaims"), json!({"status": {"phase": "Bound"}}));
+        for (new, is_allowed) in [
+            (json!({"status": {"phase": "Bound", "capacity": {"storage": "2Gi"}}}), true),
+            (json!({"status": {"phase": "Lost"}}), false),
+            (json!({"metadata": {"ownerReferences": [{"uid": "gone"}]}, "status": {"phase": "Bound"}}), false),
+        ] {
+            assert_eq!(update("n", kind, &old, &new).is_ok(), is_allowed, "{new}");
         }
     }
 }

@@ -48,6 +48,7 @@ mod decode;
 pub mod delete;
 mod escalate;
 mod events;
+mod further;
 mod give_up;
 mod limits;
 mod mutate;
@@ -81,7 +82,7 @@ enum Run {
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What every write passes before it is committed. A face's body is no object before `prepare` has made one of it.
-const STAGES: [Stage; 27] = [
+const STAGES: [Stage; 28] = [
     Stage { name: "permit", run: Run::Waiting(creates_unasked, permit_to_create) },
     Stage { name: "version", run: Run::Waiting(version::is_needed, version::read) },
     Stage { name: "decode", run: Run::Now(decode::run) },
@@ -101,6 +102,7 @@ const STAGES: [Stage; 27] = [
     Stage { name: "validate", run: Run::Now(validate) },
     Stage { name: "class", run: Run::Now(class::check) },
     Stage { name: "security", run: Run::Now(security::run) },
+    Stage { name: "further", run: Run::Waiting(further::is_needed, further::run) },
     Stage { name: "sign", run: Run::Waiting(sign::is_needed, sign::run) },
     Stage { name: "escalate", run: Run::Waiting(escalate::is_needed, escalate::run) },
     Stage { name: "limits", run: Run::Now(limits::check) },

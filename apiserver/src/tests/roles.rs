@@ -302,3 +302,53 @@ async fn a_signers_trust_bundle_is_written_by_who_may_attest_for_it() {
         assert_eq!(made.code, code, "{}", made.body);
     }
 }
+
+#[tokio::test]
+async fn a_policy_is_told_only_what_its_author_may_read() {
+    let (cluster, robot, group) = (Cluster::start().await, account("robot"), "admissionregistration.k8s.io");
+    cluster.grant("policies", rule("create", group, "*", &[])).await;
+    let rules = json!([{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]);
+    let policy = json!({"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "true"}],
+        "paramKind": {"apiVersion": "v1", "kind": "Secret"}});
+    let binding = json!({"policyName": "x", "validationActions": ["Deny"],
+        "paramRef": {"name": "s", "namespace": "default", "parameterNotFoundAction": "Allow"}});
+    let both = [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)];
+    for code in [422, 201] {
+        for (plural, spec) in &both {
+            let object = json!({"metadata": {"name": "x"}, "spec": spec});
+            let made = cluster.ask(&robot, "POST", &format!("/apis/{group}/v1/{plural}"), object).await;
+            assert_eq!(made.code, code, "{}", made.body);
+        }
+        cluster.grant(&format!("secrets-{code}"), rule("get", "", "secrets", &[])).await;
+    }
+}
+
+#[tokio::test]
+async fn giving_out_devices_and_telling_of_them_are_rights_of_their_own() {
+    let (cluster, robot, group) = (Cluster::start().await, account("robot"), "resource.k8s.io");
+    let claims = format!("/apis/{group}/v1/namespaces/default/resourceclaims");
+    let spec = json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "c"}}]}});
+    assert_eq!(cluster.call("POST", &claims, json!({"metadata": {"name": "c"}, "spec": spec})).await.code, 201);
+    cluster.grant("status", rule("patch", group, "resourceclaims/status", &[])).await;
+    let device = json!({"driver": "a.org", "pool": "p", "device": "d"});
+    let result = json!({"request": "r", "driver": "a.org", "pool": "p", "device": "d"});
+    for (name, status, right) in [
+        (
+            "bind",
+            json!({"allocation": {"devices": {"results": [result]}}}),
+            rule("patch", group, "resourceclaims/binding", &[]),
+        ),
+        (
+            "tell",
+            json!({"devices": [device]}),
+            rule("arbitrary-node:patch", group, "resourceclaims/driver", &["a.org"]),
+        ),
+    ] {
+        let (uri, patch) = (format!("{claims}/c/status"), json!({"status": status}).to_string());
+        let write = || cluster.call_as(robot.clone(), "PATCH", &uri, "application/merge-patch+json", patch.clone());
+        assert_eq!(write().await.code, 422, "{name}");
+        cluster.grant(name, right).await;
+        let written = write().await;
+        assert_eq!(written.code, 200, "{}", written.body);
+    }
+}
