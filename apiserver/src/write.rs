@@ -13,6 +13,7 @@
 //! - [`account_token`]: secrets with lasting tokens
 //! - [`security`], [`sign`] and [`escalate`]: what a namespace lets its pods ask for, who gets certificates, and that nobody
 //!   gives what he does not have
+//! - [`further`]: rights that some fields take
 //! - [`give_up`]: the way out for what nobody can read
 //! - [`claims`]: what only one object of the cluster can have
 //! - [`attempts`]: how often, and what an answer may rest on

@@ -473,6 +473,18 @@ mod tests {
     }
 
     #[test]
+    fn a_claim_takes_the_volume_that_was_made_for_it_on_another_node() {
+        let mut stage = stage(true);
+        let volume = json!({"metadata": {"name": "pvc-u"}, "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "local",
+            "capacity": {"storage": "1Gi"}, "claimRef": {"namespace": "default", "name": "c", "uid": "u"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": HOST_NAME, "operator": "In", "values": ["b"]}]}]}}}});
+        stage.add(&from_value::<PersistentVolume>(volume).expect("a volume"));
+        stage.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        stage.settle(look);
+        assert_eq!(phases(&stage), (json!("Bound"), json!("Bound")));
+    }
+
+    #[test]
     fn a_volume_is_made_where_the_pod_is_to_run() {
         let mut stage = stage(true);
         stage.settle(look);

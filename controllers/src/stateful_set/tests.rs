@@ -119,6 +119,11 @@ fn some_may_stay_behind() {
     stage.change::<StatefulSet>("w", &json!({"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}));
     ready(&mut stage, &["w-0"]);
     assert_eq!(pods(&stage), "0a 1b");
+    stage.pod("w-0", "Failed", false);
+    stage.settle(look);
+    ready(&mut stage, &["w-0"]);
+    let status = stage.one::<StatefulSet>().status.clone().expect("a status");
+    assert_eq!((&*pods(&stage), status.current_revision), ("0b 1b", status.update_revision));
 }
 
 #[test]
