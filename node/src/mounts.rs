@@ -13,6 +13,9 @@ use nix::{
     mount::{MntFlags, umount2},
 };
 
+/// The sticky bit: in the mode of a file that the node has made only to mount on, and of none that it writes to a volume.
+pub const POINT_MARK: u32 = 0o1000;
+
 /// Every mount point, in the order in which they came.
 fn points() -> io::Result<Vec<PathBuf>> {
     let table = fs::read("/proc/self/mountinfo")?;

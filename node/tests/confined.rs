@@ -466,3 +466,91 @@ async fn a_container_has_the_filter_that_it_asks_for() {
     host.assert_gone("filter");
     host.runtime.remove_rest().unwrap();
 }
+
+fn bind(host_path: &std::path::Path, at: &str, access: Access) -> Mount {
+    Mount { host_path: host_path.to_owned(), container_path: at.into(), access, propagation: Propagation::None }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mount_points_are_made_behind_links_and_among_the_node_s_own_files() {
+    use node::volumes::atomic::{self, File};
+    let host = host("points").await;
+    host.runtime.create_sandbox(&host.sandbox("points")).await.unwrap();
+    let [config, inner, outside] = ["config", "inner", "outside"].map(|name| host.dir.join(name));
+    for dir in [&inner, &outside] {
+        fs::create_dir(dir).unwrap();
+    }
+    let file = inner.join("file");
+    fs::write(&file, "i").unwrap();
+    let write = |text: &str| {
+        let files =
+            ["key", "dir/key"].map(|path| (path.to_owned(), File { content: text.into(), mode: 0o644, uid: None }));
+        atomic::write(&config, &files.into(), None).unwrap()
+    };
+    write("1");
+    let mut tar = tar::Builder::new(Vec::new());
+    let away = outside.join("made").display().to_string();
+    for (name, target) in [("var/run", "/run"), ("etc/resolv.conf", "../run/resolve/stub"), ("away", &away)] {
+        tar.append_link(&mut header(tar::EntryType::Symlink, 0o777), name, target).unwrap();
+    }
+    let archive = host.dir.join("links.tar");
+    let layers: [&[u8]; 2] = [&common::busybox_layer(), &tar.into_inner().unwrap()];
+    fs::write(&archive, common::docker_archive("links:1", &layers, "")).unwrap();
+    let spec = ContainerSpec {
+        image: host.runtime.images().import(&archive).await.unwrap().remove(0).id,
+        mounts: vec![
+            bind(&inner, "/var/run/secrets/kubernetes.io/account", Access::Read),
+            bind(&config, "/run/secrets", Access::Projected),
+            bind(&file, "/run/secrets/file", Access::Read),
+            bind(&file, "/run/secrets/dir/file", Access::Read),
+            bind(&file, "/etc/resolv.conf", Access::Write),
+            bind(&inner, "/away", Access::Write),
+        ],
+        ..host.container("points", "exec sleep 1000")
+    };
+    let id = host.run(&spec).await;
+    let sees = async |files: &str| {
+        let command = words(&["sh", "-c", &format!("cd /run/secrets; touch new && echo written; cat {files}")]);
+        String::from_utf8(host.runtime.exec_sync(&id, &command, DEADLINE).await.unwrap().stdout).unwrap()
+    };
+    assert!(!write("1"), "mount points are no change");
+    assert_eq!(sees("key dir/file /etc/resolv.conf /away/file").await, "1iii");
+    assert!(write("2"));
+    assert_eq!(sees("key file kubernetes.io/account/file").await, "2ii");
+    // A pod that may only read a directory of the node leaves nothing in it.
+    for (attempt, source, at) in [(1, &inner, "/host/dir"), (2, &file, "/host/file")] {
+        let mounts = vec![bind(&outside, "/host", Access::Read), bind(source, at, Access::Write)];
+        let error =
+            host.runtime.create_container(&ContainerSpec { attempt, mounts, ..spec.clone() }).await.unwrap_err();
+        assert!(error.to_string().ends_with(&format!("failed to mount {at}: read-only file system")), "{error}");
+    }
+    assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
+    host.runtime.remove_sandbox("points").await.unwrap();
+    host.assert_gone("points");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mount_takes_the_place_of_a_device_and_gains_none() {
+    use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+    let host = host("random").await;
+    host.runtime.create_sandbox(&host.sandbox("random")).await.unwrap();
+    let kmsg = host.dir.join("kmsg");
+    mknod(&kmsg, SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(1, 11)).unwrap();
+    let script =
+        "head -c 2 /dev/random | od -An -tx1; (: </dev/full) 2>/dev/null && echo opened; ls -a /dev | grep wait";
+    for (attempt, privileged, expected) in [(0, false, " 00 00"), (1, true, " 00 00\nopened")] {
+        let spec = ContainerSpec {
+            attempt,
+            security: Security { privileged, ..Default::default() },
+            mounts: vec![
+                bind("/dev/zero".as_ref(), "/dev/random", Access::Write),
+                bind(&kmsg, "/dev/full", Access::Write),
+            ],
+            log_path: host.dir.join(format!("logs/random/{attempt}.log")),
+            ..host.container("random", script)
+        };
+        assert_eq!(host.output(&spec).await.1, expected);
+    }
+    host.runtime.remove_sandbox("random").await.unwrap();
+    host.assert_gone("random");
+}

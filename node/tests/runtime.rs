@@ -538,6 +538,8 @@ async fn a_pod_on_the_host_s_network_has_the_host_s_namespaces() {
         let own = fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
         assert_eq!(text.contains(&own), same, "{kind}: {own} in {text}");
     }
+    let named = host.container("u12", "[ $HOSTNAME = $(hostname) ]");
+    assert_eq!(host.output(&named).await.0.code, 0, "the variable has the machine's name, too");
     host.runtime.remove_sandbox("u12").await.unwrap();
     host.assert_gone("u12");
     host.runtime.remove_rest().unwrap();

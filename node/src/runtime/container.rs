@@ -15,12 +15,12 @@ use super::devices::{DeviceGuard, filter};
 use super::machine::host_devices;
 use super::sandbox::remove_dir;
 use super::types::{ContainerId, ContainerSpec, ContainerState, ImageMount, PodUsage, Seccomp};
-use super::{Error, Runtime, link, oci, rootfs, seccomp, user};
+use super::{Error, Runtime, link, oci, points, rootfs, seccomp, user};
 use crate::image::{Image, Root, User};
-use crate::mounts;
 use crate::paths::component;
 use crate::protocol::{Answer, Create, Exit, Request, Resources, RunState, SandboxSpec, read_exit};
 use crate::traffic;
+use crate::{machine, mounts};
 
 /// Images declare a handful.
 const MAX_VOLUMES: usize = 64;
@@ -214,8 +214,11 @@ impl Runtime {
         self.inner.machine.cgroups.end_together(cgroup, &spec.resources);
         let volumes =
             if spec.security.read_only_rootfs { image_volumes(&root, &target, image, spec) } else { Vec::new() };
+        let spec = &ContainerSpec { mounts: points::place(&root, &spec.mounts).map_err(invalid)?, ..spec.clone() };
+        let of_machine = sandbox.host_network.then(|| machine::read("/proc/sys/kernel/hostname"));
         let mut config = oci::config(&oci::Input {
             sandbox,
+            hostname: of_machine.as_deref().unwrap_or(&sandbox.hostname),
             pod_dir: &self.pod_dir(&id.pod_uid),
             spec,
             image: &image.config,

@@ -2,7 +2,7 @@
 //!
 //! Read in this order: `types` (what is asked and answered), `sandbox` (pods' shims), `container`, `exec`,
 //! `oci` (a container's configuration, pure), `edits` (what devices change of it), `seccomp`, `user`, `rootfs`,
-//! `devices`, `machine`, `seal`, `link`.
+//! `points` (where mounts are made), `devices`, `machine`, `seal`, `link`.
 //!
 //! Invariants: this process never calls libcontainer (it forks and changes the working directory; only the
 //! single-threaded shims do). Everything of a pod is found again from `<run-dir>/pods/<uid>` alone. No path is made
@@ -16,6 +16,7 @@ mod exec;
 mod link;
 mod machine;
 mod oci;
+mod points;
 mod rootfs;
 mod sandbox;
 mod seal;

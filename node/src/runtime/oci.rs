@@ -63,7 +63,10 @@ const REPLACEABLE: [&str; 11] = [
     "/proc/uptime",
 ];
 
-/// Where a pod's mounts wait that belong at /dev and below it, when it brings a /dev of its own.
+/// The device nodes that libcontainer makes for every container.
+const DEFAULT_DEVICES: [&str; 6] = ["/dev/full", "/dev/null", "/dev/random", "/dev/tty", "/dev/urandom", "/dev/zero"];
+
+/// Where a pod's mounts wait that take the place of device nodes.
 const WAITING: &str = "/dev/.waiting";
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -71,6 +74,8 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// Everything a configuration is made of.
 pub struct Input<'a> {
     pub sandbox: &'a SandboxSpec,
+    /// The pod's, or the machine's where the pod has its network.
+    pub hostname: &'a str,
     /// The pod's directory, where its namespaces are pinned.
     pub pod_dir: &'a Path,
     pub spec: &'a ContainerSpec,
@@ -106,7 +111,7 @@ pub fn config(input: &Input) -> Result<Value, String> {
         "terminal": spec.tty,
         "user": {"uid": input.user.uid, "gid": input.user.gid, "additionalGids": input.user.additional},
         "args": args,
-        "env": environment(spec, input.image, &input.sandbox.hostname, &input.user.home),
+        "env": environment(spec, input.image, input.hostname, &input.user.home),
         "cwd": cwd,
         // Nothing inheritable: a program with file capabilities must not gain what the container lacks.
         "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
@@ -144,7 +149,7 @@ pub fn config(input: &Input) -> Result<Value, String> {
         "mounts": mounts(input)?,
         "linux": linux,
     });
-    let waiting = waiting(spec);
+    let waiting = waiting(spec, input.devices);
     if !waiting.is_empty() {
         let paths = waiting.iter().flat_map(|(index, at)| [json!(wait_at(*index)), json!(at)]);
         let args = [json!("minik8s"), json!("shim"), json!(COVER), json!(input.rootfs)].into_iter().chain(paths);
@@ -154,13 +159,21 @@ pub fn config(input: &Input) -> Result<Value, String> {
     Ok(config)
 }
 
-/// The mounts at /dev and below it, by their places in the list, of a pod that brings a /dev of its own; the outer ones
-/// first. They take their places when libcontainer has made its own, by the shim's hook.
-fn waiting(spec: &ContainerSpec) -> Vec<(usize, PathBuf)> {
-    let all = spec.mounts.iter().map(|mount| normal(&mount.container_path)).enumerate();
-    let mut found: Vec<_> = all.filter(|(_, at)| at.starts_with("/dev")).collect();
+/// The mounts that cover device nodes and those within them, by their places in the list; the outer ones first. They take
+/// their places when libcontainer has made its nodes, by the shim's hook.
+fn waiting(spec: &ContainerSpec, devices: &[HostDevice]) -> Vec<(usize, PathBuf)> {
+    let all = || spec.mounts.iter().map(|mount| normal(&mount.container_path));
+    let covers: Vec<PathBuf> = all().filter(|at| covers_devices(at, spec, devices)).collect();
+    let mut found: Vec<_> = all().enumerate().filter(|(_, at)| covers.iter().any(|it| at.starts_with(it))).collect();
     found.sort_by_key(|(_, at)| at.components().count());
-    if found.first().is_some_and(|(_, at)| at == Path::new("/dev")) { found } else { Vec::new() }
+    found
+}
+
+/// Whether libcontainer makes a device node at a path or below it.
+fn covers_devices(at: &Path, spec: &ContainerSpec, devices: &[HostDevice]) -> bool {
+    let own = devices.iter().map(|it| &it.path).chain(spec.edits.device_nodes.iter().map(|it| &it.path));
+    let mut made = own.map(Path::new).chain(DEFAULT_DEVICES.map(Path::new));
+    at.starts_with("/dev") && made.any(|node| node.starts_with(at))
 }
 
 fn wait_at(index: usize) -> PathBuf {
@@ -337,7 +350,7 @@ fn mounts(input: &Input) -> Result<Value, String> {
         out.push(json!({"destination": destination, "type": "bind", "source": source,
             "options": ["rbind", "rprivate", "rw", "nodev"]}));
     }
-    let waiting = waiting(input.spec);
+    let waiting = waiting(input.spec, input.devices);
     for (index, mount) in input.spec.mounts.iter().enumerate() {
         let at = normal(&mount.container_path);
         if hides_proc(&at) && !privileged {
@@ -352,10 +365,10 @@ fn mounts(input: &Input) -> Result<Value, String> {
         options.extend(match mount.access {
             Access::Write => ["rw"].as_slice(),
             Access::Read => &["ro"],
-            Access::ReadAll => &["ro", "rro"],
+            Access::ReadAll | Access::Projected => &["ro", "rro"],
         });
-        // Somebody else keeps the container from the node's devices, and it needs /dev/null.
-        let guarded = at == Path::new("/dev") && input.machine.devices != DeviceGuard::None;
+        // Somebody else keeps the container from the node's devices, and it needs its own, such as /dev/null.
+        let guarded = covers_devices(&at, input.spec, input.devices) && input.machine.devices != DeviceGuard::None;
         if !privileged && !guarded {
             // A device node in a volume, whoever made it there, must be nothing but a file.
             options.push("rnodev");
@@ -369,7 +382,7 @@ fn mounts(input: &Input) -> Result<Value, String> {
 }
 
 /// From the root, without `.` and `..`, as the original reads a mount's path: by its text, wherever links lead.
-fn normal(path: &Path) -> PathBuf {
+pub fn normal(path: &Path) -> PathBuf {
     path.components().fold(PathBuf::from("/"), |mut out, part| {
         match part {
             Component::Normal(name) => out.push(name),
@@ -458,11 +471,17 @@ mod tests {
                 access: Access::Write,
                 propagation: Propagation::None,
             };
-            let found = waiting(&ContainerSpec { mounts: paths.iter().map(mount).collect(), ..Default::default() });
+            let spec = ContainerSpec { mounts: paths.iter().map(mount).collect(), ..Default::default() };
+            let tun = HostDevice { path: "/dev/net/tun".into(), kind: 'c', major: 10, minor: 200, mode: 0o666 };
+            let found = waiting(&spec, &[tun]);
             found.into_iter().map(|(index, at)| format!("{index} {}", at.display())).collect::<Vec<_>>()
         };
         assert_eq!(waits(&["/dev/termination-log", "/data", "/dev/"]), ["2 /dev", "0 /dev/termination-log"]);
-        assert!(waits(&["/dev/termination-log", "/host/dev", "/device"]).is_empty());
+        assert_eq!(
+            waits(&["/dev/net/x", "/dev/random", "/dev/shm", "/dev/net"]),
+            ["1 /dev/random", "3 /dev/net", "0 /dev/net/x"]
+        );
+        assert!(waits(&["/dev/termination-log", "/host/dev", "/device", "/"]).is_empty());
     }
 
     #[test]

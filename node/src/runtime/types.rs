@@ -82,6 +82,8 @@ pub enum Access {
     Read,
     /// What is mounted below it can only be read, too.
     ReadAll,
+    /// The same for files that the node writes: it makes mount points among them, as it does in no other read-only mount.
+    Projected,
 }
 
 /// One file or directory of the node shown inside a container.

@@ -1,8 +1,8 @@
-//! A pod's own `/dev` in place of the one that libcontainer makes.
+//! A pod's own `/dev`, or a part of it, in place of what libcontainer makes.
 //!
 //! libcontainer makes links and device nodes in `/dev` after its mounts. In the node's they are there already, and the
 //! container would not start; and what is not as it wants it, such as `/dev/ptmx`, would be changed for the whole node. So a
-//! pod's mounts at `/dev` and below wait in a corner of a `/dev` of the container's own, and take their places when
+//! pod's mounts over device nodes wait in a corner of a `/dev` of the container's own, and take their places when
 //! libcontainer is done with that: this program is a hook of the container, run while its root still lies below the node's.
 
 use std::ffi::OsString;
@@ -14,6 +14,7 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{SFlag, fstat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use crate::image::Root;
 
@@ -22,16 +23,21 @@ pub fn cover(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let mut paths = args.map(PathBuf::from);
     let missing = || io::Error::new(io::ErrorKind::InvalidInput, "a path is missing");
     let root = Root::open(&paths.next().ok_or_else(missing)?)?;
-    let mut waiting: Vec<(OwnedFd, PathBuf)> = Vec::new();
+    let dev = root.open_at(Path::new("dev"), OFlag::O_PATH)?;
+    let mut waiting: Vec<(OwnedFd, PathBuf, PathBuf)> = Vec::new();
     while let Some(from) = paths.next() {
         let to = paths.next().ok_or_else(missing)?;
-        waiting.push((root.open_at(below(&from), OFlag::O_PATH)?, to));
+        waiting.push((root.open_at(below(&from), OFlag::O_PATH)?, from, to));
     }
-    for (from, to) in waiting {
-        let target = place(&root, below(&to), &from)?;
+    for (mounted, from, to) in waiting {
+        let target = place(&root, below(&to), &mounted)?;
         let path = |fd: &OwnedFd| format!("/proc/self/fd/{}", fd.as_raw_fd());
-        let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
-        mount(Some(path(&from).as_str()), path(&target).as_str(), None::<&str>, flags, None::<&str>)?;
+        mount(Some(path(&mounted).as_str()), path(&target).as_str(), None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
+        // The corner goes with the last that has waited in it.
+        for left in from.ancestors().filter_map(|left| left.strip_prefix("/dev").ok()) {
+            let remove = |kind| unlinkat(&dev, left, kind);
+            let _ = remove(UnlinkatFlags::NoRemoveDir).or_else(|_| remove(UnlinkatFlags::RemoveDir));
+        }
     }
     Ok(())
 }

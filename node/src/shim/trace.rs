@@ -86,6 +86,8 @@ pub fn plain_cause(causes: &str) -> Option<String> {
     let behind = first.rsplit_once("}: ").map(|(_, behind)| behind).filter(|_| in_struct);
     // One word behind the struct is only the name of another layer, whose error stands further on.
     let behind = behind.filter(|text| text.contains(' ')).map(str::to_owned);
+    // So does that of the library that makes mount points, which only says which of its steps has failed.
+    let behind = kernel_error(causes).filter(|_| causes.contains("Pathrs(")).or(behind);
     let error = behind.or_else(|| kernel_error(first)).or_else(|| kernel_error(causes));
     if let Some(path) = first.split('"').nth(1).filter(|path| path.starts_with('/') && !text.contains(*path)) {
         text = format!("{text} {path}").trim_start().to_owned();

@@ -2,14 +2,16 @@
 //!
 //! Files lie in a directory of their own; `..data` points to it, and what the container sees are links through
 //! `..data`. A change writes a new directory beside the old one and swaps `..data` by one rename, so a reader sees
-//! either all of the old content or all of the new.
+//! either all of the old content or all of the new. Mount points that were made in the volume are left alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink},
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
 };
+
+use crate::mounts::POINT_MARK;
 
 /// The link that is swapped.
 const DATA: &str = "..data";
@@ -26,20 +28,23 @@ pub struct File {
 /// Relative paths with their content.
 pub type Payload = BTreeMap<String, File>;
 
-/// Whether a path of a pod spec stays below the volume's directory and apart from what this module keeps there.
-pub fn is_safe(path: &str) -> bool {
-    let mut components = Path::new(path).components().peekable();
-    components.peek().is_some()
-        && !path.starts_with("..")
-        && components.all(|c| matches!(c, Component::Normal(_)))
-        && !path.contains('\0')
+/// A path of a pod spec without `.` and needless slashes, if it names a file below the volume's directory and apart from
+/// what this module keeps there.
+fn clean(path: &str) -> io::Result<String> {
+    let names: Vec<&str> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    let why = match names.first() {
+        _ if path.starts_with('/') || names.contains(&"..") => "leads out of the volume",
+        Some(first) if first.starts_with("..") => "must not start with '..'",
+        Some(_) if !path.contains('\0') => return Ok(names.join("/")),
+        Some(_) | None => "is no name of a file",
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{path:?} {why}")))
 }
 
 /// Makes `dir` show exactly `payload`; `group` owns what is in it. Says whether anything changed.
 pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bool> {
-    if let Some(path) = payload.keys().find(|path| !is_safe(path)) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{path:?} leads out of the volume")));
-    }
+    let cleaned = payload.iter().map(|(path, file)| Ok((clean(path)?, file)));
+    let payload = &cleaned.collect::<io::Result<BTreeMap<String, &File>>>()?;
     fs::create_dir_all(dir)?;
     let current = fs::read_link(dir.join(DATA)).ok();
     if let Some(current) = &current
@@ -70,12 +75,13 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
     symlink(&next, dir.join(DATA_NEXT))?;
     fs::rename(dir.join(DATA_NEXT), dir.join(DATA))?;
     for entry in fs::read_dir(dir)? {
-        let name = entry?.file_name();
+        let entry = entry?;
+        let name = entry.file_name();
         let text = name.to_string_lossy();
         let stale = if text.starts_with("..v") {
             Path::new(&name) != next
         } else {
-            !text.starts_with("..") && !wanted.contains(text.as_ref())
+            entry.file_type()?.is_symlink() && !text.starts_with("..") && !wanted.contains(text.as_ref())
         };
         if stale {
             remove_if_there(&dir.join(&name))?;
@@ -100,7 +106,7 @@ fn write_file(home: &Path, path: &str, file: &File, group: Option<u32>) -> io::R
 }
 
 /// Whether `home` holds these files and no others.
-fn same(home: &Path, payload: &Payload) -> bool {
+fn same(home: &Path, payload: &BTreeMap<String, &File>) -> bool {
     let all = payload.iter().all(|(path, file)| fs::read(home.join(path)).is_ok_and(|found| found == file.content));
     all && count(home).is_some_and(|n| n == payload.len())
 }
@@ -109,7 +115,12 @@ fn count(dir: &Path) -> Option<usize> {
     let mut files = 0;
     for entry in fs::read_dir(dir).ok()? {
         let entry = entry.ok()?;
-        files += if entry.file_type().ok()?.is_dir() { count(&entry.path())? } else { 1 };
+        let about = entry.metadata().ok()?;
+        files += if about.is_dir() {
+            count(&entry.path())?
+        } else {
+            usize::from(about.permissions().mode() & POINT_MARK == 0)
+        };
     }
     Some(files)
 }
@@ -160,9 +171,19 @@ mod tests {
     #[test]
     fn paths_cannot_leave_the_volume() {
         let home = tempfile::tempdir().expect("a directory");
-        for bad in ["../x", "/etc/passwd", "a/../../b", "..data", "..data/x", "", "./a"] {
+        for bad in ["../x", "/etc/passwd", "a/../../b", "..data", "..data/x", "", ".", "./..data", "a\0"] {
             assert!(write(&home.path().join("v"), &payload(&[(bad, "")]), None).is_err(), "{bad}");
         }
-        assert!(is_safe("a/b/c") && is_safe(".hidden"));
+    }
+
+    #[test]
+    fn paths_may_be_written_in_many_ways() {
+        let home = tempfile::tempdir().expect("a directory");
+        let files = payload(&[("./x", "1"), ("a/./b", "2"), ("a//c", "3"), ("d/", "4"), (".hidden", "5")]);
+        assert!(write(home.path(), &files, None).expect("written"));
+        let found =
+            ["x", "a/b", "a/c", "d", ".hidden"].map(|path| fs::read_to_string(home.path().join(path)).expect(path));
+        assert_eq!(found, ["1", "2", "3", "4", "5"]);
+        assert!(!write(home.path(), &files, None).expect("unchanged"));
     }
 }

@@ -23,6 +23,7 @@ const DEPTH_MAX: usize = 255;
 pub fn open_or_create(root: &Path, path: &Path, mode: u32) -> io::Result<OwnedFd> {
     let names: Vec<_> = path
         .components()
+        .filter(|component| *component != Component::CurDir)
         .map(|component| match component {
             Component::Normal(name) => Ok(name),
             _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "the path leads out of the volume")),
@@ -148,10 +149,16 @@ mod tests {
         assert_eq!(content("missing", 6).expect("looked for"), None);
         assert!(content("..v0", 99).is_err());
         assert!(content("key", 5).is_err() && content("up", 99).is_err() && content("absolute", 99).is_err());
-        for bad in ["up", "absolute", "dir/secret", "dir/new", "../secret", "/etc/passwd"] {
+        for bad in ["up", "absolute", "dir/secret", "dir/new", "../secret", "./../secret", "/etc/passwd"] {
             assert!(open_or_create(&root, Path::new(bad), 0o755).is_err(), "{bad}");
         }
         assert!(!home.path().join("new").exists());
+        let inode = |path| {
+            nix::sys::stat::fstat(open_or_create(&root, Path::new(path), 0o755).expect(path)).expect("known").st_ino
+        };
+        for (path, plain) in [(".", ""), ("./", ""), ("./a", "a"), ("a/./b", "a/b"), ("a//b/", "a/b")] {
+            assert_eq!(inode(path), fs::metadata(root.join(plain)).expect("there").ino(), "{path}");
+        }
         open_or_create(&root, Path::new("made/on/the/way"), 0o2777).expect("created");
         for made in ["made", "made/on", "made/on/the/way"] {
             let mode = fs::metadata(root.join(made)).expect("a directory").permissions().mode();

@@ -3,13 +3,14 @@
 //! - [`payload`]: pure: which files a volume of files holds
 //! - [`atomic`]: puts them in place as a whole
 //! - [`beneath`]: reaches into a volume without being led out of it
-//! - [`nfs`]: mounts what another machine has
+//! - [`nfs`]: mounts what another machine has; [`options`]: what `mountOptions` ask for
 //!
 //! Invariant: every path that comes from a pod spec is either a single checked name or opened below a root.
 
 pub mod atomic;
 pub mod beneath;
 mod nfs;
+mod options;
 pub mod payload;
 
 use std::{
@@ -50,8 +51,8 @@ pub struct VolumeError(pub String);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
     pub path: PathBuf,
-    /// The node writes it; containers only read.
-    pub read_only: bool,
+    /// The most that containers may do with it.
+    pub access: Access,
 }
 
 pub type PreparedVolumes = BTreeMap<String, Prepared>;
@@ -88,34 +89,34 @@ fn prepare_one(dir: &Path, pod: &Pod, volume: &Volume, sources: &Sources) -> Res
             in_memory(dir, "mode=0755").map_err(failed)?;
         }
         atomic::write(dir, &files, group(pod)).map_err(failed)?;
-        return Ok(Prepared { path: dir.to_owned(), read_only: true });
+        return Ok(Prepared { path: dir.to_owned(), access: Access::Projected });
     }
     if let Some(source) = &volume.empty_dir {
         empty_dir(dir, source, (sources.memory, group(pod))).map_err(failed)?;
-        return Ok(Prepared { path: dir.to_owned(), read_only: false });
+        return Ok(Prepared { path: dir.to_owned(), access: Access::Write });
     }
     if let Some(source) = &volume.host_path {
-        return Ok(Prepared { path: host_path(source, &sources.node.kubelet)?, read_only: false });
+        return Ok(Prepared { path: host_path(source, &sources.node.kubelet)?, access: Access::Write });
     }
     if let Some(source) = &volume.csi {
         let path = csi::place(&sources.node.kubelet, pod, &volume.name).map_err(|error| set_up(&volume.name, error))?;
-        return Ok(Prepared { path, read_only: source.read_only == Some(true) });
+        return Ok(Prepared { path, access: allowed(source.read_only) });
     }
     if let Some(source) = &volume.nfs {
         nfs::provide(dir, source, &[]).map_err(|error| set_up(&volume.name, error))?;
-        return Ok(Prepared { path: dir.to_owned(), read_only: source.read_only == Some(true) });
+        return Ok(Prepared { path: dir.to_owned(), access: allowed(source.read_only) });
     }
     if volume.image.is_some() {
         // Whoever has pulled it has mounted it there.
-        return Ok(Prepared { path: dir.to_owned(), read_only: true });
+        return Ok(Prepared { path: dir.to_owned(), access: Access::Read });
     }
     if let Some(claim) = claim_of(pod, volume) {
         let found = sources.claimed.get(&claim).cloned();
         let found = found.unwrap_or_else(|| Err(format!("persistentvolumeclaim {claim:?} not found")));
         let path = found.and_then(|found| persistent(&found.volume, (dir, &sources.node), pod));
         let path = path.map_err(|error| set_up(&volume.name, error))?;
-        let read_only = volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only) == Some(true);
-        return Ok(Prepared { path, read_only });
+        let read_only = volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only);
+        return Ok(Prepared { path, access: allowed(read_only) });
     }
     let kind = kind(volume);
     Err(set_up(
@@ -124,9 +125,15 @@ fn prepare_one(dir: &Path, pod: &Pod, volume: &Volume, sources: &Sources) -> Res
     ))
 }
 
+fn allowed(read_only: Option<bool>) -> Access {
+    if read_only == Some(true) { Access::Read } else { Access::Write }
+}
+
 /// Where a volume lies that outlives its pods: on this disk, or at the pod's own place, where it is mounted from elsewhere.
 fn persistent(volume: &PersistentVolume, (place, node): (&Path, &NodeView), pod: &Pod) -> Result<PathBuf, String> {
     let spec = volume.spec.clone().unwrap_or_default();
+    let mount_options = spec.mount_options.as_deref().unwrap_or_default();
+    let local = |dir| with_options(given(dir, place, pod)?, place, mount_options);
     if let Some(source) = &spec.csi {
         if source.driver != LOCAL {
             // Its driver has mounted it there.
@@ -136,21 +143,32 @@ fn persistent(volume: &PersistentVolume, (place, node): (&Path, &NodeView), pod:
         empty_dir(&dir, &EmptyDirVolumeSource::default(), (None, group(pod))).map_err(|error| error.to_string())?;
         let limited = quota::limit(&dir, size(volume).unsigned_abs());
         limited.map_err(|error| format!("set the project quota of {}: {error}", dir.display()))?;
-        return given(dir, place, pod);
+        return local(dir);
     }
     if let Some(source) = &spec.host_path {
         return host_path(source, &node.kubelet).map_err(|error| error.to_string());
     }
     if let Some(source) = &spec.nfs {
-        nfs::provide(place, source, spec.mount_options.as_deref().unwrap_or_default())?;
+        nfs::provide(place, source, mount_options)?;
         return Ok(place.to_owned());
     }
     match spec.local.map(|local| PathBuf::from(local.path)) {
         Some(path) if is_block(volume) => Ok(path),
-        Some(path) if path.is_dir() => given(path, place, pod),
+        Some(path) if path.is_dir() => local(path),
         Some(path) => Err(format!("local volume {}: there is no such directory", path.display())),
         None => Err(format!("this node cannot provide persistentvolume {:?}", object::name(volume))),
     }
+}
+
+/// A directory of this disk, or the pod's `place` where it is shown with the options that a bind mount can have.
+fn with_options(dir: PathBuf, place: &Path, given: &[String]) -> Result<PathBuf, String> {
+    let (flags, _) = options::split(given);
+    if flags.is_empty() {
+        return Ok(dir);
+    }
+    let bound = options::bind(&dir, place, flags);
+    bound.map_err(|error| format!("mount {} with mountOptions {}: {error}", dir.display(), given.join(",")))?;
+    Ok(place.to_owned())
 }
 
 /// A directory of this disk that is the pod's group's, if it has one. Once for each pod, which `place` remembers: another one
@@ -316,7 +334,7 @@ pub fn devices(prepared: &PreparedVolumes, container: &Container) -> Result<Vec<
             let why = format!("volume {:?} is in volumeDevices, and is no block device", wanted.name);
             return Err(VolumeError(why));
         }
-        let permissions = Some(if volume.read_only { "r" } else { "rwm" }.to_owned());
+        let permissions = Some(if volume.access == Access::Write { "rwm" } else { "r" }.to_owned());
         let (path, host_path) = (PathBuf::from(&wanted.device_path), Some(volume.path.clone()));
         Ok(DeviceNode { path, host_path, permissions, ..DeviceNode::default() })
     };
@@ -324,11 +342,12 @@ pub fn devices(prepared: &PreparedVolumes, container: &Container) -> Result<Vec<
 }
 
 fn access(volume: &Prepared, wanted: &VolumeMount) -> Access {
-    match (volume.read_only || wanted.read_only == Some(true), wanted.recursive_read_only.as_deref()) {
-        (false, _) => Access::Write,
+    match (volume.access, wanted.recursive_read_only.as_deref()) {
+        (Access::Projected, _) => Access::Projected,
+        (Access::Write, _) if wanted.read_only != Some(true) => Access::Write,
         // Wherever a node runs, the kernel can do it.
-        (true, Some("Enabled" | "IfPossible")) => Access::ReadAll,
-        (true, _) => Access::Read,
+        (_, Some("Enabled" | "IfPossible")) => Access::ReadAll,
+        (_, _) => Access::Read,
     }
 }
 
@@ -385,12 +404,14 @@ mod tests {
         let host = home.path().join("host/made");
         let volumes = json!([
             {"name": "scratch", "emptyDir": {}},
+            {"name": "about", "downwardAPI": {}},
             {"name": "host", "hostPath": {"path": host, "type": "DirectoryOrCreate"}},
         ]);
         let mounts_of = json!([
             {"name": "scratch", "mountPath": "/scratch"},
             {"name": "host", "mountPath": "/host", "readOnly": true},
             {"name": "host", "mountPath": "/all", "readOnly": true, "recursiveReadOnly": "Enabled"},
+            {"name": "about", "mountPath": "/about", "readOnly": true},
         ]);
         let pod = pod(volumes, mounts_of);
         let pod_dir = home.path().join("pod");
@@ -404,7 +425,12 @@ mod tests {
         let shown: Vec<_> = mounts.iter().map(|m| (m.container_path.to_str(), m.access)).collect();
         assert_eq!(
             shown,
-            [(Some("/scratch"), Access::Write), (Some("/host"), Access::Read), (Some("/all"), Access::ReadAll)]
+            [
+                (Some("/scratch"), Access::Write),
+                (Some("/host"), Access::Read),
+                (Some("/all"), Access::ReadAll),
+                (Some("/about"), Access::Projected)
+            ]
         );
 
         remove(&pod_dir).expect("removed");
@@ -449,6 +475,28 @@ mod tests {
         assert_eq!(provide("a", json!({"fsGroup": 2000})), 2000);
         assert_eq!(provide("b", json!({"fsGroup": 3000})), 3000);
         assert_eq!(provide("a", json!({"fsGroup": 2000})), 3000, "it has had its turn");
+    }
+
+    #[test]
+    fn a_local_volume_has_its_mount_options_and_those_of_its_disk() {
+        use nix::sys::statvfs::{FsFlags, statvfs};
+        let home = tempfile::tempdir().expect("a directory");
+        let home = home.path().canonicalize().expect("its place");
+        let (disk, pod_dir) = (home.join("disk"), home.join("pod"));
+        fs::create_dir(&disk).expect("made");
+        in_memory(&disk, "mode=0755").expect("mounted");
+        fs::write(disk.join("file"), "x").expect("written");
+        let volume = json!({"spec": {"local": {"path": disk}, "mountOptions": ["noexec,ro", "noatime", "discard"]}});
+        let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
+        let provide = || persistent(&volume, (&pod_dir.join("v"), &NodeView::default()), &Pod::default());
+        let flags = |path: &Path| statvfs(path).expect("a file system").flags();
+        let found = [provide(), provide()].map(|path| flags(&path.expect("provided").join("file")));
+        remove(&pod_dir).expect("removed");
+        let left = flags(&disk.join("file"));
+        mounts::unmount_below(&home).expect("unmounted");
+        let (own, asked) =
+            (FsFlags::ST_NOSUID | FsFlags::ST_NODEV, FsFlags::ST_NOEXEC | FsFlags::ST_RDONLY | FsFlags::ST_NOATIME);
+        assert_eq!((found, left & (own | asked)), ([own | asked; 2], own));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use nix::{
     mount::{MsFlags, mount},
 };
 
+use super::options;
 use crate::mounts;
 
 const PORT: u16 = 2049;
@@ -20,21 +21,6 @@ const PORT: u16 = 2049;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// What is tried where nobody says which version it is to be. The third one has its locks from daemons that no node needs.
 const VERSIONS: [&str; 4] = ["vers=4.2", "vers=4.1", "vers=4.0", "vers=3,nolock"];
-
-/// Options that are not for NFS itself.
-const FLAGS: [(&str, MsFlags); 9] = [
-    ("ro", MsFlags::MS_RDONLY),
-    ("noatime", MsFlags::MS_NOATIME),
-    ("nodiratime", MsFlags::MS_NODIRATIME),
-    ("relatime", MsFlags::MS_RELATIME),
-    ("nodev", MsFlags::MS_NODEV),
-    ("nosuid", MsFlags::MS_NOSUID),
-    ("noexec", MsFlags::MS_NOEXEC),
-    ("sync", MsFlags::MS_SYNCHRONOUS),
-    ("dirsync", MsFlags::MS_DIRSYNC),
-];
-/// Options that say what is so anyway.
-const USUAL: [&str; 10] = ["rw", "defaults", "atime", "diratime", "dev", "suid", "exec", "async", "_netdev", "nofail"];
 
 /// How a directory is mounted.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,17 +32,11 @@ struct Plan {
 }
 
 fn plan(read_only: bool, given: &[String]) -> Plan {
-    let (mut flags, mut port) = (MsFlags::empty(), PORT);
-    flags.set(MsFlags::MS_RDONLY, read_only);
-    let mut own = Vec::new();
-    for option in given.iter().flat_map(|options| options.split(',')).map(str::trim) {
-        if let Some((_, flag)) = FLAGS.iter().find(|(name, _)| *name == option) {
-            flags |= *flag;
-        } else if !option.is_empty() && !USUAL.contains(&option) {
-            own.push(option);
-            port = option.strip_prefix("port=").and_then(|port| port.parse().ok()).unwrap_or(port);
-        }
+    let (mut flags, own) = options::split(given);
+    if read_only {
+        flags |= MsFlags::MS_RDONLY;
     }
+    let port = own.iter().rev().find_map(|option| option.strip_prefix("port=")?.parse().ok()).unwrap_or(PORT);
     let says = |option: &str| ["vers=", "nfsvers=", "v3", "v4"].iter().any(|it| option.starts_with(it));
     let all = if own.iter().any(|option| says(option)) { &[""][..] } else { &VERSIONS };
     let whole = |version: &&str| {
