@@ -554,3 +554,21 @@ async fn a_mount_takes_the_place_of_a_device_and_gains_none() {
     host.runtime.remove_sandbox("random").await.unwrap();
     host.assert_gone("random");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn real_time_signals_are_sent_and_their_victims_seen() {
+    let host = host("signals").await;
+    // The first process of a namespace would be spared.
+    host.runtime
+        .create_sandbox(&SandboxSpec { share_process_namespace: true, ..host.sandbox("signals") })
+        .await
+        .unwrap();
+    let mut events = host.runtime.events();
+    let id = host.run(&host.container("signals", "exec sleep 1000")).await;
+    assert!(host.runtime.signal(&id, 65).await.is_err());
+    host.runtime.signal(&id, 37).await.unwrap();
+    let exit = host.exit(&id, &mut events).await;
+    assert_eq!((exit.code, exit.signal), (128 + 37, Some(37)));
+    host.runtime.remove_sandbox("signals").await.unwrap();
+    host.assert_gone("signals");
+}

@@ -8,6 +8,7 @@ use k8s_openapi::{
     api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, SecurityContext},
     apimachinery::pkg::api::resource::Quantity,
 };
+use nix::sys::signal::Signal;
 
 use crate::{
     devices::Provided,
@@ -30,6 +31,10 @@ pub const TERMINATION_LOG: &str = "/dev/termination-log";
 /// Processes and threads of one pod. The kernel numbers some 32,000 at least for the whole node, and a pod that forks
 /// without end must leave the others enough of them.
 const POD_PIDS: i64 = 4_096;
+
+/// The real-time signals, as the C library of most images numbers them.
+const SIGRTMIN: i32 = 34;
+const SIGRTMAX: i32 = 64;
 
 /// What the pod's containers share, or what this node cannot give them.
 pub fn sandbox(pod: &Pod, log_dir: PathBuf, domain: &str) -> Result<SandboxSpec, String> {
@@ -289,11 +294,27 @@ pub fn managed_file(container: &Container, host_path: PathBuf, at: &str) -> Opti
 /// The number of the signal that asks a container to end.
 pub fn stop_signal(container: &Container, of_image: Option<&str>) -> i32 {
     let wanted = container.lifecycle.as_ref().and_then(|l| l.stop_signal.as_deref()).or(of_image).unwrap_or("SIGTERM");
-    let number = wanted.parse().ok().filter(|n| (1..=64).contains(n));
-    let name = if wanted.starts_with("SIG") { wanted.to_owned() } else { format!("SIG{wanted}") };
-    number
-        .or_else(|| name.parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32))
-        .unwrap_or(nix::sys::signal::Signal::SIGTERM as i32)
+    signal(wanted).unwrap_or(Signal::SIGTERM as i32)
+}
+
+/// By its number or its name, with or without `SIG`, in either case.
+fn signal(text: &str) -> Option<i32> {
+    let text = text.to_ascii_uppercase();
+    let name = text.strip_prefix("SIG").unwrap_or(&text);
+    if let Some((from, steps)) =
+        [("RTMIN", SIGRTMIN), ("RTMAX", SIGRTMAX)].iter().find_map(|(end, n)| Some((n, name.strip_prefix(end)?)))
+    {
+        let steps: i8 = if steps.is_empty() { 0 } else { steps.parse().ok()? };
+        return Some(from + i32::from(steps)).filter(|n| (SIGRTMIN..=SIGRTMAX).contains(n));
+    }
+    let name = match name {
+        "CLD" => "CHLD",
+        "IOT" => "ABRT",
+        "POLL" => "IO",
+        name => name,
+    };
+    let named = || format!("SIG{name}").parse::<Signal>().ok().map(|signal| signal as i32);
+    text.parse().ok().filter(|n| (1..=SIGRTMAX).contains(n)).or_else(named)
 }
 
 #[cfg(test)]
@@ -410,7 +431,19 @@ mod tests {
 
     #[test]
     fn stop_signals_by_name_and_number() {
-        let table = [(None, 15), (Some("SIGQUIT"), 3), (Some("QUIT"), 3), (Some("10"), 10), (Some("nonsense"), 15)];
+        let table = [
+            (None, 15),
+            (Some("SIGQUIT"), 3),
+            (Some("quit"), 3),
+            (Some("10"), 10),
+            (Some("nonsense"), 15),
+            (Some("SIGIOT"), 6),
+            (Some("SIGRTMIN"), 34),
+            (Some("SIGRTMIN+3"), 37),
+            (Some("RTMAX-1"), 63),
+            (Some("SIGRTMAX+1"), 15),
+            (Some("SIGRTMIN-25"), 15),
+        ];
         for (of_image, expected) in table {
             assert_eq!(stop_signal(&Container::default(), of_image), expected, "{of_image:?}");
         }

@@ -4,7 +4,9 @@ use std::fs;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
@@ -15,7 +17,6 @@ use libcontainer::oci_spec::runtime::{Capability, Spec};
 use libcontainer::syscall::syscall::SyscallType;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::wait::WaitStatus;
 use nix::unistd::Pid;
 
 use super::exec;
@@ -343,7 +344,7 @@ impl Container {
     }
 
     /// Everything that follows the first process's end: the rest of its processes, its output, its record.
-    pub fn finish(&mut self, paths: &Paths, cgroups: &Cgroups, status: WaitStatus, now: Timestamp) {
+    pub fn finish(&mut self, paths: &Paths, cgroups: &Cgroups, status: ExitStatus, now: Timestamp) {
         // Without a pid namespace of its own, children outlive the first process.
         cgroups.kill_once(&self.spec.cgroup);
         let oom_killed = cgroups.oom_kills(&self.spec.cgroup) > 0;
@@ -370,11 +371,7 @@ impl Container {
             RunState::Running { started_at } => Some(started_at),
             RunState::Created | RunState::Exited(_) => None,
         };
-        let (code, signal) = match status {
-            WaitStatus::Exited(_, code) => (code, None),
-            WaitStatus::Signaled(_, signal, _) => (128 + signal as i32, Some(signal as i32)),
-            _ => (255, None),
-        };
+        let (code, signal) = (exit_code(status), status.signal());
         // Often it is a child that was killed, and the first process ends for that. One that ends well, or as it was asked
         // to, does not.
         let oom_killed = oom_killed && !matches!(code, 0 | TERMINATED);
@@ -410,6 +407,11 @@ impl Container {
             }
         }
     }
+}
+
+/// How a process has ended, as a shell says it.
+pub fn exit_code(status: ExitStatus) -> i32 {
+    status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(255)
 }
 
 fn writable(fd: BorrowedFd<'_>) -> PollFd<'_> {

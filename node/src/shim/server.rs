@@ -4,18 +4,21 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use nix::errno::Errno;
+use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 
-use super::container::{self, Container, Paths};
+use super::container::{self, Container, Paths, exit_code};
 use super::exec::{self, RunningContainer};
 use super::executor::Refusal;
 use super::log::Stream;
@@ -348,9 +351,10 @@ impl Server {
 
     fn signal(&mut self, container: &str, signal: i32) -> Result<(), String> {
         let Some(pid) = self.find(container)?.pid else { return Ok(()) };
-        let signal = Signal::try_from(signal).map_err(|_| format!("signal {signal} does not exist"))?;
-        match kill(pid, signal) {
-            Ok(()) | Err(Errno::ESRCH) => Ok(()),
+        // SAFETY: takes two numbers. `Signal` has none of the real-time signals.
+        match Errno::result(unsafe { libc::kill(pid.as_raw(), signal) }) {
+            Ok(_) | Err(Errno::ESRCH) => Ok(()),
+            Err(Errno::EINVAL) => Err(format!("signal {signal} does not exist")),
             Err(e) => Err(format!("kill {pid}: {e}")),
         }
     }
@@ -443,15 +447,17 @@ impl Server {
     fn reap(&mut self) -> bool {
         let mut is_killed = false;
         loop {
-            let status = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::StillAlive) => return is_killed,
-                Ok(status) => status,
+            let mut status = 0;
+            // SAFETY: the kernel writes one number. nix would lose a child that a real-time signal has ended.
+            let pid = match Errno::result(unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) }) {
                 Err(Errno::EINTR) => continue,
-                Err(_) => return is_killed,
+                Ok(0) | Err(_) => return is_killed,
+                Ok(pid) => Pid::from_raw(pid),
             };
-            let (Some(pid), WaitStatus::Exited(..) | WaitStatus::Signaled(..)) = (status.pid(), status) else {
+            let status = ExitStatus::from_raw(status);
+            if status.stopped_signal().is_some() {
                 continue;
-            };
+            }
             if let Some(exec) = self.execs.remove(&pid) {
                 self.send(exec.connection, &Answer::Ended { code: exit_code(status) }, None);
                 continue;
@@ -459,12 +465,12 @@ impl Server {
             let name = self.containers.iter().find(|(_, c)| c.pid == Some(pid)).map(|(name, _)| name.clone());
             match name {
                 Some(name) => self.container_ended(&name, status),
-                None => is_killed |= matches!(status, WaitStatus::Signaled(_, Signal::SIGKILL, _)),
+                None => is_killed |= status.signal() == Some(libc::SIGKILL),
             }
         }
     }
 
-    fn container_ended(&mut self, name: &str, status: WaitStatus) {
+    fn container_ended(&mut self, name: &str, status: ExitStatus) {
         let Some(container) = self.containers.get_mut(name) else { return };
         let clients: Vec<u64> = container.attached.iter().map(|a| a.connection).collect();
         container.finish(&Paths { pod: &self.dir }, &self.cgroups, status, Timestamp::now());
@@ -520,12 +526,4 @@ impl Server {
 
 fn input(fd: BorrowedFd<'_>) -> PollFd<'_> {
     PollFd::new(fd, PollFlags::POLLIN)
-}
-
-fn exit_code(status: WaitStatus) -> i32 {
-    match status {
-        WaitStatus::Exited(_, code) => code,
-        WaitStatus::Signaled(_, signal, _) => 128 + signal as i32,
-        _ => 255,
-    }
 }
