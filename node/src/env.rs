@@ -121,7 +121,7 @@ pub fn environment(
         if let Some(wanted) = &source.secret_ref {
             let secret = secret(sources, &wanted.name, wanted.optional)?;
             for (key, value) in secret.iter().flat_map(|s| s.data.iter().flatten()) {
-                env.set(format!("{prefix}{key}"), String::from_utf8_lossy(&value.0).into_owned());
+                env.set(format!("{prefix}{key}"), as_text(&value.0));
             }
         }
     }
@@ -158,6 +158,13 @@ fn secret(sources: &Sources, name: &str, optional: Option<bool>) -> Result<Optio
     }
 }
 
+/// A container's configuration is JSON. Each byte that is no UTF-8 becomes U+FFFD, as on its way from containerd to runc:
+/// who derives a key from such a value gets the same one there and here.
+fn as_text(bytes: &[u8]) -> String {
+    let pieces = bytes.utf8_chunks().map(|it| it.valid().to_owned() + &"\u{fffd}".repeat(it.invalid().len()));
+    pieces.collect()
+}
+
 fn referenced(
     pod: &Pod,
     container: &Container,
@@ -188,7 +195,7 @@ fn referenced(
             let (key, name) = (&key.key, &key.name);
             return Err(ConfigError(format!("couldn't find key {key} in Secret {namespace}/{name}")));
         }
-        return Ok(value.map(|v| String::from_utf8_lossy(&v.0).into_owned()));
+        return Ok(value.map(|v| as_text(&v.0)));
     }
     if let Some(wanted) = &from.file_key_ref {
         let (volume, path, key) = (&wanted.volume_name, &wanted.path, &wanted.key);
@@ -497,5 +504,10 @@ mod tests {
         let pairs: Vec<String> = env.into_pairs().into_iter().map(|(k, v)| format!("{k}={v}")).collect();
         assert_eq!(pairs, ["P_a=1", "P_b=2", "pw=secret"]);
         assert_eq!(references(container), (vec!["cm".to_owned()], vec!["sec".to_owned()]));
+    }
+
+    #[test]
+    fn each_byte_of_a_secret_that_is_no_text_is_replaced() {
+        assert_eq!(as_text(b"a\xff\xc3\xa4\xe2\x82b"), "a\u{fffd}\u{e4}\u{fffd}\u{fffd}b");
     }
 }

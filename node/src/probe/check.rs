@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use super::ProbeSpec;
 use crate::{
     backend::ContainerRuntime,
+    env::expand,
     grpc::Callee,
     runtime::{ContainerId, Error},
 };
@@ -52,7 +53,7 @@ static HTTP: LazyLock<Option<reqwest::Client>> = LazyLock::new(|| {
 pub async fn attempt(spec: &ProbeSpec, runtime: &dyn ContainerRuntime, timeout: Duration) -> Result<(), String> {
     let probe = &spec.probe;
     if let Some(exec) = &probe.exec {
-        let command = exec.command.clone().unwrap_or_default();
+        let command = expanded(exec.command.as_deref().unwrap_or_default(), &spec.container);
         return command_succeeds(runtime, &spec.id, &command, timeout).await;
     }
     let work = async {
@@ -178,6 +179,16 @@ async fn grpc_check(grpc: &GRPCAction, ip: Option<IpAddr>) -> Result<(), String>
     }
 }
 
+/// A probe's command with the values that the container's `env` spells out. As with the kubelet, a variable with `valueFrom`
+/// is empty.
+fn expanded(command: &[String], container: &Container) -> Vec<String> {
+    let value = |name: &str| {
+        let last = container.env.iter().flatten().rfind(|variable| variable.name == name)?;
+        Some(last.value.clone().unwrap_or_default())
+    };
+    command.iter().map(|word| expand(word, value)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -193,6 +204,14 @@ mod tests {
     fn a_command_that_takes_too_long_is_named() {
         let told = timed_out(&["sleep", "5"].map(str::to_owned), Duration::from_secs(1));
         assert_eq!(told, "command timed out: \"sleep 5\" timed out after 1s");
+    }
+
+    #[test]
+    fn a_command_has_the_values_of_the_container_s_variables() {
+        let env = serde_json::json!([{"name": "F", "value": "old"}, {"name": "F", "value": "/f"}, {"name": "IP", "valueFrom": {}}]);
+        let container = serde_json::from_value(serde_json::json!({"name": "c", "env": env})).expect("a container");
+        let command = ["$(F)/x", "$$(F)", "$(date)", "[$(IP)]"].map(str::to_owned);
+        assert_eq!(expanded(&command, &container), ["/f/x", "$(F)", "$(date)", "[]"]);
     }
 
     #[test]
