@@ -368,6 +368,7 @@ impl Parts {
             nodes: Arc::clone(&nodes),
             pods: Arc::clone(pods),
         };
+        let node = pod::selection::OwnNode { nodes: Arc::clone(&nodes), standing: standing.subscribe() };
         let follow = node_status::Follow {
             client: client.clone(),
             facts: self.facts.clone(),
@@ -411,9 +412,9 @@ impl Parts {
         tasks.spawn(keep(client, ("loop/images", collect::WITHIN), images, |(runtime, pods), pulse| {
             collect::run(runtime, pods, pulse)
         }));
-        let workers = (Arc::clone(context), Arc::clone(pods));
-        tasks.spawn(keep(client, ("loop/pods", pod::manager::WITHIN), workers, |(context, pods), pulse| {
-            Manager::new(context, pods).run(pulse)
+        let workers = (Arc::clone(context), Arc::clone(pods), node);
+        tasks.spawn(keep(client, ("loop/pods", pod::manager::WITHIN), workers, |(context, pods, node), pulse| {
+            Manager::new(context, pods, node).run(pulse)
         }));
     }
 }

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use api::{host_port::HostPort, occupied::Amounts};
-use client::resources::{self, Resources};
+use api::{host_port::HostPort, node_selection, occupied::Amounts};
+use client::{
+    object,
+    resources::{self, Resources},
+};
 use k8s_openapi::{
-    api::core::v1::{Pod, PodSpec},
+    api::core::v1::{Node, Pod, PodSpec},
     apimachinery::pkg::api::resource::Quantity,
 };
 
@@ -21,6 +24,17 @@ pub type Refusal = (&'static str, String);
 pub fn refusal(pod: &Pod, allowed: &Allowed) -> Option<Refusal> {
     let spec = pod.spec.as_ref()?;
     system(spec).or_else(|| sysctls(spec, allowed)).or_else(|| profiles(spec)).map(rejected)
+}
+
+/// Why a pod does not belong on a node. What it requires counts when it comes: one that has begun is not asked again.
+pub fn affinity(pod: &Pod, node: &Node) -> Option<Refusal> {
+    let spec = needing(pod).filter(|_| pod.status.as_ref().is_none_or(|status| status.start_time.is_none()))?;
+    let none = BTreeMap::new();
+    let node =
+        node_selection::Node { name: object::name(node), labels: node.metadata.labels.as_ref().unwrap_or(&none) };
+    let required = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+    let why = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
+    (!node.suits(spec.node_selector.iter().flatten(), required)).then(|| rejected(("NodeAffinity", why.to_owned())))
 }
 
 fn rejected((reason, message): Refusal) -> Refusal {
@@ -160,5 +174,27 @@ mod tests {
         room.take(&pod(json!({}), "Running"));
         let pods = "Pod was rejected: Node didn't have enough resource: pods, requested: 1, used: 3, capacity: 3";
         assert_eq!(room.refusal(&pod(json!({}), "Pending")), Some(("OutOfpods", pods.to_owned())));
+    }
+
+    #[test]
+    fn a_new_pod_has_to_select_its_node() {
+        let node = serde_json::from_value(json!({"metadata": {"name": "n1", "labels": {"disk": "ssd"}}})).unwrap();
+        let on = |name: &str| {
+            let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]}]);
+            json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}})
+        };
+        let with = |disk: &str| json!({"nodeSelector": {"disk": disk}});
+        for (spec, status, expected) in [
+            (json!({}), json!({}), None),
+            (with("ssd"), json!({}), None),
+            (with("tape"), json!({}), Some("NodeAffinity")),
+            (with("tape"), json!({"startTime": "2026-01-01T00:00:00Z"}), None),
+            (with("tape"), json!({"phase": "Succeeded"}), None),
+            (on("n1"), json!({}), None),
+            (on("n2"), json!({}), Some("NodeAffinity")),
+        ] {
+            let pod = serde_json::from_value(json!({"spec": spec, "status": status})).unwrap();
+            assert_eq!(affinity(&pod, &node).map(|(reason, _)| reason), expected, "{spec} {status}");
+        }
     }
 }

@@ -26,6 +26,7 @@ use super::{
     checkpoint,
     grant::{self, Claim},
     recall::Found,
+    selection::OwnNode,
     usage,
     worker::{self, Handle, Origin, Signals, Wanted},
 };
@@ -47,14 +48,15 @@ const ORPHAN_PAUSE: Duration = Duration::from_secs(10);
 pub struct Manager {
     context: Arc<Context>,
     pods: Arc<Cache<Pod>>,
+    node: OwnNode,
     workers: HashMap<String, Handle>,
     tasks: JoinSet<()>,
     uids: HashMap<Id, String>,
 }
 
 impl Manager {
-    pub fn new(context: Arc<Context>, pods: Arc<Cache<Pod>>) -> Manager {
-        Manager { context, pods, workers: HashMap::new(), tasks: JoinSet::new(), uids: HashMap::new() }
+    pub fn new(context: Arc<Context>, pods: Arc<Cache<Pod>>, node: OwnNode) -> Manager {
+        Manager { context, pods, node, workers: HashMap::new(), tasks: JoinSet::new(), uids: HashMap::new() }
     }
 
     /// Runs until dropped; workers end with it, pods do not: begun anew it finds them, as a new agent does.
@@ -158,8 +160,16 @@ impl Manager {
         let (wanted, receiver) = watch::channel(Wanted { pod: Arc::clone(&origin.pod), is_gone: false });
         let crowded = crowded.map_or_else(OnceLock::new, OnceLock::from);
         let signals = Arc::new(Signals { crowded, ..Signals::default() });
-        let task =
-            self.tasks.spawn(worker::run(Arc::clone(&self.context), origin, receiver, Arc::clone(&signals)).boxed());
+        let (context, node, own) = (Arc::clone(&self.context), self.node.clone(), Arc::clone(&signals));
+        let work = async move {
+            if origin.ran.is_none()
+                && let Some(refusal) = node.refusal(&context.client, &origin.pod).boxed().await
+            {
+                let _ = own.crowded.set(refusal);
+            }
+            worker::run(context, origin, receiver, own).boxed().await;
+        };
+        let task = self.tasks.spawn(work);
         self.uids.insert(task.id(), uid.clone());
         self.workers.insert(uid, Handle { wanted, signals });
     }

@@ -11,7 +11,7 @@
 //! - [`worker`]: the task that looks, plans and acts, with [`act`], [`check`], [`fetch`], [`trust`] and [`pull`],
 //!   [`fold`] and [`tell`]; [`clock`] says when the wall clock was set
 //! - [`checkpoint`]: what is kept on disk for a start without the API
-//! - [`manager`]: which pods have a worker
+//! - [`manager`]: which pods have a worker; [`selection`]: whether a new one selects this node
 
 pub mod admission;
 pub mod grant;
@@ -32,6 +32,7 @@ pub(crate) mod fetch;
 mod fold;
 pub mod manager;
 mod pull;
+pub mod selection;
 mod tell;
 mod trust;
 mod worker;

@@ -92,7 +92,7 @@ pub struct Signals {
     pub taken: AtomicU64,
     /// Why the pod has to leave the node.
     pub evicted: OnceLock<String>,
-    /// Why there is no room for the pod; known before its worker begins.
+    /// Why there is no room for the pod, or it does not select this node; known before its worker begins.
     pub crowded: OnceLock<Refusal>,
 }
 

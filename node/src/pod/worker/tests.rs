@@ -24,8 +24,12 @@ use crate::{
     events::Events,
     image::{Access, Image, ImageConfig, ImageError, PullPolicy, PullSecret},
     netfiles::ClusterDns,
+    node_status::Standing,
     paths::Paths,
-    pod::manager::{self, Manager},
+    pod::{
+        manager::{self, Manager},
+        selection::OwnNode,
+    },
     rest::Rests,
     runtime::{
         AttachSpec, ContainerSpec, ContainerState, Error, ExecOutput, ExecSession, ExecSpec, ExitStatus, ImageMount,
@@ -36,6 +40,7 @@ mod cable;
 mod growth;
 mod remains;
 mod secrets;
+mod selection;
 
 /// Of the object before the first write of its status.
 const REVISION: u32 = 5;
@@ -275,6 +280,19 @@ struct ApiState {
     changed: Notify,
 }
 
+impl Api {
+    async fn status(&self, holds: impl Fn(&Value) -> bool) -> Value {
+        loop {
+            let changed = self.0.changed.notified();
+            let status = self.0.status.lock().expect("unpoisoned").clone();
+            if holds(&status) {
+                return status;
+            }
+            changed.await;
+        }
+    }
+}
+
 impl Transport for Api {
     fn send(&self, request: Request<Bytes>) -> Answer {
         let api = Arc::clone(&self.0);
@@ -384,17 +402,7 @@ impl Scene {
     }
 
     async fn status(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-        let wait = async {
-            loop {
-                let changed = self.api.0.changed.notified();
-                let status = self.api.0.status.lock().expect("unpoisoned").clone();
-                if holds(&status) {
-                    return status;
-                }
-                changed.await;
-            }
-        };
-        match timeout(DEADLINE, wait).await {
+        match timeout(DEADLINE, self.api.status(holds)).await {
             Ok(status) => status,
             Err(_) => panic!(
                 "{what} is not reached: {:#}\n{:?}",
@@ -548,7 +556,8 @@ async fn a_worker_that_breaks_down_has_a_successor_even_without_an_object() {
     });
     let context = context(&runtime, &Api::default(), &watch::Sender::new(None), home.path());
     let (pods, pulse) = (context.client.cache(), client::Pulses::default().part("pods", manager::WITHIN));
-    let managing = tokio::spawn(Manager::new(context, pods).run(pulse));
+    let node = OwnNode { nodes: context.client.cache(), standing: watch::channel(Standing::Ready).1 };
+    let managing = tokio::spawn(Manager::new(context, pods, node).run(pulse));
     runtime.does("unsandbox u", 1).await;
     assert_eq!(home.path().join("agent/log-links").read_dir().expect("links to its logs").count(), 1);
     managing.abort();

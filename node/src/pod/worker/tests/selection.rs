@@ -1,0 +1,37 @@
+use super::*;
+
+/// Lists one pod, and a node that has got its label since.
+struct Labelled(Api, Pod);
+
+impl Transport for Labelled {
+    fn send(&self, request: Request<Bytes>) -> Answer {
+        let list = |item: Value| json!({"metadata": {"resourceVersion": "1"}, "items": [item]});
+        let body = match request.uri().path() {
+            _ if request.uri().query().is_some_and(|query| query.contains("watch")) => return self.0.send(request),
+            "/api/v1/pods" => list(json!(self.1)),
+            "/api/v1/nodes" => list(json!({"metadata": {"name": "n1"}})),
+            "/api/v1/nodes/n1" => json!({"metadata": {"name": "n1", "labels": {"disk": "ssd"}}}),
+            _ => return self.0.send(request),
+        };
+        let body = Full::new(Bytes::from(body.to_string())).map_err(Into::into).boxed_unsync();
+        Box::pin(async move { Ok(Response::new(body)) })
+    }
+}
+
+#[tokio::test]
+async fn a_pod_is_refused_by_the_labels_that_the_node_has_now() {
+    for (disk, phase, reason) in [("ssd", "Running", Value::Null), ("tape", "Failed", json!("NodeAffinity"))] {
+        let home = tempfile::tempdir().expect("a directory");
+        let pod = pod(json!({"containers": plain()["containers"], "nodeName": "n1", "nodeSelector": {"disk": disk}}));
+        let (api, runtime) = (Api::default(), runtime(Memory::default()));
+        let mut context = context(&runtime, &api, &watch::Sender::new(None), home.path());
+        let client = Client::new(Labelled(api.clone(), pod));
+        Arc::get_mut(&mut context).expect("not shared yet").client = client.clone();
+        let node = OwnNode { nodes: client.cache(), standing: watch::channel(Standing::Ready).1 };
+        let pulse = client::Pulses::default().part("pods", manager::WITHIN);
+        let managing = tokio::spawn(Manager::new(context, client.cache(), node).run(pulse));
+        let status = timeout(DEADLINE, api.status(|status| status["phase"] == phase)).await.expect(phase);
+        assert_eq!((&status["reason"], runtime.count("start c")), (&reason, usize::from(reason.is_null())));
+        managing.abort();
+    }
+}
