@@ -71,6 +71,8 @@ impl Agent {
     /// Joins the cluster, if need be, and begins to run pods. Returns when the node is about to become ready.
     pub async fn start(config: Config) -> Result<Agent, Error> {
         let Basis { labels, taints, registries, sysctls, locks } = Basis::of(&config).await?;
+        // Pods' users have to read what is made for them, whatever mask the agent was started with.
+        nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
         let real = |path: &Path| paths::real(path).map_err(Error::io("find", path));
         let (data_dir, run_dir) = (real(&config.data_dir)?, real(&config.run_dir)?);
         let config = Config { data_dir, run_dir, ..config };

@@ -83,7 +83,7 @@ pub struct ConfigError(pub String);
 pub struct Environment(Vec<(String, String)>);
 
 impl Environment {
-    fn set(&mut self, name: String, value: String) {
+    pub fn set(&mut self, name: String, value: String) {
         match self.0.iter_mut().find(|(known, _)| *known == name) {
             Some(entry) => entry.1 = value,
             None => self.0.push((name, value)),

@@ -102,7 +102,7 @@ impl Resolv {
             match words.next() {
                 Some("nameserver") => out.servers.extend(words.next().map(str::to_owned)),
                 Some("search") => out.searches = words.filter(|w| *w != ".").map(str::to_owned).collect(),
-                Some("options") => out.options = words.map(str::to_owned).collect(),
+                Some("options") => out.options.extend(words.map(str::to_owned)),
                 Some(_) | None => {}
             }
         }
@@ -128,7 +128,7 @@ impl Resolv {
         for option in config.options.iter().flatten() {
             let name = option.name.as_deref().unwrap_or_default();
             self.options.retain(|known| known.split(':').next() != Some(name));
-            self.options.push(match &option.value {
+            self.options.push(match option.value.as_ref().filter(|value| !value.is_empty()) {
                 Some(value) => format!("{name}:{value}"),
                 None => name.to_owned(),
             });

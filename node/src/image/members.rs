@@ -25,7 +25,8 @@ impl<R: Read> Members<R> {
     /// The next member's header, whatever has been read of the one before; nothing at the archive's end.
     pub fn next(&mut self) -> io::Result<Option<Header>> {
         let rest = self.left.saturating_add(self.padding);
-        if io::copy(&mut self.source.by_ref().take(rest), &mut io::sink())? < rest {
+        // Some tools end an archive with the last byte of its last file.
+        if io::copy(&mut self.source.by_ref().take(rest), &mut io::sink())? < self.left {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let mut header = Header::new_old();

@@ -171,9 +171,11 @@ impl ImageStore {
         Ok(out)
     }
 
-    /// The directories of an image's layers, lowest first.
+    /// The directories of an image's layers, lowest first. An overlay takes none twice, so one that comes again, as empty
+    /// ones do, stands at its last place: there it says all that it has said before.
     pub fn layer_dirs(&self, image: &Image) -> Vec<PathBuf> {
-        image.layers.iter().map(|digest| self.layer_dir(digest)).collect()
+        let last = image.layers.iter().enumerate().filter(|(at, digest)| !image.layers[at + 1..].contains(digest));
+        last.map(|(_, digest)| self.layer_dir(digest)).collect()
     }
 
     /// Where it is written which of a layer's directories it does not name.
@@ -399,6 +401,19 @@ pub(super) fn remove_tree(path: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_layer_that_comes_again_stands_at_its_last_place() {
+        let home = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(home.path(), Registries::default()).unwrap();
+        let [a, b] = ["a", "b"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+        let image =
+            serde_json::json!({"id": a, "digest": a, "reference": "", "config": {}, "layers": [a, b, a], "size": 1});
+        assert_eq!(
+            store.layer_dirs(&serde_json::from_value(image).unwrap()),
+            [store.layer_dir(&b), store.layer_dir(&a)]
+        );
+    }
 
     #[test]
     fn an_index_of_an_earlier_version_is_completed() {

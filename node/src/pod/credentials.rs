@@ -54,7 +54,11 @@ fn is_host(pattern: &str, host: &str) -> bool {
 }
 
 fn auth(entry: &Value) -> Option<Auth> {
-    let text = |name: &str| entry.get(name).and_then(Value::as_str).filter(|t| !t.is_empty()).map(str::to_owned);
+    // Go reads names in any case, and some tools write them with capitals.
+    let text = |name: &str| {
+        let mut fields = entry.as_object()?.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
+        fields.find_map(|(_, value)| value.as_str().filter(|text| !text.is_empty())).map(str::to_owned)
+    };
     if let Some(token) = text("registrytoken") {
         return Some(Auth::Bearer(token));
     }
@@ -62,11 +66,11 @@ fn auth(entry: &Value) -> Option<Auth> {
     if let Some(token) = text("identitytoken") {
         return Some(Auth::Identity(token));
     }
-    if let (Some(username), Some(password)) = (text("username"), text("password")) {
-        return Some(Auth::Basic { username, password });
-    }
+    let Some(both) = text("auth") else {
+        return Some(Auth::Basic { username: text("username")?, password: text("password")? });
+    };
     // Some tools leave out what fills it up.
-    let plain = String::from_utf8(STANDARD_NO_PAD.decode(text("auth")?.trim().trim_end_matches('=')).ok()?).ok()?;
+    let plain = String::from_utf8(STANDARD_NO_PAD.decode(both.trim().trim_end_matches('=')).ok()?).ok()?;
     let (username, password) = plain.split_once(':')?;
     Some(Auth::Basic { username: username.to_owned(), password: password.to_owned() })
 }
@@ -74,6 +78,13 @@ fn auth(entry: &Value) -> Option<Auth> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn auth_counts_before_name_and_password_which_may_have_capitals() {
+        let basic = Some(Auth::Basic { username: "a".into(), password: "b".into() });
+        assert_eq!(auth(&serde_json::json!({"auth": "YTpi", "username": "old", "password": "old"})), basic);
+        assert_eq!(auth(&serde_json::json!({"Username": "a", "Password": "b"})), basic);
+    }
 
     #[test]
     fn each_registry_s_own_and_the_closest_first() {

@@ -215,6 +215,7 @@ impl Runtime {
         let volumes =
             if spec.security.read_only_rootfs { image_volumes(&root, &target, image, spec) } else { Vec::new() };
         let spec = &ContainerSpec { mounts: points::place(&root, &spec.mounts).map_err(invalid)?, ..spec.clone() };
+        points::make_working_dir(&spec.mounts, &cwd);
         let of_machine = sandbox.host_network.then(|| machine::read("/proc/sys/kernel/hostname"));
         let mut config = oci::config(&oci::Input {
             sandbox,

@@ -23,6 +23,8 @@ pub struct HostDevice {
     pub major: u64,
     pub minor: u64,
     pub mode: u32,
+    /// User and group: a pod reaches a serial port or a GPU by being in that group.
+    pub owner: (u32, u32),
 }
 
 #[derive(Clone, Debug)]
@@ -119,7 +121,7 @@ pub fn host_devices() -> Vec<HostDevice> {
                 _ => continue,
             };
             let (major, minor) = (nix::sys::stat::major(meta.rdev()), nix::sys::stat::minor(meta.rdev()));
-            out.push(HostDevice { path, kind, major, minor, mode: meta.mode() });
+            out.push(HostDevice { path, kind, major, minor, mode: meta.mode(), owner: (meta.uid(), meta.gid()) });
         }
     }
     out

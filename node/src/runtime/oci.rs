@@ -98,7 +98,7 @@ pub struct Input<'a> {
 pub fn config(input: &Input) -> Result<Value, String> {
     let spec = input.spec;
     let security = &spec.security;
-    let capabilities = capabilities(security, input.machine.devices, &input.machine.bounding)?;
+    let capabilities = capabilities(security, input.machine.devices, &input.machine.bounding);
     let args = arguments(spec, input.image);
     if args.is_empty() {
         return Err("no command specified".to_owned());
@@ -210,7 +210,9 @@ pub fn exec_process(config: &Value, command: &[String], env: &[(String, String)]
 
 /// The entrypoint rules: `command` replaces the image's entrypoint and with it its arguments.
 pub fn arguments(spec: &ContainerSpec, image: &ImageConfig) -> Vec<String> {
-    let command = if spec.command.is_empty() { &image.entrypoint } else { &spec.command };
+    // `ENTRYPOINT [""]` takes back that of the image below.
+    let entrypoint = if image.entrypoint == [""] { &[] } else { image.entrypoint.as_slice() };
+    let command = if spec.command.is_empty() { entrypoint } else { &spec.command };
     let args = if !spec.args.is_empty() {
         spec.args.as_slice()
     } else if spec.command.is_empty() {
@@ -250,38 +252,30 @@ fn set(env: &mut Vec<String>, name: &str, value: &str) {
     }
 }
 
-fn capabilities(
-    security: &Security,
-    devices: DeviceGuard,
-    bounding: &BTreeSet<String>,
-) -> Result<BTreeSet<String>, String> {
-    let normal = |name: &String| -> Result<String, String> {
+/// Names that the kernel does not know count for nothing, as with runc.
+fn capabilities(security: &Security, devices: DeviceGuard, bounding: &BTreeSet<String>) -> BTreeSet<String> {
+    let normal = |name: &String| {
         let upper = name.to_ascii_uppercase();
-        let full = if upper.starts_with("CAP_") || upper == "ALL" { upper } else { format!("CAP_{upper}") };
-        if full == "ALL" || capabilities::ALL.contains(&full.as_str()) {
-            Ok(full)
-        } else {
-            Err(format!("unknown capability \"{name}\""))
-        }
+        if upper.starts_with("CAP_") || upper == "ALL" { upper } else { format!("CAP_{upper}") }
     };
-    let add: Vec<String> = security.capabilities_add.iter().map(normal).collect::<Result<_, _>>()?;
-    let drop: Vec<String> = security.capabilities_drop.iter().map(normal).collect::<Result<_, _>>()?;
+    let add: Vec<String> = security.capabilities_add.iter().map(normal).collect();
+    let drop: Vec<String> = security.capabilities_drop.iter().map(normal).collect();
     let every = security.privileged || add.iter().any(|c| c == "ALL");
     let base: &[&str] = if every { &capabilities::ALL } else { &DEFAULT_CAPABILITIES };
     let mut set: BTreeSet<String> = base.iter().map(|c| (*c).to_owned()).collect();
     if drop.iter().any(|c| c == "ALL") && !security.privileged {
         set.clear();
     }
+    set.extend(add.into_iter().filter(|c| c != "ALL"));
     if !security.privileged {
         set.retain(|c| !drop.contains(c));
     }
-    set.extend(add.into_iter().filter(|c| c != "ALL"));
     // Where nothing stands between a device node and the node's disks, nobody but the privileged makes one.
     if devices == DeviceGuard::None && !security.privileged {
         set.remove("CAP_MKNOD");
     }
     set.retain(|c| bounding.contains(c));
-    Ok(set)
+    set
 }
 
 fn namespaces(input: &Input) -> Value {
@@ -412,7 +406,12 @@ fn cgroup_mounts(input: &Input, out: &mut Vec<Value>) {
         "options": ["nosuid", "noexec", "nodev", "mode=755", "size=64k"]}));
     for hierarchy in input.machine.cgroups.v1() {
         // What programs read to learn their limits; the others are nobody's business in a container.
-        let wanted = |c: &String| matches!(c.as_str(), "cpu" | "cpuacct" | "cpuset" | "memory" | "pids");
+        let wanted = |c: &String| match c.as_str() {
+            "cpu" | "cpuacct" | "cpuset" | "memory" | "pids" => true,
+            // Docker in a container does not start without them.
+            "blkio" | "devices" | "freezer" => input.spec.security.privileged,
+            _ => false,
+        };
         let Some(name) = hierarchy.mount.file_name().filter(|_| hierarchy.controllers.iter().any(wanted)) else {
             continue;
         };
@@ -422,7 +421,7 @@ fn cgroup_mounts(input: &Input, out: &mut Vec<Value>) {
 }
 
 fn device(d: &HostDevice) -> Value {
-    json!({"path": d.path, "type": d.kind.to_string(), "major": d.major, "minor": d.minor, "fileMode": d.mode & 0o777, "uid": 0, "gid": 0})
+    json!({"path": d.path, "type": d.kind.to_string(), "major": d.major, "minor": d.minor, "fileMode": d.mode & 0o777, "uid": d.owner.0, "gid": d.owner.1})
 }
 
 #[cfg(test)]
@@ -472,7 +471,14 @@ mod tests {
                 propagation: Propagation::None,
             };
             let spec = ContainerSpec { mounts: paths.iter().map(mount).collect(), ..Default::default() };
-            let tun = HostDevice { path: "/dev/net/tun".into(), kind: 'c', major: 10, minor: 200, mode: 0o666 };
+            let tun = HostDevice {
+                path: "/dev/net/tun".into(),
+                kind: 'c',
+                major: 10,
+                minor: 200,
+                mode: 0o666,
+                owner: (0, 0),
+            };
             let found = waiting(&spec, &[tun]);
             found.into_iter().map(|(index, at)| format!("{index} {}", at.display())).collect::<Vec<_>>()
         };
@@ -494,19 +500,26 @@ mod tests {
                 &every(),
             )
         };
-        assert_eq!(with(&[], &[]).unwrap().len(), DEFAULT_CAPABILITIES.len());
-        assert_eq!(with(&["NET_ADMIN"], &["ALL"]).unwrap(), BTreeSet::from(["CAP_NET_ADMIN".to_owned()]));
-        assert!(!with(&[], &["net_raw"]).unwrap().contains("CAP_NET_RAW"));
-        assert_eq!(with(&["ALL"], &[]).unwrap().len(), capabilities::ALL.len());
-        assert!(with(&["NO_SUCH"], &[]).is_err());
+        assert_eq!(with(&[], &[]).len(), DEFAULT_CAPABILITIES.len());
+        assert_eq!(with(&["NET_ADMIN"], &["ALL"]), BTreeSet::from(["CAP_NET_ADMIN".to_owned()]));
+        assert!(!with(&[], &["net_raw"]).contains("CAP_NET_RAW"));
+        assert_eq!(with(&["ALL"], &[]).len(), capabilities::ALL.len());
+        assert_eq!(with(&["NO_SUCH"], &["NOR_THIS"]), with(&[], &[]));
+        assert!(!with(&["NET_ADMIN"], &["NET_ADMIN"]).contains("CAP_NET_ADMIN"));
         let privileged = Security { privileged: true, ..Default::default() };
-        assert_eq!(capabilities(&privileged, DeviceGuard::None, &every()).unwrap().len(), capabilities::ALL.len());
+        assert_eq!(capabilities(&privileged, DeviceGuard::None, &every()).len(), capabilities::ALL.len());
         let asks = Security { capabilities_add: vec!["MKNOD".into(), "ALL".into()], ..Default::default() };
         for (guard, held) in [(DeviceGuard::List, true), (DeviceGuard::Filter, true), (DeviceGuard::None, false)] {
-            assert_eq!(capabilities(&asks, guard, &every()).unwrap().contains("CAP_MKNOD"), held, "{guard:?}");
+            assert_eq!(capabilities(&asks, guard, &every()).contains("CAP_MKNOD"), held, "{guard:?}");
         }
         let limited = BTreeSet::from(["CAP_CHOWN".to_owned()]);
-        assert_eq!(capabilities(&privileged, DeviceGuard::List, &limited).unwrap(), limited);
+        assert_eq!(capabilities(&privileged, DeviceGuard::List, &limited), limited);
+    }
+
+    #[test]
+    fn an_empty_entrypoint_is_none() {
+        let image = ImageConfig { entrypoint: vec![String::new()], cmd: vec!["sh".to_owned()], ..Default::default() };
+        assert_eq!(arguments(&ContainerSpec::default(), &image), ["sh"]);
     }
 
     #[test]

@@ -47,6 +47,16 @@ pub fn place(root: &Root, mounts: &[Mount]) -> Result<Vec<Mount>, String> {
     Ok(placed)
 }
 
+/// Makes a working directory that lies in a volume which its container may write to. What stands in its way, the start names.
+pub fn make_working_dir(placed: &[Mount], dir: &Path) {
+    let dir = normal(dir);
+    if let Some((volume, below)) = around(placed, &dir).filter(|(volume, _)| volume.access == Access::Write)
+        && let Ok(root) = Root::open(&volume.host_path)
+    {
+        let _ = root.make_dirs(below);
+    }
+}
+
 /// Where a path leads, whether or not anything is there. `link` tells what a link says.
 fn resolve(path: &Path, link: impl Fn(&Path) -> Option<PathBuf>) -> Option<PathBuf> {
     let (mut at, mut rest) = (PathBuf::from("/"), path.to_owned());
@@ -103,6 +113,17 @@ fn make(volume: &Path, below: &Path, source: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_working_directory_is_made_in_a_volume_unless_that_is_for_reading() {
+        for (access, is_made) in [(Access::Write, true), (Access::Read, false)] {
+            let volume = tempfile::tempdir().expect("a directory");
+            let (host_path, container_path) = (volume.path().to_owned(), "/work".into());
+            let propagation = super::super::types::Propagation::None;
+            make_working_dir(&[Mount { host_path, container_path, access, propagation }], Path::new("/work/a/b"));
+            assert_eq!(volume.path().join("a/b").is_dir(), is_made);
+        }
+    }
 
     #[test]
     fn links_lead_nowhere_but_inside() {

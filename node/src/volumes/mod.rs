@@ -37,6 +37,7 @@ use crate::{
     env::{self, Environment, NodeView, Sources, expand},
     mounts,
     paths::{Kubelet, component},
+    pod_object::containers,
     quota,
     runtime::{Access, DeviceNode, Mount, Propagation},
     tree,
@@ -74,10 +75,22 @@ fn group(pod: &Pod) -> Option<u32> {
 pub fn prepare(pod_dir: &Path, pod: &Pod, sources: &Sources) -> Result<PreparedVolumes, VolumeError> {
     let mut out = PreparedVolumes::new();
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
-        let prepared = prepare_one(&home(pod_dir, &volume.name)?, pod, volume, sources)?;
-        out.insert(volume.name.clone(), prepared);
+        match prepare_one(&home(pod_dir, &volume.name)?, pod, volume, sources) {
+            Ok(prepared) => drop(out.insert(volume.name.clone(), prepared)),
+            // Charts name volumes for features that are switched off, and nobody makes their secrets.
+            Err(_) if !is_used(pod, &volume.name) => {}
+            Err(error) => return Err(error),
+        }
     }
     Ok(out)
+}
+
+fn is_used(pod: &Pod, volume: &str) -> bool {
+    pod.spec.iter().flat_map(containers).any(|container| {
+        container.volume_mounts.iter().flatten().any(|mount| mount.name == volume)
+            || container.volume_devices.iter().flatten().any(|device| device.name == volume)
+            || env::files(container).any(|file| file.volume_name == volume)
+    })
 }
 
 fn prepare_one(dir: &Path, pod: &Pod, volume: &Volume, sources: &Sources) -> Result<Prepared, VolumeError> {
@@ -113,10 +126,9 @@ fn prepare_one(dir: &Path, pod: &Pod, volume: &Volume, sources: &Sources) -> Res
     if let Some(claim) = claim_of(pod, volume) {
         let found = sources.claimed.get(&claim).cloned();
         let found = found.unwrap_or_else(|| Err(format!("persistentvolumeclaim {claim:?} not found")));
-        let path = found.and_then(|found| persistent(&found.volume, (dir, &sources.node), pod));
-        let path = path.map_err(|error| set_up(&volume.name, error))?;
-        let read_only = volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only);
-        return Ok(Prepared { path, access: allowed(read_only) });
+        let access = allowed(volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only));
+        let path = found.and_then(|found| persistent(&found.volume, (dir, &sources.node), pod, access));
+        return Ok(Prepared { path: path.map_err(|error| set_up(&volume.name, error))?, access });
     }
     let kind = kind(volume);
     Err(set_up(
@@ -130,10 +142,19 @@ fn allowed(read_only: Option<bool>) -> Access {
 }
 
 /// Where a volume lies that outlives its pods: on this disk, or at the pod's own place, where it is mounted from elsewhere.
-fn persistent(volume: &PersistentVolume, (place, node): (&Path, &NodeView), pod: &Pod) -> Result<PathBuf, String> {
+fn persistent(
+    volume: &PersistentVolume,
+    (place, node): (&Path, &NodeView),
+    pod: &Pod,
+    access: Access,
+) -> Result<PathBuf, String> {
     let spec = volume.spec.clone().unwrap_or_default();
     let mount_options = spec.mount_options.as_deref().unwrap_or_default();
-    let local = |dir| with_options(given(dir, place, pod)?, place, mount_options);
+    // Who only reads, as a backup does, leaves the files as their owner has them.
+    let local = |dir| {
+        let dir = if access == Access::Write { given(dir, place, pod)? } else { dir };
+        with_options(dir, place, mount_options)
+    };
     if let Some(source) = &spec.csi {
         if source.driver != LOCAL {
             // Its driver has mounted it there.
@@ -175,7 +196,8 @@ fn with_options(dir: PathBuf, place: &Path, given: &[String]) -> Result<PathBuf,
 /// that has the same volume may have another group.
 fn given(dir: PathBuf, place: &Path, pod: &Pod) -> Result<PathBuf, String> {
     let Some(group) = group(pod).filter(|_| !place.exists()) else { return Ok(dir) };
-    let give = || match tree::is_given(&dir, group)? {
+    let policy = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group_change_policy.as_deref());
+    let give = || match policy != Some("Always") && tree::is_given(&dir, group)? {
         true => fs::create_dir_all(place),
         false => tree::give(&dir, group).and_then(|()| fs::create_dir_all(place)),
     };
@@ -220,6 +242,8 @@ fn empty_dir(dir: &Path, source: &EmptyDirVolumeSource, (memory, group): (Option
     }
     // Files that containers create belong to the pod's group.
     let mode = if group.is_some() { 0o2777 } else { 0o777 };
+    // As any tmpfs has it: programs refuse a /tmp in which one may delete another's files.
+    let mode = if source.medium.as_deref() == Some("Memory") { mode | 0o1000 } else { mode };
     if group.is_some() {
         std::os::unix::fs::chown(dir, None, group)?;
     }
@@ -352,9 +376,10 @@ fn access(volume: &Prepared, wanted: &VolumeMount) -> Access {
 }
 
 fn sub_path(expression: &str, env: &Environment) -> Result<String, VolumeError> {
-    let path = expand(expression, |name| env.get(name).map(str::to_owned));
+    // With an empty one a container that is to have its own part of a volume would have all of it.
+    let path = expand(expression, |name| env.get(name).filter(|value| !value.is_empty()).map(str::to_owned));
     if path.contains("$(") {
-        return Err(VolumeError(format!("subPathExpr {expression:?} names a variable that is not set")));
+        return Err(VolumeError(format!("subPathExpr {expression:?} names a variable that is not set, or empty")));
     }
     Ok(path)
 }
@@ -394,7 +419,13 @@ mod tests {
 
     fn error(volumes: serde_json::Value) -> String {
         let home = tempfile::tempdir().expect("a directory");
-        let result = prepare(home.path(), &pod(volumes, json!([])), &Sources::default());
+        assert!(
+            volumes[0]["name"] != "v"
+                || prepare(home.path(), &pod(volumes.clone(), json!([])), &Sources::default()).is_ok(),
+            "unused"
+        );
+        let result =
+            prepare(home.path(), &pod(volumes, json!([{"name": "v", "mountPath": "/v"}])), &Sources::default());
         result.expect_err("an error").to_string()
     }
 
@@ -463,18 +494,24 @@ mod tests {
         fs::create_dir(&disk).expect("made");
         fs::write(disk.join("file"), "x").expect("written");
         let volume: PersistentVolume = serde_json::from_value(json!({"spec": {"local": {"path": disk}}})).expect("one");
-        let provide = |name: &str, security: serde_json::Value| {
+        let provide_for = |name: &str, security: serde_json::Value, access| {
             let pod = json!({"spec": {"containers": [], "securityContext": security}});
             let pod = serde_json::from_value(pod).expect("a pod");
-            let found = persistent(&volume, (&home.path().join(name), &NodeView::default()), &pod).expect("provided");
+            let found =
+                persistent(&volume, (&home.path().join(name), &NodeView::default()), &pod, access).expect("provided");
             assert_eq!(found, disk);
             fs::metadata(disk.join("file")).expect("a file").gid()
         };
+        let provide = |name, security| provide_for(name, security, Access::Write);
         let own = fs::metadata(&disk).expect("a directory").gid();
         assert_eq!(provide("free", json!({})), own);
         assert_eq!(provide("a", json!({"fsGroup": 2000})), 2000);
         assert_eq!(provide("b", json!({"fsGroup": 3000})), 3000);
         assert_eq!(provide("a", json!({"fsGroup": 2000})), 3000, "it has had its turn");
+        assert_eq!(provide_for("reader", json!({"fsGroup": 4000}), Access::Read), 3000);
+        std::os::unix::fs::chown(disk.join("file"), None, Some(1)).expect("changed");
+        assert_eq!(provide("c", json!({"fsGroup": 3000})), 1, "its top is the group's");
+        assert_eq!(provide("d", json!({"fsGroup": 3000, "fsGroupChangePolicy": "Always"})), 3000);
     }
 
     #[test]
@@ -488,7 +525,8 @@ mod tests {
         fs::write(disk.join("file"), "x").expect("written");
         let volume = json!({"spec": {"local": {"path": disk}, "mountOptions": ["noexec,ro", "noatime", "discard"]}});
         let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
-        let provide = || persistent(&volume, (&pod_dir.join("v"), &NodeView::default()), &Pod::default());
+        let provide =
+            || persistent(&volume, (&pod_dir.join("v"), &NodeView::default()), &Pod::default(), Access::Write);
         let flags = |path: &Path| statvfs(path).expect("a file system").flags();
         let found = [provide(), provide()].map(|path| flags(&path.expect("provided").join("file")));
         remove(&pod_dir).expect("removed");
@@ -513,6 +551,15 @@ mod tests {
             }
             remove(home.path().join("pin").as_path()).expect("removed");
             remove(&volume).expect("removed");
+        }
+    }
+
+    #[test]
+    fn an_empty_variable_is_no_sub_path() {
+        let mut env = Environment::default();
+        for (value, expected) in [("a", Some("a")), ("", None)] {
+            env.set("V".to_owned(), value.to_owned());
+            assert_eq!(sub_path("$(V)", &env).ok().as_deref(), expected);
         }
     }
 
