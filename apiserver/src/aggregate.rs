@@ -29,9 +29,9 @@ use crate::{
     identity::Identity,
     keys, metrics,
     proxy::{self, Passed},
-    query,
-    reach::{self, Stream},
+    query, reach,
     route::{RemoteInfo, RequestInfo, Verb},
+    stream::Stream,
     trust,
     write::{Given, Wants, Write},
 };

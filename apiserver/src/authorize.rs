@@ -75,6 +75,9 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
             return Verdict::Allow;
         }
         Route::Raft | Route::RaftSnapshot => return Verdict::deny(),
+        // They are about whoever sends them, and an administrator is no node.
+        Route::Line | Route::Callback { .. } if identity.node().is_some() => return Verdict::Allow,
+        Route::Line | Route::Callback { .. } => return Verdict::deny(),
         _ if identity.in_group(MASTERS) => return Verdict::Allow,
         _ => {}
     }
@@ -122,6 +125,8 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::Tokens
         | Route::RotateToken
         | Route::Token { .. }
+        | Route::Line
+        | Route::Callback { .. }
         | Route::Raft
         | Route::RaftSnapshot => Verdict::deny(),
         Route::Remote(info) => match info.resource.is_empty() && !identity.in_group(UNAUTHENTICATED) {

@@ -54,6 +54,11 @@ impl<S: AsyncWrite + Unpin> Gather<S> {
         &self.stream
     }
 
+    /// Whatever has not been flushed is lost.
+    pub fn into_inner(self) -> S {
+        self.stream
+    }
+
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.sent < self.gathered.len() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.gathered[self.sent..]))? {

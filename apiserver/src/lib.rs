@@ -20,7 +20,8 @@
 //!
 //! Beside them: [`discovery`], [`reviews`] (who may do what), [`join`] (how nodes come) with [`tokens`], [`node_name`] and
 //! [`beside`] (the server's own node), [`members`] (how further servers come and go) over [`wire`], which leads to the
-//! [`peers`], [`paths`] of all that, [`nodeproxy`] (logs and exec), [`proxy`] (what pods and services serve), [`aggregate`]
+//! [`peers`], [`paths`] of all that, [`nodeproxy`] (logs and exec, over a [`stream`] that is dialled, or that one of the
+//! [`callbacks`] of nodes behind NAT brings), [`proxy`] (what pods and services serve), [`aggregate`]
 //! (what others serve as part of the API), [`metrics`] with [`usage`], [`snapshot`] (backups), [`bootstrap`], [`manifests`], [`watched`]
 //! (health and numbers, with [`requests`]), [`audit`] (who did what).
 //!
@@ -72,6 +73,7 @@ mod body;
 mod bootstrap;
 mod bootstrap_token;
 mod call;
+mod callbacks;
 mod certificates;
 mod clock;
 mod config;
@@ -135,6 +137,7 @@ mod signing;
 mod snapshot;
 mod socket;
 mod stored;
+mod stream;
 mod tokens;
 mod trust;
 mod turns;
@@ -234,6 +237,7 @@ impl Server {
             policies: followed::Followed::default(),
             frames: frames::Frames::default(),
             lists: frames::Lists::default(),
+            callbacks: callbacks::Callbacks::default(),
             webhooks: idle::Connections::default(),
             readings: usage::Readings::default(),
             documents: documents::Documents::default(),

@@ -3,7 +3,16 @@
 //!
 //! Invariant: nothing is asked of whoever does not show the certificate of the very node, nor of an address that no node has.
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::IpAddr,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use api::{
     catalog::core,
@@ -12,7 +21,7 @@ use api::{
     status::{Reason, Status},
 };
 use axum::body::Body;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{
     body::Incoming,
@@ -21,21 +30,31 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
-use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
+use tokio::{
+    io::AsyncWriteExt,
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
     app::App,
     call::Call,
+    callbacks::{self, Way},
     crowd, gather, keys,
     negotiate::header_text,
     node_name::{self, Record},
     pki, present, query,
+    stream::Stream,
 };
 
 /// Where nodes listen that do not say otherwise.
 const NODE_PORT: u16 = 10250;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node that has not accepted a connection by then is asked to call back as well: a round trip around the world.
+const HEAD_START: Duration = Duration::from_millis(300);
+/// One that has accepted it has so much longer for its handshake. It is most likely busy, and a callback is more work.
+const SHAKING: Duration = Duration::from_secs(3);
 /// Within this a node answers that is there, also when the first packet is lost: the kernel sends it again after a second.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(2);
 /// From the request to the head of the answer: a node looks only at its own disk and processes.
@@ -61,8 +80,8 @@ const HANDSHAKE: &[&str] = &[
     "x-stream-protocol-version",
 ];
 
-/// What a connection through a node is asked for as.
-const TCP: &str = "tcp";
+/// A connection to a node that has shown its certificate.
+type Secure = TlsStream<Box<dyn Stream>>;
 
 /// Where a node's server is.
 struct Location {
@@ -178,8 +197,7 @@ fn location(app: &App, name: &str) -> Result<Location, Status> {
 pub async fn through(app: &App, node: &str, (address, port): (IpAddr, u16)) -> Result<TokioIo<Upgraded>, Status> {
     let location = location(app, node)?;
     let mut request = asking(&location, &format!("/connect/{address}/{port}"));
-    request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    request.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(TCP));
+    callbacks::upgrade_to_tcp(request.headers_mut());
     let response = send(app, &location, request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(refusal(&location, response).await);
@@ -273,20 +291,74 @@ fn authority(location: &Location) -> String {
     std::net::SocketAddr::new(location.address, location.port).to_string()
 }
 
-/// Whether the node of this name answers where its object says that it is.
+/// Whether the node of this name answers where its object says that it is. A callback would not show that: an agent that
+/// has moved calls back from its new address.
 pub async fn is_there(app: &App, name: &str, node: &Value) -> bool {
     let Some((address, port)) = address(node).filter(|(at, _)| app.network.complaint(*at).is_none()) else {
         return false;
     };
-    let connected = timeout(SIGN_OF_LIFE, connect(app, name, (address, port))).await;
-    connected.is_ok_and(|connected| connected.is_ok())
+    let connecting = async { secure(app, (name, address), dial(address, port).await?).await };
+    timeout(SIGN_OF_LIFE, connecting).await.is_ok_and(|connected| connected.is_ok())
 }
 
-/// A connection to whoever shows the certificate of this very node.
-async fn connect(app: &App, node: &str, (address, port): (IpAddr, u16)) -> io::Result<TlsStream<TcpStream>> {
-    let config = app.tls.borrow().nodes.clone();
+/// A connection to a node, dialled or called back, whichever is there first; else what is wrong with each way.
+async fn connect(app: &App, location: &Location) -> Result<Secure, String> {
+    let Location { node, address, port } = location;
+    let is_accepted = AtomicBool::new(false);
+    let mut dialled = pin!(async {
+        let stream = dial(*address, *port).await?;
+        is_accepted.store(true, Ordering::Relaxed);
+        secure(app, (node, *address), stream).await
+    });
+    let mut head_start = pin!(async {
+        // A node that had to call back is dialled all the same: if that works again it is quicker, and is remembered.
+        if app.callbacks.way(node) == Way::Dialled {
+            sleep(HEAD_START).await;
+            if is_accepted.load(Ordering::Relaxed) {
+                sleep(SHAKING).await;
+            }
+        }
+    });
+    let mut late = pin!(sleep(CONNECT_TIMEOUT));
+    let mut called = pin!(async { secure(app, (node, *address), app.callbacks.call(node).await?).await });
+    let (mut not_dialled, mut not_called, mut is_calling) = (None, None, false);
+    // Only while there is hope for dialling is a node waited for that has no line.
+    while not_dialled.is_none() || not_called.is_none() && app.callbacks.has_line(node) {
+        let ended = tokio::select! {
+            biased;
+            ended = &mut dialled, if not_dialled.is_none() => Some((Way::Dialled, ended)),
+            ended = &mut called, if is_calling && not_called.is_none() => Some((Way::CalledBack, ended)),
+            () = &mut head_start, if !is_calling => None,
+            () = &mut late => break,
+        };
+        is_calling = true;
+        match ended {
+            Some((way, Ok(stream))) => {
+                app.callbacks.remember(node, way);
+                return Ok(stream);
+            }
+            Some((Way::Dialled, Err(error))) => not_dialled = Some(error),
+            Some((Way::CalledBack, Err(error))) => not_called = Some(error),
+            None => {}
+        }
+    }
+    let not_dialled = not_dialled.map_or("it does not answer".to_owned(), |error| error.to_string());
+    Err(match not_called {
+        Some(error) => format!("{not_dialled}; and its agent's callback failed: {error}"),
+        None if app.callbacks.has_line(node) => format!("{not_dialled}; and its agent does not call back"),
+        None => format!("{not_dialled}; and its agent has no connection to this server, {}", app.advertised()),
+    })
+}
+
+async fn dial(address: IpAddr, port: u16) -> io::Result<Box<dyn Stream>> {
     let stream = TcpStream::connect((address, port)).await?;
     stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
+}
+
+/// TLS with whoever shows the certificate of this very node at this address, wherever the stream has come from.
+async fn secure(app: &App, (node, address): (&str, IpAddr), stream: Box<dyn Stream>) -> io::Result<Secure> {
+    let config = app.tls.borrow().nodes.clone();
     let stream = TlsConnector::from(config).connect(ServerName::IpAddress(address.into()), stream).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     match shown.is_some_and(|der| pki::is_node(der, node)) {
@@ -304,12 +376,8 @@ async fn send(
         let message = format!("{what} node {} at {}: {why}", location.node, authority(location));
         Status::new(Reason::ServiceUnavailable, printable(&message))
     };
-    let connecting = connect(app, &location.node, (location.address, location.port));
-    let stream = match timeout(CONNECT_TIMEOUT, connecting).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return Err(fail("cannot connect to", &error)),
-        Err(_) => return Err(fail("cannot connect to", &"it does not answer")),
-    };
+    // In a box, as two handshakes take kilobytes, for which every request would have room.
+    let stream = Box::pin(connect(app, location)).await.map_err(|why| fail("cannot connect to", &why))?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| fail("cannot talk to", &e))?;
     tokio::spawn(async move {

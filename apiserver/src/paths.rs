@@ -3,6 +3,7 @@
 use crate::query::encode;
 
 pub const JOIN: &str = "/minik8s/v1/join";
+pub const CALLBACKS: &str = "/minik8s/v1/callbacks";
 pub const SNAPSHOT: &str = "/minik8s/v1/snapshot";
 pub const ENCRYPTION: &str = "/minik8s/v1/encryption";
 pub const ROTATE: &str = "/minik8s/v1/encryption/rotate";

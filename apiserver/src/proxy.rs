@@ -19,8 +19,9 @@ use crate::{
     app::App,
     call::Call,
     crowd, nodeproxy, query,
-    reach::{self, Place, Stream},
+    reach::{self, Place},
     route::RequestInfo,
+    stream::Stream,
     trust,
 };
 

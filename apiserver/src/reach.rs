@@ -10,22 +10,13 @@ use api::{
     status::{Status, unreached},
 };
 use serde_json::Value;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::{net::TcpStream, time::timeout};
 
-use crate::{app::App, entropy, keys, nodeproxy};
+use crate::{app::App, entropy, keys, nodeproxy, stream::Stream};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 /// By this label a slice of endpoints says whose they are.
 const SERVICE: &str = "kubernetes.io/service-name";
-
-/// What bytes can be exchanged over.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Where somebody listens.
 #[derive(Clone, Debug, PartialEq, Eq)]

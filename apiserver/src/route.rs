@@ -27,6 +27,12 @@ pub enum Route {
     /// The CA's certificate, for nodes that are about to join.
     CaCerts,
     Join,
+    /// A node waits to be asked for callbacks.
+    Line,
+    /// A node calls back, as it was asked to by this number.
+    Callback {
+        number: u64,
+    },
     /// The whole cluster, for a backup.
     Snapshot,
     /// How encryption at rest is doing.
@@ -97,7 +103,8 @@ pub enum Route {
 impl Route {
     /// Whether nodes and servers come by it, or speak among themselves.
     pub fn is_of_the_cluster(&self) -> bool {
-        matches!(self, Route::Join | Route::Servers | Route::CaCerts | Route::Raft | Route::RaftSnapshot)
+        use Route::{CaCerts, Callback, Join, Line, Raft, RaftSnapshot, Servers};
+        matches!(self, Join | Line | Callback { .. } | Servers | CaCerts | Raft | RaftSnapshot)
     }
 }
 
@@ -240,6 +247,7 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
     let allowed: &[Method] = match route {
         Route::Resource(_) | Route::Remote(_) => return Ok(route),
         Route::Join
+        | Route::Callback { .. }
         | Route::Review(_)
         | Route::RotateEncryption
         | Route::RotateSigning
@@ -275,6 +283,7 @@ fn health(endpoint: &'static str, check: &[&str]) -> Route {
 fn own(path: &str) -> Option<Route> {
     Some(match path {
         paths::JOIN => Route::Join,
+        paths::CALLBACKS => Route::Line,
         paths::SNAPSHOT => Route::Snapshot,
         paths::ENCRYPTION => Route::Encryption,
         paths::ROTATE => Route::RotateEncryption,
@@ -289,6 +298,9 @@ fn own(path: &str) -> Option<Route> {
         paths::RAFT_SNAPSHOT => Route::RaftSnapshot,
         _ => {
             let below = |place: &str| Some(decode(path.strip_prefix(place)?.strip_prefix('/')?).into_owned());
+            if let Some(number) = below(paths::CALLBACKS) {
+                return Some(Route::Callback { number: number.parse().ok()? });
+            }
             match (below(paths::TOKENS), below(paths::SIGNING)) {
                 (Some(id), _) => Route::Token { id },
                 (None, Some(id)) => Route::SigningKey { id },

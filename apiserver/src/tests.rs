@@ -19,6 +19,7 @@ mod apply;
 mod audited;
 mod bad_servers;
 mod binary;
+mod callbacks;
 mod converted;
 mod defined;
 mod deletes;

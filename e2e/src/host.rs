@@ -100,6 +100,12 @@ impl Host {
     pub fn curl(&self, url: &str) -> Result<String> {
         self.sh(&format!("curl -sS --fail -m 2 {url}"))
     }
+
+    /// Drops whatever others send to the agent's port, as NAT or a firewall does.
+    pub fn shield_agent(&self) -> Result<()> {
+        let chain = "chain in { type filter hook input priority 0; iifname != lo tcp dport 10250 drop; }";
+        self.sh(&format!("nft 'table inet shield {{ {chain}; }}'")).map(drop)
+    }
 }
 
 pub fn sh(line: &str) -> Result<()> {

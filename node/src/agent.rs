@@ -301,7 +301,8 @@ impl Parts {
         self.keep_all(&context, &served.pods, (up.ready.subscribe(), standing.clone()), &mut tasks);
         doors.spawn(keep(&client, ("loop/ingress", ingress::WITHIN), Arc::new(ingress), ingress::run));
         tasks.spawn(recording.boxed());
-        tasks.spawn(server::run(listener, self.member.renewal.server.subscribe(), served).boxed());
+        let certificate = self.member.renewal.server.subscribe();
+        tasks.spawn(server::run(listener, self.member.servers.clone(), certificate, served).boxed());
         let Parts { config, member, runtime, paths, facts, settings, claim, .. } = self;
         let (node_ip, servers) = (member.renewal.node_ip, member.servers.clone());
         let second = settings.cluster_cidr.families().nth(1);

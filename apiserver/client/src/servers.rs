@@ -33,7 +33,15 @@ const REFUSAL: usize = 4 << 10;
 /// serves all the same.
 const READY: &str = "/readyz/etcd";
 
-pub(crate) type Connections = Arc<RwLock<reqwest::Client>>;
+pub(crate) type Connections = Arc<RwLock<Pools>>;
+
+/// Connections that show one identity.
+pub(crate) struct Pools {
+    /// One to each server, for all requests.
+    pub shared: reqwest::Client,
+    /// One for each request.
+    pub unshared: reqwest::Client,
+}
 
 /// Clones are of the same servers.
 #[derive(Clone)]
@@ -92,6 +100,20 @@ impl Servers {
 
     pub fn known(&self) -> Vec<String> {
         self.0.state.borrow().known.iter().map(|server| server.to_string()).collect()
+    }
+
+    /// All that are known, as soon as they are not these.
+    pub async fn other_than(&self, before: &[String]) -> Vec<String> {
+        let are_other = |state: &State| !state.known.iter().map(|server| &**server).eq(before);
+        // The sender is this one's own, and so is not gone.
+        drop(self.0.state.subscribe().wait_for(are_other).await);
+        self.known()
+    }
+
+    /// For a request to a certain server on a connection of its own, which may be upgraded, and costs nothing while it is
+    /// silent. It shows the certificate of the moment.
+    pub fn unshared(&self) -> reqwest::Client {
+        self.0.connections.read().unwrap_or_else(PoisonError::into_inner).unshared.clone()
     }
 
     /// The one that is asked; none before the first one was found.
@@ -169,7 +191,7 @@ async fn search(inner: Weak<Inner>, mut doubt: Option<Doubt>) {
         let Some((known, favourite, client)) = inner.upgrade().map(|inner| {
             let state = inner.state.borrow();
             let favourite = state.current.clone().or_else(|| state.preferred.clone());
-            let client = inner.connections.read().unwrap_or_else(PoisonError::into_inner).clone();
+            let client = inner.connections.read().unwrap_or_else(PoisonError::into_inner).shared.clone();
             (state.known.clone(), favourite.filter(|f| state.known.contains(f)), client)
         }) else {
             return;

@@ -16,7 +16,7 @@ use tower::{Service, ServiceExt};
 
 use crate::{
     error::{Error, Result},
-    servers::{Connections, Servers, reason},
+    servers::{Connections, Pools, Servers, reason},
 };
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -50,6 +50,11 @@ where
 /// the 10 s that a node may be without a sign of life. A server under load is not taken for dead by it.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The kernel alone watches over an unshared connection. Its probes keep NAT from forgetting it, and find within 30 s that
+/// it has been forgotten all the same.
+const PROBE_AFTER: Duration = Duration::from_secs(15);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBES: u32 = 3;
 /// From the first packet to the end of the TLS handshake, which a paused server never reaches.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A server that takes longer to begin an answer is looked at; it may still answer.
@@ -89,25 +94,35 @@ fn invalid(operation: &str, source: BoxError) -> Error {
     Error::Invalid { operation: operation.to_owned(), source }
 }
 
-/// A pool of connections that show this identity.
-fn connect(ca: &[u8], identity: &[u8]) -> Result<reqwest::Client> {
+fn connect(ca: &[u8], identity: &[u8]) -> Result<Pools> {
     let ca = reqwest::Certificate::from_pem_bundle(ca).map_err(|e| invalid("read the CA certificate", e.into()))?;
     let identity =
         reqwest::Identity::from_pem(identity).map_err(|e| invalid("read the client certificate", e.into()))?;
-    reqwest::Client::builder()
-        .tls_certs_only(ca)
-        .identity(identity)
-        .no_proxy()
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
+    let builder = || {
+        reqwest::Client::builder()
+            .tls_certs_only(ca.clone())
+            .identity(identity.clone())
+            .no_proxy()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .tcp_nodelay(true)
+            .redirect(reqwest::redirect::Policy::none())
+    };
+    let shared = builder()
         .tcp_user_timeout(KEEP_ALIVE_INTERVAL + KEEP_ALIVE_TIMEOUT)
         .http2_adaptive_window(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .http2_keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .http2_keep_alive_while_idle(true)
-        .redirect(reqwest::redirect::Policy::none())
-        .build()
-        .map_err(|e| invalid("set up TLS", e.into()))
+        .http2_keep_alive_while_idle(true);
+    let unshared = builder()
+        .http1_only()
+        .pool_max_idle_per_host(0)
+        .tcp_keepalive(PROBE_AFTER)
+        .tcp_keepalive_interval(PROBE_INTERVAL)
+        .tcp_keepalive_retries(PROBES)
+        // It would end a tunnel whose reader takes his time.
+        .tcp_user_timeout(None);
+    let build = |builder: reqwest::ClientBuilder| builder.build().map_err(|e| invalid("set up TLS", e.into()));
+    Ok(Pools { shared: build(shared)?, unshared: build(unshared)? })
 }
 
 pub(crate) struct HttpsTransport {
@@ -145,7 +160,7 @@ impl Transport for HttpsTransport {
             let mut attempts = 1;
             loop {
                 let server = servers.pick().await?;
-                let client = connections.read().unwrap_or_else(PoisonError::into_inner).clone();
+                let client = connections.read().unwrap_or_else(PoisonError::into_inner).shared.clone();
                 let failed = match attempt(&client, &servers, &server, &request).await {
                     Ok(response) => return Ok(response),
                     Err(failed) => failed,

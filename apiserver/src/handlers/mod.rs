@@ -59,6 +59,8 @@ pub async fn handle(
         }
         Route::CaCerts => Ok(present::bytes(StatusCode::OK, "application/x-pem-file", app.pki.ca_pem.clone())),
         Route::Join => join::join(&app, &identity, request).await,
+        Route::Line => app.callbacks.line(&identity, app.stop.clone()),
+        Route::Callback { number } => app.callbacks.answer(&identity, number, request),
         Route::Snapshot => snapshot::answer(&app).await,
         Route::Encryption => encryption::status(&app).await,
         Route::RotateEncryption => encryption::rotate(&app).await,

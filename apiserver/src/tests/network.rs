@@ -183,6 +183,24 @@ async fn fake_node(cluster: &Cluster) -> u16 {
 
 /// The same with any certificate.
 pub async fn serve_with(leaf: &pki::Leaf) -> u16 {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (port, acceptor) = (listener.local_addr().unwrap().port(), acceptor(leaf));
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            serve_over(&acceptor, Box::new(stream)).await;
+        }
+    });
+    port
+}
+
+pub async fn serve_over(acceptor: &tokio_rustls::TlsAcceptor, stream: Box<dyn stream::Stream>) {
+    let Ok(stream) = acceptor.accept(stream).await else { return };
+    let service = hyper::service::service_fn(|request| async { Ok::<_, Infallible>(node_answer(request)) });
+    let io = hyper_util::rt::TokioIo::new(stream);
+    tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(io, service).with_upgrades());
+}
+
+pub fn acceptor(leaf: &pki::Leaf) -> tokio_rustls::TlsAcceptor {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
     let config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
         .with_safe_default_protocol_versions()
@@ -193,18 +211,7 @@ pub async fn serve_with(leaf: &pki::Leaf) -> u16 {
             PrivateKeyDer::from_pem_slice(leaf.key.as_bytes()).unwrap(),
         )
         .unwrap();
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let Ok(stream) = acceptor.accept(stream).await else { continue };
-            let service = hyper::service::service_fn(|request| async { Ok::<_, Infallible>(node_answer(request)) });
-            let io = hyper_util::rt::TokioIo::new(stream);
-            tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(io, service).with_upgrades());
-        }
-    });
-    port
+    tokio_rustls::TlsAcceptor::from(Arc::new(config))
 }
 
 fn node_answer(mut request: Request<hyper::body::Incoming>) -> Response<Body> {

@@ -304,6 +304,8 @@ fn outlive(group: &mut Group) -> Result<()> {
     group.cluster.apply(WEB_APP)?;
     let pods = group.cluster.pods_ready("app=web-app", 2, seconds(60))?;
     group.wait_known()?;
+    // Its agent is never started again, and has to call back whichever server comes.
+    group.cluster.workers[1].host.shield_agent()?;
     let before = turned_ready(group, "b")?;
     let looks = Looks::start(group, &pods);
     let first: Vec<String> = group.live();
@@ -349,6 +351,11 @@ fn outlive(group: &mut Group) -> Result<()> {
     for node in ["a", "b"] {
         ensure!(group.said(node, "lost the server https://")? > 0, "{node} does not say that it lost a server");
         ensure!(group.said(node, "found another server: https://")? > 0, "{node} does not say that it found one");
+    }
+
+    for server in group.live() {
+        let listed = group.kubectl(&server, &["get", "--raw", "/api/v1/nodes/b/proxy/pods"])?;
+        ensure!(listed.contains("PodList"), "{server}: {listed}");
     }
 
     // What pods use follows, too.

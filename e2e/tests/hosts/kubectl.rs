@@ -40,9 +40,9 @@ fn kubectls_everyday_commands() -> Result<()> {
     look_into(&cluster)?;
     reach_into(&cluster)?;
     ask_pods_that_do_not_answer(&cluster)?;
-    let read = late.wait_with_output()?;
-    ensure!(read.status.success() && read.stdout.len() == LATE, "{}, {} bytes", read.status, read.stdout.len());
+    has_it_all(late)?;
     speak_from_inside(&cluster)?;
+    reach_behind_firewalls(&cluster)?;
     describe_and_delete(&cluster)?;
     apply_what_is_not_served(&cluster)?;
     define_a_kind(&cluster)?;
@@ -126,6 +126,12 @@ fn read_late(cluster: &Cluster) -> Result<Child> {
     let mut command = cluster.kubectl_command();
     command.args(["exec", "deployment/site", "--", "head", "-c", &size, "/dev/zero"]);
     command.stdout(Stdio::piped()).spawn().context("start kubectl")
+}
+
+fn has_it_all(late: Child) -> Result<()> {
+    let read = late.wait_with_output()?;
+    ensure!(read.status.success() && read.stdout.len() == LATE, "{}, {} bytes", read.status, read.stdout.len());
+    Ok(())
 }
 
 fn logs_and_exec(cluster: &Cluster) -> Result<()> {
@@ -220,6 +226,17 @@ fn reach_into(cluster: &Cluster) -> Result<()> {
         ensure!(page.contains("saw"), "{of}: {page}");
     }
     cluster.kubectl(&["delete", "service", "site"]).map(drop)
+}
+
+/// Nodes that the server cannot dial are reached all the same, from here to the end.
+fn reach_behind_firewalls(cluster: &Cluster) -> Result<()> {
+    cluster.workers.iter().try_for_each(|worker| worker.host.shield_agent())?;
+    let late = read_late(cluster)?;
+    ensure!(cluster.kubectl(&["logs", "talker", "--tail=1"])? == "line 6\n");
+    reach_into(cluster)?;
+    let top = cluster.kubectl(&["top", "nodes", "--no-headers"])?;
+    ensure!(top.lines().count() == 2 && !top.contains("unknown"), "{top}");
+    has_it_all(late)
 }
 
 /// A webhook in a pod that does not listen, and in one that is not there: whoever writes is told which it was, and why.

@@ -1,6 +1,6 @@
 //! From a connection to requests, so that nobody who waits keeps others out.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use axum::Router;
 use hyper::server::conn::http1;
@@ -10,8 +10,9 @@ use hyper_util::{
 };
 use rustls::ServerConfig;
 use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::{Semaphore, oneshot, watch},
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
+    sync::{Semaphore, mpsc, oneshot, watch},
     task::JoinSet,
     time::timeout,
 };
@@ -42,15 +43,40 @@ pub const BOUNDS: Bounds = Bounds {
     head: Duration::from_secs(30),
 };
 
+/// A connection of whatever kind.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Where connections come from. None is trusted more for where it comes from.
+pub struct Entrances {
+    pub listener: TcpListener,
+    pub called_back: mpsc::Receiver<Box<dyn Io>>,
+}
+
+impl Entrances {
+    async fn next(&mut self) -> io::Result<Box<dyn Io>> {
+        tokio::select! {
+            accepted = self.listener.accept() => Ok(Box::new(accepted?.0)),
+            Some(stream) = self.called_back.recv() => Ok(stream),
+        }
+    }
+}
+
 /// Serves until dropped. The newest configuration applies to each new connection, so certificates can be renewed.
-pub async fn serve(listener: TcpListener, config: watch::Receiver<Arc<ServerConfig>>, router: Router, bounds: Bounds) {
+pub async fn serve(
+    mut entrances: Entrances,
+    config: watch::Receiver<Arc<ServerConfig>>,
+    router: Router,
+    bounds: Bounds,
+) {
     let places = Arc::new([Semaphore::new(bounds.masters), Semaphore::new(bounds.others)]);
     let mut connections = JoinSet::new();
     let mut newest = VecDeque::new();
     loop {
         while connections.try_join_next().is_some() {}
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let stream = match entrances.next().await {
+            Ok(stream) => stream,
             Err(error) => {
                 // Out of file descriptors, most likely: they come back as connections end.
                 tracing::warn!(%error, "a connection could not be accepted");
@@ -69,7 +95,7 @@ pub async fn serve(listener: TcpListener, config: watch::Receiver<Arc<ServerConf
 }
 
 async fn visit(
-    stream: TcpStream,
+    stream: Box<dyn Io>,
     acceptor: TlsAcceptor,
     has_to_go: oneshot::Receiver<()>,
     (places, bounds): (Arc<[Semaphore; 2]>, Bounds),
@@ -107,7 +133,10 @@ mod tests {
         ClientConfig, RootCertStore,
         pki_types::{PrivateKeyDer, pem::PemObject},
     };
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpStream,
+    };
     use tokio_rustls::{TlsConnector, client::TlsStream};
 
     use super::*;
@@ -142,7 +171,8 @@ mod tests {
             let (sender, config) = watch::channel(Arc::new(config));
             tokio::spawn(async move {
                 let _sender = sender;
-                serve(listener, config, Router::new().route("/", get(|| async { "ok" })), bounds).await;
+                let entrances = Entrances { listener, called_back: mpsc::channel(1).1 };
+                serve(entrances, config, Router::new().route("/", get(|| async { "ok" })), bounds).await;
             });
             Node { ca, address }
         }

@@ -1,6 +1,7 @@
 //! The node's own HTTPS server: logs, exec and attach for the API server.
 //!
 //! - [`door`]: from a connection to requests
+//! - [`callback`]: connections for servers that cannot dial this node
 //! - [`logs`]: `GET /containerLogs/..`
 //! - [`stream`]: `GET /exec/..` and `GET /attach/..`
 //! - [`connect`]: `GET /connect/..`, a way to what listens here
@@ -16,6 +17,7 @@
 //! Invariant: only the API server, by a certificate of the cluster's CA and the organization `system:masters`, gets to pods.
 //! Others see numbers, if the API server says that they may, and other nodes whether this one is well.
 
+mod callback;
 mod connect;
 mod door;
 mod forward;
@@ -41,14 +43,17 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use client::{Cache, Pulses, lock, object, with_causes};
+use client::{Cache, Pulses, Servers, lock, object, with_causes};
 use futures_util::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::trace::Asked;
 use rustls::ServerConfig;
 use serde_json::{Value, json};
-use tokio::{net::TcpListener, sync::watch};
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, watch},
+};
 
 use self::{
     token::Tokens,
@@ -100,8 +105,11 @@ pub async fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 /// Serves until dropped.
-pub async fn run(listener: TcpListener, config: watch::Receiver<Arc<ServerConfig>>, served: Served) {
-    door::serve(listener, config, router(served), door::BOUNDS).await;
+pub async fn run(listener: TcpListener, servers: Servers, config: watch::Receiver<Arc<ServerConfig>>, served: Served) {
+    // The door takes each at once.
+    let (door, called_back) = mpsc::channel(1);
+    let entrances = door::Entrances { listener, called_back };
+    tokio::join!(door::serve(entrances, config, router(served), door::BOUNDS), callback::run(servers, door));
 }
 
 fn router(served: Served) -> Router {

@@ -11,11 +11,14 @@ use futures_util::{
     stream::{SplitSink, SplitStream},
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split},
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split},
     sync::mpsc,
 };
 
-use super::super::spdy::{Decoder, Encoder, Fin, Frame, Refusal};
+use super::super::{
+    door::Io,
+    spdy::{Decoder, Encoder, Fin, Frame, Refusal},
+};
 
 /// The most read at once.
 pub const BLOCK: usize = 32 * 1024;
@@ -51,10 +54,6 @@ pub struct Wire {
     pub reader: Reader,
     pub writer: Writer,
 }
-
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 impl Wire {
     pub fn spdy(io: impl Io + 'static) -> Wire {
