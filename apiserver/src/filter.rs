@@ -53,10 +53,10 @@ impl Filter {
         Ok(Self { kind: kind.clone(), labels, fields: (!said).then_some(fields), range, text: written.into() })
     }
 
-    /// The same without a look at fields: what they say is known only where objects are in the version that is asked for.
-    pub fn of_labels(&self) -> Filter {
-        let Filter { kind, labels, range, text, .. } = self;
-        Filter { kind: kind.clone(), labels: labels.clone(), fields: None, range: range.clone(), text: text.clone() }
+    /// The same without selectors: labels and fields are known only where objects are in the version that is asked for.
+    pub fn of_range(&self) -> Filter {
+        let (kind, range) = (self.kind.clone(), self.range.clone());
+        Filter { kind, labels: Selector::everything(), fields: None, range, text: "\n".into() }
     }
 
     /// Whether everything in the range is shown.

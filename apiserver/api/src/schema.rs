@@ -73,7 +73,7 @@ use serde_json::Value;
 
 pub(crate) use check::check_but;
 pub use check::{check, check_rules, check_update, fill, is_fine};
-pub use decode::{Mismatch, blank, decode, depth};
+pub use decode::{Mismatch, blank, decode, depth, normalize_numbers};
 pub(crate) use decode::{is_empty, write_time, zero};
 pub use mend::{ZERO_TIME, mend};
 pub use outline::outline;

@@ -58,7 +58,7 @@ pub async fn shown(
     if !convert::is_needed(view) {
         return page(&app.parsed, filter, wanted, snapshot);
     }
-    let (items, mut list_meta) = page(&app.parsed, &filter.of_labels(), wanted, snapshot)?;
+    let (items, mut list_meta) = page(&app.parsed, &filter.of_range(), wanted, snapshot)?;
     list_meta.remaining = list_meta.remaining.filter(|_| filter.is_everything());
     Ok((converted(app, view, filter, items).await?, list_meta))
 }

@@ -53,7 +53,7 @@ pub async fn watch(call: Call) -> Result<Response<Body>, Status> {
         WatchStart::State { at, end } => {
             let snapshot = app.snapshot(at).await?;
             let items = snapshot.range(&filter.range.start, &filter.range.end);
-            let first = if convert::is_needed(&view) { &filter.of_labels() } else { &filter };
+            let first = if convert::is_needed(&view) { &filter.of_range() } else { &filter };
             (first.shown(&app.parsed, items).collect::<Result<_, _>>()?, end, snapshot.revision())
         }
         WatchStart::After(revision) => {

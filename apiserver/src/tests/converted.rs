@@ -18,6 +18,8 @@ fn convert(object: &Value, wanted: &Value) -> Value {
         _ => object["spec"].clone(),
     };
     (object["spec"], object["apiVersion"]) = (spec, wanted.clone());
+    object["metadata"]["labels"]["version"] = wanted.as_str().and_then(|wanted| wanted.rsplit('/').next()).into();
+    object["metadata"]["annotations"]["version"] = wanted.clone();
     object
 }
 
@@ -66,13 +68,20 @@ async fn each_client_has_its_own_version() {
     let made =
         cluster.call("POST", &places("v2"), json!({"metadata": {"name": "b"}, "spec": {"address": "i:2"}})).await;
     assert_eq!((made.code, &made.body["spec"]), (201, &json!({"address": "i:2"})), "{}", made.body);
+    assert_eq!(made.body["metadata"]["annotations"], json!({"version": "example.org/v2"}));
+    assert_eq!(cluster.get(&format!("{}/b", places("v2")), "").await.body, made.body);
+    for (label, wanted) in [("v1", &[][..]), ("v2", &["h:1", "i:2"][..])] {
+        let selected = cluster.get(&format!("{}?labelSelector=version%3D{label}", places("v2")), "").await.body;
+        assert_eq!(specs(&selected, "address"), wanted, "labels are selected as they are shown");
+    }
     assert_eq!(cluster.get(&format!("{}/b", places("v1")), "").await.body["spec"], json!({"host": "i", "port": "2"}));
 
     let second = cluster.get(&places("v2"), "").await.body;
     let addresses: Vec<&Value> =
         second["items"].as_array().unwrap().iter().map(|item| &item["spec"]["address"]).collect();
     assert_eq!(addresses, ["h:1", "i:2"]);
-    let mut watch = cluster.watch(&format!("{}?watch=1&resourceVersion=0", places("v2"))).await;
+    let mut watch =
+        cluster.watch(&format!("{}?watch=1&resourceVersion=0&labelSelector=version%3Dv2", places("v2"))).await;
     assert_eq!(watch.next().await.unwrap()["object"]["spec"]["address"], "h:1");
     watch.next().await;
     let changed =

@@ -1,10 +1,13 @@
 //! From what a client gave to an object of its kind, or to a body of its face's type.
 
+use std::borrow::Cow;
+
 use api::{
     cause::{Cause, CauseReason},
-    patch,
+    patch, schema,
     status::{Reason, Status},
 };
+use serde_json::Value;
 
 use super::{
     change::{Change, Given, Wants},
@@ -27,10 +30,10 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
             wanted.parse(*format, bytes, validation)?
         }
         Wants::Create(Given::Value(value)) | Wants::Replace(Given::Value(value)) => (value.clone(), Vec::new()),
-        Wants::Apply(config, force) => return own::apply(change, &wanted, config, *force),
+        Wants::Apply(config, force) => return own::apply(change, &wanted, &comparable(&wanted, config), *force),
         Wants::Patch(kind, patch, duplicates) => {
             let shown = faces::show(&target.kind, target.does(), &change.old);
-            let patched = patch::apply(*kind, wanted.message, shown, patch);
+            let patched = patch::apply(*kind, wanted.message, shown, &comparable(&wanted, patch));
             (patched.map_err(|error| patch_failure(&error))?, duplicates.clone())
         }
     };
@@ -49,6 +52,15 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     }
     (change.new, change.warnings) = (new, warnings);
     Ok(())
+}
+
+/// A patch with numbers as custom objects have them: it is compared with the object before anything is decoded.
+fn comparable<'a>(wanted: &Wanted<'_>, patch: &'a Value) -> Cow<'a, Value> {
+    let mut patch = Cow::Borrowed(patch);
+    if wanted.message.defined.is_some() {
+        schema::normalize_numbers(patch.to_mut());
+    }
+    patch
 }
 
 /// What comes of a patch and is no object of its kind is the patch's fault.

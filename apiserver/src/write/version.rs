@@ -26,12 +26,15 @@ pub fn read<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Resul
     })
 }
 
-/// What is to stand, in the version that is stored.
+/// What is to stand, in the version that is stored. The client is shown what a read would make of that, as the webhook may
+/// change more on the way than it undoes on the way back.
 pub fn write<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let is_kept = change.end == End::Stands && (change.new != change.old || change.is_stale);
         if let Some(version) = change.kind.stored_as.as_deref().filter(|_| is_kept) {
-            change.stored = Some(in_version(app, change.kind, version, change.new.clone()).await?);
+            let stored = in_version(app, change.kind, version, change.new.take()).await?;
+            change.new = in_version(app, change.kind, &change.kind.api_version(), stored.clone()).await?;
+            change.stored = Some(stored);
         }
         Ok(())
     })

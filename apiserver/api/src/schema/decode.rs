@@ -28,6 +28,22 @@ pub fn decode(message: &Message, value: &mut Value) -> Result<Vec<String>, Misma
     decoder.within.map_or(Ok(decoder.unknown), Err)
 }
 
+/// Makes `1` of `1.0` and `1000` of `1e3`, at any depth. In a custom object no type says how a number is written, and equal
+/// ones have to compare as equal.
+pub fn normalize_numbers(value: &mut Value) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            let whole = number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < i64::MAX as f64);
+            if let Some(whole) = whole {
+                *number = (whole as i64).into();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(normalize_numbers),
+        Value::Object(fields) => fields.values_mut().for_each(normalize_numbers),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
 /// The first second of year one: Go's zero of a time.
 const ZERO_SECOND: i64 = -62_135_596_800;
 
@@ -84,6 +100,7 @@ impl Decoder {
         }
         if let Some(structure) = message.structure() {
             structure.prune(object, self);
+            object.iter_mut().filter(|(name, _)| *name != "metadata").for_each(|(_, value)| normalize_numbers(value));
         }
         for (name, value) in message.always() {
             if lookup::get(object, name).is_none() {

@@ -197,7 +197,12 @@ impl Defined {
     }
 
     pub fn structure(&self) -> &Structure {
-        self.structure.get_or_init(|| Structure::read(&self.schema()))
+        self.structure.get_or_init(|| {
+            let mut schema = self.schema();
+            // Defaults and enums are compared with what objects have.
+            super::normalize_numbers(&mut schema);
+            Structure::read(&schema)
+        })
     }
 }
 
