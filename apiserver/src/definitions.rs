@@ -25,9 +25,14 @@ pub struct Follower {
     watcher: Watcher,
 }
 
-fn range() -> keys::Range {
+/// The kind of definitions themselves.
+pub fn kind() -> &'static Arc<Kind> {
     let definitions = built_in().by_plural("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    keys::collection(definitions.expect("definitions are built in"), "")
+    definitions.expect("definitions are built in")
+}
+
+fn range() -> keys::Range {
+    keys::collection(kind(), "")
 }
 
 /// The catalog has what is defined when this returns.

@@ -5,7 +5,7 @@
 //! - [`version`]: what stands, and what is to stand, where a webhook converts it
 //! - [`decode`]: what the client gave, as an object of its kind or of its face's type
 //! - [`own`]: whose each field is from now on
-//! - [`mutate`] and [`class`]: what other objects say about a new one
+//! - [`definition`], [`mutate`] and [`class`]: what other objects say about a new one
 //! - [`admit`]: what webhooks and policies say
 //! - [`limits`], [`quota`] and [`budget`]: what a namespace lets its objects take, and its pods be spared; [`room`]: what a
 //!   node has; [`events`]: how many of these there may be
@@ -46,6 +46,7 @@ mod change;
 mod claims;
 mod class;
 mod decode;
+mod definition;
 pub mod delete;
 mod escalate;
 mod events;
@@ -83,13 +84,14 @@ enum Run {
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What every write passes before it is committed. A face's body is no object before `prepare` has made one of it.
-const STAGES: [Stage; 28] = [
+const STAGES: [Stage; 29] = [
     Stage { name: "permit", run: Run::Waiting(creates_unasked, permit_to_create) },
     Stage { name: "version", run: Run::Waiting(version::is_needed, version::read) },
     Stage { name: "decode", run: Run::Now(decode::run) },
     Stage { name: "default", run: Run::Now(default) },
     // What admission adds to a new object belongs to nobody.
     Stage { name: "own", run: Run::Now(own::begin) },
+    Stage { name: "definition", run: Run::Now(definition::run) },
     Stage { name: "home", run: Run::Now(mutate::home) },
     Stage { name: "mutate", run: Run::Waiting(mutate::is_needed, mutate::run) },
     Stage { name: "class", run: Run::Now(class::run) },

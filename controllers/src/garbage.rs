@@ -21,7 +21,7 @@ pub enum Owner {
     Elsewhere,
     /// Of a namespaced kind, while the dependent is in no namespace: no such owner can be looked for.
     Nowhere,
-    /// Of a kind that is not served now, which may come back with its definition.
+    /// Of a kind that is not served now, which may come back with its definition; and not seen to be deleted.
     Unknown,
 }
 

@@ -15,6 +15,9 @@ use crate::plan::Resource;
 pub const FOREGROUND: &str = "foregroundDeletion";
 pub const ORPHAN: &str = "orphan";
 
+/// Deleted custom objects that are remembered though nothing names them as its owner: a dependent may be seen late.
+const DELETED: usize = 1024;
+
 /// One object that has something to do with ownership.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
@@ -85,12 +88,22 @@ fn digest(text: &str) -> u32 {
 /// Invariant: `dependents[o]` holds exactly the nodes whose `owners` name `o`.
 pub struct Graph {
     /// By which references name their owners.
-    pub catalog: Arc<Catalog>,
+    catalog: Arc<Catalog>,
     present: HashMap<Resource, HashMap<String, NameDigest>>,
     nodes: HashMap<String, Node>,
     dependents: HashMap<String, HashSet<String>>,
     /// Kinds whose objects the server does not show, or not yet. What was seen of them may be out of date.
     hidden: Vec<Arc<Kind>>,
+    /// Custom objects that were seen to be deleted. When their definition is gone, too, the server cannot be asked.
+    deleted: HashSet<String>,
+}
+
+/// The kind that a reference names. A custom kind is the same one in the versions that follow a retired one.
+pub fn kind_of<'c>(catalog: &'c Catalog, api_version: &str, name: &str) -> Option<&'c Arc<Kind>> {
+    catalog.by_kind(api_version, name).or_else(|| {
+        let (group, _) = api_version.split_once('/')?;
+        catalog.iter().find(|kind| kind.schema.defined.is_some() && kind.group == group && kind.kind == name)
+    })
 }
 
 impl Graph {
@@ -101,7 +114,37 @@ impl Graph {
             nodes: HashMap::new(),
             dependents: HashMap::new(),
             hidden: Vec::new(),
+            deleted: HashSet::new(),
         }
+    }
+
+    /// Goes over to another snapshot of kinds, of which those in `anew` have yet to be listed. What was seen in a version
+    /// that is followed no more is forgotten, and not taken for deleted.
+    pub fn follow(&mut self, catalog: Arc<Catalog>, anew: &[Arc<Kind>]) {
+        let is_served = |it: &Resource| catalog.by_plural(&it.group, &it.version, &it.plural).is_some();
+        let is_replaced = |it: &Resource| anew.iter().any(|kind| it.is_of(kind) && Resource::row(kind) != *it);
+        let over: Vec<_> = self.present.extract_if(|it, _| !is_served(it) || is_replaced(it)).collect();
+        for uid in over.iter().flat_map(|(_, known)| known.keys()) {
+            self.unlink(uid);
+        }
+        self.hidden.retain(|kind| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some());
+        // Until the server has shown them, nobody may take it that there are none.
+        for kind in anew {
+            self.take_in(kind, Sighting::Hidden);
+        }
+        self.catalog = catalog;
+    }
+
+    /// Whether a custom object was seen to be deleted.
+    pub fn is_deleted(&self, uid: &str) -> bool {
+        self.deleted.contains(uid)
+    }
+
+    /// Whether these and no other objects of a kind are known here.
+    pub fn agrees(&self, kind: &Resource, objects: &[Metadata]) -> bool {
+        let versions = self.present.iter().filter(|(it, _)| it.group == kind.group && it.plural == kind.plural);
+        let known: HashSet<&String> = versions.flat_map(|(_, known)| known.keys()).collect();
+        known == objects.iter().map(|object| &object.uid).collect::<HashSet<_>>()
     }
 
     pub fn node(&self, uid: &str) -> Option<&Node> {
@@ -112,10 +155,10 @@ impl Graph {
     pub fn seen(&self, owner: &OwnerReference, namespace: &str) -> Seen {
         let found = self.present.iter().find_map(|(resource, known)| Some((resource, *known.get(&owner.uid)?)));
         let Some((resource, place)) = found else { return Seen::No };
-        let named = self.catalog.by_kind(&owner.api_version, &owner.kind).map(Kind::stored);
+        let named = kind_of(&self.catalog, &owner.api_version, &owner.kind).map(Kind::stored);
         let at = |kind: &Kind| NameDigest::of(if kind.namespaced() { namespace } else { "" }, &owner.name);
         match named {
-            Some(kind) if Resource::row(kind) == *resource && at(kind) == place => Seen::AsNamed,
+            Some(kind) if resource.is_of(kind) && at(kind) == place => Seen::AsNamed,
             _ => Seen::Otherwise,
         }
     }
@@ -232,6 +275,12 @@ impl Graph {
         if let Some(uids) = self.present.get_mut(&Resource::row(kind)) {
             uids.remove(uid);
         }
+        if kind.schema.defined.is_some() {
+            if self.deleted.len() >= DELETED + self.dependents.len() {
+                self.deleted.retain(|owner| self.dependents.contains_key(owner));
+            }
+            self.deleted.insert(uid.to_owned());
+        }
         let old = self.unlink(uid);
         let mut touched = self.dependents(uid);
         touched.extend(old.into_iter().flat_map(|n| n.owners).map(|o| o.uid).filter(|o| self.waits(o)));
@@ -345,6 +394,48 @@ mod tests {
         let astray = Metadata { namespace: "y".into(), ..object("a", &["set"], None) };
         assert_eq!(graph.take_in(kind("pods"), Sighting::Put(astray)), ["a"]);
         assert_eq!(graph.suspects(), ["a"]);
+    }
+
+    fn widgets(version: &'static str) -> Arc<Kind> {
+        let defined = api::schema::Defined::new(Default::default(), version);
+        let schema = api::schema::Message::defined(&format!("example.org/{version}"), "Widget", defined);
+        Arc::new(Kind { version: version.into(), ..Kind::new("example.org", "Widget", "widgets", schema) })
+    }
+
+    /// Serves and follows just these custom kinds.
+    fn serve(graph: &mut Graph, kinds: &[Arc<Kind>]) {
+        graph.follow(Arc::new(api::catalog::built_in().with(kinds.to_vec())), kinds);
+    }
+
+    #[test]
+    fn what_is_not_served_any_more_is_not_taken_for_deleted() {
+        let (mut graph, first, second) =
+            (Graph::new(api::catalog::built_in().clone()), [widgets("v1")], [widgets("v2")]);
+        let owned = object("a", &["set"], None);
+        serve(&mut graph, &first);
+        graph.take_in(&first[0], Sighting::All(vec![owned.clone(), object("b", &[], None)]));
+        graph.take_in(&first[0], Sighting::Gone(object("b", &[], None)));
+        serve(&mut graph, &second);
+        assert!(graph.node("a").is_none() && !graph.agrees(&Resource::row(&second[0]), std::slice::from_ref(&owned)));
+        assert_eq!(graph.hidden().iter().map(|kind| &*kind.version).collect::<Vec<_>>(), ["v2"]);
+        graph.take_in(&second[0], Sighting::All(vec![owned.clone()]));
+        assert!(graph.agrees(&Resource::row(&first[0]), &[owned]) && !graph.agrees(&Resource::row(&first[0]), &[]));
+        assert_eq!(graph.seen(&reference("example.org/v1", "Widget", "a", "a"), "x"), Seen::AsNamed);
+        graph.take_in(&second[0], Sighting::Hidden);
+        serve(&mut graph, &[]);
+        assert!(graph.hidden().is_empty() && graph.node("a").is_none());
+        assert_eq!((graph.is_deleted("a"), graph.is_deleted("b")), (false, true));
+    }
+
+    #[test]
+    fn deleted_owners_are_remembered_and_others_within_bounds() {
+        let (mut graph, custom) = (Graph::new(api::catalog::built_in().clone()), widgets("v1"));
+        graph.take_in(&custom, Sighting::Gone(object("owner", &[], None)));
+        graph.take_in(kind("pods"), Sighting::Put(object("late", &["owner"], None)));
+        for number in 0..3 * DELETED {
+            graph.take_in(&custom, Sighting::Gone(object(&number.to_string(), &[], None)));
+        }
+        assert!(graph.is_deleted("owner") && graph.deleted.len() <= DELETED + 1);
     }
 
     #[test]

@@ -112,6 +112,11 @@ impl Resource {
         }
     }
 
+    /// Whether a row shows the same objects, in whichever version.
+    pub fn is_of(&self, row: &Kind) -> bool {
+        self.group == row.group && self.plural == row.plural
+    }
+
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.to_string() } else { format!("{}/{}", self.group, self.version) }
     }

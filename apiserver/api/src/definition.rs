@@ -13,19 +13,16 @@ use crate::{
     column::{Cell, Column},
     field::{int, is_true, items, some_text, text},
     json_path::JsonPath,
-    kind::{ALL_VERBS, Base, Converter, Face, Finalizers, Kind, Scale, Scope},
+    kind::{Base, Converter, Face, Finalizers, Kind, Scale, Scope},
     meta,
     schema::{Defined, Message, Text},
 };
-
-/// What can still be done with objects whose kind is on its way out.
-const LAST_VERBS: &[&str] = &["delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// A stored definition as far as anybody is served by it.
 pub struct Definition {
     /// One for each version that is served; none before its names are settled.
     pub kinds: Vec<Arc<Kind>>,
-    /// Differs when they do.
+    /// Differs when they do. They stay the same while the definition is terminating, so that watches see the objects go.
     essence: u64,
 }
 
@@ -38,10 +35,10 @@ impl PartialEq for Definition {
 impl Definition {
     pub fn read(stored: &Bytes) -> Definition {
         let definition: Value = serde_json::from_slice(stored).unwrap_or_default();
-        let (mut hasher, is_leaving) = (DefaultHasher::new(), meta::deletion_timestamp(&definition).is_some());
+        let (mut hasher, kinds) = (DefaultHasher::new(), kinds(stored, &definition));
         let names = &definition["status"]["acceptedNames"];
-        (&definition["spec"], names, is_established(&definition), is_leaving).hash(&mut hasher);
-        Definition { kinds: kinds(stored, &definition), essence: hasher.finish() }
+        (&definition["spec"], names, kinds.len()).hash(&mut hasher);
+        Definition { kinds, essence: hasher.finish() }
     }
 }
 
@@ -74,8 +71,9 @@ fn kinds(stored: &Bytes, definition: &Value) -> Vec<Arc<Kind>> {
     let converter = converter(&definition["spec"]["conversion"]).map(Arc::new);
     // On its way out a definition takes all objects along, which can only be reached where some version is served.
     let is_leaving = meta::deletion_timestamp(definition).is_some();
-    let is_served = |version: &&Value| is_true(version, "storage") && is_leaving || is_true(version, "served");
-    let served = versions.iter().filter(is_served);
+    let is_hidden = !versions.iter().any(|version| is_true(version, "served"));
+    let served =
+        versions.iter().filter(|version| is_true(version, if is_leaving && is_hidden { "storage" } else { "served" }));
     let kind = |version| {
         let kind = kind(stored, definition, version, stored_as.unwrap_or_default());
         Arc::new(Kind { converter: converter.clone(), ..kind })
@@ -117,7 +115,6 @@ fn kind(stored: &Bytes, definition: &Value, version: &Value, stored_as: &str) ->
         faces: faces(&version["subresources"]),
         columns: columns(items(version, "additionalPrinterColumns")),
         selectable: items(version, "selectableFields").iter().filter_map(selectable).collect(),
-        verbs: if meta::deletion_timestamp(definition).is_some() { LAST_VERBS } else { ALL_VERBS },
         stored_as: Some(format!("{group}/{stored_as}").into()),
         deprecated: deprecated.unwrap_or_default().into(),
         conditional: true,
@@ -212,6 +209,9 @@ mod tests {
         let leaving = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": hidden["spec"]});
         assert_eq!(Definition::read(&stored(leaving)).kinds.len(), 1, "what is left of the kind can be deleted");
         assert!(definition == Definition::read(&stored(json!({"metadata": {"labels": {"a": "b"}}}))));
+        assert!(
+            definition == Definition::read(&stored(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})))
+        );
         assert!(definition != Definition::read(&stored(json!({"spec": {"scope": "Cluster"}}))));
     }
 

@@ -3,6 +3,7 @@
 use super::*;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.org";
 const WIDGETS: &str = "/apis/example.org/v1/namespaces/default/widgets";
 
 /// A kind of that name, whose versions have this in common.
@@ -52,6 +53,36 @@ pub async fn define(cluster: &Cluster, definition: Value) {
     let one = format!("{DEFINITIONS}/{}", definition["metadata"]["name"].as_str().unwrap());
     let settled = cluster.patch(&format!("{one}/status"), "merge-patch", status).await;
     assert_eq!(settled.code, 200, "{}", settled.body);
+}
+
+/// Runs the controllers, which give widgets their names and follow the catalog.
+async fn controlled(cluster: &Cluster) -> JoinSet<()> {
+    let controllers = cluster.control();
+    assert_eq!(cluster.call("POST", DEFINITIONS, definition("widgets", "Widget", &open())).await.code, 201);
+    cluster.settled(DEFINITIONS, "widgets.example.org", "/status/conditions/1/status", json!("True")).await;
+    controllers
+}
+
+fn dependent(name: &str, owner: &Value) -> Value {
+    let (metadata, version) = (&owner["metadata"], &owner["apiVersion"]);
+    let reference =
+        json!({"apiVersion": version, "kind": owner["kind"], "name": metadata["name"], "uid": metadata["uid"]});
+    json!({"metadata": {"name": name, "ownerReferences": [reference]}})
+}
+
+/// Creates an object, and watches what becomes of it.
+async fn watched(cluster: &Cluster, collection: &str, object: Value) -> (Value, Lines) {
+    let made = cluster.call("POST", collection, object).await;
+    assert_eq!(made.code, 201, "{}", made.body);
+    let (name, version) = (api::meta::name(&made.body), api::meta::resource_version(&made.body));
+    let uri = format!("{collection}?watch=1&resourceVersion={version}&fieldSelector=metadata.name%3D{name}");
+    (made.body, cluster.watch(&uri).await)
+}
+
+async fn apply_widget(cluster: &Cluster, name: &str, spec: Value) -> Answer {
+    let widget = json!({"apiVersion": "example.org/v1", "kind": "Widget", "metadata": {"name": name}, "spec": spec});
+    let uri = format!("{WIDGETS}/{name}?fieldManager=applier");
+    cluster.call_as(Identity::master("tester"), "PATCH", &uri, "application/apply-patch+yaml", widget.to_string()).await
 }
 
 fn causes(answer: &Answer) -> Vec<String> {
@@ -225,14 +256,10 @@ async fn those_who_apply_own_what_the_definition_tells_apart() {
 #[tokio::test]
 async fn what_is_defined_goes_with_its_owner_and_with_its_namespace() {
     let cluster = Cluster::start().await;
-    let _controllers = cluster.control();
-    // The controllers run already: they give the kind its names, and follow the catalog.
-    assert_eq!(cluster.call("POST", DEFINITIONS, definition("widgets", "Widget", &open())).await.code, 201);
-    cluster.settled(DEFINITIONS, "widgets.example.org", "/status/conditions/1/status", json!("True")).await;
+    let _controllers = controlled(&cluster).await;
 
     let owner = cluster.call("POST", MAPS, json!({"metadata": {"name": "owner"}})).await.body;
-    let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner["metadata"]["uid"]});
-    let owned = json!({"metadata": {"name": "owned", "ownerReferences": [reference]}});
+    let owned = dependent("owned", &owner);
     assert_eq!(cluster.call("POST", WIDGETS, owned).await.code, 201);
     let mut watch = cluster.watch(&format!("{WIDGETS}?watch=1&resourceVersion=0")).await;
     assert_eq!(watch.event().await, ("ADDED".to_owned(), "owned".to_owned()));
@@ -250,4 +277,80 @@ async fn what_is_defined_goes_with_its_owner_and_with_its_namespace() {
     assert_eq!(cluster.call("DELETE", &format!("{spaces}/n"), json!({})).await.code, 200);
     assert_eq!(watch.event().await, ("DELETED".to_owned(), "inside".to_owned()));
     while space.event().await.0 != "DELETED" {}
+}
+
+#[tokio::test]
+async fn garbage_is_collected_after_a_version_is_retired() {
+    let cluster = Cluster::start().await;
+    let _controllers = controlled(&cluster).await;
+    let first = cluster.call("POST", WIDGETS, json!({"metadata": {"name": "first"}})).await.body;
+    let (_, mut of_first) = watched(&cluster, MAPS, dependent("of-first", &first)).await;
+    // When this one is collected, the collector follows the kind in a version that is about to go.
+    let lost = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "lost", "uid": "lost"}});
+    let (_, mut early) = watched(&cluster, WIDGETS, dependent("early", &lost)).await;
+    assert_eq!(early.event().await.0, "DELETED");
+
+    let versions = ["v1", "v1beta1", "v2"]
+        .map(|name| json!({"name": name, "served": name == "v2", "storage": name == "v2", "schema": open()["schema"]}));
+    let retired = cluster.patch(DEFINITION, "merge-patch", json!({"spec": {"versions": versions}})).await;
+    assert_eq!(retired.code, 200, "{}", retired.body);
+    let widgets = WIDGETS.replace("/v1/", "/v2/");
+    let (_, mut late) = watched(&cluster, &widgets, dependent("late", &lost)).await;
+    assert_eq!(late.event().await.0, "DELETED");
+
+    assert_eq!(cluster.get(&format!("{MAPS}/of-first"), "").await.code, 200);
+    let deleted = cluster.call("DELETE", &format!("{widgets}/first"), json!({"propagationPolicy": "Foreground"})).await;
+    assert_eq!(deleted.code, 200, "{}", deleted.body);
+    assert_eq!(of_first.event().await.0, "DELETED", "its reference names the retired version");
+}
+
+#[tokio::test]
+async fn a_definition_takes_along_its_objects_and_their_dependents() {
+    let cluster = Cluster::start().await;
+    let _controllers = controlled(&cluster).await;
+    let held = json!({"metadata": {"name": "held", "finalizers": ["example.org/hold"]}});
+    let (owner, mut held) = watched(&cluster, WIDGETS, held).await;
+    let (_, mut owned) = watched(&cluster, MAPS, dependent("owned", &owner)).await;
+
+    assert_eq!(cluster.call("DELETE", DEFINITION, json!({})).await.code, 200);
+    let posted = cluster.call("POST", WIDGETS, json!({"metadata": {"name": "new"}})).await;
+    let why =
+        "widgets.example.org \"new\" is forbidden: create not allowed while custom resource definition is terminating";
+    for refused in [posted, apply_widget(&cluster, "new", json!({})).await] {
+        assert_eq!((refused.code, refused.body["message"].as_str()), (403, Some(why)));
+    }
+    assert_eq!(held.event().await.0, "MODIFIED");
+    assert_eq!(apply_widget(&cluster, "held", json!({})).await.code, 200, "what is there can be changed");
+    assert_eq!(held.event().await.0, "MODIFIED");
+    let release = json!({"metadata": {"finalizers": null}});
+    assert_eq!(cluster.patch(&format!("{WIDGETS}/held"), "merge-patch", release).await.code, 200);
+    assert_eq!(held.event().await.0, "DELETED");
+    assert_eq!(held.next().await, None, "the watch ends with the kind");
+    assert_eq!(owned.event().await.0, "DELETED");
+
+    // The kind is not served now, and only what was seen to be deleted is gone.
+    let mut unseen = owner.clone();
+    unseen["metadata"]["uid"] = "unseen".into();
+    assert_eq!(cluster.call("POST", MAPS, dependent("kept", &unseen)).await.code, 201);
+    let (_, mut late) = watched(&cluster, MAPS, dependent("late", &owner)).await;
+    assert_eq!(late.event().await.0, "DELETED");
+    assert_eq!(cluster.get(&format!("{MAPS}/kept"), "").await.code, 200);
+}
+
+#[tokio::test]
+async fn equal_numbers_are_the_same_however_they_are_written() {
+    let cluster = Cluster::start().await;
+    let spec = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true,
+        "properties": {"ratio": {"type": "number", "default": 2.0, "enum": [2.0, 2.5]}}});
+    let version = json!({"schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
+    define(&cluster, definition("widgets", "Widget", &version)).await;
+    let given = json!({"a": 1.0, "b": [{"c": -1e3}], "d": 0.1, "e": 9_007_199_254_740_993_i64, "f": 1e30});
+    let made = cluster.call("POST", WIDGETS, json!({"metadata": {"name": "a"}, "spec": given})).await.body;
+    let wanted = json!({"a": 1, "b": [{"c": -1000}], "d": 0.1, "e": 9_007_199_254_740_993_i64, "f": 1e30, "ratio": 2});
+    assert_eq!(made["spec"], wanted);
+    for same in [json!({"a": 1, "ratio": 2.0}), json!({"a": 1.0, "ratio": null})] {
+        assert_eq!(cluster.patch(&format!("{WIDGETS}/a"), "merge-patch", json!({"spec": same})).await.body, made);
+    }
+    let applied = apply_widget(&cluster, "a", json!({"a": 1.0, "b": [{"c": -1000.0}]})).await;
+    assert_eq!((applied.code, &applied.body["metadata"]["generation"]), (200, &json!(1)), "{}", applied.body);
 }

@@ -1,8 +1,11 @@
 //! Kinds that somebody defines: the names that they get, and their end.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 
-use client::{Client, Key, object};
+use client::{Client, Key, lock, object};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 
@@ -10,13 +13,14 @@ use super::begin::Begin;
 use crate::{
     caches::Caches,
     definition::{Definition, Version, end, names},
+    graph::Graph,
     plan::{Plan, Resource},
     queue::Turn,
     runtime::{Ask, Controller, Feeds},
 };
 
 /// The returned channel asks for a look at a definition that is on its way out.
-pub fn start(begin: &mut Begin<'_>) -> mpsc::Sender<Ask> {
+pub fn start(begin: &mut Begin<'_>, graph: Arc<Mutex<Graph>>) -> mpsc::Sender<Ask> {
     let caches = begin.caches().clone();
     let feeds = Feeds::new().on(&caches.definitions, "a definition of the group changed", |change| {
         let definition = change.new.as_ref().or(change.old.as_ref());
@@ -28,7 +32,7 @@ pub fn start(begin: &mut Begin<'_>) -> mpsc::Sender<Ask> {
         _ => Vec::new(),
     });
     let asks = feeds.sender();
-    begin.run(Arc::new(Ends { client: begin.actor.client.clone(), caches }), feeds);
+    begin.run(Arc::new(Ends { client: begin.actor.client.clone(), caches, graph }), feeds);
     asks
 }
 
@@ -55,6 +59,7 @@ impl Controller for Names {
 struct Ends {
     client: Client,
     caches: Caches,
+    graph: Arc<Mutex<Graph>>,
 }
 
 impl Controller for Ends {
@@ -70,6 +75,11 @@ impl Controller for Ends {
         let definition = self.caches.definitions.by_key(&turn.key);
         let Some(definition) = definition.filter(|d| object::is_deleting(&**d)) else { return Ok(Plan::nothing()) };
         let rest = self.rest(&definition).await?;
+        // The garbage collector has to see each object, and its end, while the kind is served: later it cannot ask whether
+        // an owner is gone. Whatever it sees leads to another look.
+        if matches!(&rest, end::Rest::Objects(kind, objects) if !lock(&self.graph).agrees(kind, objects)) {
+            return Ok(Plan::nothing());
+        }
         Ok(end::plan(&end::Input { definition: &definition, rest: &rest, now }))
     }
 }

@@ -1,7 +1,7 @@
 //! Everything that goes by metadata alone, over all kinds: garbage, emptied namespaces, events past their time.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{HashMap, HashSet, hash_map::Entry},
     sync::{Arc, Mutex},
 };
 
@@ -19,7 +19,7 @@ use crate::{
     caches::Caches,
     event_limit::Events,
     garbage::{self, Dependent, Owner, Round},
-    graph::{Fate, Graph, Seen},
+    graph::{Fate, Graph, Seen, kind_of},
     plan::{ObjectRef, Plan, Resource},
     queue::Turn,
     runtime::{Ask, Controller, Feeds},
@@ -38,11 +38,8 @@ pub struct Ends {
     pub quotas: mpsc::Sender<Ask>,
 }
 
-pub fn start(begin: &mut Begin<'_>, ends: Ends) {
-    let (graph, events) = (
-        Arc::new(Mutex::new(Graph::new(begin.actor.client.catalog().borrow().clone()))),
-        Arc::new(Mutex::new(Events::default())),
-    );
+pub fn start(begin: &mut Begin<'_>, graph: Arc<Mutex<Graph>>, ends: Ends) {
+    let events = Arc::new(Mutex::new(Events::default()));
     let (collector_feeds, surplus_feeds) = (Feeds::new(), Feeds::new());
     let watch = Watch {
         client: begin.actor.client.clone(),
@@ -61,7 +58,7 @@ pub fn start(begin: &mut Begin<'_>, ends: Ends) {
 }
 
 fn is_event(kind: &Kind) -> bool {
-    kind.plural == "events"
+    kind.plural == "events" && kind.schema.defined.is_none()
 }
 
 /// The kinds whose objects are followed.
@@ -76,29 +73,46 @@ struct Followed {
 }
 
 impl Followed {
-    /// Goes over to another snapshot of kinds. Tells which are served no more.
+    /// Ends the watches of kinds that are served no more, or have been defined anew: their version may be retired. Tells
+    /// whether there were any.
+    fn leave(&mut self, catalog: &Catalog) -> bool {
+        let before = self.kinds.len();
+        self.kinds.retain(|resource, (kind, task)| {
+            let served = catalog.by_plural(&kind.group, &kind.version, &kind.plural);
+            let stays = served.is_some_and(|served| Arc::ptr_eq(served, kind));
+            if !stays {
+                task.abort();
+                self.unheard.remove(resource);
+            }
+            stays
+        });
+        while self.tasks.try_join_next().is_some() {}
+        self.kinds.len() < before
+    }
+
+    /// Follows one version of every kind. Tells which were not followed before.
     fn follow<F: Future<Output = ()> + Send + 'static>(
         &mut self,
         catalog: &Catalog,
         follow: impl Fn(Arc<Kind>) -> F,
     ) -> Vec<Arc<Kind>> {
         self.generation = Some(catalog.generation);
+        let mut anew = Vec::new();
         // A kind that is only another face of a stored one would show every object twice.
-        let wanted = |kind: &&Arc<Kind>| kind.alias.is_none() && kind.verbs.contains(&"watch");
-        let wanted: HashMap<String, &Arc<Kind>> = catalog.iter().filter(wanted).map(|k| (k.resource(), k)).collect();
-        let gone = self.kinds.extract_if(|resource, _| !wanted.contains_key(resource)).collect::<Vec<_>>();
-        for (resource, (_, task)) in &gone {
-            task.abort();
-            self.unheard.remove(resource);
-        }
-        for (resource, kind) in wanted {
-            if !self.kinds.contains_key(&resource) {
-                let task = self.tasks.spawn(follow(kind.clone()));
-                self.unheard.insert(resource.clone());
-                self.kinds.insert(resource, (kind.clone(), task));
+        for kind in catalog.iter().filter(|kind| kind.alias.is_none() && kind.verbs.contains(&"watch")) {
+            if let Entry::Vacant(place) = self.kinds.entry(kind.resource()) {
+                self.unheard.insert(place.key().clone());
+                place.insert((kind.clone(), self.tasks.spawn(follow(kind.clone()))));
+                anew.push(kind.clone());
             }
         }
-        gone.into_iter().map(|(_, (kind, _))| kind).collect()
+        anew
+    }
+
+    /// What an ended watch has sent may still arrive.
+    fn has(&self, kind: &Arc<Kind>) -> bool {
+        let is_followed = || self.kinds.get(&kind.resource()).is_some_and(|(it, _)| Arc::ptr_eq(it, kind));
+        kind.schema.defined.is_none() || is_followed()
     }
 }
 
@@ -124,15 +138,19 @@ impl Watch {
             let kinds = catalog.borrow_and_update().clone();
             if followed.generation != Some(kinds.generation) {
                 let follow = |kind: Arc<Kind>| {
-                    // Until the server has shown them, nobody may take it that there are none.
-                    self.take_in(&kind, Sighting::Hidden);
                     let (client, to) = (self.client.clone(), to.clone());
                     async move { client.follow_kind(kind, to).await }
                 };
-                for gone in followed.follow(&kinds, follow) {
-                    self.take_in(&gone, Sighting::All(Vec::new()));
+                let has_left = followed.leave(&kinds);
+                let mut anew = followed.follow(&kinds, follow);
+                anew.retain(|kind| !is_event(kind));
+                lock(&self.graph).follow(kinds, &anew);
+                // Nobody waits for objects of a kind that is not served, and no quota counts them.
+                if has_left && followed.unheard.is_empty() {
+                    for whom in [&self.garbage, &self.ends.namespaces, &self.ends.quotas] {
+                        self.ask(whom, vec![Ask::Everything]).await;
+                    }
                 }
-                lock(&self.graph).catalog = kinds;
             }
             let (kind, sighting) = tokio::select! {
                 Some(sighting) = from.recv() => sighting,
@@ -140,8 +158,10 @@ impl Watch {
                 () = tokio::time::sleep(pulse::TICK) => continue,
             };
             let kind = &kind;
+            if !followed.has(kind) {
+                continue;
+            }
             self.namespace(kind, &sighting).await;
-            self.definition(kind, &sighting).await;
             self.quotas(kind, &sighting).await;
             self.account(kind, &sighting).await;
             if is_event(kind) {
@@ -150,6 +170,7 @@ impl Watch {
             let listed = matches!(sighting, Sighting::All(_));
             let first = (listed || matches!(sighting, Sighting::Hidden)) && followed.unheard.remove(&kind.resource());
             let touched = if is_event(kind) && !first { Vec::new() } else { self.take_in(kind, sighting) };
+            self.definition(kind).await;
             // Until the server has answered for every kind, an owner that was not seen means nothing. One kind that it
             // cannot show holds up nobody else: whom the graph does not know, the collector asks the server for. When it
             // is shown after all, that may be what others wait for.
@@ -193,9 +214,9 @@ impl Watch {
         }
     }
 
-    /// So may a kind whose definition is on its way out.
-    async fn definition(&self, kind: &Kind, sighting: &Sighting) {
-        if kind.schema.defined.is_none() || matches!(sighting, Sighting::Hidden) {
+    /// So may a kind whose definition is on its way out. Its controller waits for the graph, so that comes first.
+    async fn definition(&self, kind: &Kind) {
+        if kind.schema.defined.is_none() {
             return;
         }
         let key = Key::new("", kind.resource());
@@ -269,7 +290,7 @@ impl Controller for Collector {
         let Some(node) = lock(&self.graph).node(uid).cloned() else { return Ok(Plan::nothing()) };
         let target = ObjectRef::named(node.resource.clone(), &node.namespace, &node.name);
         // The graph says whom to look at; what happens to it is decided by what the server shows now.
-        let Some(metadata) = self.fetch(&target, uid).await? else { return Ok(Plan::nothing()) };
+        let Some(Dependent { target, metadata }) = self.fetch(target, uid).await? else { return Ok(Plan::nothing()) };
         let mut owners = Vec::with_capacity(metadata.owner_references.len());
         for owner in &metadata.owner_references {
             owners.push(self.owner(owner, &metadata.namespace).await?);
@@ -289,14 +310,18 @@ impl Controller for Collector {
 }
 
 impl Collector {
-    /// The object, if it is still the same one.
-    async fn fetch(&self, target: &ObjectRef, uid: &str) -> client::Result<Option<Metadata>> {
-        let r = &target.resource;
-        let catalog = self.client.catalog().borrow().clone();
-        let Some(kind) = catalog.by_plural(&r.group, &r.version, &r.plural) else { return Ok(None) };
-        match self.client.metadata(kind, &target.namespace, &target.name).await {
-            Ok(metadata) => Ok(Some(metadata).filter(|m| m.uid == uid)),
-            Err(error) if error.is_not_found() => Ok(None),
+    /// The object, if it is still the same one, and its place in a version that is served.
+    async fn fetch(&self, target: ObjectRef, uid: &str) -> client::Result<Option<Dependent>> {
+        let (catalog, ObjectRef { resource, namespace, name }) = (self.client.catalog(), target);
+        let served = || kind_of(&catalog.borrow(), &resource.api_version(), &resource.kind).cloned();
+        let Some(kind) = served() else { return Ok(None) };
+        match self.client.metadata(&kind, &namespace, &name).await {
+            Ok(metadata) => {
+                let target = ObjectRef { resource: Resource::row(&kind), namespace, name };
+                Ok((metadata.uid == uid).then_some(Dependent { target, metadata }))
+            }
+            // A version that was retired meanwhile is not found either.
+            Err(error) if error.is_not_found() && served().is_some_and(|now| Arc::ptr_eq(&now, &kind)) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -306,7 +331,8 @@ impl Collector {
     async fn owner(&self, reference: &OwnerReference, namespace: &str) -> client::Result<Owner> {
         let waits = |fate: Fate| if fate == Fate::Foreground { Owner::Waiting } else { Owner::Living };
         let catalog = self.client.catalog().borrow().clone();
-        let Some(kind) = catalog.by_kind(&reference.api_version, &reference.kind) else { return Ok(Owner::Unknown) };
+        let unserved = || if lock(&self.graph).is_deleted(&reference.uid) { Owner::Gone } else { Owner::Unknown };
+        let Some(kind) = kind_of(&catalog, &reference.api_version, &reference.kind) else { return Ok(unserved()) };
         if kind.namespaced() && namespace.is_empty() {
             return Ok(Owner::Nowhere);
         }
@@ -319,8 +345,11 @@ impl Collector {
         };
         let namespace = if kind.namespaced() { namespace } else { "" };
         let target = ObjectRef::named(Resource::row(kind), namespace, &reference.name);
-        Ok(match self.fetch(&target, &reference.uid).await? {
-            Some(owner) => waits(Fate::of(&owner)),
+        Ok(match self.fetch(target, &reference.uid).await? {
+            Some(owner) => waits(Fate::of(&owner.metadata)),
+            None if kind_of(&self.client.catalog().borrow(), &reference.api_version, &reference.kind).is_none() => {
+                unserved()
+            }
             None if out_of_reach => Owner::Elsewhere,
             None => Owner::Gone,
         })
@@ -339,9 +368,7 @@ impl Collector {
         };
         let mut dependents = Vec::with_capacity(known.len());
         for (uid, target) in known {
-            if let Some(metadata) = self.fetch(&target, &uid).await? {
-                dependents.push(Dependent { target, metadata });
-            }
+            dependents.extend(self.fetch(target, &uid).await?);
         }
         for kind in hidden {
             let all = self.client.list_metadata(&kind, namespace).await?.items;

@@ -25,10 +25,12 @@ mod taints;
 mod tokens;
 mod workloads;
 
+use std::sync::{Arc, Mutex};
+
 use client::{Client, events::Recorder};
 use tokio::task::JoinSet;
 
-use crate::{Config, act::Actor, caches::Caches};
+use crate::{Config, act::Actor, caches::Caches, graph::Graph};
 use begin::Begin;
 
 /// Starts every loop; all of them end when the set is dropped.
@@ -59,9 +61,10 @@ pub async fn start(client: Client, config: Config) -> JoinSet<()> {
     flows::start(&mut begin);
     policies::start(&mut begin);
     let quotas = quotas::start(&mut begin);
-    let definitions = definitions::start(&mut begin);
+    let graph = Arc::new(Mutex::new(Graph::new(client.catalog().borrow().clone())));
+    let definitions = definitions::start(&mut begin, Arc::clone(&graph));
     let accounts = tokens::start(&mut begin);
     migrations::start(&mut begin);
-    garbage::start(&mut begin, garbage::Ends { namespaces, definitions, quotas, accounts });
+    garbage::start(&mut begin, graph, garbage::Ends { namespaces, definitions, quotas, accounts });
     tasks
 }

@@ -85,9 +85,13 @@ impl Controller for Ends {
     async fn plan(&self, turn: &Turn, now: Timestamp) -> client::Result<Plan> {
         let namespace = self.caches.namespaces.by_key(&turn.key);
         let Some(namespace) = namespace.filter(|n| object::is_deleting(&**n)) else { return Ok(Plan::nothing()) };
-        let mut rest = Vec::new();
+        let mut rest: Vec<namespace::Rest> = Vec::new();
         let catalog = self.client.catalog().borrow().clone();
         for kind in catalog.iter().filter(|k| k.namespaced() && k.alias.is_none() && k.verbs.contains(&"list")) {
+            // All versions of a kind show the same objects.
+            if rest.iter().any(|rest| rest.resource.is_of(kind)) {
+                continue;
+            }
             let objects = self.client.list_metadata(kind, &turn.key.name).await?.items;
             if !objects.is_empty() {
                 rest.push(namespace::Rest { resource: Resource::row(kind), objects });
