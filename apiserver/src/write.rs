@@ -4,7 +4,7 @@
 //! - [`change`]: the values that are worked on
 //! - [`version`]: what stands, and what is to stand, where a webhook converts it
 //! - [`decode`]: what the client gave, as an object of its kind or of its face's type
-//! - [`own`]: whose each field is from now on
+//! - [`own`]: whose each field is from now on; [`across`]: where its owners speak several versions
 //! - [`definition`], [`mutate`] and [`class`]: what other objects say about a new one
 //! - [`admit`]: what webhooks and policies say
 //! - [`limits`], [`quota`] and [`budget`]: what a namespace lets its objects take, and its pods be spared; [`room`]: what a
@@ -39,6 +39,7 @@ use crate::{
 };
 
 mod account_token;
+mod across;
 mod admit;
 mod attempts;
 pub mod budget;
@@ -84,10 +85,11 @@ enum Run {
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What every write passes before it is committed. A face's body is no object before `prepare` has made one of it.
-const STAGES: [Stage; 29] = [
+const STAGES: &[Stage] = &[
     Stage { name: "permit", run: Run::Waiting(creates_unasked, permit_to_create) },
     Stage { name: "version", run: Run::Waiting(version::is_needed, version::read) },
     Stage { name: "decode", run: Run::Now(decode::run) },
+    Stage { name: "own", run: Run::Waiting(own::versions_meet, across::apply) },
     Stage { name: "default", run: Run::Now(default) },
     // What admission adds to a new object belongs to nobody.
     Stage { name: "own", run: Run::Now(own::begin) },
@@ -100,6 +102,7 @@ const STAGES: [Stage; 29] = [
     Stage { name: "admit", run: Run::Waiting(admit::is_needed, admit::mutate) },
     Stage { name: "prepare", run: Run::Now(make_whole) },
     Stage { name: "own", run: Run::Now(own::go_on) },
+    Stage { name: "own", run: Run::Waiting(own::versions_meet, across::update) },
     // A service that cannot have the address it asks for is told so, and nothing else.
     Stage { name: "claims", run: Run::Now(claims::run) },
     Stage { name: "validate", run: Run::Now(validate) },
@@ -115,6 +118,7 @@ const STAGES: [Stage; 29] = [
     Stage { name: "budget", run: Run::Now(budget::run) },
     Stage { name: "quota", run: Run::Now(quota::run) },
     Stage { name: "account token", run: Run::Now(account_token::run) },
+    Stage { name: "own", run: Run::Now(own::end) },
     Stage { name: "version", run: Run::Waiting(version::is_needed, version::write) },
 ];
 
@@ -141,7 +145,7 @@ async fn attempt(app: &App, write: &Write, late: Instant) -> Result<Step<Written
         Ok(change) => change,
         Err(unreadable) => return give_up::run(app, write, &state, unreadable).await,
     };
-    for stage in &STAGES {
+    for stage in STAGES {
         let passed = match stage.run {
             Run::Now(run) => run(app, &mut change),
             Run::Waiting(is_needed, run) if is_needed(&change) => match timeout_at(late, run(app, &mut change)).await {

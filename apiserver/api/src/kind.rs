@@ -90,6 +90,8 @@ pub struct Kind {
     pub list_kind: Option<Text>,
     /// What a new object says of its status is taken: whoever makes it knows it.
     pub born_with_status: bool,
+    /// The fields of its metadata that a write to the status can change.
+    pub status_carries: &'static [&'static str],
     /// The fields whose changes `metadata.generation` counts. Of a kind that somebody has defined, all are but metadata, and
     /// a status that is written by itself.
     pub counted: &'static [&'static str],
@@ -282,6 +284,7 @@ impl Kind {
             categories: Vec::new(),
             scope: Scope::Namespaced,
             naming: names::dns1123_subdomain,
+            status_carries: if schema.defined.is_some() { &[] } else { &meta::ATTACHED },
             schema,
             faces: Vec::new(),
             columns: vec![Column::name(), Column::age()],

@@ -192,13 +192,6 @@ pub fn carry_over(new: &mut Value, old: &Value) {
 /// What stands in an object's metadata without being of its identity: who looks for it, and what holds it.
 pub const ATTACHED: [&str; 4] = ["labels", "annotations", "finalizers", "ownerReferences"];
 
-/// Takes back what is attached to an object, for those whose status comes without it.
-pub fn keep_attached(new: &mut Value, old: &Value) {
-    for key in ATTACHED {
-        copy_field(&mut new["metadata"], &old["metadata"], key);
-    }
-}
-
 /// A name from a base and random bytes (only the first [`GENERATED_SUFFIX`] count).
 pub fn generate_name(base: &str, random: &[u8]) -> String {
     let mut end = base.len().min(GENERATED_BASE);

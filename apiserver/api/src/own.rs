@@ -3,18 +3,23 @@
 //! Whoever changes a field owns it from then on. Whoever applies says all that is to be as he wants it: what others own
 //! is a conflict, and what he said before and says no more goes, unless somebody else owns it, too.
 
-use serde_json::{Map, Value};
+use std::mem;
+
+use serde_json::{Map, Value, json};
 
 use crate::{
+    field::{get, items, member, text},
     meta,
     schema::{self, Message},
 };
 
 mod fields;
 mod shape;
+mod versions;
 mod walk;
 
 pub use fields::Fields;
+pub use versions::{Elsewhere, other_versions, restore};
 
 use fields::HERE;
 use shape::Shape;
@@ -96,6 +101,18 @@ const SERVERS: [&str; 9] = [
 /// Writes down in `new` who owns what of it, when `manager` made it of `old`, which is null for a new object. `now` is as
 /// objects have times.
 pub fn update(message: &Message, old: &Value, new: &mut Value, manager: &Manager, now: &str) {
+    update_across(message, old, new, manager, now, &Elsewhere::default());
+}
+
+/// The same where some own what they own in other versions of the kind.
+pub fn update_across(
+    message: &Message,
+    old: &Value,
+    new: &mut Value,
+    manager: &Manager,
+    now: &str,
+    elsewhere: &Elsewhere,
+) {
     // As the client says, or else as it was.
     let given = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|metadata| metadata.remove(MANAGED));
     let given = given.unwrap_or_default();
@@ -112,8 +129,9 @@ pub fn update(message: &Message, old: &Value, new: &mut Value, manager: &Manager
     let Difference { changed, removed } = compare(Shape::Struct(message), old, new);
     let changed = without_servers(changed);
     for entry in entries.iter_mut().filter(|entry| !entry.manager.is(manager)) {
-        entry.fields.remove(&changed);
-        entry.fields.remove(&removed);
+        let there = elsewhere.of(&entry.manager);
+        entry.fields.remove(there.map_or(&changed, |there| &there.changed));
+        entry.fields.remove(there.map_or(&removed, |there| &there.removed));
     }
     let own = own(&mut entries, manager);
     // As with the original, nobody learns when something was scaled.
@@ -134,44 +152,123 @@ pub fn apply(
     force: Force,
     now: &str,
 ) -> Result<Value, Vec<Conflict>> {
-    let shape = Shape::Struct(message);
-    let mut entries = read(managed(live));
-    if entries.is_empty() && !live.is_null() {
-        let first = Manager { name: FIRST.to_owned(), operation: Operation::Update, ..manager.clone() };
-        let fields = without_servers(compare(shape, &Value::Null, live).changed);
-        entries.push(Entry { manager: first, time: Some(now.to_owned()), fields });
-    }
-    // Whoever names an object keeps its metadata there, though nobody owns the name.
-    let mut owned = said(shape, config);
-    let own = own(&mut entries, manager);
-    let before = std::mem::replace(&mut own.fields, without_servers(owned.clone()));
-    let mut merged = merge(shape, live, config);
-    entries.iter().for_each(|entry| owned.add(entry.fields.clone()));
-    prune(shape, &mut merged, &before, &owned);
-    // Who says the same in other words says something else: the original compares before it reads.
-    let difference = compare(shape, live, &merged);
-    let (mut conflicts, is_same) = (Vec::new(), difference == Difference::default());
-    for entry in &mut entries {
-        if entry.manager.is(manager) {
-            // Who says what is so anyway changes nothing.
-            entry.time = if is_same { entry.time.take() } else { Some(now.to_owned()) };
-            continue;
+    let (applying, mut merged) = Applying::begin(message, live, config, manager, now);
+    applying.prune(message, &mut merged, &applying.owned(|_| true));
+    applying.end(merged, force, &Elsewhere::default())
+}
+
+/// The steps of [`apply`], for whoever has to convert the object between them.
+#[derive(Clone)]
+pub struct Applying<'a> {
+    message: &'a Message,
+    live: &'a Value,
+    manager: &'a Manager,
+    now: &'a str,
+    /// With what the manager says now.
+    entries: Vec<Entry>,
+    /// What he said before, and in which version.
+    before: Fields,
+    last_version: String,
+}
+
+impl<'a> Applying<'a> {
+    /// With it comes the object that has all that is said now, and still all that was said before.
+    pub fn begin(
+        message: &'a Message,
+        live: &'a Value,
+        config: &Value,
+        manager: &'a Manager,
+        now: &'a str,
+    ) -> (Applying<'a>, Value) {
+        let shape = Shape::Struct(message);
+        let mut entries = read(managed(live));
+        if entries.is_empty() && !live.is_null() {
+            let first = Manager { name: FIRST.to_owned(), operation: Operation::Update, ..manager.clone() };
+            let fields = without_servers(compare(shape, &Value::Null, live).changed);
+            entries.push(Entry { manager: first, time: Some(now.to_owned()), fields });
         }
-        let fields = entry.fields.taken(&difference.changed);
-        entry.fields.remove(&difference.removed);
-        if !fields.is_empty() {
-            entry.fields.remove(&fields);
-            conflicts.push(Conflict { with: entry.manager.clone(), fields });
+        let last = entries.iter().map(|entry| &entry.manager).find(|last| last.is(manager));
+        let last_version = last.unwrap_or(manager).api_version.clone();
+        let before = mem::replace(&mut own(&mut entries, manager).fields, without_servers(said(shape, config)));
+        (Applying { message, live, manager, now, entries, before, last_version }, merge(shape, live, config))
+    }
+
+    /// The `apiVersion` in which the manager has applied last.
+    pub fn last_version(&self) -> &str {
+        &self.last_version
+    }
+
+    /// All that is owned now in some versions.
+    pub fn owned(&self, is_meant: impl Fn(&str) -> bool) -> Fields {
+        // An object keeps its metadata, though nobody owns its name.
+        let mut owned = Fields::read(json!({"f:metadata": {"f:name": {}}}));
+        for entry in self.entries.iter().filter(|entry| is_meant(&entry.manager.api_version)) {
+            owned.add(entry.fields.clone());
         }
+        owned
     }
-    if force == Force::No && !conflicts.is_empty() {
-        conflicts.sort_by_cached_key(|conflict| conflict.with.to_string());
-        return Err(conflicts);
+
+    /// Takes what the manager said before, unless it is to stay, from an object of the version in which he said it.
+    pub fn prune(&self, message: &Message, object: &mut Value, stays: &Fields) {
+        prune(Shape::Struct(message), object, &self.before, stays);
     }
-    // What was wrong with it was said before.
-    let _ = schema::decode(message, &mut merged);
-    write(&mut merged, entries);
-    Ok(merged)
+
+    /// Writes down who owns what of the object as it is to be.
+    pub fn end(self, mut new: Value, force: Force, elsewhere: &Elsewhere) -> Result<Value, Vec<Conflict>> {
+        let Applying { message, live, manager, now, mut entries, .. } = self;
+        // Who says the same in other words says something else: the original compares before it reads.
+        let difference = compare(Shape::Struct(message), live, &new);
+        let (mut conflicts, is_same) = (Vec::new(), difference == Difference::default());
+        for entry in &mut entries {
+            if entry.manager.is(manager) {
+                // Who says what is so anyway changes nothing.
+                entry.time = if is_same { entry.time.take() } else { Some(now.to_owned()) };
+                continue;
+            }
+            let difference = elsewhere.of(&entry.manager).unwrap_or(&difference);
+            let fields = entry.fields.taken(&difference.changed);
+            entry.fields.remove(&difference.removed);
+            if !fields.is_empty() {
+                entry.fields.remove(&fields);
+                conflicts.push(Conflict { with: entry.manager.clone(), fields });
+            }
+        }
+        if force == Force::No && !conflicts.is_empty() {
+            conflicts.sort_by_cached_key(|conflict| conflict.with.to_string());
+            return Err(conflicts);
+        }
+        // What was wrong with it was said before.
+        let _ = schema::decode(message, &mut new);
+        write(&mut new, entries);
+        Ok(new)
+    }
+}
+
+/// Whether an object differs from what it was in the times of its managers, and in nothing else. That comes of an apply
+/// whose words the server has made into what stands already: by a default, a canonical form or a webhook.
+pub fn is_only_later(old: &Value, new: &Value) -> bool {
+    let (before, after) = (written(old), written(new));
+    // Most writes leave all times as they are.
+    if before.len() != after.len() || before.iter().zip(after).all(|(old, new)| get(old, "time") == get(new, "time")) {
+        return false;
+    }
+    if !is_same_but(member(old, "metadata"), member(new, "metadata"), MANAGED) || !is_same_but(old, new, "metadata") {
+        return false;
+    }
+    // They are written in the order of their times.
+    let [before, after] = [before, after].map(|entries| {
+        let mut entries: Vec<&Value> = entries.iter().collect();
+        entries.sort_by_key(|&entry| ["manager", "operation", "subresource", "apiVersion"].map(|key| text(entry, key)));
+        entries
+    });
+    before.into_iter().zip(after).all(|(old, new)| is_same_but(old, new, "time"))
+}
+
+/// Whether two objects differ in no field but one.
+pub fn is_same_but(one: &Value, other: &Value, key: &str) -> bool {
+    let [one, other] =
+        [one, other].map(|object| object.as_object().into_iter().flatten().filter(|(name, _)| *name != key));
+    one.eq(other)
 }
 
 /// What is left of conflicts for somebody who said before, in `last`, how the object was to be. What is still as he said is
@@ -184,6 +281,11 @@ pub fn others(message: &Message, live: &Value, last: &Value, mut conflicts: Vec<
     conflicts.iter_mut().for_each(|conflict| conflict.fields.remove(&his));
     conflicts.retain(|conflict| !conflict.fields.is_empty());
     conflicts
+}
+
+/// All that stands in an object.
+pub fn held(message: &Message, object: &Value) -> Fields {
+    said(Shape::Struct(message), object)
 }
 
 /// The object with what somebody says of some of its fields, who asks nobody whose they are. Fails with the place of a list,
@@ -254,6 +356,11 @@ const MANAGED: &str = "managedFields";
 
 fn managed(object: &Value) -> Value {
     object.get("metadata").and_then(|metadata| metadata.get(MANAGED)).cloned().unwrap_or_default()
+}
+
+/// The entries of an object as they stand in it.
+fn written(object: &Value) -> &[Value] {
+    items(member(object, "metadata"), MANAGED)
 }
 
 /// Whether a client wants nobody to own anything.

@@ -8,7 +8,7 @@ const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn patched(review: &Value, patch: Value) -> Value {
+pub fn patched(review: &Value, patch: Value) -> Value {
     json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": review["request"]["uid"], "allowed": true, "patchType": "JSONPatch",
         "patch": BASE64_STANDARD.encode(patch.to_string()), "warnings": ["you have company"]}})
 }

@@ -1,13 +1,14 @@
 //! Server-side apply over the way that requests take.
 
+use api::meta;
 use futures_util::future::join_all;
 
-use super::*;
+use super::{admitted::patched, webhooks::webhook, *};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 impl Cluster {
-    async fn apply(&self, uri: &str, config: Value) -> Answer {
+    pub(super) async fn apply(&self, uri: &str, config: Value) -> Answer {
         let content_type = "application/apply-patch+yaml";
         self.call_as(Identity::master("tester"), "PATCH", uri, content_type, config.to_string()).await
     }
@@ -23,7 +24,7 @@ fn whole(replicas: u32) -> Value {
 }
 
 /// Who owns something, and how: `ap Apply`.
-fn managers(object: &Value) -> Vec<String> {
+pub fn managers(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
     let text = |entry: &Value, key: &str| entry[key].as_str().unwrap_or_default().to_owned();
     entries.map(|e| format!("{} {} {}", text(e, "manager"), text(e, "operation"), text(e, "subresource"))).collect()
@@ -193,4 +194,84 @@ async fn of_many_who_apply_one_object_at_once_nobody_loses_anything() {
     }
     assert_eq!(managers(&object).len(), CLIENTS);
     assert!(done.iter().any(|(_, refused)| *refused > 0), "some wanted the same at once");
+}
+
+/// Operators apply on every event, so one that came of that would keep them busy for ever.
+#[tokio::test]
+async fn an_apply_that_comes_to_what_stands_writes_nothing() {
+    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
+    let (client, _) = webhook(&mut running, |review| {
+        patched(review, json!([{"op": "add", "path": "/spec/holderIdentity", "value": "hook"}]))
+    })
+    .await;
+    let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["leases"]});
+    let hook = json!({"metadata": {"name": "h"}, "webhooks": [{"name": "h.example.org", "clientConfig": client,
+        "rules": [rule], "sideEffects": "None", "admissionReviewVersions": ["v1"]}]});
+    let made = cluster.call("POST", "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", hook).await;
+    assert_eq!(made.code, 201, "{}", made.body);
+    let mut limited = whole(1);
+    limited["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "0.5"}});
+    for (collection, config) in [
+        (DEPLOYMENTS, limited),
+        (MAPS, json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "d", "annotations": {}}})),
+        (
+            "/api/v1/namespaces/default/secrets",
+            json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "d"}, "stringData": {"a": "b"}}),
+        ),
+        (
+            "/apis/coordination.k8s.io/v1/namespaces/default/leases",
+            json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "d"},
+                "spec": {"holderIdentity": "a"}}),
+        ),
+    ] {
+        let uri = |manager: &str| format!("{collection}/d?fieldManager={manager}");
+        assert_eq!(cluster.apply(&uri("a"), config.clone()).await.code, 201);
+        let other = json!({"apiVersion": config["apiVersion"], "kind": config["kind"],
+            "metadata": {"name": "d", "finalizers": ["a.io/b"]}});
+        assert_eq!(cluster.apply(&uri("b"), other).await.code, 200);
+        // Both wrote long ago, and a new time would put the first behind the second.
+        let long_ago = json!([
+            {"op": "add", "path": "/metadata/managedFields/0/time", "value": "2020-01-01T00:00:00Z"},
+            {"op": "add", "path": "/metadata/managedFields/1/time", "value": "2020-01-02T00:00:00Z"},
+            {"op": "add", "path": "/metadata/labels", "value": {"long": "ago"}}]);
+        let stands = cluster.patch(&uri("c"), "json-patch", long_ago).await.body;
+        assert_eq!(stands["metadata"]["managedFields"][0]["time"], "2020-01-01T00:00:00Z", "{stands}");
+        assert_eq!(cluster.apply(&uri("a"), config.clone()).await.body, stands);
+
+        let mut more = config;
+        more["metadata"]["labels"] = json!({"long": "ago"});
+        let shared = cluster.apply(&uri("a"), more).await.body;
+        assert_ne!(meta::resource_version(&shared), meta::resource_version(&stands), "to own more is a change");
+    }
+}
+
+#[tokio::test]
+async fn an_apply_to_the_status_carries_the_metadata_that_its_kind_lets_it() {
+    let cluster = Cluster::start().await;
+    let cidr = json!({"metadata": {"name": "d"}, "spec": {"cidrs": ["10.1.0.0/24"]}});
+    let (labels, annotations) = (json!({"f:labels": {"f:y": {}}}), json!({"f:annotations": {"f:y": {}}}));
+    let both = json!({"f:labels": labels["f:labels"], "f:annotations": annotations["f:annotations"]});
+    for (collection, object, owned) in [
+        (PODS, pod("d"), both),
+        (DEPLOYMENTS, whole(1), annotations),
+        ("/apis/networking.k8s.io/v1/servicecidrs", cidr, Value::Null),
+    ] {
+        let made = cluster.call("POST", collection, object).await.body;
+        let uri = format!("{collection}/d/status?fieldManager=st");
+        let config =
+            |metadata: Value| json!({"apiVersion": made["apiVersion"], "kind": made["kind"], "metadata": metadata});
+        let has = |object: &Value| [meta::label(object, "y").is_some(), meta::annotation(object, "y").is_some()];
+        let applied =
+            cluster.apply(&uri, config(json!({"name": "d", "labels": {"y": "1"}, "annotations": {"y": "1"}}))).await;
+        assert_eq!(applied.code, 200, "{}", applied.body);
+        assert_eq!(has(&applied.body), ["f:labels", "f:annotations"].map(|key| owned.get(key).is_some()));
+        assert_eq!(applied.body["status"], made["status"]);
+        let entries = applied.body["metadata"]["managedFields"].as_array().unwrap();
+        let own = entries.iter().find(|entry| entry["manager"] == "st");
+        assert_eq!(own.map_or(&Value::Null, |entry| &entry["fieldsV1"]["f:metadata"]), &owned);
+
+        assert_eq!(cluster.apply(&uri, config(json!({"name": "d", "resourceVersion": "1"}))).await.code, 409);
+        let silent = cluster.apply(&uri, config(json!({"name": "d"}))).await;
+        assert_eq!((silent.code, has(&silent.body)), (200, [false, false]), "{}", silent.body);
+    }
 }

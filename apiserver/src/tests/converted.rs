@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{webhooks::webhook, *};
+use super::{apply::managers, webhooks::webhook, *};
 
 pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
@@ -23,7 +23,7 @@ fn convert(object: &Value, wanted: &Value) -> Value {
     object
 }
 
-fn answer(review: &Value) -> Value {
+fn answer(review: &Value, convert: fn(&Value, &Value) -> Value) -> Value {
     let (asked, wanted) = (&review["request"], &review["request"]["desiredAPIVersion"]);
     let objects = asked["objects"].as_array().unwrap().iter().map(|object| convert(object, wanted));
     let converted: Vec<Value> = objects.collect();
@@ -51,16 +51,22 @@ pub fn places(version: &str) -> String {
     format!("/apis/example.org/{version}/namespaces/default/places")
 }
 
-#[tokio::test]
-async fn each_client_has_its_own_version() {
-    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
-    let (client, connections) = webhook(&mut running, answer).await;
-    let defined = cluster.call("POST", DEFINITIONS, definition(&client)).await;
+/// Says where the definition is.
+async fn establish(cluster: &Cluster, definition: Value) -> String {
+    let defined = cluster.call("POST", DEFINITIONS, definition).await;
     assert_eq!(defined.code, 201, "{}", defined.body);
     let status = json!({"status": {"acceptedNames": {"plural": "places", "kind": "Place"},
         "conditions": [{"type": "Established", "status": "True"}]}});
     let one = format!("{DEFINITIONS}/places.example.org");
     assert_eq!(cluster.patch(&format!("{one}/status"), "merge-patch", status).await.code, 200);
+    one
+}
+
+#[tokio::test]
+async fn each_client_has_its_own_version() {
+    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
+    let (client, connections) = webhook(&mut running, |review| answer(review, convert)).await;
+    let one = establish(&cluster, definition(&client)).await;
 
     let given = json!({"metadata": {"name": "a"}, "spec": {"host": "h", "port": "1"}});
     assert_eq!(cluster.call("POST", &places("v1"), given).await.code, 201);
@@ -125,4 +131,70 @@ async fn each_client_has_its_own_version() {
     let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
     assert_eq!(cluster.get(&places("v2"), metadata).await.body["items"].as_array().map(Vec::len), Some(3));
     assert_eq!(cluster.call("DELETE", &format!("{}/a", places("v2")), json!({})).await.code, 200);
+}
+
+/// What is `host` in the first version is `address` in the second. Of the address `down` nothing can be made.
+fn rename(object: &Value, wanted: &Value) -> Value {
+    let mut object = object.clone();
+    let (from, to) = if wanted == "example.org/v2" { ("host", "address") } else { ("address", "host") };
+    if let Some(value) = object.get_mut("spec").and_then(|spec| spec.as_object_mut()?.remove(from)) {
+        if value == "down" {
+            return Value::Null;
+        }
+        object["spec"][to] = value;
+    }
+    object["apiVersion"] = wanted.clone();
+    object
+}
+
+#[tokio::test]
+async fn each_manager_owns_fields_of_his_own_version() {
+    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
+    let (client, _) = webhook(&mut running, |review| answer(review, rename)).await;
+    let mut definition = definition(&client);
+    for version in definition["spec"]["versions"].as_array_mut().unwrap() {
+        let spec = &mut version["schema"]["openAPIV3Schema"]["properties"]["spec"];
+        spec["properties"]["port"] = json!({"type": "string", "default": "80"});
+    }
+    establish(&cluster, definition).await;
+    let host = json!({"host": "h", "port": "1"});
+    let (port, address) = (json!({"port": "1"}), |address: &str| json!({"address": address}));
+    // After `a` has applied `host` in the first version: who applies what, and the code of the last answer; then what
+    // stands, and whose it is.
+    let table = [
+        ("shared", vec![("b", "v2", address("h")), ("a", "v1", port.clone())], 200, host.clone(), "a b"),
+        ("left", vec![("b", "v2", port.clone()), ("a", "v1", port.clone())], 200, port.clone(), "a b"),
+        ("refused", vec![("b", "v2", address("i"))], 409, host.clone(), "a"),
+        (
+            "forced",
+            vec![("b&force=true", "v2", json!({"address": "i", "port": "2"}))],
+            200,
+            json!({"host": "i", "port": "2"}),
+            "b",
+        ),
+        ("moved", vec![("a", "v2", json!({"address": "h", "port": "1"}))], 200, host.clone(), "a"),
+        ("dropped", vec![("a", "v2", port.clone())], 200, port, "a"),
+        ("defaulted", vec![("a", "v2", address("h"))], 200, json!({"host": "h", "port": "80"}), "a"),
+    ];
+    let owners = |object: &Value| {
+        let mut all: Vec<String> = managers(object).iter().map(|manager| manager[..1].to_owned()).collect();
+        all.sort();
+        all.join(" ")
+    };
+    for (name, applies, code, stands, whose) in table {
+        let mut codes = Vec::new();
+        for (manager, version, spec) in [("a", "v1", host.clone())].into_iter().chain(applies) {
+            let config = json!({"apiVersion": format!("example.org/{version}"), "kind": "Place",
+                "metadata": {"name": name}, "spec": spec});
+            codes.push(cluster.apply(&format!("{}/{name}?fieldManager={manager}", places(version)), config).await.code);
+        }
+        let object = cluster.get(&format!("{}/{name}", places("v1")), "").await.body;
+        assert_eq!((codes.last(), &object["spec"], &*owners(&object)), (Some(&code), &stands, whose), "{name}");
+    }
+
+    for (name, host, whose) in [("shared", "i", "a c"), ("moved", "down", "a c")] {
+        let uri = format!("{}/{name}?fieldManager=c", places("v1"));
+        let patched = cluster.patch(&uri, "merge-patch", json!({"spec": {"host": host}})).await;
+        assert_eq!((patched.code, &*owners(&patched.body)), (200, whose), "an update takes, and needs no webhook");
+    }
 }

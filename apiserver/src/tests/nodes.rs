@@ -226,6 +226,20 @@ async fn a_node_changes_what_is_about_itself() {
         let answer = cluster.as_node("a", method, uri, body.clone()).await;
         assert_eq!(answer.code, code, "{method} {uri} {body}: {}", answer.body);
     }
+    // Nor does it get further by applying.
+    for (collection, kind, metadata, code) in [
+        (PODS, "Pod", json!({"name": "pod-a", "annotations": {"x": "y"}}), 200),
+        (PODS, "Pod", json!({"name": "pod-a", "labels": {"x": "y"}}), 403),
+        (PODS, "Pod", json!({"name": "pod-a", "finalizers": ["x.y/z"]}), 403),
+        ("/api/v1/nodes", "Node", json!({"name": "a", "labels": {"node-restriction.kubernetes.io/x": "y"}}), 403),
+        ("/api/v1/nodes", "Node", json!({"name": "a", "ownerReferences": owner}), 403),
+    ] {
+        let config = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata});
+        let uri = format!("{collection}/{}/status?fieldManager=n&force=true", meta::name(&config));
+        let answer =
+            cluster.call_as(node("a"), "PATCH", &uri, "application/apply-patch+yaml", config.to_string()).await;
+        assert_eq!(answer.code, code, "{config}: {}", answer.body);
+    }
     assert_eq!(cluster.get("/api/v1/nodes/b", "").await.body, before, "the other node is unharmed");
     let pods = cluster.get(PODS, "").await.body;
     let labels: Vec<&Value> =

@@ -2,6 +2,7 @@
 
 use api::{
     cause::{Cause, CauseReason},
+    field::copy_field,
     kind::{Does, Kind, Part},
     meta, names,
     own::{self, Conflict, Force},
@@ -35,13 +36,27 @@ pub fn begin(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
 
 /// What has changed belongs to whoever changed it.
 pub fn go_on(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    if let Wants::Replace(_) | Wants::Patch(..) = change.write.wants {
+    if matches!(change.write.wants, Wants::Replace(_) | Wants::Patch(..)) && !versions_meet(change) {
         own::update(&change.kind.schema, &change.old, &mut change.new, &change.write.manager, &now());
     }
     Ok(())
 }
 
-fn now() -> String {
+/// A write that would change nothing but the times of managers is none: whoever applies on every event would never rest.
+pub fn end(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+    if own::is_only_later(&change.old, &change.new) {
+        copy_field(&mut change.new["metadata"], &change.old["metadata"], "managedFields");
+    }
+    Ok(())
+}
+
+/// Whether somebody owns fields of a version that only a webhook can compare with the client's. Then [`super::across`] does
+/// the work.
+pub fn versions_meet(change: &Change<'_>) -> bool {
+    change.kind.converter.is_some() && own::other_versions(&change.old).next().is_some()
+}
+
+pub fn now() -> String {
     time::rfc3339(clock::seconds())
 }
 
@@ -67,7 +82,6 @@ pub fn apply(change: &mut Change<'_>, wanted: &Wanted<'_>, config: &Value, force
     if let Some(why) = own::indistinct(&kind.schema, &config) {
         return Err(Status::bad_request(format!("failed to create typed patch object: {why}")));
     }
-    let mut live = change.old.clone();
     match (target.does(), change.write.part()) {
         _ if change.old.is_null() && target.face.is_some() => return Err(Status::not_found(kind, &target.name)),
         (Some(Does::Scale(_)), _) => {
@@ -76,20 +90,44 @@ pub fn apply(change: &mut Change<'_>, wanted: &Wanted<'_>, config: &Value, force
         }
         (_, Part::Main) if kind.has_status() => drop(config.as_object_mut().and_then(|fields| fields.remove("status"))),
         (_, Part::Main | Part::Resources) => {}
-        (_, Part::Status | Part::Approval) => {
-            config = json!({"metadata": {"name": meta::name(&config)}, "status": config["status"]});
-        }
+        (_, Part::Status | Part::Approval) => config = of_status(kind, &config),
         (_, Part::Ephemeral) => {
             let new = json!({EPHEMERAL: config["spec"][EPHEMERAL]});
             config = json!({"metadata": {"name": meta::name(&config)}, "spec": new});
         }
     }
+    if versions_meet(change) {
+        change.new = config;
+        return Ok(());
+    }
+    let (mut live, manager) = (change.old.clone(), &change.write.manager);
     kind.from_stored(&mut live);
+    settle(change, &live, &config, force, |force| own::apply(&kind.schema, &live, &config, manager, force, &now()))
+}
+
+/// What an apply to the status has a say in. Of the rest it gets nothing, and takes nothing from anybody.
+fn of_status(kind: &Kind, config: &Value) -> Value {
+    let mut said = json!({"metadata": {}});
+    copy_field(&mut said, config, "status");
+    for key in ["name", "resourceVersion"].iter().chain(kind.status_carries) {
+        copy_field(&mut said["metadata"], &config["metadata"], key);
+    }
+    said
+}
+
+/// The object is to be what `apply` makes of `live`, unless that takes from others.
+pub fn settle(
+    change: &mut Change<'_>,
+    live: &Value,
+    config: &Value,
+    force: Force,
+    apply: impl Fn(Force) -> Result<Value, Vec<Conflict>>,
+) -> Result<(), Status> {
+    let (target, kind) = (&change.write.target, &change.write.target.kind);
     let is_kubectl = change.write.manager.name == "kubectl" && target.face.is_none();
-    let apply = |force| own::apply(&kind.schema, &live, &config, &change.write.manager, force, &now());
     let applied = apply(force).or_else(|conflicts| {
-        let last = last_applied(&live).filter(|_| is_kubectl);
-        let others = last.map(|last| own::others(&kind.schema, &live, &last, conflicts.clone())).unwrap_or(conflicts);
+        let last = last_applied(live).filter(|_| is_kubectl);
+        let others = last.map(|last| own::others(&kind.schema, live, &last, conflicts.clone())).unwrap_or(conflicts);
         if others.is_empty() { apply(Force::Yes) } else { Err(others) }
     });
     change.new = applied.map_err(|conflicts| refuse(&conflicts))?;
@@ -112,10 +150,11 @@ fn last_applied(live: &Value) -> Option<Value> {
 }
 
 /// Who has applied an object on the client's side, applies it on the server's, and goes back finds this one there.
-fn keep_last_applied(new: &mut Value, mut applied: Value) {
+fn keep_last_applied(new: &mut Value, applied: &Value) {
     if meta::annotation(new, LAST_APPLIED).is_none() {
         return;
     }
+    let mut applied = applied.clone();
     meta::unset_annotation(&mut applied, LAST_APPLIED);
     let text = format!("{applied}\n");
     let others = meta::annotations(new).into_iter().flatten().filter(|(key, _)| *key != LAST_APPLIED);

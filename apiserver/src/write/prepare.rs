@@ -174,7 +174,7 @@ fn keep_status(kind: &Kind, mut new: Value, old: &Value) -> Value {
 }
 
 /// A status update carries the status, and of the metadata what is attached to it: so the last finalizer goes past those
-/// who refuse changes of the object itself. Of a kind that somebody has defined it carries nothing more.
+/// who refuse changes of the object itself. Of some kinds it carries less, or nothing.
 fn only_status(kind: &Kind, mut new: Value, old: &Value) -> Value {
     let mut out = old.clone();
     if let (Some(out), Some(new)) = (out.as_object_mut(), new.as_object_mut()) {
@@ -183,9 +183,7 @@ fn only_status(kind: &Kind, mut new: Value, old: &Value) -> Value {
             None => out.remove("status"),
         };
     }
-    if kind.schema.defined.is_none() {
-        take_metadata(&mut out, &mut new, &meta::ATTACHED);
-    }
+    take_metadata(&mut out, &mut new, kind.status_carries);
     take_metadata(&mut out, &mut new, &["managedFields"]);
     out
 }

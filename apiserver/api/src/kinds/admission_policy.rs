@@ -36,6 +36,7 @@ fn kind(kind: &'static str, plural: &'static str, what: &'static str) -> Kind {
         ],
         conditional: true,
         finalizers: Finalizers::Free,
+        status_carries: &[],
         ..Kind::built_in("admissionregistration.k8s.io", kind, plural)
     }
 }

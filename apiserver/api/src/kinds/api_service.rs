@@ -26,6 +26,7 @@ pub fn kind() -> Kind {
         strategy: &ApiServices,
         conditional: true,
         finalizers: Finalizers::Free,
+        status_carries: &[],
         ..Kind::built_in("apiregistration.k8s.io", "APIService", "apiservices")
     }
 }

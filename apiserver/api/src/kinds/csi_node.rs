@@ -18,6 +18,7 @@ pub fn kind() -> Kind {
         strategy: &CsiNodes,
         conditional: true,
         given_back: true,
+        status_carries: &[],
         ..Kind::built_in("storage.k8s.io", "CSINode", "csinodes")
     }
 }

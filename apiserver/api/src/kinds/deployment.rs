@@ -28,6 +28,7 @@ pub fn kind() -> Kind {
         strategy: &Deployments,
         base: Base::InNewObjects,
         judged_by_spec: true,
+        status_carries: &["annotations", "finalizers", "ownerReferences"],
         ..Kind::built_in("apps", "Deployment", "deployments")
     }
 }

@@ -25,6 +25,7 @@ pub fn kind() -> Kind {
         strategy: &DeviceTaintRules,
         conditional: true,
         base: Base::InNewObjects,
+        status_carries: &[],
         ..Kind::built_in("resource.k8s.io", "DeviceTaintRule", "devicetaintrules")
     }
 }

@@ -24,6 +24,7 @@ pub fn kind() -> Kind {
             Column::text("MissingPL", "Whether there is no such priority."),
         ],
         strategy: &FlowSchemas,
+        status_carries: &[],
         ..Kind::built_in("flowcontrol.apiserver.k8s.io", "FlowSchema", "flowschemas")
     }
 }

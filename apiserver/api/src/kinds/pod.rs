@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::{
-    field::{Errors, Path, copy_field, int, items, text},
+    field::{Errors, Path, int, items, text},
     hollow,
     kind::{Body, Context, Does, Face, Kind, Part, READ_WRITE, Strategy, words},
 };
@@ -49,6 +49,8 @@ pub fn kind() -> Kind {
         strategy: &Pods,
         judged_by_spec: true,
         given_back: true,
+        // Nodes write the status, and whose a pod is is not theirs to say.
+        status_carries: &["labels", "annotations", "finalizers"],
         ..Kind::built_in("", "Pod", "pods")
     }
 }
@@ -90,9 +92,7 @@ impl Strategy for Pods {
         match part {
             Part::Main => admit::changed_pod(new, old),
             Part::Resources => update::keep_all_but_resources(new, old),
-            // Nodes write it, and whose a pod is is not theirs to say.
-            Part::Status => copy_field(&mut new["metadata"], &old["metadata"], "ownerReferences"),
-            Part::Ephemeral | Part::Approval => {}
+            Part::Status | Part::Ephemeral | Part::Approval => {}
         }
     }
 

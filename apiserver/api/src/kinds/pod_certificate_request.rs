@@ -20,8 +20,8 @@ use x509_parser::{
 use super::{certificates, print};
 use crate::{
     field::{Errors, Path, entries, int, items, text},
-    kind::{Base, Context, Face, Kind, Part, Strategy, words},
-    meta, names, schema,
+    kind::{Base, Face, Kind, Part, Strategy, words},
+    names, schema,
     table::Column,
     time,
 };
@@ -43,6 +43,7 @@ pub fn kind() -> Kind {
         conditional: true,
         strategy: &PodCertificateRequests,
         base: Base::InNewObjects,
+        status_carries: &[],
         ..Kind::built_in("certificates.k8s.io", "PodCertificateRequest", "podcertificaterequests")
     }
 }
@@ -67,12 +68,6 @@ impl Strategy for PodCertificateRequests {
     /// As long as the original keeps them: whoever asks reads the answer at once, and asks again before it ends.
     fn life(&self, _object: &Value) -> Option<Duration> {
         Some(Duration::from_secs(15 * 60))
-    }
-
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: Part, _context: &Context<'_>) {
-        if part == Part::Status {
-            meta::keep_attached(new, old);
-        }
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {

@@ -24,6 +24,7 @@ pub fn kind() -> Kind {
             Column::age(),
         ],
         strategy: &PriorityLevelConfigurations,
+        status_carries: &[],
         ..Kind::built_in("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration", "prioritylevelconfigurations")
     }
 }

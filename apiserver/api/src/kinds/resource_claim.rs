@@ -18,6 +18,7 @@ pub fn kind() -> Kind {
         strategy: &ResourceClaims,
         settled: &["spec"],
         given_back: true,
+        status_carries: &[],
         ..Kind::built_in("resource.k8s.io", "ResourceClaim", "resourceclaims")
     }
 }
@@ -33,7 +34,6 @@ impl Strategy for ResourceClaims {
 
     fn prepare_update(&self, new: &mut Value, old: &Value, part: Part, _context: &Context<'_>) {
         if part == Part::Status {
-            meta::keep_attached(new, old);
             forget_devices(new, old);
         }
     }

@@ -6,8 +6,8 @@ use serde_json::Value;
 use crate::{
     cidr,
     field::{Errors, Path, items},
-    kind::{Base, Context, Face, Kind, Part, Scope, Strategy},
-    meta, names,
+    kind::{Base, Face, Kind, Part, Scope, Strategy},
+    names,
     table::Column,
 };
 
@@ -19,6 +19,7 @@ pub fn kind() -> Kind {
         counted: &[],
         strategy: &ServiceCidrs,
         base: Base::InNewObjects,
+        status_carries: &[],
         ..Kind::built_in("networking.k8s.io", "ServiceCIDR", "servicecidrs")
     }
 }
@@ -26,12 +27,6 @@ pub fn kind() -> Kind {
 struct ServiceCidrs;
 
 impl Strategy for ServiceCidrs {
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: Part, _context: &Context<'_>) {
-        if part == Part::Status {
-            meta::keep_attached(new, old);
-        }
-    }
-
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
         networks(errors, items(&object["spec"], "cidrs"));
     }

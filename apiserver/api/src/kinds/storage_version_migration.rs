@@ -21,6 +21,7 @@ pub fn kind() -> Kind {
         counted: &[],
         strategy: &StorageVersionMigrations,
         conditional: true,
+        status_carries: &[],
         ..Kind::built_in("storagemigration.k8s.io", "StorageVersionMigration", "storageversionmigrations")
     }
 }

@@ -27,6 +27,7 @@ pub fn kind() -> Kind {
         strategy: &VolumeAttachments,
         conditional: true,
         given_back: true,
+        status_carries: &[],
         ..Kind::built_in("storage.k8s.io", "VolumeAttachment", "volumeattachments")
     }
 }
