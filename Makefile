@@ -1,5 +1,5 @@
 # `make dev` and `make test` are the two commands of the README: each does all set-up on a fresh Debian 12 with cargo and root.
-.PHONY: dev test simulate lint build release
+.PHONY: dev test simulate vagrant lint build release
 
 HOST := $(shell rustc --print host-tuple)
 LIBRARIES := $(firstword $(wildcard /usr/lib/$(shell uname -m)-linux-gnu) /usr/lib)
@@ -9,6 +9,9 @@ export LIBSECCOMP_LIB_PATH ?= $(LIBRARIES)
 BUILD_PACKAGES := build-essential libseccomp-dev nftables
 TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
 TEST_PACKAGES += containernetworking-plugins iptables
+# Virtual machines, their box, and their images.
+VAGRANT_PACKAGES := vagrant vagrant-libvirt libvirt-daemon-system qemu-system-x86 qemu-utils dnsmasq-base iproute2
+VAGRANT_PACKAGES += mmdebstrap fdisk mtools syslinux syslinux-common e2fsprogs busybox-static nginx-light curl
 
 dev: release
 	./target/$(HOST)/release/minik8s dev
@@ -30,6 +33,13 @@ simulate: export SIM_SECONDS ?= 120
 simulate: export MODEL_SECONDS ?= 60
 simulate:
 	cargo test --locked --workspace --no-fail-fast --lib seeds_run_clean -- --nocapture
+
+# By hand: a server and two workers as virtual machines. The box is made once, of Debian's packages.
+vagrant: export BINARY ?= $(CURDIR)/target/$(HOST)/release/minik8s
+vagrant: release
+	@.ci/packages $(VAGRANT_PACKAGES)
+	test -e target/bookworm.box || e2e/vagrant/box.sh target/bookworm.box
+	e2e/vagrant/isolated.sh target/bookworm.box e2e/vagrant/test.sh
 
 build:
 	@.ci/packages $(BUILD_PACKAGES)
