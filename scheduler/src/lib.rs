@@ -9,9 +9,9 @@
 //! - [`cycle`]: the decision for one pod
 //! - [`preempt`]: who makes room where no node will do
 //! - [`queue`]: which pod is next, and what a pod without a place waits for
-//! - [`shell`]: watches, binds, and says why a pod waits
+//! - [`shell`]: watches, binds, and says why a pod waits; [`claims`]: tells claims their node
 //!
-//! Invariant: a decision depends on the snapshot and the pod alone. All but [`shell`] is free of clocks and I/O.
+//! Invariant: a decision depends on the snapshot and the pod alone. All before [`shell`] is free of clocks and I/O.
 //! Invariant: an unschedulable pod is looked at again when something changed that may help it, never on a timer.
 
 pub mod pod;
@@ -32,6 +32,7 @@ pub mod cycle;
 pub mod preempt;
 pub mod queue;
 
+mod claims;
 mod report;
 pub mod shell;
 

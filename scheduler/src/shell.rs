@@ -25,6 +25,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::{
+    claims::{self, SELECT_AGAIN},
     cycle::{Cursor, Decision, decide},
     devices::{self, Devices},
     pod::{PodInfo, is_finished, is_waiting},
@@ -43,9 +44,6 @@ const BINDINGS_AT_ONCE: usize = 128;
 
 /// Decisions between two looks at what has changed.
 const DECISIONS_A_TURN: usize = 64;
-
-/// After a claim could not be told its node, or a pod to go.
-const SELECT_AGAIN: Duration = Duration::from_secs(1);
 
 /// For so long nobody gets a device that was not made ready: a pod has time to find another one, and its driver to say
 /// what is wrong with it.
@@ -406,7 +404,7 @@ impl Shell {
             Need::Open(open) => Some((Key::new(&pod.key.namespace, claim), open.version.clone())),
             Need::Bound(_) | Need::On(_) => None,
         });
-        self.selections.spawn(selection::select(self.client.clone(), open.collect(), node.clone()));
+        self.selections.spawn(claims::select(self.client.clone(), open.collect(), node.clone()));
         // Nobody else gets its place meanwhile.
         self.nominated.insert(pod.key.clone(), PodInfo { node: Some(node), ..pod });
     }
@@ -618,8 +616,6 @@ async fn evict(client: Client, reporter: Reporter, pod: PodInfo, (node, victims)
 fn now() -> Instant {
     Instant::now()
 }
-
-mod selection;
 
 #[cfg(test)]
 mod tests;

@@ -167,7 +167,9 @@ fn answer(value: &Value) -> Response {
 async fn metrics(State(served): State<Served>) -> Response {
     let mut page = Page::default();
     served.pulses.write(&mut page);
-    usage::volumes(&mut page, &served.volumes.claims(&served.pods.list()));
+    let pods = served.pods.list();
+    usage::node(&mut page, served.tokens.node(), &pods);
+    usage::volumes(&mut page, &served.volumes.claims(&pods));
     served.ingress.write(&mut page);
     let of_network = match served.network.now() {
         Some(network) => network.figures().await,

@@ -165,6 +165,15 @@ pub fn cadvisor(machine: &Machine, used: &[Used]) -> Page {
     page
 }
 
+/// By these, dashboards find the nodes that there are.
+pub fn node(page: &mut Page, name: &str, pods: &[Arc<Pod>]) {
+    let runs = |pod: &&Arc<Pod>| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+    page.family("kubelet_node_name", Gauge, "The node's name.");
+    page.number("kubelet_node_name", &[("node", name)], 1.0);
+    page.family("kubelet_running_pods", Gauge, "Pods that run.");
+    page.number("kubelet_running_pods", &[], pods.iter().filter(runs).count() as f64);
+}
+
 /// How full claims are, among the node's own numbers.
 pub fn volumes(page: &mut Page, claims: &BTreeMap<Key, Stats>) {
     let claims = claims
@@ -285,12 +294,15 @@ mod tests {
         let mut page = Page::default();
         let stats = Stats { capacity: 5, used: 3, available: 2, inodes: 9, inodes_free: 5 };
         volumes(&mut page, &[(Key::new("n", "c"), stats)].into());
+        node(&mut page, "x", &[Arc::clone(&used[0].pod)]);
         let text = [resource(&machine, &used), cadvisor(&machine, &used), page].map(Page::into_text).concat();
         for expected in [
             "node_cpu_usage_seconds_total 9",
             r#"pod_memory_working_set_bytes{namespace="n",pod="p"} 30"#,
             r#"container_cpu_usage_seconds_total{container="b",namespace="n",pod="p"} 2"#,
             "machine_cpu_cores 2",
+            r#"kubelet_node_name{node="x"} 1"#,
+            "kubelet_running_pods 0",
             r#"container_cpu_cfs_throttled_periods_total{container="b",image="j",namespace="n",pod="p"} 2"#,
             r#"container_network_transmit_bytes_total{interface="eth0",namespace="n",pod="p"} 8"#,
             r#"kubelet_volume_stats_inodes_used{namespace="n",persistentvolumeclaim="c"} 4"#,

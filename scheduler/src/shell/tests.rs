@@ -60,7 +60,7 @@ impl Transport for Listener {
 async fn claims_get_their_node_one_by_one_and_only_as_they_were_seen() {
     let (to, sent) = std::sync::mpsc::channel();
     let claims = [("b", "8"), ("a", "7")].map(|(name, version)| (Key::new("d", name), Some(version.to_owned())));
-    assert_eq!(selection::select(Client::new(Listener(to)), claims.into(), "n".to_owned()).now_or_never(), None);
+    assert_eq!(claims::select(Client::new(Listener(to)), claims.into(), "n".to_owned()).now_or_never(), None);
     let read = |request: http::Request<bytes::Bytes>| {
         (request.uri().path().to_owned(), serde_json::from_slice(request.body()).expect("a patch"))
     };

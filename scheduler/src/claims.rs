@@ -1,12 +1,13 @@
 //! Telling claims on which node their volumes are to be.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use client::{Client, Key, Patch, storage::SELECTED_NODE};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::json;
 
-use super::SELECT_AGAIN;
+/// After a claim could not be told its node, or a pod to go.
+pub const SELECT_AGAIN: Duration = Duration::from_secs(1);
 
 /// Gives a node to claims that are still at these versions, and answers whether all have it.
 ///
