@@ -77,7 +77,7 @@ everything_answers() {
 finish() {
   local status=$? machine
   if [ $status != 0 ]; then
-    kubectl get nodes,pods -o wide --request-timeout=20s || true
+    [ ! -e "$KUBECONFIG" ] || kubectl get nodes,pods -o wide --request-timeout=20s || true
     for machine in "${machines[@]}"; do on "$machine" journalctl -u minik8s -n 40 || true; done
   fi
   vagrant destroy --force
