@@ -5,7 +5,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::{Field, Form, Message, Presence, Text, Type, structure::Meets};
+use super::{Field, Form, Message, Presence, Text, Type, numbers::normalize_numbers, structure::Meets};
 use crate::{field::Path, lookup, quantity};
 
 /// A value of the wrong type.
@@ -26,22 +26,6 @@ pub fn decode(message: &Message, value: &mut Value) -> Result<Vec<String>, Misma
     let mut decoder = Decoder { unknown: Vec::new(), within: None };
     decoder.message(&Path::whole(), message, value)?;
     decoder.within.map_or(Ok(decoder.unknown), Err)
-}
-
-/// Makes `1` of `1.0` and `1000` of `1e3`, at any depth. In a custom object no type says how a number is written, and equal
-/// ones have to compare as equal.
-pub fn normalize_numbers(value: &mut Value) {
-    match value {
-        Value::Number(number) if number.is_f64() => {
-            let whole = number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < i64::MAX as f64);
-            if let Some(whole) = whole {
-                *number = (whole as i64).into();
-            }
-        }
-        Value::Array(items) => items.iter_mut().for_each(normalize_numbers),
-        Value::Object(fields) => fields.values_mut().for_each(normalize_numbers),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
 }
 
 /// The first second of year one: Go's zero of a time.
