@@ -2,7 +2,8 @@
 # Needs root, kubectl, nft, perl, curl, docker-registry, skopeo, busybox and nginx; the original's node also Debian's containerd, runc
 # and containernetworking-plugins. Everything goes when the script ends.
 
-ns=m8s-bench; dir=$(mktemp -d /tmp/m8s-bench-XXXXXX); node=bench
+node=${node:-bench} # A script that sets another name before it reads this file can run beside the others.
+ns=m8s-$node; dir=$(mktemp -d /tmp/m8s-bench-XXXXXX)
 
 enter="nsenter --net=/var/run/netns/$ns" # a plain prefix: behind a function, $! would be a shell of its own
 in_ns() { $enter "$@"; }
@@ -23,6 +24,14 @@ medians() {
 median() { sort -n | awk '{v[NR]=$1} END{print v[int((NR+1)/2)]}'; }
 since_ms() { echo $((($(date +%s%N) - $1) / 1000000)); }
 k() { in_ns kubectl --kubeconfig "$dir/data/kubeconfig.yaml" "$@"; }
+soon() { # COMMAND...
+  local end=$((SECONDS + 60))
+  until "$@" >/dev/null 2>&1; do
+    [ $SECONDS -lt $end ] || { echo "still fails after a minute: $*" >&2; exit 1; }
+    sleep 0.2
+  done
+}
+load_average() { echo "load average: $(cut -d' ' -f1 /proc/loadavg) on $(nproc) cores"; }
 
 host_up() {
   ip netns add $ns; ip -n $ns link set lo up
@@ -49,12 +58,24 @@ server_up() {
   until [ "$(in_ns curl -sk --max-time 1 https://127.0.0.1:6443/readyz 2>/dev/null)" = ok ]; do :; done
 }
 
+# Starts the host's agent, and does not wait for it: sets agent to its pid.
+agent_up() {
+  $enter "$bin" agent --join https://127.0.0.1:6443 --token "$(<"$dir/data/token")" --data-dir "$dir/node" --run-dir "$dir/run" \
+    --node-name $node --node-ip 10.78.0.1 --registries "$dir/registries.yaml" >>"$dir/agent.log" 2>&1 & agent=$!
+}
+
 # Server and agent as two processes, so that each can be measured: sets server and agent to their pids.
 cluster_up() {
-  server_up
-  $enter "$bin" agent --join https://127.0.0.1:6443 --token "$(cat "$dir/data/token")" --data-dir "$dir/node" --run-dir "$dir/run" \
-    --node-name $node --node-ip 10.78.0.1 --registries "$dir/registries.yaml" >"$dir/agent.log" 2>&1 & agent=$!
+  server_up; agent_up
   until k get nodes 2>/dev/null | grep -q ' Ready'; do :; done
+}
+
+# pod_up NAME: a pod on the host's node that only sleeps. Prints the prefix by which this machine's programs run in its network.
+pod_up() {
+  local seconds=$((1000000 + SRANDOM % 1000000000)) # by which its process is found
+  k run "$1" --image=busybox:latest --overrides "{\"spec\": {\"nodeName\": \"$node\"}}" -- sleep $seconds >/dev/null
+  k wait --for=condition=Ready "pod/$1" --timeout=60s >/dev/null
+  echo "nsenter --net=/proc/$(pgrep -xf "sleep $seconds")/ns/net"
 }
 
 rss_mb() { awk '/^VmRSS/{printf "%.1f", $2/1024}' "/proc/$1/status"; }

@@ -16,18 +16,10 @@ example=${DIFFERENTIAL:-$(cargo build --manifest-path "$here/../Cargo.toml" --ex
 for name in m8s-differential oracle; do
   [ ! -e /var/run/netns/$name ] || { echo "the network namespace $name is in use: somebody else is at it" >&2; exit 1; }
 done
+node=differential # A benchmark may run meanwhile.
 . "$here/../bench/lib.sh"
-ns=m8s-differential node=differential # A benchmark may run meanwhile.
-enter="nsenter --net=/var/run/netns/$ns"
 trap 'set +e; "$oracle" down; tear_down' EXIT
 theirs() { "$oracle" in kubectl "$@"; }
-soon() { # COMMAND...
-  local end=$((SECONDS + 60))
-  until "$@" >/dev/null 2>&1; do
-    [ $SECONDS -lt $end ] || { echo "still fails after a minute: $*" >&2; exit 1; }
-    sleep 0.2
-  done
-}
 
 # What is started in the background runs in the namespace of its cluster, and ends with it.
 host_up

@@ -1,0 +1,82 @@
+#!/bin/bash
+# A node while its cluster grows to 10, 1,000 and 10,000 services (SIZES) of ten endpoints each, with a network policy for every
+# tenth. A pod calls two others through services: `open`, and `guarded`, which all policies select. At each size: how long a
+# connection takes to open (the first packet and its answer), throughput, and the agent's memory.
+# At the last size also: how long one change takes to the kernel, and all of them, for an agent that starts without rules.
+# The bars: the same latency and throughput at all sizes, 60 MB, 20 ms for a change. Needs iperf3 and python3, too.
+# usage: services.sh MINIK8S
+set -euo pipefail
+bin=$(readlink -f "${1:?usage: services.sh MINIK8S}"); sizes=${SIZES:-10 1000 10000}
+node=services
+. "$(dirname "$0")/lib.sh"; . "$(dirname "$0")/changes.sh"
+
+# create FROM TO: the services with these numbers, their slices and policies. The endpoints are addresses that nobody has.
+create() {
+  python3 - "$1" "$2" "$dir/admin.pem" <<'PY' | in_ns curl --no-progress-meter --parallel --parallel-max 32 --config - | sort | uniq -c >"$dir/created"
+import json, sys
+first, end, certificate = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
+def post(group, plural, **object):
+    return f"""url = https://127.0.0.1:6443/{group}/namespaces/load/{plural}\ninsecure\ncert = {certificate}\noutput = /dev/null
+               write-out = "%{{http_code}}\\n"\njson = {json.dumps(json.dumps(object))}\n"""
+def requests(i, name):
+    yield post("api/v1", "services", metadata={"name": name}, spec={"ports": [{"port": 80}]})
+    pods = [{"addresses": [f"10.{129 + e}.{i // 250}.{i % 250 + 1}"], "conditions": {"ready": True, "serving": True, "terminating": False},
+             "nodeName": f"node-{e}", "targetRef": {"kind": "Pod", "namespace": "load", "name": f"{name}-5d8f7c9b64-{e:05}", "uid": f"{i:018}{e:018}"}}
+            for e in range(10)]
+    yield post("apis/discovery.k8s.io/v1", "endpointslices", metadata={"name": name, "labels": {"kubernetes.io/service-name": name}},
+               addressType="IPv4", ports=[{"port": 80}], endpoints=pods)
+    if i % 10 == 0:
+        peers = [{"podSelector": {"matchLabels": {"run": "caller"}}}, {"ipBlock": {"cidr": f"172.16.{i // 250}.{i % 250}/32"}}]
+        yield post("apis/networking.k8s.io/v1", "networkpolicies", metadata={"name": name}, spec={
+            "podSelector": {"matchLabels": {"run": "guarded"}}, "ingress": [{"from": peers, "ports": [{"port": 10000 + i}]}]})
+print("next\n".join(request for i in range(first, end) for request in requests(i, f"svc-{i:05}")))
+PY
+  ! grep -v ' 201$' "$dir/created" >&2 || { echo "not all objects were created" >&2; exit 1; }
+}
+
+# The services and the policy by which the pods are called. They come last and have a port of their own at each size: once the
+# pods answer there, the kernel has all that came before.
+last_up() {
+  local pod
+  for pod in open guarded; do
+    ${pods[$pod]} busybox httpd -f -p $port -h "$dir/www" & servers+=($!)
+    ${pods[$pod]} iperf3 --server --port $((port + 1)) >/dev/null & servers+=($!)
+    k expose pod $pod --name $pod-$port --port $port,$((port + 1)) -o 'jsonpath={.spec.clusterIP}' >"$dir/$pod"
+  done
+  k create -f - >/dev/null <<Y
+---
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: last-$port}, spec: {podSelector: {matchLabels: {run: guarded}},
+ ingress: [{from: [{podSelector: {matchLabels: {run: caller}}}], ports: [{port: $port, endPort: $((port + 1))}]}]}}
+Y
+}
+is_programmed() {
+  $caller curl -sf --fail-early --max-time 0.2 "http://$(<"$dir/open"):$port" "http://$(<"$dir/guarded"):$port" &&
+    in_ns nft list chains | grep 'ip minik8s-.*-policies'
+}
+measure() { # POD
+  echo "  $1: $($caller python3 "$(dirname "$0")/calls.py" "$(<"$dir/$1")" $port 1000 1 | cut -d' ' -f1,2,6)" \
+    "$($caller iperf3 --client "$(<"$dir/$1")" --port $((port + 1)) --time 2 --format g | awk '/receiver/{print $7, $8}')"
+}
+memory() { awk '/^VmRSS/{now=$2} /^VmHWM/{most=$2} END{printf "agent resident=%.0fMB, at most %.0fMB", now/1024, most/1024}' "/proc/$agent/status"; }
+cpu_with_children() { awk '{printf "%d ms", ($14+$15+$16+$17) * 10}' "/proc/$agent/stat"; }
+
+servers=()
+trap 'set +e; { kill -KILL "${servers[@]}"; tear_down; } 2>/dev/null' EXIT
+host_up; registry_up; MINIK8S_CLUSTER_CIDR=10.128.0.0/12 cluster_up; admin_pem
+k create namespace load >/dev/null; k config set-context --current --namespace load >/dev/null; soon k get serviceaccount default
+caller=$(pod_up caller); declare -A pods=([open]=$(pod_up open) [guarded]=$(pod_up guarded))
+mkdir "$dir/www"; echo hello >"$dir/www/index.html"
+
+have=0; port=8000
+for n in $sizes; do
+  begun=$(date +%s%N); port=$((port + 2))
+  create $have "$n"; last_up; soon is_programmed
+  echo "$n services, $((n / 10)) policies: $((n - have)) more created and in the kernel in $(since_ms "$begun") ms"; have=$n
+  measure open; measure guarded; echo "  $(memory)"
+done
+flips "$enter" 36000 "$server" "$agent"
+
+kill "$agent"; wait "$agent" || true; in_ns nft flush ruleset
+begun=$(date +%s%N); agent_up; soon is_programmed
+echo "from the agent's start until the kernel has all: $(since_ms "$begun") ms; CPU of the agent and nft: $(cpu_with_children); $(memory)"
+load_average
