@@ -35,6 +35,13 @@ pub fn place(root: &Root, mounts: &[Mount]) -> Result<Vec<Mount>, String> {
         placed.push(Mount { container_path: real.unwrap_or(path), ..mount.clone() });
     }
     placed.sort_by_key(depth);
+    // Before the root is changed, libcontainer and the shim's hook make and remove files in `dev` by its path on the node.
+    if readlinkat(root.open_at(Path::new(""), OFlag::O_PATH).map_err(|error| error.to_string())?, "dev").is_ok() {
+        return Err("the image's /dev is a symbolic link".to_owned());
+    }
+    if placed.first().is_some_and(|mount| depth(mount) == 1) {
+        return Err("a volume cannot be mounted at /".to_owned());
+    }
     for (index, mount) in placed.iter().enumerate() {
         let at = &mount.container_path;
         if let Some((outer, below)) =
@@ -113,6 +120,18 @@ fn make(volume: &Path, below: &Path, source: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nobody_brings_a_dev_that_leads_elsewhere() {
+        let image = tempfile::tempdir().expect("a directory");
+        let root = Root::open(image.path()).expect("a root");
+        std::os::unix::fs::symlink("/", image.path().join("top")).expect("a link");
+        let (host_path, propagation) = (image.path().to_owned(), super::super::types::Propagation::None);
+        let mount = Mount { host_path, container_path: "/top".into(), access: Access::Write, propagation };
+        assert_eq!(place(&root, &[mount]).map(drop), Err("a volume cannot be mounted at /".to_owned()));
+        std::os::unix::fs::symlink("/etc", image.path().join("dev")).expect("a link");
+        assert_eq!(place(&root, &[]).map(drop), Err("the image's /dev is a symbolic link".to_owned()));
+    }
 
     #[test]
     fn a_working_directory_is_made_in_a_volume_unless_that_is_for_reading() {
