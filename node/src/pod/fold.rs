@@ -268,6 +268,7 @@ impl Worker {
                 RunState::Exited(exit) => {
                     view.now = ContainerNow::Exited(exit_seen(&state, exit, message));
                     view.stopping = None;
+                    view.kill = None;
                     if view.start != (Step::Doing { tries: view.start.tries() }) {
                         view.start = Step::Done;
                     }
@@ -297,10 +298,10 @@ impl Worker {
         };
         match (report.kind, verdict) {
             (ProbeKind::Startup, Verdict::Passing) => view.probes.startup = Some(true),
-            (ProbeKind::Startup, Verdict::Failing) => view.kill = wish("startup"),
+            (ProbeKind::Startup, Verdict::Failing) => (view.kill, view.is_unwell) = (wish("startup"), true),
             (ProbeKind::Readiness, verdict) => view.probes.readiness = Some(verdict == Verdict::Passing),
             (ProbeKind::Liveness, Verdict::Passing) => {}
-            (ProbeKind::Liveness, Verdict::Failing) => view.kill = wish("liveness"),
+            (ProbeKind::Liveness, Verdict::Failing) => (view.kill, view.is_unwell) = (wish("liveness"), true),
         }
     }
 }

@@ -49,6 +49,10 @@ pub fn recall(pod: &Pod, ran: Option<&Pod>, found: &Found, now: Timestamp) -> Wo
     for (member, had_member) in shape(pod).into_iter().zip(shape(&had)) {
         let told = statuses.iter().find(|s| s.name == member.name()).copied();
         let mut view = view(member, told, found, now);
+        // It waited for its next attempt, so this one counted as failed, whatever its exit code.
+        let same = told.filter(|told| u32::try_from(told.restart_count) == Ok(view.attempt));
+        view.is_unwell =
+            same.and_then(|told| told.state.as_ref()?.waiting.as_ref()?.reason.as_deref()) == Some(BACKS_OFF);
         if !is_whole && world.terminal.is_none() {
             view.lose(pod, member, now);
         }
@@ -238,6 +242,20 @@ mod tests {
         let plan = crate::pod::plan::plan(&pod, &world, second(10));
         let actions = plan.actions;
         assert_eq!(actions, [crate::pod::plan::Action::PrepareVolumes], "nothing that runs is touched");
+    }
+
+    #[test]
+    fn who_was_killed_for_a_probe_is_not_taken_for_done() {
+        let status = json!({"ready": false, "restartCount": 2, "state": {"waiting": {"reason": BACKS_OFF}},
+            "lastState": {"terminated": {"exitCode": 0}}});
+        let mut pod = pod(status, "Running");
+        pod.spec.as_mut().expect("a spec").restart_policy = Some("OnFailure".to_owned());
+        for (attempt, is_done) in [(2, false), (3, true)] {
+            let found = Found { sandbox: true, containers: vec![state(attempt, RunState::Exited(exit(0)))] };
+            let actions =
+                crate::pod::plan::plan(&pod, &recall(&pod, Some(&pod), &found, second(10)), second(10)).actions;
+            assert_eq!(matches!(actions[0], crate::pod::plan::Action::Finish(_)), is_done, "{actions:?}");
+        }
     }
 
     #[test]

@@ -22,8 +22,6 @@ pub const RESTART_DELAY_MAX: SignedDuration = SignedDuration::from_secs(300);
 pub const RESTART_FORGIVEN: SignedDuration = SignedDuration::from_secs(600);
 /// What a rule says after whose container all of the pod's begin again.
 pub const RESTART_ALL: &str = "RestartAllContainers";
-/// Stands for the exit code of a failure that has none of its own.
-const UNWELL: i32 = -1;
 /// First delay before another attempt at a step (volumes, sandbox, creation) that failed; it doubles.
 const STEP_DELAY: SignedDuration = SignedDuration::from_millis(500);
 /// The same for pulling an image: registries dislike haste.
@@ -238,8 +236,9 @@ pub struct ContainerView {
     pub backoff: Backoff,
     pub stopping: Option<Stopping>,
     pub probes: ProbeView,
-    /// It stays when the attempt has ended, until the next one begins.
     pub kill: Option<KillWish>,
+    /// A probe has given the current attempt up.
+    pub is_unwell: bool,
     /// It is ended so that it begins anew as its spec has it now: at once, and however it ends.
     pub renews: bool,
     /// What the current attempt may take.
@@ -260,7 +259,8 @@ impl ContainerView {
 
     /// Whether it is started again after this end. One that was ended for being unwell has failed, however politely it left.
     pub fn restarts(&self, pod: &Pod, member: Member<'_>, exit: &Exit) -> bool {
-        restarts(pod, member, if exit.code == 0 && self.kill.is_some() { UNWELL } else { exit.code })
+        restarts(pod, member, exit.code)
+            || self.is_unwell && member.role == Role::Main && policy(pod, member) == "OnFailure"
     }
 
     /// Something of it may be alive: a process, or a creation under way.
@@ -309,7 +309,7 @@ impl ContainerView {
     fn forget(&mut self) {
         self.start = Step::Idle;
         self.stopping = None;
-        self.kill = None;
+        (self.kill, self.is_unwell) = (None, false);
         self.renews = false;
         self.probes = ProbeView::default();
     }
@@ -512,7 +512,7 @@ impl World {
                 (view.attempt, view.recheck) = (*attempt, Step::Idle);
                 view.image_name = name;
                 view.stopping = None;
-                view.kill = None;
+                (view.kill, view.is_unwell) = (None, false);
                 view.probes = ProbeView::default();
                 view.start.begin();
             }
@@ -590,9 +590,13 @@ pub fn restarts_all(member: Member<'_>, view: &ContainerView) -> bool {
     rule.is_some_and(|rule| rule.action == RESTART_ALL)
 }
 
+fn policy<'a>(pod: &'a Pod, member: Member<'a>) -> &'a str {
+    let of_pod = pod.spec.as_ref().and_then(|s| s.restart_policy.as_deref());
+    member.spec.restart_policy.as_deref().or(of_pod).unwrap_or("Always")
+}
+
 /// Whether a container that exited with `code` is to be started again.
 fn restarts(pod: &Pod, member: Member<'_>, code: i32) -> bool {
-    let of_pod = pod.spec.as_ref().and_then(|s| s.restart_policy.as_deref()).unwrap_or("Always");
     // All that a rule can say is that the container runs again, alone or with the others.
     let has_rule = rule(member, code).is_some();
     let policy = match member.role {
@@ -600,7 +604,7 @@ fn restarts(pod: &Pod, member: Member<'_>, code: i32) -> bool {
         Role::Ephemeral => return false,
         Role::Init if code == 0 => return false,
         Role::Init | Role::Main if has_rule => return true,
-        Role::Init | Role::Main => member.spec.restart_policy.as_deref().unwrap_or(of_pod),
+        Role::Init | Role::Main => policy(pod, member),
     };
     match policy {
         "Never" => false,

@@ -74,6 +74,7 @@ impl Life {
         let view = self.world.view_mut(name);
         let attempt = view.attempt;
         view.stopping = None;
+        view.kill = None;
         view.now = ContainerNow::Exited(Exit {
             id: "id".into(),
             attempt,

@@ -36,6 +36,7 @@ fn who_is_killed_for_a_probe_has_failed_whatever_its_exit_code() {
         let mut life = Life::new(json!({"containers": [{"name": "c", "image": "x"}], "restartPolicy": policy}));
         life.ready().image("c").runs("c");
         life.world.view_mut("c").kill = Some(KillWish { message: String::new(), grace_seconds: None });
+        life.world.view_mut("c").is_unwell = true;
         assert_eq!(life.plan(), ["event Killing", "term c"]);
         assert_eq!(life.exits("c", 0).plan(), expected, "{policy}");
     }
