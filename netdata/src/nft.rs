@@ -48,8 +48,8 @@ pub async fn apply_text(script: &str) -> Result<()> {
 
 /// The tables that are there, as `ip minik8s-1f2e3d4c`. It costs one small process, and reads no rules.
 pub async fn tables() -> Result<Vec<String>> {
-    let tables = run(&["list", "tables"], b"").await?;
-    Ok(tables_in(&String::from_utf8_lossy(&tables)))
+    // For `list tables`, nft 1.0.6 reads all elements of all sets: seconds, with 10,000 services.
+    Ok(tables_in(&chains().await?))
 }
 
 /// The tables of a list of nft's.

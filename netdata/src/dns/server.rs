@@ -13,6 +13,7 @@ use client::Client;
 use hickory_proto::{
     op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode},
     rr::{DNSClass, Name, Record, RecordType},
+    serialize::binary::{BinEncodable, BinEncoder},
 };
 use hickory_server::{
     Server as Hickory,
@@ -139,6 +140,29 @@ impl Reply {
         }
     }
 
+    /// Leaves out the records that a datagram has no room for. The encoder would send the bytes of the first of them.
+    fn cut(&mut self, query: &Query, room: usize) {
+        /// The header, and the record of EDNS.
+        const FIXED: usize = 12 + 11;
+        let is_one = self.answers.len() + self.authorities.len() + self.additionals.len() <= 1;
+        if is_one && matches!(query.query_type(), RecordType::A | RecordType::AAAA) {
+            return;
+        }
+        let mut bytes = Vec::new();
+        let mut encoder = BinEncoder::new(&mut bytes);
+        let _ = query.emit(&mut encoder);
+        let mut is_whole = |records: &mut Vec<Record>| {
+            let (all, fits) =
+                (records.len(), |record: &&Record| record.emit(&mut encoder).is_ok() && FIXED + encoder.len() <= room);
+            let kept = records.iter().take_while(fits).count();
+            records.truncate(kept);
+            kept == all
+        };
+        self.truncated |= !(is_whole(&mut self.answers) & is_whole(&mut self.authorities));
+        // They only spare a question.
+        is_whole(&mut self.additionals);
+    }
+
     fn relayed(message: Message) -> Reply {
         Reply {
             code: message.metadata.response_code,
@@ -155,7 +179,11 @@ impl Reply {
 impl RequestHandler for Handler {
     async fn handle_request<R: ResponseHandler, T: Time>(&self, request: &Request, mut out: R) -> ResponseInfo {
         let begun = now();
-        let reply = self.reply(request).await;
+        let mut reply = self.reply(request).await;
+        let room = request.edns.as_ref().map_or(512, |asked| asked.max_payload().clamp(512, UDP_ANSWER));
+        if let (Protocol::Udp, Ok(info)) = (request.protocol(), request.request_info()) {
+            reply.cut(info.query.original(), room.into());
+        }
         let kind = request.request_info().ok().map(|info| info.query.original().query_type());
         self.forward.figures.answered((transport(request.protocol()), kind), reply.code, begun.elapsed());
         let mut metadata = Metadata::response_from_request(&request.metadata);
@@ -163,9 +191,9 @@ impl RequestHandler for Handler {
         metadata.authoritative = reply.authoritative;
         metadata.truncation = reply.truncated;
         metadata.recursion_available = true;
-        let edns = request.edns.as_ref().map(|asked| {
+        let edns = request.edns.as_ref().map(|_| {
             let mut edns = Edns::new();
-            edns.set_max_payload(asked.max_payload().clamp(512, UDP_ANSWER));
+            edns.set_max_payload(room);
             edns
         });
         let mut builder = MessageResponseBuilder::from_message_request(request);
@@ -191,6 +219,9 @@ impl Handler {
     async fn reply(&self, request: &Request) -> Reply {
         if request.metadata.op_code != OpCode::Query || request.metadata.message_type != MessageType::Query {
             return Reply::failure(ResponseCode::NotImp);
+        }
+        if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
+            return Reply::failure(ResponseCode::BADVERS);
         }
         let Ok(info) = request.request_info() else { return Reply::failure(ResponseCode::FormErr) };
         let query = info.query.original();
@@ -265,6 +296,26 @@ impl Handler {
         match question.to_vec() {
             Ok(bytes) => self.relay(&bytes, transport).await,
             Err(_) => Reply::failure(ResponseCode::ServFail),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::rr::{RData, rdata::A};
+
+    use super::*;
+
+    #[test]
+    fn a_datagram_has_whole_records_and_says_if_there_are_more() {
+        let name = Name::from_ascii("set.default.svc.cluster.local.").expect("a name");
+        let record = |last| Record::from_rdata(name.clone(), 5, RData::A(A::new(10, 0, 0, last)));
+        // The question has 35 bytes, and each record 16.
+        for (count, room, expected) in [(28, 512, (28, false)), (29, 512, (28, true)), (29, 1232, (29, false))] {
+            let mut reply =
+                Reply { answers: (0..count).map(record).collect(), ..Reply::failure(ResponseCode::NoError) };
+            reply.cut(&Query::query(name.clone(), RecordType::A), room);
+            assert_eq!((reply.answers.len(), reply.truncated), expected, "{count} in {room}");
         }
     }
 }
