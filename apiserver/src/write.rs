@@ -156,11 +156,11 @@ async fn attempt(app: &App, write: &Write, late: Instant) -> Result<Step<Written
         };
         if let Err(status) = passed {
             tracing::debug!(stage = stage.name, %status, "refused");
-            audit::name(meta::name(&change.new));
+            change.tell_name();
             return Err(status.into());
         }
     }
-    audit::name(meta::name(&change.new));
+    change.tell_name();
     change.commit(app).await
 }
 
@@ -181,6 +181,12 @@ fn too_slow(stage: &str) -> Status {
 }
 
 impl Change<'_> {
+    fn tell_name(&self) {
+        if self.is_new() {
+            audit::name(meta::name(&self.new));
+        }
+    }
+
     async fn commit(mut self, app: &App) -> Result<Step<Written>, Refusal> {
         let is_new = self.is_new();
         if is_new {
@@ -195,7 +201,7 @@ impl Change<'_> {
         }
         let is_new = self.is_new();
         let read = self.stands.as_ref().map_or(0, |kv| kv.mod_revision);
-        let unchanged = self.end == End::Stands && self.new == self.old && !self.is_stale;
+        let unchanged = self.end == End::Stands && self.new == self.old && !self.is_stale && self.stored.is_none();
         // What is gone is shown once more; what somebody deleted, as it was.
         let is_deleted = self.end == End::Gone && matches!(self.write.wants, Wants::Delete(_));
         let value = match &self.stands {

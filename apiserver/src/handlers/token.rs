@@ -37,6 +37,7 @@ pub async fn create(mut call: Call) -> Result<Response<Body>, Status> {
     let account =
         app.find(&call.target.kind, namespace, name)?.ok_or_else(|| Status::not_found(&call.target.kind, name))?;
     request["spec"]["expirationSeconds"] = life(&call, &request["spec"]["expirationSeconds"])?.into();
+    request["spec"]["audiences"] = json!(audiences(&request["spec"])?);
     let dry_run = options::dry_run(&call.query)?;
     let warnings = Box::pin(write::order(app, &call.identity, &call.target, dry_run, &mut request)).await?;
     // A webhook may have put anything there.

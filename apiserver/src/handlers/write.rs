@@ -82,18 +82,17 @@ async fn understand(call: &mut Call) -> Result<(Write, Vec<String>), Status> {
     let name = options::field_manager(&call.query, header_text(&call.parts.headers, header::USER_AGENT), operation)?;
     let manager = write::manager(&name, operation, &call.target);
     let bytes = body::read(std::mem::take(&mut call.body)).await?;
-    if call.target.kind.resource() == "bindings" {
-        let (mut binding, _) = body::parse(negotiate::body(&content_type)?, &bytes, FieldValidation::Ignore)?;
-        let pods = core("pods");
-        let (name, face) = (meta::name(&binding).to_owned(), pods.face("binding").cloned());
-        // Who is asked about these is asked first; from then on it is a write to the pod's face.
-        if binding.is_object() {
-            let named = RequestInfo { name: name.clone(), ..call.target.clone() };
-            warnings = Box::pin(write::order(&call.app, &call.identity, &named, dry_run, &mut binding)).await?;
-        }
-        call.target = RequestInfo { kind: pods.clone(), name, face, ..call.target.clone() };
-    }
     let wants = match (call.target.verb, call.target.does()) {
+        // Who is asked about these is asked first; from then on it is a write to a pod's face.
+        _ if call.target.kind.resource() == "bindings" => {
+            let (mut binding, _) =
+                Wanted::object(&call.target.kind).read(negotiate::body(&content_type)?, &bytes, validation)?;
+            call.target.name = meta::name(&binding).to_owned();
+            warnings = Box::pin(write::order(&call.app, &call.identity, &call.target, dry_run, &mut binding)).await?;
+            let pods = core("pods");
+            (call.target.kind, call.target.face) = (pods.clone(), pods.face("binding").cloned());
+            Wants::Replace(Given::Value(binding))
+        }
         (Verb::Patch, _) if is_apply => {
             let (config, duplicates) = body::parse(BodyFormat::Yaml, &bytes, FieldValidation::Strict)?;
             if let Some(duplicate) = duplicates.first() {

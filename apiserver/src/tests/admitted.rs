@@ -143,7 +143,10 @@ fn change_by_kind(review: &Value) -> Value {
             json!({"op": "add", "path": "/spec/tolerations/-", "value": {"key": "spot", "operator": "Exists"}})
         }
         "Eviction" => json!({"op": "add", "path": "/deleteOptions", "value": {"dryRun": ["All"]}}),
-        "TokenRequest" => json!({"op": "replace", "path": "/spec/expirationSeconds", "value": 700}),
+        "TokenRequest" => {
+            assert_eq!(object["spec"]["audiences"], json!([identity::ISSUER]));
+            json!({"op": "replace", "path": "/spec/expirationSeconds", "value": 700})
+        }
         _ => json!({"op": "replace", "path": "/message", "value": "seen"}),
     };
     patched(review, json!([operation]))
@@ -193,6 +196,7 @@ async fn no_other_spelling_leads_round_a_policy() {
     }
     let binding = json!({"metadata": {"name": "p"}, "target": {"name": "n"}});
     assert_eq!(cluster.call("POST", "/api/v1/namespaces/default/bindings", binding).await.code, 422);
+    assert_eq!(cluster.call("POST", "/api/v1/namespaces/default/bindings", json!({"metadata": 1})).await.code, 400);
 }
 
 #[tokio::test]

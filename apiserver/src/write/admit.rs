@@ -344,7 +344,10 @@ async fn ask_about(app: &App, request: &Request<'_>, said: &mut Value) -> Result
     said["kind"] = kind.into();
     said["apiVersion"] = api_version(group, version).into();
     let mut seen = Seen { object: said.take(), old: Value::Null, namespace: namespace(app, target)? };
+    // A connection is made as it was asked for, so that is what the last word is about.
+    let asked = (request.operation == "CONNECT").then(|| seen.object.clone());
     let (_, mut warnings) = first.change(app, request, &mut seen).await?;
+    seen.object = asked.unwrap_or(seen.object);
     warnings.extend(last.ask(app, request, &seen).await?);
     *said = seen.object;
     Ok(warnings)
