@@ -259,6 +259,7 @@ pub fn failure_json(status: &Status, body: &Value) -> Response<Body> {
     if let Some(seconds) = status.details.retry_after_seconds {
         response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
     }
+    warn(&mut response, &status.details.warnings);
     response
 }
 

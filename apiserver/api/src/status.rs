@@ -81,6 +81,8 @@ pub struct Details {
     pub uid: String,
     pub causes: Vec<Cause>,
     pub retry_after_seconds: Option<u32>,
+    /// What whoever refused has to say besides. It goes out in `Warning` headers, not in the body.
+    pub warnings: Vec<String>,
 }
 
 impl Details {

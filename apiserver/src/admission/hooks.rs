@@ -81,7 +81,9 @@ impl Hook {
         }
         let warnings = items(response, "warnings").iter().filter_map(Value::as_str).map(str::to_owned).collect();
         if response["allowed"] != true {
-            return Ok(Said::Denied(self.denial(&response["status"]), warnings));
+            let mut denial = self.denial(&response["status"]);
+            denial.details.warnings = warnings;
+            return Ok(Said::Denied(denial));
         }
         let patch = match text(response, "patch") {
             "" => None,
@@ -132,7 +134,7 @@ impl Hook {
 pub enum Said {
     /// With what it wants changed, and what it has to say.
     Allowed(Option<Value>, Vec<String>),
-    Denied(Status, Vec<String>),
+    Denied(Status),
 }
 
 /// All that there are, in the order in which they are asked, with the revision of what names them.
@@ -216,7 +218,7 @@ mod tests {
             ),
         ] {
             let said = say(Phase::Validating, json!({"uid": "u", "allowed": false, "status": status}));
-            let Ok(Said::Denied(denied, _)) = said else { panic!("{said:?}") };
+            let Ok(Said::Denied(denied)) = said else { panic!("{said:?}") };
             assert_eq!((denied.code, denied.message.as_str()), (code, message));
         }
     }

@@ -126,7 +126,7 @@ async fn webhooks_refuse_evictions_and_tokens() {
     ] {
         let answer = cluster.call("POST", &path, body.clone()).await;
         assert_eq!(answer.code, code, "{path} {body}: {}", answer.body);
-        assert_eq!(answer.headers.contains_key("warning"), code == 201, "{path} {body}");
+        assert_eq!(answer.headers.contains_key("warning"), code != 400, "{path} {body}");
     }
     assert_eq!(cluster.get(&format!("{PODS}/p"), "").await.body["metadata"].get("deletionTimestamp"), None);
 }

@@ -488,7 +488,7 @@ async fn ask(
     let (patch, warnings) = match understood {
         Ok(Said::Allowed(Some(patch), warnings)) => (patch, warnings),
         Ok(Said::Allowed(None, warnings)) => return Ok((None, warnings)),
-        Ok(Said::Denied(status, _)) => return Err(status),
+        Ok(Said::Denied(status)) => return Err(status),
         Err(why) if hook.is_needed => {
             return Err(Status::internal(format!("failed calling webhook {:?}: {why}", hook.name)));
         }
@@ -522,7 +522,7 @@ async fn call(
         name: hook.name.clone(),
         phase: if phase == Phase::Mutating { "admit" } else { "validating" },
         operation: request.operation.to_owned(),
-        is_rejected: understood.as_ref().map_or(hook.is_needed, |said| matches!(said, Said::Denied(..))),
+        is_rejected: understood.as_ref().map_or(hook.is_needed, |said| matches!(said, Said::Denied(_))),
     };
     app.calls.count(call, clock::instant() - begun);
     understood
