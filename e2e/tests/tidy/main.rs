@@ -127,6 +127,7 @@ const PURE: &[&str] = &[
     "node/ingress/src/routes.rs",
     "node/src/pod/credentials.rs",
     "node/src/pod/grant.rs",
+    "node/src/pod/member.rs",
     "node/src/pod/plan.rs",
     "node/src/pod/recall.rs",
     "node/src/pod/resize.rs",

@@ -1,6 +1,6 @@
 //! One pod on this node.
 //!
-//! - [`world`]: what is known about it
+//! - [`member`], pure: its containers by their roles; [`world`]: what is known about it
 //! - [`plan`]: pure: what to do about it
 //! - [`status`], pure: what the API is told about it
 //! - [`spec`]: pure: what the runtime is asked for; [`admission`]: which pods never get there
@@ -15,6 +15,7 @@
 
 pub mod admission;
 pub mod grant;
+pub mod member;
 pub mod plan;
 pub mod recall;
 pub mod resize;

@@ -9,10 +9,11 @@ use k8s_openapi::api::core::v1::{Pod, Probe};
 
 use super::{
     admission,
+    member::{Member, Role, shape},
     resize::{self, Change},
     world::{
-        ContainerNow, ContainerView, Desired, ImageStep, Member, Phase, Role, Step, StopStage, Terminal, World,
-        init_done, restarts_all, shape, started,
+        ContainerNow, ContainerView, Desired, ImageStep, Phase, Step, StopStage, Terminal, World, init_done,
+        restarts_all, started,
     },
 };
 use crate::probe::ProbeKind;

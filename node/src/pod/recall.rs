@@ -5,9 +5,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 
 use super::{
+    member::{Member, shape},
     spec::{effective, whole},
     status::{BACKS_OFF, ID_SCHEME},
-    world::{ContainerNow, ContainerView, Exit, ImageStep, Member, Phase, ProbeView, Step, Terminal, World, shape},
+    world::{ContainerNow, ContainerView, Exit, ImageStep, Phase, ProbeView, Step, Terminal, World},
 };
 use crate::runtime::{self, ContainerState, RunState};
 

@@ -15,8 +15,9 @@ use serde_json::{Value, json};
 
 use super::{
     grant::{DEFERRED, PENDING},
+    member::{Member, Role, shape},
     spec::{self, effective, is_alike},
-    world::{ContainerView, Member, Role, World, shape},
+    world::{ContainerView, World},
 };
 use crate::{cgroup::Usage, pod_object::is_over, runtime::Resources};
 

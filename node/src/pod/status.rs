@@ -11,11 +11,12 @@ use k8s_openapi::{
 
 use super::{
     grant::{DEFERRED, PENDING, pending},
+    member::{Member, Role, shape},
     plan::{SHOW_PULL_ERROR, title},
     resize::{FAILED, RESIZING, granted, in_force, is_under_way},
     world::{
-        ContainerNow, ContainerView, Desired, Exit, ImageStep, Member, Phase, RESTART_ALL, Role, Step, World,
-        init_done, ready, shape, started,
+        ContainerNow, ContainerView, Desired, Exit, ImageStep, Phase, RESTART_ALL, Step, World, init_done, ready,
+        started,
     },
 };
 use crate::{image::Reference, pod_object::is_over};

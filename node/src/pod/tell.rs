@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 use super::{
     act::{Outcome, uid},
     grant::PENDING,
+    member::{Member, Role, shape},
     plan::Plan,
     resize::{self, RESIZING},
     status::status,
     worker::Worker,
-    world::{Desired, Member, Phase, Role, World, shape},
+    world::{Desired, Phase, World},
 };
 use crate::{context::Context, pod_object::is_ready};
 

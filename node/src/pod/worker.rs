@@ -24,12 +24,13 @@ use super::{
     clock::WallClock,
     fetch,
     grant::is_same,
+    member::{Member, shape},
     plan::{Action, Plan, Probing, grace, plan, probes},
     recall::{Found, recall},
     spec::stop_signal,
     tell::{Saved, Tell},
     usage,
-    world::{ContainerNow, Desired, Exit, ImageStep, Member, Step, World, shape},
+    world::{ContainerNow, Desired, Exit, ImageStep, Step, World},
 };
 use crate::{
     context::Context,
