@@ -79,8 +79,7 @@ struct Host {
 impl Zone {
     /// The answer to a question about `name` (any case). Without an index only what is not ours is known.
     pub fn answer(&self, index: Option<&Index>, name: &Name, kind: RecordType) -> Answer {
-        let lower = name.to_lowercase().to_ascii();
-        let lower = lower.trim_end_matches('.');
+        let lower = &plain(name);
         let Some(index) = index else {
             let nothing = Index::default();
             let elsewhere = self.answer(Some(&nothing), name, kind) == Answer::Elsewhere;
@@ -282,6 +281,18 @@ struct Asked<'a> {
     service: &'a Service,
     /// The labels before the service's, nearest first.
     rest: &'a [&'a str],
+}
+
+/// A name in lower case, without the last dot. What no name of ours has in a label, a dot above all, becomes `?`.
+fn plain(name: &Name) -> String {
+    let mut text = String::with_capacity(name.len());
+    for label in name.iter() {
+        let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'.';
+        text.extend(label.iter().map(|&byte| if is_plain(byte) { char::from(byte.to_ascii_lowercase()) } else { '?' }));
+        text.push('.');
+    }
+    text.pop();
+    text
 }
 
 fn record(name: &Name, data: RData) -> Record {

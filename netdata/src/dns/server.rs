@@ -21,6 +21,8 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo},
     zone_handler::MessageResponseBuilder,
 };
+use nix::libc::{BPF_ABS, BPF_B, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET};
+use socket2::{SockFilter, SockRef};
 use tokio::{
     net::{TcpListener, UdpSocket},
     time::{sleep, timeout},
@@ -70,6 +72,7 @@ impl Server {
         let at = SocketAddr::from((address, PORT));
         let refused = |protocol| move |source| Error::DnsListen { address, protocol, source: Arc::new(source) };
         let udp = patiently(|| UdpSocket::bind(at)).await.map_err(refused("UDP"))?;
+        hear_only_questions(&udp).map_err(refused("UDP"))?;
         let tcp = patiently(|| TcpListener::bind(at)).await.map_err(refused("TCP"))?;
         let forward = Arc::new(Forward::new(address));
         let mut server = Hickory::new(Handler { zone, index, forward: Arc::clone(&forward) });
@@ -111,6 +114,21 @@ where
     bind().await
 }
 
+/// Has the kernel drop datagrams that say they are answers. The library would answer a broken one, and two servers
+/// that do so can be made to go on for ever.
+fn hear_only_questions(socket: &UdpSocket) -> std::io::Result<()> {
+    /// The first byte of flags, behind UDP's header and the id.
+    const FLAGS: u32 = 8 + 2;
+    const IS_ANSWER: u32 = 0x80;
+    SockRef::from(socket).attach_filter(&[
+        SockFilter::new((BPF_LD | BPF_B | BPF_ABS) as u16, 0, 0, FLAGS),
+        SockFilter::new((BPF_JMP | BPF_JSET) as u16, 0, 1, IS_ANSWER),
+        // How many bytes to keep.
+        SockFilter::new(BPF_RET as u16, 0, 0, 0),
+        SockFilter::new(BPF_RET as u16, 0, 0, u32::MAX),
+    ])
+}
+
 struct Handler {
     zone: Zone,
     /// None until the first lists are in: nobody can say yet that a name is not.
@@ -141,22 +159,30 @@ impl Reply {
     }
 
     /// Leaves out the records that a datagram has no room for. The encoder would send the bytes of the first of them.
-    fn cut(&mut self, query: &Query, room: usize) {
-        /// The header, and the record of EDNS.
-        const FIXED: usize = 12 + 11;
+    fn cut(&mut self, query: &Query, room: u16) {
+        /// The header, the question's type and class, and the record of EDNS.
+        const FIXED: u16 = 12 + 4 + 11;
+        /// A record with an address of IPv6, but for its name.
+        const ADDRESS: u16 = 26;
+        // No name of a record points into the question.
+        let name = query.name().iter().map(|label| label.len() as u16 + 1).sum::<u16>() + 1;
+        let room = room.saturating_sub(FIXED + name);
         let is_one = self.answers.len() + self.authorities.len() + self.additionals.len() <= 1;
-        if is_one && matches!(query.query_type(), RecordType::A | RecordType::AAAA) {
+        if is_one && name + ADDRESS <= room && matches!(query.query_type(), RecordType::A | RecordType::AAAA) {
             return;
         }
         let mut bytes = Vec::new();
         let mut encoder = BinEncoder::new(&mut bytes);
-        let _ = query.emit(&mut encoder);
+        // It needs room for a name in full before it compresses that, so only the same limit fails at the same record.
+        encoder.set_max_size(room);
+        let mut has_room = true;
         let mut is_whole = |records: &mut Vec<Record>| {
-            let (all, fits) =
-                (records.len(), |record: &&Record| record.emit(&mut encoder).is_ok() && FIXED + encoder.len() <= room);
-            let kept = records.iter().take_while(fits).count();
-            records.truncate(kept);
-            kept == all
+            let all = records.len();
+            records.retain(|record| {
+                has_room = has_room && record.emit(&mut encoder).is_ok();
+                has_room
+            });
+            records.len() == all
         };
         self.truncated |= !(is_whole(&mut self.answers) & is_whole(&mut self.authorities));
         // They only spare a question.
@@ -182,7 +208,7 @@ impl RequestHandler for Handler {
         let mut reply = self.reply(request).await;
         let room = request.edns.as_ref().map_or(512, |asked| asked.max_payload().clamp(512, UDP_ANSWER));
         if let (Protocol::Udp, Ok(info)) = (request.protocol(), request.request_info()) {
-            reply.cut(info.query.original(), room.into());
+            reply.cut(info.query.original(), room);
         }
         let kind = request.request_info().ok().map(|info| info.query.original().query_type());
         self.forward.figures.answered((transport(request.protocol()), kind), reply.code, begun.elapsed());
@@ -310,12 +336,25 @@ mod tests {
     fn a_datagram_has_whole_records_and_says_if_there_are_more() {
         let name = Name::from_ascii("set.default.svc.cluster.local.").expect("a name");
         let record = |last| Record::from_rdata(name.clone(), 5, RData::A(A::new(10, 0, 0, last)));
-        // The question has 35 bytes, and each record 16.
-        for (count, room, expected) in [(28, 512, (28, false)), (29, 512, (28, true)), (29, 1232, (29, false))] {
+        // The question has 35 bytes, the first record 45, and each other one 16, after 31 for a moment.
+        for (count, room, expected) in [(25, 512, (25, false)), (26, 512, (25, true)), (26, 1232, (26, false))] {
             let mut reply =
                 Reply { answers: (0..count).map(record).collect(), ..Reply::failure(ResponseCode::NoError) };
             reply.cut(&Query::query(name.clone(), RecordType::A), room);
             assert_eq!((reply.answers.len(), reply.truncated), expected, "{count} in {room}");
         }
+    }
+
+    #[tokio::test]
+    async fn answers_are_not_heard() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
+        hear_only_questions(&socket).expect("a filter");
+        let own = socket.local_addr().expect("an address");
+        for flags in [0x81, 0x01] {
+            socket.send_to(&[0, 7, flags, 0], own).await.expect("it is sent");
+        }
+        let mut heard = [0; 4];
+        socket.recv(&mut heard).await.expect("a datagram");
+        assert_eq!(heard, [0, 7, 0x01, 0]);
     }
 }

@@ -160,6 +160,12 @@ fn before_the_lists_are_in_nothing_of_ours_is_denied() {
 }
 
 #[test]
+fn a_dot_in_a_label_does_not_end_it() {
+    let name = Name::from_labels(["web", "default", "svc.cluster", "local"].map(str::as_bytes)).unwrap();
+    assert_eq!(zone().answer(Some(&index()), &name, RecordType::A), Answer::Elsewhere);
+}
+
+#[test]
 fn the_index_forgets() {
     let mut index = index();
     let ip: IpAddr = "10.244.1.2".parse().unwrap();
