@@ -71,7 +71,7 @@ update() {
   local count=$((requests / 5)) at_once=8 callers=() updates=0
   each_way call
   while is_calling; do
-    k rollout restart deployment/web >/dev/null; k rollout status deployment/web --timeout=60s >/dev/null
+    k set env deployment/web "SINCE=$EPOCHREALTIME" >/dev/null; k rollout status deployment/web --timeout=60s >/dev/null
     updates=$((updates + 1))
   done
   report "$updates rolling updates"
