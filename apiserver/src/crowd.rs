@@ -1,8 +1,8 @@
 //! How much of the server one client may have, and all of them together: requests, turns, what lasts, and bytes that
 //! have come or have not gone yet.
 //!
-//! A request first counts as one of its client's; then its body comes, on that client's account; then it waits for a
-//! turn of its level (`levels`). So whoever's bodies never come has no turn to sit on.
+//! A request first counts as one of its client's, and waits in that client's line (`pace`); then its body comes, on that
+//! client's account; then it waits for a turn of its level (`levels`). So whoever's bodies never come has no turn to sit on.
 //!
 //! A connection takes pieces of an answer that its client does not read, and has them for as long as it lasts. So each
 //! piece has the seat of its request with it: whoever reads nothing has no seat left soon.
@@ -16,10 +16,13 @@ use std::{
 
 use api::{health::Page, status::Status};
 use bytes::Bytes;
+use tokio::time::timeout;
 
 use crate::{
     flows::Flow,
+    identity::{Identity, MASTERS},
     levels::{Levels, Refusal, Turn},
+    pace::{Company, Line},
     route::Verb,
 };
 
@@ -72,6 +75,7 @@ pub struct Crowd {
     clients: Mutex<Clients>,
     all: Mutex<Held>,
     levels: Arc<Levels>,
+    company: Company,
 }
 
 /// By the user's name. Who has no request may still be here.
@@ -89,6 +93,7 @@ struct Client {
     /// Its large pieces on their way, by where they lie, and how many of its answers have each: those who watch alike share
     /// them.
     pieces: Mutex<HashMap<Span, usize>>,
+    line: Line,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -114,14 +119,16 @@ impl Clients {
             self.many = (2 * self.known.len()).max(Self::FEW);
         }
         let user: Arc<str> = user.into();
-        let client = Client { user: user.clone(), held: Mutex::default(), pieces: Mutex::default() };
+        let client =
+            Client { user: user.clone(), held: Mutex::default(), pieces: Mutex::default(), line: Line::default() };
         self.known.entry(user).or_insert(Arc::new(client)).clone()
     }
 }
 
 impl Crowd {
     pub fn new(bounds: Bounds) -> Arc<Crowd> {
-        Arc::new(Crowd { bounds, clients: Mutex::default(), all: Mutex::default(), levels: Levels::new(WAIT) })
+        let (clients, all, company) = Default::default();
+        Arc::new(Crowd { bounds, clients, all, levels: Levels::new(WAIT), company })
     }
 
     pub fn write(&self, page: &mut Page) {
@@ -293,6 +300,17 @@ impl Request {
             held.bytes += bytes;
         }
         self.bytes += bytes;
+    }
+
+    /// Waits in its client's line. Administrators do not, as no level holds them up either.
+    pub async fn keep_pace(&self, who: Option<&Identity>) -> Result<(), Status> {
+        let Seat { crowd, client } = &*self.seat;
+        if who.is_some_and(|who| who.in_group(MASTERS)) {
+            client.line.pass(&crowd.company);
+            return Ok(());
+        }
+        let waited = timeout(WAIT, client.line.wait(&crowd.company)).await;
+        waited.map_err(|_| full("many of the same user wait for their turn"))
     }
 
     /// Waits for a turn, which it has until it is dropped.

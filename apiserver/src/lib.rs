@@ -6,8 +6,8 @@
 //! - [`pipeline`]: the stations themselves: [`route`], [`authenticate`] (which finds an [`identity`] by a certificate or a
 //!   [`jwt`] with a key of [`signing`] or a [`bootstrap_token`], asks [`issuers`] outside, or has somebody [`impersonate`] another), [`permit`] (in the
 //!   order of [`authorizers`]: by [`authorize`], by what is [`followed`] of roles, [`rights`], and by [`relations`], what the pods of
-//!   each node refer to), and the bounds of [`crowd`], which hold until [`answers`] has seen the answer go; [`flows`] and [`levels`]
-//!   say who waits for whom
+//!   each node refer to), and the bounds of [`crowd`], which hold until [`answers`] has seen the answer go; [`pace`], [`flows`] and
+//!   [`levels`] say who waits for whom
 //! - [`handlers`]: ONE generic set for all kinds, each given a [`call`], and the few special subresources; [`options`],
 //!   [`filter`], [`negotiate`] and [`body`] read what a request says
 //! - [`write`]: a write as a value, and the stages that it passes; [`references`], [`restrict`], [`allocate`] and
@@ -116,6 +116,7 @@ mod objects;
 mod options;
 mod outlet;
 mod outside;
+mod pace;
 pub mod paths;
 mod peers;
 mod permit;

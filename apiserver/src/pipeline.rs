@@ -217,6 +217,7 @@ async fn admit(app: &Arc<App>, peer: &Peer, head: &Parts, known: &mut Known) -> 
         Peer::Tls(_) => {
             let counted = app.crowd.enter(&client(identity.as_deref().ok(), head))?;
             known.seat = Some(counted.seat());
+            counted.keep_pace(identity.as_deref().ok()).await?;
             Some(counted)
         }
     };

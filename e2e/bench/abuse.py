@@ -2,6 +2,7 @@
 
 KUBECONFIG says where the server is, and TOKENS names a file with a token on each line, of users who may do everything.
 The first one's is the abuser's, the second one's the neighbour's. It opens at most 1,000 connections, and ends in time.
+With TIMES, the neighbour adds the milliseconds of each request to the file of that name.
 """
 
 import base64, collections, http.client, json, os, re, select, socket, ssl, struct, sys, threading, time
@@ -193,6 +194,9 @@ def work(_):
             times.append((time.monotonic() - begun) * 1000)
             if status >= 300 or method == "GET" and json.loads(said)["data"]["a"] != name:
                 count(f"{method} failed with {status}")
+    if "TIMES" in os.environ:
+        with open(os.environ["TIMES"], "a") as file:
+            return print(*times, sep="\n", file=file)
     times.sort()
     p50, p99 = times[len(times) // 2], times[len(times) * 99 // 100]
     print(f"  somebody else: n={len(times)} p50={p50:.1f}ms p99={p99:.1f}ms max={times[-1]:.1f}ms")
