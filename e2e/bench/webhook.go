@@ -1,9 +1,11 @@
-// A webhook for a pod, which misbehaves as the path of the question says. Its certificate and key are in its own directory.
+// A webhook and an aggregated server for a pod, which misbehave as the path of the question says. Its certificate and key are in
+// its own directory.
 package main
 
 import (
 	"crypto/tls"
 	"encoding/json"
+	"io"
 	"log"
 	"net/http"
 	"os"
@@ -22,26 +24,37 @@ func main() {
 			w.Write([]byte("<html>"))
 			return
 		case "/loop":
-			again(r)
+			// Another object of those that it is asked about.
+			again(io.Discard, r, "POST", "/api/v1/namespaces/default/configmaps", `{"metadata": {"generateName": "again-"}}`)
+			<-r.Context().Done()
 		case "/patch":
 			response["patchType"] = "JSONPatch"
 			response["patch"] = []byte(`[{"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}]`)
 		}
 		json.NewEncoder(w).Encode(map[string]any{"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response})
 	})
+	const things = "/apis/things.example.org/v1"
+	http.HandleFunc(things, func(w http.ResponseWriter, r *http.Request) {
+		io.WriteString(w, `{"kind": "APIResourceList", "resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]}]}`)
+	})
+	http.HandleFunc(things+"/things/slow", func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	http.HandleFunc(things+"/things/loop", func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(http.StatusServiceUnavailable)
+		again(w, r, "GET", r.URL.Path, "")
+	})
 	log.Fatal(http.ListenAndServeTLS(":8443", "/hook/crt", "/hook/key", nil))
 }
 
 var client = http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true}}
 
-// again makes another object of those that it is asked about, and waits for that as long as it is waited for.
-func again(r *http.Request) {
+// again asks the API server in its turn, for as long as it is waited for.
+func again(to io.Writer, r *http.Request, method, path, body string) {
 	token, _ := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/token")
-	url := "https://kubernetes.default.svc/api/v1/namespaces/default/configmaps"
-	request, _ := http.NewRequestWithContext(r.Context(), "POST", url, strings.NewReader(`{"metadata": {"generateName": "again-"}}`))
+	request, _ := http.NewRequestWithContext(r.Context(), method, "https://kubernetes.default.svc"+path, strings.NewReader(body))
 	request.Header = http.Header{"Authorization": {"Bearer " + string(token)}, "Content-Type": {"application/json"}}
 	if answer, err := client.Do(request); err == nil {
+		io.Copy(to, answer.Body)
 		answer.Body.Close()
 	}
-	<-r.Context().Done()
 }
