@@ -10,6 +10,7 @@ use client::{
     Key,
     load_balancer::{FROM_POOL, given, is_ours, pooled, serves},
     object,
+    slice::Stage,
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -157,7 +158,7 @@ fn marked(mut conditions: Vec<Condition>, addresses: String, now: Timestamp) -> 
 /// The nodes on which a slice has an endpoint that is ready.
 pub fn hosts(slice: &EndpointSlice) -> impl Iterator<Item = &str> {
     let endpoints = slice.endpoints.iter().flatten();
-    let ready = endpoints.filter(|e| e.conditions.as_ref().is_none_or(|c| c.ready != Some(false)));
+    let ready = endpoints.filter(|e| Stage::of(e.conditions.as_ref()) == Stage::Ready);
     ready.filter_map(|endpoint| endpoint.node_name.as_deref())
 }
 

@@ -4,9 +4,10 @@
 # connection takes to open (the first packet and its answer), throughput, and the agent's memory.
 # At the last size also: how long one change takes to the kernel, and all of them, for an agent that starts without rules.
 # The bars: the same latency and throughput at all sizes, 60 MB, 20 ms for a change. Needs iperf3 and python3, too.
-# usage: services.sh MINIK8S
+# With KUBE-PROXY, that takes the agent's place in the end, in its nftables mode, with the same objects; it enforces no policies.
+# usage: services.sh MINIK8S [KUBE-PROXY]
 set -euo pipefail
-bin=$(readlink -f "${1:?usage: services.sh MINIK8S}"); sizes=${SIZES:-10 1000 10000}
+bin=$(readlink -f "${1:?usage: services.sh MINIK8S [KUBE-PROXY]}"); proxy=${2:-}; sizes=${SIZES:-10 1000 10000}
 node=services
 . "$(dirname "$0")/lib.sh"; . "$(dirname "$0")/changes.sh"
 
@@ -49,15 +50,13 @@ last_up() {
  ingress: [{from: [{podSelector: {matchLabels: {run: caller}}}], ports: [{port: $port, endPort: $((port + 1))}]}]}}
 Y
 }
-is_programmed() {
-  $caller curl -sf --fail-early --max-time 0.2 "http://$(<"$dir/open"):$port" "http://$(<"$dir/guarded"):$port" &&
-    in_ns nft list chains | grep 'ip minik8s-.*-policies'
-}
+is_led() { $caller curl -sf --fail-early --max-time 0.2 "http://$(<"$dir/open"):$port" "http://$(<"$dir/guarded"):$port"; }
+is_programmed() { is_led && in_ns nft list chains | grep 'ip minik8s-.*-policies'; }
 measure() { # POD
   echo "  $1: $($caller python3 "$(dirname "$0")/calls.py" "$(<"$dir/$1")" $port 1000 1 | cut -d' ' -f1,2,6)" \
     "$($caller iperf3 --client "$(<"$dir/$1")" --port $((port + 1)) --time 2 --format g | awk '/receiver/{print $7, $8}')"
 }
-memory() { awk '/^VmRSS/{now=$2} /^VmHWM/{most=$2} END{printf "agent resident=%.0fMB, at most %.0fMB", now/1024, most/1024}' "/proc/$agent/status"; }
+memory() { awk '/^VmRSS/{now=$2} /^VmHWM/{most=$2} END{printf "resident=%.0fMB, at most %.0fMB", now/1024, most/1024}' "/proc/$agent/status"; }
 cpu_with_children() { awk '{printf "%d ms", ($14+$15+$16+$17) * 10}' "/proc/$agent/stat"; }
 
 servers=()
@@ -72,7 +71,7 @@ for n in $sizes; do
   begun=$(date +%s%N); port=$((port + 2))
   create $have "$n"; last_up; soon is_programmed
   echo "$n services, $((n / 10)) policies: $((n - have)) more created and in the kernel in $(since_ms "$begun") ms"; have=$n
-  measure open; measure guarded; echo "  $(memory)"
+  measure open; measure guarded; echo "  agent $(memory)"
 done
 flips "$enter" 36000 "$server" "$agent"
 
@@ -80,3 +79,13 @@ kill "$agent"; wait "$agent" || true; in_ns nft flush ruleset
 begun=$(date +%s%N); agent_up; soon is_programmed
 echo "from the agent's start until the kernel has all: $(since_ms "$begun") ms; CPU of the agent and nft: $(cpu_with_children); $(memory)"
 load_average
+[ -n "$proxy" ] || exit 0
+
+kill "$agent"; wait "$agent" || true; in_ns nft flush ruleset
+begun=$(date +%s%N)
+$enter "$proxy" --kubeconfig "$dir/data/kubeconfig.yaml" --proxy-mode nftables --hostname-override $node --cluster-cidr 10.128.0.0/12 \
+  --masquerade-all --conntrack-max-per-core 0 --oom-score-adj 0 >"$dir/proxy.log" 2>&1 & agent=$!
+patience=600 soon is_led
+echo "from kube-proxy's start until the kernel has all: $(since_ms "$begun") ms; CPU of it and nft: $(cpu_with_children); $(memory)"
+measure open
+SETTLE=15 changes=10 patience=600 flips "$enter" 720 "$server" "$agent"

@@ -25,14 +25,14 @@ use api::{
     health::{Measure, Page},
 };
 use client::{
-    Cache, Client, Object, Pulse, Update,
+    Cache, Client, Key, Pulse, Update,
     events::{Note, Recorder},
-    load_balancer::{is_local, pooled},
     lock, object, pulse,
+    service::{Service, Traffic},
     slice::EndpointSlice,
 };
 use futures_util::{FutureExt, TryStreamExt};
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Node;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, LinkMessage};
 use tokio::{
     sync::watch,
@@ -77,7 +77,7 @@ type Wires = BTreeMap<Link, Wire>;
 impl Announcer {
     pub fn new(client: &Client, config: Arc<Config>, links: Arc<Links>, troubles: Troubles) -> Announcer {
         let services = client.cache::<Service>();
-        services.add_index(POOLED, |it| if pooled(it).is_empty() { Vec::new() } else { vec![POOLED.to_owned()] });
+        services.add_index(POOLED, |it| if it.pooled.is_empty() { Vec::new() } else { vec![POOLED.to_owned()] });
         Announcer {
             own: Id::of(&config.node_name),
             config,
@@ -102,9 +102,9 @@ impl Announcer {
         let name = "minik8s_load_balancer_announced";
         page.family(name, Measure::Gauge, "The addresses from the pool that this node holds.");
         for service in self.pooled() {
-            for ip in pooled(&service).into_iter().filter(|ip| self.holder(*ip) == Some(Some(self.own))) {
-                let (namespace, ip) = (object::namespace(&*service), ip.to_string());
-                page.number(name, &[("namespace", namespace), ("service", object::name(&*service)), ("ip", &ip)], 1.0);
+            for ip in service.pooled.iter().filter(|ip| self.holder(**ip) == Some(Some(self.own))) {
+                let (Key { namespace, name: service }, ip) = (&service.head.key, ip.to_string());
+                page.number(name, &[("namespace", namespace), ("service", service), ("ip", &ip)], 1.0);
             }
         }
     }
@@ -162,10 +162,10 @@ impl Announcer {
     async fn take_part(&self, mut host: watch::Receiver<Result<Host>>, recorder: &Recorder) {
         let (mut services, mut slices, mut nodes) =
             (self.services.subscribe(), self.slices.subscribe(), self.nodes.subscribe());
-        let has_pooled = |service: &Service| !pooled(service).is_empty();
+        let has_pooled = |service: &Service| !service.pooled.is_empty();
         let is_of_local = |slice: &EndpointSlice| {
-            let service = plan::service_of(slice).and_then(|key| self.services.by_key(&key));
-            service.is_some_and(|service| is_local(&service) && has_pooled(&service))
+            let service = slice.service().and_then(|key| self.services.by_key(&key));
+            service.is_some_and(|service| service.external_traffic == Traffic::Local && has_pooled(&service))
         };
         let (mut wires, mut astray, mut is_stale) = (Wires::new(), BTreeSet::new(), true);
         let (mut beats, mut retries, mut has_failed) = (interval(BEAT), interval(RETRY), false);
@@ -203,7 +203,11 @@ impl Announcer {
     /// Brings sockets and elections to what there is now. The trouble of one link is none of another's.
     fn adopt(&self, host: &Host, services: &[Arc<Service>], wires: &mut Wires) -> Result<()> {
         let node = self.nodes.get("", &self.config.node_name);
-        let slices = if services.iter().any(|it| is_local(it)) { self.slices.list() } else { Vec::new() };
+        let slices = if services.iter().any(|it| it.external_traffic == Traffic::Local) {
+            self.slices.list()
+        } else {
+            Vec::new()
+        };
         let wanted = plan::plan(&Input { host, node: node.as_deref(), services, slices: &slices });
         wires.retain(|link, _| wanted.contains_key(link));
         lock(&self.elections).retain(|link, _| wanted.contains_key(link));
@@ -274,7 +278,7 @@ impl Announcer {
             return;
         }
         for service in self.pooled() {
-            for ip in pooled(&service).intersection(addresses) {
+            for ip in service.pooled.iter().filter(|ip| addresses.contains(ip)) {
                 recorder.record("load-balancer", object::reference(&*service), note(&self.config.node_name, *ip));
             }
         }
@@ -320,6 +324,6 @@ async fn hear(wires: &Wires) -> (Link, Heard) {
 }
 
 /// Whether an update may be about an object that is or was such a one.
-fn concerns<K: Object>(update: &Update<K>, is: impl Fn(&K) -> bool) -> bool {
+fn concerns<K>(update: &Update<K>, is: impl Fn(&K) -> bool) -> bool {
     update.change().is_none_or(|change| change.old.iter().chain(&change.new).any(|object| is(object)))
 }

@@ -1,50 +1,8 @@
 //! Where services are called, and the names that everything in the table has by it.
 
-use std::{fmt, net::IpAddr};
+use std::net::IpAddr;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Protocol {
-    Tcp,
-    Udp,
-    Sctp,
-}
-
-impl Protocol {
-    /// Kubernetes' name for it; an absent one means TCP.
-    pub fn parse(name: Option<&str>) -> Option<Protocol> {
-        match name {
-            None | Some("TCP") => Some(Protocol::Tcp),
-            Some("UDP") => Some(Protocol::Udp),
-            Some("SCTP") => Some(Protocol::Sctp),
-            Some(_) => None,
-        }
-    }
-
-    /// By its number in a packet's head.
-    pub fn numbered(number: u8) -> Option<Protocol> {
-        match number {
-            6 => Some(Protocol::Tcp),
-            17 => Some(Protocol::Udp),
-            132 => Some(Protocol::Sctp),
-            _ => None,
-        }
-    }
-
-    /// The kernel's name for it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Protocol::Tcp => "tcp",
-            Protocol::Udp => "udp",
-            Protocol::Sctp => "sctp",
-        }
-    }
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+pub use client::service::Protocol;
 
 /// Which of the four verdict maps a frontend is in: those of addresses or those of node ports, and of each the one
 /// for every caller or the one that is asked first, and only for callers from outside the cluster.

@@ -7,35 +7,60 @@ use std::{
     sync::Arc,
 };
 
-use client::{Key, object, slice::EndpointSlice};
-use k8s_openapi::api::core::v1::Service;
-
-use crate::compile::SERVICE_NAME_LABEL;
+use client::{
+    Key,
+    service::{Service, Sort},
+    slice::{Endpoint, EndpointSlice},
+};
 
 #[derive(Clone, Debug, Default)]
 pub struct Index {
-    services: HashMap<Key, Arc<Service>>,
-    /// By service, in the order of their own names.
-    slices: HashMap<Key, Vec<Arc<EndpointSlice>>>,
-    /// The service that each slice was counted to.
-    service_of: HashMap<Key, Key>,
+    /// Invariant: none is empty.
+    known: HashMap<Key, Known>,
     by_cluster_ip: ByAddress,
-    /// Slices by their own names, as several may hold one address.
+    /// Of headless services alone: the endpoints of others have no reverse names.
     by_endpoint_ip: ByAddress,
     namespaces: BTreeSet<String>,
 }
 
+/// What there is under a service's name. Slices may come before it, and stay after it.
+#[derive(Clone, Debug, Default)]
+struct Known {
+    service: Option<Arc<Service>>,
+    /// In the order of their own names.
+    slices: Box<[Arc<EndpointSlice>]>,
+}
+
+impl Known {
+    fn cluster_ips(&self) -> BTreeSet<IpAddr> {
+        self.service.iter().flat_map(|service| service.cluster_ips.iter().copied()).collect()
+    }
+
+    fn named_endpoints(&self) -> BTreeSet<IpAddr> {
+        let is_headless = self.service.as_ref().is_some_and(|service| service.sort == Sort::Headless);
+        let slices = self.slices.iter().filter(|_| is_headless);
+        slices.flat_map(|slice| &slice.endpoints).flat_map(Endpoint::ips).collect()
+    }
+
+    /// Puts a slice, or none, in the place of the one by that name.
+    fn put(&mut self, name: &str, slice: Option<&Arc<EndpointSlice>>) {
+        let before = self.slices.iter().filter(|other| *other.head.key.name < *name);
+        let after = self.slices.iter().filter(|other| *other.head.key.name > *name);
+        self.slices = before.chain(slice).chain(after).cloned().collect();
+    }
+}
+
 impl Index {
     pub fn service(&self, key: &Key) -> Option<&Arc<Service>> {
-        self.services.get(key)
+        self.known.get(key)?.service.as_ref()
     }
 
     pub fn services(&self) -> impl Iterator<Item = &Key> {
-        self.services.keys()
+        self.known.iter().filter(|(_, known)| known.service.is_some()).map(|(key, _)| key)
     }
 
     pub fn slices(&self, service: &Key) -> Vec<&EndpointSlice> {
-        self.slices.get(service).into_iter().flatten().map(|slice| &**slice).collect()
+        self.known.get(service).into_iter().flat_map(|known| &known.slices).map(Arc::as_ref).collect()
     }
 
     pub fn has_namespace(&self, name: &str) -> bool {
@@ -47,9 +72,9 @@ impl Index {
         self.by_cluster_ip.at(ip).next()
     }
 
-    /// The services of which this address is an endpoint.
+    /// The headless services of which this address is an endpoint.
     pub fn by_endpoint_ip(&self, ip: IpAddr) -> impl Iterator<Item = &Key> {
-        self.by_endpoint_ip.at(ip).filter_map(|slice| self.service_of.get(slice))
+        self.by_endpoint_ip.at(ip)
     }
 
     pub fn set_namespace(&mut self, name: &str, exists: Exists) {
@@ -61,48 +86,30 @@ impl Index {
 
     /// Takes over a service as it is now.
     pub fn set_service(&mut self, key: &Key, service: Option<Arc<Service>>) {
-        let new: Vec<IpAddr> = service.iter().flat_map(|s| cluster_ips(s)).collect();
-        let old = match service {
-            Some(service) => self.services.insert(key.clone(), service),
-            None => self.services.remove(key),
+        self.change(key, |known| known.service = service);
+    }
+
+    /// Takes over a change of a slice, be it one that it has seen; the services whose endpoints it changes.
+    pub fn set_slice(&mut self, old: Option<&EndpointSlice>, new: Option<&Arc<EndpointSlice>>) -> Vec<Key> {
+        let now = new.and_then(|slice| Some((slice.service()?, &slice.head.key.name, Some(slice))));
+        let before = old.and_then(|slice| Some((slice.service()?, &slice.head.key.name, None)));
+        let left = before.filter(|before| now.as_ref().is_none_or(|now| now.0 != before.0));
+        let put = |(service, name, slice): (Key, &String, _)| {
+            self.change(&service, |known| known.put(name, slice));
+            service
         };
-        let old: Vec<IpAddr> = old.iter().flat_map(|s| cluster_ips(s)).collect();
-        self.by_cluster_ip.shift(key, &old, &new);
+        left.into_iter().chain(now).map(put).collect()
     }
 
-    /// Takes over a slice as it is now; the services whose endpoints it changes.
-    pub fn set_slice(&mut self, key: &Key, slice: Option<Arc<EndpointSlice>>) -> Vec<Key> {
-        let mut affected = Vec::new();
-        let mut old = Vec::new();
-        if let Some(service) = self.service_of.remove(key) {
-            if let Some(slices) = self.slices.get_mut(&service) {
-                let gone = slices.extract_if(.., |slice| object::name(&**slice) == key.name);
-                old.extend(gone.flat_map(|slice| endpoint_ips(&slice)));
-                if slices.is_empty() {
-                    self.slices.remove(&service);
-                }
-            }
-            affected.push(service);
+    fn change(&mut self, key: &Key, change: impl FnOnce(&mut Known)) {
+        let known = self.known.entry(key.clone()).or_default();
+        let (cluster_ips, endpoints) = (known.cluster_ips(), known.named_endpoints());
+        change(known);
+        self.by_cluster_ip.shift(key, &cluster_ips, &known.cluster_ips());
+        self.by_endpoint_ip.shift(key, &endpoints, &known.named_endpoints());
+        if known.service.is_none() && known.slices.is_empty() {
+            self.known.remove(key);
         }
-        let mut new = Vec::new();
-        if let Some(slice) = slice
-            && let Some(service) = service_of(&slice)
-        {
-            new.extend(endpoint_ips(&slice));
-            let slices = self.slices.entry(service.clone()).or_default();
-            slices.insert(slices.partition_point(|other| object::name(&**other) < key.name.as_str()), slice);
-            self.service_of.insert(key.clone(), service.clone());
-            if !affected.contains(&service) {
-                affected.push(service);
-            }
-        }
-        self.by_endpoint_ip.shift(key, &old, &new);
-        affected
-    }
-
-    /// The keys of all slices.
-    pub fn slice_keys(&self) -> impl Iterator<Item = &Key> {
-        self.service_of.keys()
     }
 }
 
@@ -121,27 +128,11 @@ impl ByAddress {
         self.0.range((ip, Arc::default())..).take_while(move |(at, _)| *at == ip).map(|(_, key)| &**key)
     }
 
-    fn shift(&mut self, key: &Key, old: &[IpAddr], new: &[IpAddr]) {
+    fn shift(&mut self, key: &Key, old: &BTreeSet<IpAddr>, new: &BTreeSet<IpAddr>) {
         let key = Arc::new(key.clone());
-        for ip in old {
+        for ip in old.difference(new) {
             self.0.remove(&(*ip, Arc::clone(&key)));
         }
-        self.0.extend(new.iter().map(|ip| (*ip, Arc::clone(&key))));
+        self.0.extend(new.difference(old).map(|ip| (*ip, Arc::clone(&key))));
     }
-}
-
-fn service_of(slice: &EndpointSlice) -> Option<Key> {
-    let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME_LABEL)?;
-    Some(Key::new(slice.metadata.namespace.clone().unwrap_or_default(), name))
-}
-
-fn cluster_ips(service: &Service) -> Vec<IpAddr> {
-    let spec = service.spec.iter();
-    let ips = spec.flat_map(|spec| spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip));
-    let unique: BTreeSet<IpAddr> = ips.filter_map(|ip| ip.parse().ok()).collect();
-    unique.into_iter().collect()
-}
-
-fn endpoint_ips(slice: &EndpointSlice) -> Vec<IpAddr> {
-    slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses).copied().collect()
 }

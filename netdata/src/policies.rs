@@ -310,7 +310,7 @@ async fn next(changes: &mut Changes) -> Option<Wake> {
             update = changes.policies.next() => update.map(|_| true),
             update = changes.slices.next() => update.map(|update| match update {
                 Update::Resync => true,
-                Update::Change(change) => change.old.iter().chain(&change.new).any(|slice| policy::is_ours(slice)),
+                Update::Change(change) => change.old.iter().chain(&change.new).any(|slice| slice.peer.is_some()),
             }),
             update = changes.pods.next() => update.map(|update| match update {
                 Update::Resync => true,

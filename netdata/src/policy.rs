@@ -19,7 +19,7 @@ use api::{
 };
 use client::{
     Key, object,
-    policy::{self, Direction, MANAGED_BY, MANAGER, PEER, PortName, Rule},
+    policy::{self, Direction, PortName, Rule},
     slice::EndpointSlice,
 };
 use k8s_openapi::{
@@ -87,11 +87,6 @@ pub fn write(
 /// Whether such a transaction leaves a table there.
 pub fn has_rules(transaction: &str) -> bool {
     transaction.contains("chain forward")
-}
-
-/// Whether a slice has the peers of a policy, and no service's endpoints.
-pub fn is_ours(slice: &EndpointSlice) -> bool {
-    object::label(slice, MANAGED_BY) == Some(MANAGER)
 }
 
 /// What policies say of a connection of a pod of this node.
@@ -240,9 +235,9 @@ struct Rules<'s> {
 impl<'s> Rules<'s> {
     fn new(family: Family, slices: &'s [Arc<EndpointSlice>]) -> Rules<'s> {
         let mut places = Places::new();
-        for slice in slices.iter().filter(|slice| is_ours(slice) && slice.address_type == family.name()) {
-            if let (Some(owner), Some(peer)) = (object::controller(&**slice), object::label(&**slice, PEER)) {
-                places.entry(((object::namespace(&**slice), &owner.uid), peer)).or_default().push(slice);
+        for slice in slices.iter().filter(|slice| slice.family == Some(family)) {
+            if let Some(peer) = &slice.peer {
+                places.entry(((&slice.head.key.namespace, &peer.policy), &peer.name)).or_default().push(slice);
             }
         }
         Rules {
@@ -331,8 +326,7 @@ impl<'s> Rules<'s> {
         }
         let slices = self.places.get(&(policy, peer)).into_iter().flatten();
         let slices = slices.filter(|slice| port.is_none_or(|(name, number)| slice_port(slice, name) == Some(number)));
-        let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
-        let all: BTreeSet<IpAddr> = endpoints.filter_map(|it| it.addresses.first().copied()).collect();
+        let all: BTreeSet<IpAddr> = slices.flat_map(|slice| &slice.endpoints).map(|it| it.ip).collect();
         let next = self.sets.len();
         let found = (!all.is_empty()).then(|| *self.sets.entry(all).or_insert(next));
         self.found.insert(asked, found);
@@ -426,12 +420,12 @@ fn own_port(pod: &Pod, (name, protocol): PortName<'_>) -> Option<i32> {
 }
 
 fn slice_port(slice: &EndpointSlice, (name, protocol): PortName<'_>) -> Option<i32> {
-    let mut ports = slice.ports.iter().flatten();
-    ports.find(|port| port.name.as_deref() == Some(name) && port.protocol.as_deref() == Some(protocol))?.port
+    slice.port(name, Protocol::parse(Some(protocol))?).map(i32::from)
 }
 
 #[cfg(test)]
 mod tests {
+    use client::policy::{MANAGER, PEER};
     use serde_json::{Value, json};
 
     use super::*;

@@ -8,6 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    iter,
     net::{IpAddr, SocketAddr},
 };
 
@@ -19,6 +20,9 @@ use crate::{
     frontend::{Face, Frontend, Protocol, word},
     health::Check,
 };
+
+/// Owners or frontends that are made into commands at a time, where all of them are: that takes five times their room.
+pub const PIECE: usize = 500;
 
 /// What becomes of a new connection to a frontend.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,15 +201,21 @@ impl Ruleset {
         Change { batch: Items::diff(&old, &new), flows }
     }
 
-    /// Everything, for a table that is empty but for its skeleton.
-    pub fn full(&self) -> Batch {
-        let mut items = Items::default();
-        expand_shared(&self.shape(), &mut items);
-        expand_members(self.members.keys().copied(), &mut items);
-        for frontend in self.claims.keys() {
-            self.load(frontend).into_iter().for_each(|load| expand(frontend, load, &mut items));
-        }
-        Items::diff(&Items::default(), &items)
+    /// Everything, for a table that is empty but for its skeleton: in pieces, of which each needs only those before it.
+    pub fn full(&self) -> impl Iterator<Item = Batch> {
+        let mut shared = Items::default();
+        expand_shared(&self.shape(), &mut shared);
+        expand_members(self.members.keys().copied(), &mut shared);
+        let mut frontends = self.claims.keys().collect::<BTreeSet<_>>().into_iter().peekable();
+        let pieces = iter::from_fn(move || {
+            frontends.peek()?;
+            let mut items = Items::default();
+            for frontend in frontends.by_ref().take(PIECE) {
+                self.load(frontend).into_iter().for_each(|load| expand(frontend, load, &mut items));
+            }
+            Some(items)
+        });
+        iter::once(shared).chain(pieces).map(|items| Items::diff(&Items::default(), &items))
     }
 
     /// Where connections may have begun while the kernel had no rules.

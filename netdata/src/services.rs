@@ -12,13 +12,14 @@ use std::{
 use api::{
     family::{Family, OfFamily},
     health::Page,
-    names::{LAST_CHANGE, ZONE},
+    names::ZONE,
 };
 use client::{
-    Cache, Client, Key, ListParams, Pulse, Subscription, Update, object, policy::Direction, pulse, slice::EndpointSlice,
+    Cache, Client, Key, ListParams, Pulse, Subscription, Update, object, policy::Direction, pulse, service::Service,
+    slice::EndpointSlice,
 };
 use k8s_openapi::{
-    api::core::v1::{Namespace, Node, Pod, Service},
+    api::core::v1::{Namespace, Node, Pod},
     jiff::Timestamp,
 };
 use tokio::{
@@ -44,7 +45,7 @@ use crate::{
     passage::{self, Look},
     policy::Judged,
     routes::{self, Peer},
-    ruleset::{Flows, Owner, Rules, Ruleset},
+    ruleset::{Flows, Owner, PIECE, Rules, Ruleset},
     seen,
     skeleton::{self, Former, Skeleton},
     sysctl,
@@ -288,9 +289,9 @@ impl Services {
                 None => return false,
                 Some(Update::Resync) => self.relist(applied),
                 Some(Update::Change(change)) => {
-                    let affected = self.with_index(|index| index.set_slice(&change.key, change.new.clone()));
+                    let affected = self.with_index(|index| index.set_slice(change.old.as_deref(), change.new.as_ref()));
                     applied.dirty.extend(affected.into_iter().map(Owner::Service));
-                    let [old, new] = [&change.old, &change.new].map(|slice| made(slice.as_deref()?));
+                    let [old, new] = [&change.old, &change.new].map(|slice| slice.as_ref()?.changed);
                     if let Some(new) = new.filter(|_| old != new) {
                         applied.made.entry(change.key.clone()).or_insert(new);
                     }
@@ -374,10 +375,10 @@ impl Services {
         applied.zone = self.zone().unwrap_or_else(|| applied.zone.take());
         let mut fresh = Index::default();
         for service in self.services.list() {
-            fresh.set_service(&Key::of(&*service), Some(service));
+            fresh.set_service(&service.head.key, Some(Arc::clone(&service)));
         }
         for slice in self.slices.list() {
-            fresh.set_slice(&Key::of(&*slice), Some(slice));
+            fresh.set_slice(None, Some(&slice));
         }
         for namespace in self.namespaces.list() {
             fresh.set_namespace(&Key::of(&*namespace).name, Exists::Yes);
@@ -451,18 +452,21 @@ impl Services {
         Ok(())
     }
 
-    /// Takes over what has changed, and says what the kernel needs for it.
+    /// Takes over what has changed, and says what the kernel needs for it, unless that is to get everything.
     fn plan(&self, applied: &mut Applied) -> Vec<(Table<'_>, Batch)> {
-        let dirty: BTreeSet<Owner> = applied.dirty.drain().collect();
+        let dirty: Vec<Owner> = BTreeSet::from_iter(std::mem::take(&mut applied.dirty)).into_iter().collect();
+        let is_wanted = applied.whole == Trust::Known;
         let mut changes = Vec::new();
         let mut rulesets = self.rulesets.write().unwrap_or_else(PoisonError::into_inner);
         for (side, ruleset) in self.settings.sides.iter().zip(&mut *rulesets) {
             let index = self.settings.index.read().unwrap_or_else(PoisonError::into_inner);
             let place = (&side.local, applied.zone.as_deref());
-            let compiled = dirty.iter().map(|owner| (owner.clone(), self.rules(place, index.as_ref(), owner)));
-            let change = ruleset.apply(compiled);
-            applied.flows.extend(change.flows);
-            changes.push((side.skeleton.table(), change.batch));
+            for owners in dirty.chunks(if is_wanted { usize::MAX } else { PIECE }) {
+                let compiled = owners.iter().map(|owner| (owner.clone(), self.rules(place, index.as_ref(), owner)));
+                let change = ruleset.apply(compiled);
+                applied.flows.extend(change.flows);
+                changes.extend(is_wanted.then(|| (side.skeleton.table(), change.batch)));
+            }
         }
         changes.retain(|(_, batch)| !batch.is_empty());
         changes
@@ -514,11 +518,6 @@ impl Services {
         }
         Ok(())
     }
-}
-
-/// When the change was made that a slice tells of, as the controller that wrote it says.
-fn made(slice: &EndpointSlice) -> Option<Timestamp> {
-    object::annotation(slice, LAST_CHANGE)?.parse().ok()
 }
 
 async fn reach(time: Option<Instant>) {

@@ -50,13 +50,14 @@ pub enum Former {
 /// Deleting what may be absent is an error, hence each is added first.
 pub fn replace(skeleton: &Skeleton, former: Former, ruleset: &Ruleset) -> String {
     let table = skeleton.table();
-    let (whole, rules) = (declare(skeleton), text::encode(table, &ruleset.full()));
     let old = match (former, table.family) {
         (Former::Possible, Family::V4) => delete(Table { name: FORMER.table, ..table }),
         // In those days there was IPv4 only.
         (Former::Replaced, _) | (_, Family::V6) => String::new(),
     };
-    format!("{old}{}{whole}{rules}", delete(table))
+    let mut script = format!("{old}{}{}", delete(table), declare(skeleton));
+    script.extend(ruleset.full().map(|piece| text::encode(table, &piece)));
+    script
 }
 
 fn delete(table: Table<'_>) -> String {

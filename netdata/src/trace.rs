@@ -12,8 +12,11 @@ use api::{
     cidr::Cidr,
     family::{Dual, Family},
 };
-use client::{Key, load_balancer::pooled, policy::Direction};
-use k8s_openapi::api::core::v1::{Service, ServicePort};
+use client::{
+    Key,
+    policy::Direction,
+    service::{Port, Service, Sort},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -294,16 +297,14 @@ impl Known<'_> {
     /// Where a service is called, or why it is not.
     fn addresses(&self, told: &mut Told, key: &Key, called: (u16, Protocol)) -> Result<Vec<IpAddr>, String> {
         let service = self.index.service(key).ok_or_else(|| format!("there is no service {key}"))?;
-        let spec = service.spec.as_ref().ok_or_else(|| format!("service {key} is empty"))?;
-        if let (Some("ExternalName"), Some(name)) = (spec.type_.as_deref(), &spec.external_name) {
+        if let Sort::ExternalName(name) = &service.sort {
             return Err(format!("service {key} is another name for {name}, and nodes lead nowhere for it"));
         }
         let family = self.family();
-        if spec.cluster_ip.as_deref() == Some("None") {
+        if service.sort == Sort::Headless {
             let slices = self.index.slices(key);
-            let ready =
-                slices.iter().filter(|slice| slice.address_type == family.name()).flat_map(|slice| slice.ready());
-            let ips: BTreeSet<IpAddr> = ready.filter_map(|endpoint| endpoint.addresses.first().copied()).collect();
+            let ready = slices.iter().filter(|slice| slice.family == Some(family)).flat_map(|slice| slice.ready());
+            let ips: BTreeSet<IpAddr> = ready.map(|endpoint| endpoint.ip).collect();
             if ips.is_empty() {
                 return Err(format!("service {key} has no ready endpoint"));
             }
@@ -312,8 +313,7 @@ impl Known<'_> {
             return Ok(ips.into_iter().collect());
         }
         port_of(service, called).ok_or_else(|| no_port(key, service, called))?;
-        let mut ips = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).filter_map(|ip| ip.parse().ok());
-        let ip = ips.find(|ip| Family::of(*ip) == family);
+        let ip = service.cluster_ips.iter().copied().find(|ip| Family::of(*ip) == family);
         ip.map(|ip| vec![ip]).ok_or_else(|| format!("service {key} has no address of {}", family.name()))
     }
 
@@ -326,7 +326,7 @@ impl Known<'_> {
         match self.place.lead(self.ruleset, packet) {
             Led::Past => self.leave(told, packet, false),
             Led::Nobody => {
-                let has_it = |key: &&Key| self.index.service(key).is_some_and(|it| pooled(it).contains(&to.ip()));
+                let has_it = |key: &&Key| self.index.service(key).is_some_and(|it| it.pooled.contains(&to.ip()));
                 let whose = self.index.by_cluster_ip(to.ip()).or_else(|| self.index.services().find(has_it));
                 let whose = whose.and_then(|key| Some((key, self.index.service(key)?)));
                 let called = (to.port(), protocol);
@@ -383,14 +383,14 @@ impl Known<'_> {
     fn left_out(&self, owner: &Owner, called: &Frontend, taken: &[SocketAddr]) -> Vec<(SocketAddr, &'static str)> {
         let Owner::Service(key) = owner else { return Vec::new() };
         let Some(service) = self.index.service(key) else { return Vec::new() };
-        let is_it = |port: &&ServicePort| {
+        let is_it = |port: &&Port| {
             let number = match called.face {
-                Face::Vip | Face::VipOutside => Some(port.port),
+                Face::Vip | Face::VipOutside => Some(port.number),
                 Face::Node | Face::NodeOutside => port.node_port,
             };
-            number == Some(called.port.into()) && Protocol::parse(port.protocol.as_deref()) == Some(called.protocol)
+            number == Some(called.port) && port.protocol == called.protocol
         };
-        let port = ports(service).find(is_it);
+        let port = service.ports.iter().find(is_it);
         port.map(|port| compile::left_out(self.family(), port, &self.index.slices(key), taken)).unwrap_or_default()
     }
 
@@ -448,28 +448,15 @@ impl Known<'_> {
 
 /// Whether a service has addresses, and all of them of one family.
 fn has_only(service: &Service, family: Family) -> bool {
-    let ips = service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten());
-    let mut ips = ips.filter_map(|ip| ip.parse().ok()).peekable();
-    ips.peek().is_some() && ips.all(|ip| Family::of(ip) == family)
+    !service.cluster_ips.is_empty() && service.cluster_ips.iter().all(|ip| Family::of(*ip) == family)
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
-    service.spec.iter().flat_map(|spec| spec.ports.iter().flatten())
-}
-
-fn port_of(service: &Service, (number, protocol): (u16, Protocol)) -> Option<&ServicePort> {
-    let is_it = |port: &&ServicePort| {
-        port.port == i32::from(number) && Protocol::parse(port.protocol.as_deref()) == Some(protocol)
-    };
-    ports(service).find(is_it)
+fn port_of(service: &Service, called: (u16, Protocol)) -> Option<&Port> {
+    service.ports.iter().find(|port| (port.number, port.protocol) == called)
 }
 
 fn no_port(key: &Key, service: &Service, (number, protocol): (u16, Protocol)) -> String {
-    let all = ports(service).map(|port| {
-        let protocol = port.protocol.as_deref().unwrap_or("TCP").to_lowercase();
-        format!("{}/{protocol}", port.port)
-    });
-    let all: Vec<String> = all.collect();
+    let all: Vec<String> = service.ports.iter().map(|port| format!("{}/{}", port.number, port.protocol)).collect();
     format!("service {key} has no port {number}/{protocol}: it has {}", all.join(", "))
 }
 

@@ -2,8 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Cache, Client};
-use k8s_openapi::api::core::v1::Service;
+use client::{Cache, Client, service::Service};
 use tokio::sync::Semaphore;
 
 use crate::{

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    net::SocketAddr,
     path::PathBuf,
     sync::Arc,
 };
@@ -10,12 +11,13 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
         ConfigMap, Container, EnvVarSource, FileKeySelector, ObjectFieldSelector, PersistentVolume,
-        PersistentVolumeClaim, Pod, ResourceFieldSelector, Secret, Service,
+        PersistentVolumeClaim, Pod, ResourceFieldSelector, Secret,
     },
     apimachinery::pkg::api::resource::Quantity,
 };
 
 use api::quantity;
+use client::{Key, service::Service};
 
 use crate::{env_file, paths::Kubelet, pod_object::containers};
 
@@ -339,36 +341,31 @@ fn service_variables(pod: &Pod, services: &[Arc<Service>]) -> Vec<(String, Strin
     let links = pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
     let mut out = Vec::new();
     for service in services {
-        let (name, home) = (service.metadata.name.as_deref(), service.metadata.namespace.as_deref());
-        let api = name == Some("kubernetes") && home == Some("default");
-        if !(api || (links && home == Some(namespace))) {
+        let Key { namespace: home, name } = &service.head.key;
+        let api = name == "kubernetes" && home == "default";
+        if !(api || (links && home == namespace)) {
             continue;
         }
-        let Some(spec) = &service.spec else { continue };
-        let Some(ip) = spec.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None") else { continue };
-        let ports = spec.ports.as_deref().unwrap_or_default();
-        let Some(first) = ports.first() else { continue };
+        let ports = &service.ports;
+        let (Some(ip), Some(first)) = (service.cluster_ips.first(), ports.first()) else { continue };
         let upper = |text: &str| text.to_uppercase().replace('-', "_");
-        let prefix = upper(name.unwrap_or_default());
-        let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
-        out.push((format!("{prefix}_SERVICE_HOST"), ip.to_owned()));
-        out.push((format!("{prefix}_SERVICE_PORT"), first.port.to_string()));
-        for port in ports {
-            if let Some(name) = port.name.as_deref().filter(|n| !n.is_empty()) {
-                out.push((format!("{prefix}_SERVICE_PORT_{}", upper(name)), port.port.to_string()));
-            }
+        let prefix = upper(name);
+        out.push((format!("{prefix}_SERVICE_HOST"), ip.to_string()));
+        out.push((format!("{prefix}_SERVICE_PORT"), first.number.to_string()));
+        for port in ports.iter().filter(|port| !port.name.is_empty()) {
+            out.push((format!("{prefix}_SERVICE_PORT_{}", upper(&port.name)), port.number.to_string()));
         }
         for (index, port) in ports.iter().enumerate() {
-            let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let url = format!("{}://{host}:{}", protocol.to_lowercase(), port.port);
-            let base = format!("{prefix}_PORT_{}_{}", port.port, protocol.to_uppercase());
+            let protocol = port.protocol.name();
+            let url = format!("{protocol}://{}", SocketAddr::new(*ip, port.number));
+            let base = format!("{prefix}_PORT_{}_{}", port.number, protocol.to_uppercase());
             if index == 0 {
                 out.push((format!("{prefix}_PORT"), url.clone()));
             }
             out.push((base.clone(), url));
-            out.push((format!("{base}_PROTO"), protocol.to_lowercase()));
-            out.push((format!("{base}_PORT"), port.port.to_string()));
-            out.push((format!("{base}_ADDR"), ip.to_owned()));
+            out.push((format!("{base}_PROTO"), protocol.to_owned()));
+            out.push((format!("{base}_PORT"), port.number.to_string()));
+            out.push((format!("{base}_ADDR"), ip.to_string()));
         }
     }
     out

@@ -6,7 +6,6 @@ use std::{
     sync::Arc,
 };
 
-use api::names::SERVERS_ANNOTATION;
 use client::{Cache, Key, Servers, slice::EndpointSlice};
 use sha2::{Digest, Sha256};
 
@@ -51,7 +50,7 @@ pub fn preferred(servers: &[String], node: &str) -> Option<String> {
 
 /// The servers that the cluster's own slice names; none where it names none, or something else.
 fn named(slice: &EndpointSlice) -> Option<Vec<String>> {
-    let text = slice.metadata.annotations.as_ref()?.get(SERVERS_ANNOTATION)?;
+    let text = slice.servers.as_deref()?;
     let servers: Vec<String> = text.split(',').map(str::to_owned).collect();
     let whole =
         |server: &String| reqwest::Url::parse(server).is_ok_and(|url| url.scheme() == "https" && url.has_host());

@@ -7,6 +7,9 @@ use std::{
 
 use crate::health::{Labels, Measure, Page};
 
+/// How many bounds a histogram may have. Its counts lie within it, so that counting reaches for one place in memory.
+const BOUNDS: usize = 16;
+
 #[derive(Debug)]
 pub struct Histogram {
     /// In seconds, upwards.
@@ -17,13 +20,14 @@ pub struct Histogram {
 #[derive(Debug)]
 struct Seen {
     /// How many were no longer than each bound, and longer than the one before; the last of all are longer than any.
-    counts: Vec<u64>,
+    counts: [u64; BOUNDS + 1],
     sum: Duration,
 }
 
 impl Histogram {
     pub fn new(bounds: &'static [f64]) -> Histogram {
-        Histogram { bounds, seen: Mutex::new(Seen { counts: vec![0; bounds.len() + 1], sum: Duration::ZERO }) }
+        assert!(bounds.len() <= BOUNDS, "bounds are constants, of which none has more");
+        Histogram { bounds, seen: Mutex::new(Seen { counts: [0; BOUNDS + 1], sum: Duration::ZERO }) }
     }
 
     pub fn observe(&self, took: Duration) {

@@ -5,8 +5,8 @@ use std::{marker::PhantomData, sync::Arc};
 use crate::{
     client::Client,
     informer::{Changes, Informer},
-    kind::{AnyObject, Change, Kind, typed, typed_change},
-    object::{Key, Object},
+    kind::{AnyObject, Cached, Change, Kind, typed, typed_change},
+    object::Key,
     readable::Unreadable,
     request::ListParams,
 };
@@ -40,17 +40,17 @@ pub type Terms<K> = fn(&K) -> Vec<String>;
 
 impl Client {
     /// The shared cache of a whole kind, started at its first use.
-    pub fn cache<K: Object>(&self) -> Arc<Cache<K>> {
+    pub fn cache<K: Cached>(&self) -> Arc<Cache<K>> {
         self.cache_where(ListParams::default())
     }
 
     /// The shared cache of a part of a kind, such as one node's pods.
-    pub fn cache_where<K: Object>(&self, params: ListParams) -> Arc<Cache<K>> {
+    pub fn cache_where<K: Cached>(&self, params: ListParams) -> Arc<Cache<K>> {
         Arc::new(Cache { informer: self.informer(Kind::of::<K>(), params), kind: PhantomData })
     }
 }
 
-impl<K: Object> Cache<K> {
+impl<K: Cached> Cache<K> {
     /// The same cache for those who do as well without the type.
     pub fn informer(&self) -> &Arc<Informer> {
         &self.informer
@@ -123,7 +123,7 @@ impl<K: Object> Cache<K> {
     }
 }
 
-fn all_typed<K: Object>(objects: Vec<AnyObject>) -> Vec<Arc<K>> {
+fn all_typed<K: Cached>(objects: Vec<AnyObject>) -> Vec<Arc<K>> {
     objects.into_iter().map(typed).collect()
 }
 
@@ -133,7 +133,7 @@ pub struct Subscription<K> {
     kind: PhantomData<fn() -> K>,
 }
 
-impl<K: Object> Subscription<K> {
+impl<K: Cached> Subscription<K> {
     /// The next change, or none when the cache is gone.
     pub async fn next(&mut self) -> Option<Update<K>> {
         let next = self.changes.next().await?;

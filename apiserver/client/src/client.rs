@@ -27,7 +27,7 @@ use crate::{
     object::{self, Key, Object},
     pulse::Pulses,
     readable, report,
-    request::{DeleteOptions, List, ListParams, Patch, collection, decode_list, item, with_query},
+    request::{DeleteOptions, List, ListParams, Pages, Patch, collection, item, with_query},
     servers::Servers,
     transport::{Body, BoxError, Credentials, Https, HttpsTransport, InProcess, Transport},
 };
@@ -122,9 +122,10 @@ impl Client {
     /// All objects of a namespace, or of all namespaces when it is empty, as of now.
     pub async fn list<K: Object>(&self, namespace: &str, params: &ListParams) -> Result<List<K>> {
         let answer = self.fetch(with_query(collection::<K>(namespace), &params.query())).await?;
-        let (list, unreadable) = decode_list(&answer, K::URL_PATH_SEGMENT, readable::object)?;
-        unreadable.iter().for_each(|found| report::say(K::KIND, found));
-        Ok(list)
+        let mut all = Pages::new();
+        all.add(&answer, K::URL_PATH_SEGMENT, readable::object)?;
+        all.unreadable.iter().for_each(|found| report::say(K::KIND, found));
+        Ok(all.list)
     }
 
     pub async fn create<K: Object>(&self, object: &K) -> Result<K> {

@@ -8,13 +8,14 @@ use k8s_openapi::api::{
     core::v1::{
         ConfigMap, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service, ServiceAccount,
     },
+    discovery::v1::EndpointSlice,
     networking::v1::{Ingress, NetworkPolicy},
     policy::v1::PodDisruptionBudget,
     resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice},
     storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment},
 };
 
-use crate::{object::Object, pod, readable, slice};
+use crate::{object::Object, pod, readable};
 
 /// An object's text, read and written again.
 pub type Again = fn(&[u8]) -> Option<Vec<u8>>;
@@ -24,6 +25,7 @@ pub static KINDS: &[Again] = &[
     again::<CSINode>,
     again::<ConfigMap>,
     again::<DeviceTaintRule>,
+    again::<EndpointSlice>,
     again::<Event>,
     again::<Ingress>,
     again::<Lease>,
@@ -41,7 +43,6 @@ pub static KINDS: &[Again] = &[
     again::<StorageClass>,
     again::<VolumeAttachment>,
     again::<pod::Pod>,
-    again::<slice::EndpointSlice>,
 ];
 
 fn again<K: Object>(object: &[u8]) -> Option<Vec<u8>> {

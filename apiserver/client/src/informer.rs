@@ -23,13 +23,16 @@ use crate::{
     pulse::{Pulse, keep},
     readable::{Head, Unreadable},
     report,
-    request::{self, ListParams},
+    request::{self, ListParams, Pages},
     task::spawn,
     watch::{self, Event, Pause, Watch},
 };
 
 /// A listener that falls further behind than this looks at the whole cache again, which is as cheap by then.
 const CHANGES_KEPT: usize = 4096;
+
+/// Objects in one answer of a list: as text, all of them together take several times the room that they take here.
+const PAGE: usize = 1_000;
 
 /// What follows the objects of one kind, whichever that is. Dropping the last handle ends its watch.
 pub struct Informer {
@@ -120,7 +123,7 @@ impl Informer {
 
     /// Waits until the object with this uid is gone, or on its way out.
     pub async fn left(&self, key: &Key, uid: &str) {
-        let stays = |object: AnyObject| object.uid() == uid && object.about().deletion_timestamp.is_none();
+        let stays = |object: AnyObject| object.uid() == uid && !object.describe().is_deleting;
         loop {
             let reached = self.revision();
             if !self.get(key).is_some_and(stays) {
@@ -357,8 +360,7 @@ async fn follow(client: Client, params: ListParams, shared: Arc<Shared>, pulse: 
 async fn advance(client: &Client, params: &ListParams, (shared, pulse): (&Shared, &Pulse), listed: bool) -> Result<()> {
     let kind = &shared.kind;
     if !listed {
-        let answer = client.fetch(request::with_query(kind.path.to_string(), &params.query())).await?;
-        let (list, unreadable) = request::decode_list(&answer, kind.path.plural, kind.read)?;
+        let Pages { list, unreadable } = list(client, kind, params, pulse).await?;
         for found in shared.replace(list.items, &unreadable, list.revision) {
             report::tell(client, kind, found);
         }
@@ -382,11 +384,33 @@ async fn advance(client: &Client, params: &ListParams, (shared, pulse): (&Shared
     Ok(())
 }
 
+async fn list(client: &Client, kind: &Kind, params: &ListParams, pulse: &Pulse) -> Result<Pages<AnyObject>> {
+    // Those that a selector picks are few, and the server finds them at once.
+    let mut limit = (*params == ListParams::default()).then_some(PAGE);
+    let (mut all, mut token) = (Pages::new(), None);
+    loop {
+        let mut query = params.query();
+        query.extend(limit.map(|limit| ("limit", limit.to_string())));
+        query.extend(token.take().map(|token| ("continue", token)));
+        match client.fetch(request::with_query(kind.path.to_string(), &query)).await {
+            // So much is written that the first page's revision is gone before the last is asked for.
+            Err(error) if error.is_expired() && limit.is_some() => (all, limit) = (Pages::new(), None),
+            answer => match all.add(&answer?, kind.path.plural, kind.read)? {
+                None => return Ok(all),
+                next => token = next,
+            },
+        }
+        pulse.beat();
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use http_body_util::{BodyExt, Full};
     use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
     use super::*;
+    use crate::{Transport, transport};
 
     fn map(name: &str, uid: &str, revision: u64) -> AnyObject {
         let metadata = ObjectMeta {
@@ -396,6 +420,28 @@ mod tests {
             ..ObjectMeta::default()
         };
         Arc::new(ConfigMap { metadata, ..ConfigMap::default() })
+    }
+
+    /// Has a second page, which has expired when it is asked for.
+    struct Hurried;
+
+    impl Transport for Hurried {
+        fn send(&self, request: http::Request<bytes::Bytes>) -> transport::Answer {
+            let (code, body) = match request.uri().query().unwrap_or_default() {
+                "" => (200, r#"{"metadata": {"resourceVersion": "9"}, "items": [{"metadata": {"name": "new"}}]}"#),
+                "limit=1000" => (200, r#"{"metadata": {"continue": "a"}, "items": [{"metadata": {"name": "old"}}]}"#),
+                _ => (410, r#"{"kind": "Status", "code": 410, "reason": "Expired"}"#),
+            };
+            let body = Full::new(body.into()).map_err(Into::into).boxed_unsync();
+            Box::pin(async move { Ok(http::Response::builder().status(code).body(body)?) })
+        }
+    }
+
+    #[tokio::test]
+    async fn pages_that_expire_give_way_to_one_answer() {
+        let maps = Client::new(Hurried).cache::<ConfigMap>();
+        maps.synced().await;
+        assert_eq!((maps.len(), maps.get("", "new").is_some(), maps.revision()), (1, true, 9));
     }
 
     #[test]
@@ -468,10 +514,10 @@ mod tests {
         shared.replace(Vec::new(), &found, 13);
         shared.replace(vec![map("c", "4")], &all, 13);
         assert_eq!((told(), told()), (Some(("c".into(), false, true)), None), "it can be read again");
-        shared.remove(Head { key: Key::new("", "c"), uid: "4".into(), revision: 13 });
+        shared.remove(Head { key: Key::new("", "c"), uid: "4".into(), revision: 13, is_deleting: false });
         assert_eq!(told(), Some(("c".into(), true, false)));
         shared.put(map("a", "1"));
-        shared.remove(Head { key: Key::new("", "b"), uid: "other".into(), revision: 14 });
+        shared.remove(Head { key: Key::new("", "b"), uid: "other".into(), revision: 14, is_deleting: false });
         assert_eq!((told(), told()), (Some(("a".into(), true, true)), Some(("b".into(), false, false))));
         assert_eq!((names().as_str(), shared.read().unreadable.len(), *shared.revision.borrow()), ("a", 0, 14));
     }

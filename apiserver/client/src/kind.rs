@@ -6,13 +6,53 @@ use std::{
     sync::Arc,
 };
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::{Resource, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
 use crate::{
     object::{Key, Object, parse_revision},
     readable::{self, Unreadable},
     request::ResourcePath,
 };
+
+/// What a cache can keep: an [`Object`], or those parts of one that its readers need.
+pub trait Cached: Sized + Send + Sync + 'static {
+    /// As what it is read.
+    type Whole: Object;
+
+    fn keep(whole: Self::Whole) -> Self;
+
+    fn about(&self) -> About<'_>;
+}
+
+impl<K: Object> Cached for K {
+    type Whole = K;
+
+    fn keep(whole: K) -> K {
+        whole
+    }
+
+    fn about(&self) -> About<'_> {
+        About::of(self.meta())
+    }
+}
+
+/// Which version of which object it is. What an object does not say is empty, or zero.
+pub struct About<'a> {
+    pub namespace: &'a str,
+    pub name: &'a str,
+    pub uid: &'a str,
+    pub revision: u64,
+    pub is_deleting: bool,
+}
+
+impl About<'_> {
+    fn of(meta: &ObjectMeta) -> About<'_> {
+        let [namespace, name, uid] =
+            [&meta.namespace, &meta.name, &meta.uid].map(|it| it.as_deref().unwrap_or_default());
+        let revision = parse_revision(meta.resource_version.as_deref());
+        About { namespace, name, uid, revision, is_deleting: meta.deletion_timestamp.is_some() }
+    }
+}
 
 #[derive(Clone, Copy)]
 pub(crate) struct Kind {
@@ -27,14 +67,14 @@ pub(crate) struct Kind {
 }
 
 impl Kind {
-    pub(crate) fn of<K: Object>() -> Kind {
-        let (group, version, plural) = (K::GROUP, K::VERSION, K::URL_PATH_SEGMENT);
+    pub(crate) fn of<K: Cached>() -> Kind {
+        let (group, version, plural) = (K::Whole::GROUP, K::Whole::VERSION, K::Whole::URL_PATH_SEGMENT);
         Kind {
             id: TypeId::of::<K>(),
-            api_version: K::API_VERSION,
-            name: K::KIND,
+            api_version: K::Whole::API_VERSION,
+            name: K::Whole::KIND,
             path: ResourcePath { group, version, namespace: "", plural, name: "" },
-            read: |object| Ok(Arc::new(readable::object::<K>(object)?)),
+            read: |object| Ok(Arc::new(K::keep(readable::object(object)?))),
             change: |key, old, new| Arc::new(Change::<K> { key, old: old.map(typed), new: new.map(typed) }),
         }
     }
@@ -45,37 +85,37 @@ pub(crate) type AnyObject = Arc<Thing>;
 pub(crate) type Thing = dyn Described + Send + Sync;
 
 pub(crate) trait Described: Any {
-    fn about(&self) -> &ObjectMeta;
+    fn describe(&self) -> About<'_>;
 }
 
-impl<K: Object> Described for K {
-    fn about(&self) -> &ObjectMeta {
-        self.meta()
+impl<K: Cached> Described for K {
+    fn describe(&self) -> About<'_> {
+        self.about()
     }
 }
 
 impl Thing {
     pub(crate) fn key(&self) -> Key {
-        let ObjectMeta { namespace, name, .. } = self.about();
-        Key::new(namespace.as_deref().unwrap_or_default(), name.as_deref().unwrap_or_default())
+        let About { namespace, name, .. } = self.describe();
+        Key::new(namespace, name)
     }
 
     pub(crate) fn uid(&self) -> &str {
-        self.about().uid.as_deref().unwrap_or_default()
+        self.describe().uid
     }
 
     pub(crate) fn revision(&self) -> u64 {
-        parse_revision(self.about().resource_version.as_deref())
+        self.describe().revision
     }
 
     /// The same as its type has it.
-    pub(crate) fn as_type<K: Object>(&self) -> &K {
+    pub(crate) fn as_type<K: Cached>(&self) -> &K {
         let any: &(dyn Any + Send + Sync) = self;
         any.downcast_ref().unwrap_or_else(|| unreachable!("objects are kept with others of their kind"))
     }
 }
 
-pub(crate) fn typed<K: Object>(object: AnyObject) -> Arc<K> {
+pub(crate) fn typed<K: Cached>(object: AnyObject) -> Arc<K> {
     let any: Arc<dyn Any + Send + Sync> = object;
     any.downcast().unwrap_or_else(|_| unreachable!("objects are kept with others of their kind"))
 }
@@ -96,7 +136,7 @@ pub trait Told: Any {
     fn key(&self) -> &Key;
 }
 
-impl<K: Object> Told for Change<K> {
+impl<K: Cached> Told for Change<K> {
     fn key(&self) -> &Key {
         &self.key
     }
@@ -104,13 +144,13 @@ impl<K: Object> Told for Change<K> {
 
 impl AnyChange {
     /// The same as its type has it.
-    pub fn of<K: Object>(&self) -> &Change<K> {
+    pub fn of<K: Cached>(&self) -> &Change<K> {
         let any: &(dyn Any + Send + Sync) = self;
         any.downcast_ref().unwrap_or_else(|| unreachable!("a cache tells of its own kind"))
     }
 }
 
-pub(crate) fn typed_change<K: Object>(change: Arc<AnyChange>) -> Arc<Change<K>> {
+pub(crate) fn typed_change<K: Cached>(change: Arc<AnyChange>) -> Arc<Change<K>> {
     let any: Arc<dyn Any + Send + Sync> = change;
     any.downcast().unwrap_or_else(|_| unreachable!("a cache tells of its own kind"))
 }

@@ -11,7 +11,7 @@
 //! - [`load_balancer`]: which services the cluster balances, and their addresses
 //! - [`devices`]: claims of devices, as pods name them
 //! - [`pod`]: a pod as the control loops see it; `alike`: what many of them share
-//! - [`slice`](mod@slice): a slice of endpoints as nodes see it
+//! - [`service`], [`slice`](mod@slice): a service and a slice of endpoints as nodes see them
 //! - [`policy`]: whom network policies name
 //! - [`resources`]: what pods ask for and nodes offer
 //! - [`storage`]: which volumes claims may have, and where
@@ -57,6 +57,7 @@ pub mod report;
 pub mod request;
 pub mod resources;
 pub mod servers;
+pub mod service;
 pub mod slice;
 pub mod storage;
 mod task;
@@ -68,7 +69,7 @@ pub use causes::with_causes;
 pub use client::{Client, Connected, Content};
 pub use error::{Error, Result};
 pub use informer::Informer;
-pub use kind::{AnyChange, Change};
+pub use kind::{About, AnyChange, Cached, Change};
 pub use lane::Lane;
 pub use metadata::Sighting;
 pub use mutex::lock;

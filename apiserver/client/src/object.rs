@@ -10,6 +10,8 @@ use k8s_openapi::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
+use crate::kind::{About, Cached};
+
 /// A kind that can be read and written through the client.
 // The bounds on associated types stand on the implementation alone: on the trait itself they keep the compiler from
 // seeing that a future over a generic kind is `Send`.
@@ -147,15 +149,16 @@ pub fn owner_reference<K: Object>(owner: &K) -> OwnerReference {
 }
 
 /// Names an object in an event.
-pub fn reference<K: Object>(object: &K) -> ObjectReference {
-    let meta = object.meta();
+pub fn reference<K: Cached>(object: &K) -> ObjectReference {
+    let About { namespace, name, uid, revision, .. } = object.about();
+    let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     ObjectReference {
-        api_version: Some(K::API_VERSION.to_owned()),
-        kind: Some(K::KIND.to_owned()),
-        namespace: meta.namespace.clone(),
-        name: meta.name.clone(),
-        uid: meta.uid.clone(),
-        resource_version: meta.resource_version.clone(),
+        api_version: some(K::Whole::API_VERSION),
+        kind: some(K::Whole::KIND),
+        namespace: some(namespace),
+        name: some(name),
+        uid: some(uid),
+        resource_version: (revision > 0).then(|| revision.to_string()),
         field_path: None,
     }
 }

@@ -197,7 +197,7 @@ fn claiming<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Vec<Volume>>, D
 }
 
 /// A list without room to grow: read one by one it has room for four at least, where most pods have one.
-pub(crate) fn snug<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Option<Vec<T>>, D::Error> {
+fn snug<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Option<Vec<T>>, D::Error> {
     let mut list: Option<Vec<T>> = Option::deserialize(list)?;
     list.iter_mut().for_each(Vec::shrink_to_fit);
     Ok(list)

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::{
+    kind::{About, Cached},
     object::{Key, Object, parse_revision},
     outline,
 };
@@ -23,18 +24,31 @@ pub struct Unreadable {
     pub reason: String,
 }
 
-/// What every object has, however broken the rest of it is.
-pub(crate) struct Head {
+/// Which version of which object it is. Every object has that, however broken the rest of it is, and so does a digest.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Head {
     pub key: Key,
     pub uid: String,
     pub revision: u64,
+    pub is_deleting: bool,
 }
 
 impl Head {
+    pub(crate) fn of(object: &impl Object) -> Head {
+        let About { namespace, name, uid, revision, is_deleting } = object.about();
+        Head { key: Key::new(namespace, name), uid: uid.to_owned(), revision, is_deleting }
+    }
+
+    pub(crate) fn about(&self) -> About<'_> {
+        let Head { key: Key { namespace, name }, uid, revision, is_deleting } = self;
+        About { namespace, name, uid, revision: *revision, is_deleting: *is_deleting }
+    }
+
     pub(crate) fn read(bytes: &[u8]) -> Option<Head> {
         let metadata = outline::only(bytes).ok().filter(|metadata| !metadata.name.is_empty())?;
         let revision = parse_revision(Some(&metadata.resource_version));
-        Some(Head { key: Key::new(&metadata.namespace, &metadata.name), uid: metadata.uid, revision })
+        let is_deleting = metadata.deletion_timestamp.is_some();
+        Some(Head { key: Key::new(&metadata.namespace, &metadata.name), uid: metadata.uid, revision, is_deleting })
     }
 }
 
@@ -50,7 +64,7 @@ pub(crate) fn object<K: Object>(bytes: &[u8]) -> Result<K, Unreadable> {
         Some(Err(error)) => error,
         None => error,
     };
-    let head = Head::read(bytes).unwrap_or(Head { key: Key::default(), uid: String::new(), revision: 0 });
+    let head = Head::read(bytes).unwrap_or_default();
     Err(Unreadable { key: head.key, uid: head.uid, revision: head.revision, reason: cause(&error) })
 }
 

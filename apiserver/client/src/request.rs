@@ -158,23 +158,35 @@ struct RawList<'a> {
     items: Vec<&'a RawValue>,
 }
 
-/// The objects of a list of the kind called `plural`, and what stands among them that cannot be read.
-pub(crate) fn decode_list<T>(
-    answer: &[u8],
-    plural: &str,
-    read: impl Fn(&[u8]) -> std::result::Result<T, Unreadable>,
-) -> Result<(List<T>, Vec<Unreadable>)> {
-    let list: RawList<'_> = serde_json::from_slice(answer)
-        .map_err(|source| Error::Decode { operation: format!("list {plural}"), source })?;
-    let revision = object::parse_revision(list.metadata.resource_version.as_deref());
-    let (mut items, mut unreadable) = (Vec::with_capacity(list.items.len()), Vec::new());
-    for item in list.items {
-        match read(item.get().as_bytes()) {
-            Ok(item) => items.push(item),
-            Err(found) => unreadable.push(found),
-        }
+/// The objects of one page of a list after the other, and what stands among them that cannot be read.
+pub(crate) struct Pages<T> {
+    pub list: List<T>,
+    pub unreadable: Vec<Unreadable>,
+}
+
+impl<T> Pages<T> {
+    pub(crate) fn new() -> Pages<T> {
+        Pages { list: List { items: Vec::new(), revision: 0 }, unreadable: Vec::new() }
     }
-    Ok((List { items, revision }, unreadable))
+
+    /// Takes a page of the kind called `plural`, and answers by which token the next one is had, if there is one.
+    pub(crate) fn add(
+        &mut self,
+        answer: &[u8],
+        plural: &str,
+        read: impl Fn(&[u8]) -> std::result::Result<T, Unreadable>,
+    ) -> Result<Option<String>> {
+        let page: RawList<'_> = serde_json::from_slice(answer)
+            .map_err(|source| Error::Decode { operation: format!("list {plural}"), source })?;
+        self.list.revision = object::parse_revision(page.metadata.resource_version.as_deref());
+        for item in page.items {
+            match read(item.get().as_bytes()) {
+                Ok(item) => self.list.items.push(item),
+                Err(found) => self.unreadable.push(found),
+            }
+        }
+        Ok(page.metadata.continue_.filter(|token| !token.is_empty()))
+    }
 }
 
 pub fn with_query(path: String, query: &[(&'static str, String)]) -> String {

@@ -1,96 +1,258 @@
-//! A slice of endpoints as nodes see it: what they route by and answer with, and nothing else.
+//! A slice of endpoints as nodes see it: what they route by and answer with, read once, and nothing else.
 //!
-//! Every node has all slices, and a whole endpoint decodes to some 600 bytes, most of them about its pod. This one takes a
-//! fifth of that. The names are those of the API; whoever makes slices makes whole ones.
+//! Every node has all slices. A whole endpoint decodes to some 600 bytes, most of them about its pod; this one takes 48.
 
-use std::net::IpAddr;
-
-use k8s_openapi::{
-    Metadata, NamespaceResourceScope, Resource,
-    api::discovery::v1::{self as whole, EndpointConditions, EndpointHints, EndpointPort},
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+use std::{
+    collections::BTreeSet,
+    iter,
+    net::IpAddr,
+    sync::{Arc, Mutex},
 };
-use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::pod::snug;
+use api::{
+    family::Family,
+    names::{LAST_CHANGE, SERVERS_ANNOTATION},
+};
+use k8s_openapi::{
+    api::discovery::v1::{self as whole, EndpointConditions},
+    jiff::Timestamp,
+};
+use serde::Deserialize;
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+use crate::{
+    kind::{About, Cached},
+    mutex::lock,
+    object::{self, Key},
+    policy::{MANAGED_BY, MANAGER, PEER},
+    readable::Head,
+    service::{Protocol, port_number},
+};
+
+/// The label by which a slice names its service.
+pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
+/// A slice with this label is for names alone: no address leads to its endpoints.
+pub const HEADLESS: &str = "service.kubernetes.io/headless";
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(from = "whole::EndpointSlice")]
 pub struct EndpointSlice {
-    pub metadata: ObjectMeta,
-    pub address_type: String,
-    #[serde(deserialize_with = "snug")]
-    pub endpoints: Option<Vec<Endpoint>>,
-    #[serde(deserialize_with = "snug")]
-    pub ports: Option<Vec<EndpointPort>>,
+    pub head: Head,
+    /// The name of its service, in its own namespace.
+    service: Option<Box<str>>,
+    /// Of a slice that has the peers of a policy.
+    pub peer: Option<Box<Peer>>,
+    /// Whether it is labelled [`HEADLESS`].
+    pub is_for_names: bool,
+    /// None where its endpoints are names, and then it has none here: `127.0.0.1` is a valid name.
+    pub family: Option<Family>,
+    pub endpoints: Box<[Endpoint]>,
+    pub ports: Box<[Port]>,
+    /// When the change was made that it tells of, as the controller that wrote it says.
+    pub changed: Option<Timestamp>,
+    /// Of the cluster's own slice: the servers' URLs, with commas between.
+    pub servers: Option<Box<str>>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+/// Which peer of which policy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// The policy's uid.
+    pub policy: String,
+    pub name: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Port {
+    /// Empty where it has none.
+    pub name: Box<str>,
+    pub protocol: Protocol,
+    pub number: Option<u16>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Without what is no address. In a slice of names, `127.0.0.1` is a name all the same: its type says so.
-    #[serde(deserialize_with = "addresses")]
-    pub addresses: Box<[IpAddr]>,
-    pub conditions: Option<EndpointConditions>,
-    pub hints: Option<Box<EndpointHints>>,
-    pub hostname: Option<Box<str>>,
-    pub node_name: Option<Box<str>>,
+    /// Its first address. All of them are the same place.
+    pub ip: IpAddr,
+    pub stage: Stage,
+    pub node: Option<Arc<str>>,
+    rare: Option<Box<Rare>>,
 }
 
-fn addresses<'de, D: Deserializer<'de>>(list: D) -> Result<Box<[IpAddr]>, D::Error> {
-    Ok(Vec::<String>::deserialize(list)?.iter().filter_map(|text| text.parse().ok()).collect())
+/// What few endpoints have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Rare {
+    further_ips: Vec<IpAddr>,
+    hostname: Option<String>,
+    for_nodes: Vec<String>,
+    for_zones: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    Ready,
+    /// Terminating, and still able to serve.
+    Leaving,
+    Not,
 }
 
 impl EndpointSlice {
-    /// Those that are ready, as all are of which nothing is said.
+    pub fn service(&self) -> Option<Key> {
+        Some(Key::new(&self.head.key.namespace, self.service.as_deref()?))
+    }
+
+    /// The number that a port of its service or its policy has here.
+    pub fn port(&self, name: &str, protocol: Protocol) -> Option<u16> {
+        self.ports.iter().find(|port| *port.name == *name && port.protocol == protocol)?.number
+    }
+
     pub fn ready(&self) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints.iter().flatten().filter(|it| it.conditions.as_ref().is_none_or(|it| it.ready != Some(false)))
+        self.endpoints.iter().filter(|endpoint| endpoint.stage == Stage::Ready)
     }
 }
 
-impl Resource for EndpointSlice {
-    const API_VERSION: &'static str = whole::EndpointSlice::API_VERSION;
-    const GROUP: &'static str = whole::EndpointSlice::GROUP;
-    const KIND: &'static str = whole::EndpointSlice::KIND;
-    const VERSION: &'static str = whole::EndpointSlice::VERSION;
-    const URL_PATH_SEGMENT: &'static str = whole::EndpointSlice::URL_PATH_SEGMENT;
-    type Scope = NamespaceResourceScope;
+impl From<whole::EndpointSlice> for EndpointSlice {
+    fn from(whole: whole::EndpointSlice) -> EndpointSlice {
+        let family = Family::parse(&whole.address_type);
+        let policy = object::controller(&whole).filter(|_| object::label(&whole, MANAGED_BY) == Some(MANAGER));
+        let peer = policy.zip(object::label(&whole, PEER));
+        let port = |port: &whole::EndpointPort| {
+            let (name, number) = (port.name.as_deref().unwrap_or_default().into(), port.port.and_then(port_number));
+            Some(Port { name, protocol: Protocol::parse(port.protocol.as_deref())?, number })
+        };
+        EndpointSlice {
+            head: Head::of(&whole),
+            service: object::label(&whole, SERVICE_NAME).map(Box::from),
+            peer: peer.map(|(policy, name)| Box::new(Peer { policy: policy.uid.clone(), name: name.to_owned() })),
+            is_for_names: object::label(&whole, HEADLESS).is_some(),
+            family,
+            ports: whole.ports.iter().flatten().filter_map(port).collect(),
+            changed: object::annotation(&whole, LAST_CHANGE).and_then(|time| time.parse().ok()),
+            servers: object::annotation(&whole, SERVERS_ANNOTATION).map(Box::from),
+            endpoints: whole.endpoints.iter().flatten().filter(|_| family.is_some()).filter_map(Endpoint::of).collect(),
+        }
+    }
 }
 
-impl Metadata for EndpointSlice {
-    type Ty = ObjectMeta;
+impl Cached for EndpointSlice {
+    type Whole = whole::EndpointSlice;
 
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
+    fn keep(whole: whole::EndpointSlice) -> EndpointSlice {
+        whole.into()
     }
 
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
+    fn about(&self) -> About<'_> {
+        self.head.about()
+    }
+}
+
+impl Endpoint {
+    /// None if it has no address.
+    fn of(whole: &whole::Endpoint) -> Option<Endpoint> {
+        let mut ips = whole.addresses.iter().filter_map(|text| text.parse().ok());
+        let (ip, hints) = (ips.next()?, whole.hints.iter());
+        let rare = Rare {
+            further_ips: ips.collect(),
+            hostname: whole.hostname.clone().filter(|name| !name.is_empty()),
+            for_nodes: hints.clone().flat_map(|it| it.for_nodes.iter().flatten()).map(|it| it.name.clone()).collect(),
+            for_zones: hints.flat_map(|it| it.for_zones.iter().flatten()).map(|it| it.name.clone()).collect(),
+        };
+        let (stage, node) = (Stage::of(whole.conditions.as_ref()), whole.node_name.as_deref());
+        let node = node.map(|name| lock(&NODES).share(name));
+        Some(Endpoint { ip, stage, node, rare: (rare != Rare::default()).then(|| Box::new(rare)) })
+    }
+
+    pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
+        iter::once(self.ip).chain(self.rare.iter().flat_map(|rare| rare.further_ips.iter().copied()))
+    }
+
+    pub fn hostname(&self) -> Option<&str> {
+        self.rare.as_ref()?.hostname.as_deref()
+    }
+
+    /// The nodes and the zones that its hints name.
+    pub fn meant_for(&self) -> [&[String]; 2] {
+        self.rare.as_ref().map_or([&[], &[]], |rare| [&rare.for_nodes, &rare.for_zones])
+    }
+}
+
+impl Stage {
+    /// An absent condition counts as ready.
+    pub fn of(conditions: Option<&EndpointConditions>) -> Stage {
+        match conditions {
+            Some(EndpointConditions { ready: Some(false), serving: Some(true), terminating: Some(true) }) => {
+                Stage::Leaving
+            }
+            Some(EndpointConditions { ready: Some(false), .. }) => Stage::Not,
+            _ => Stage::Ready,
+        }
+    }
+}
+
+static NODES: Mutex<Names> = Mutex::new(Names::new());
+
+/// Names that many endpoints have, each kept once.
+struct Names {
+    known: BTreeSet<Arc<str>>,
+    /// With so many, those that nobody has any more are let go.
+    many: usize,
+}
+
+impl Names {
+    const FEW: usize = 64;
+
+    const fn new() -> Names {
+        Names { known: BTreeSet::new(), many: Names::FEW }
+    }
+
+    fn share(&mut self, name: &str) -> Arc<str> {
+        if let Some(known) = self.known.get(name) {
+            return Arc::clone(known);
+        }
+        if self.known.len() >= self.many {
+            self.known.retain(|name| Arc::strong_count(name) > 1);
+            self.many = (2 * self.known.len()).max(Names::FEW);
+        }
+        let name = Arc::from(name);
+        self.known.insert(Arc::clone(&name));
+        name
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json, to_value};
+    use serde_json::{Value, from_value, json};
 
     use super::*;
 
+    fn endpoints(address_type: &str, endpoint: &Value) -> Box<[Endpoint]> {
+        let slice = json!({"addressType": address_type, "endpoints": [endpoint]});
+        from_value::<EndpointSlice>(slice).expect("a slice").endpoints
+    }
+
     #[test]
-    fn every_name_is_one_of_the_api() {
-        let endpoint = json!({"addresses": ["fd00::1"], "conditions": {"ready": false}, "hostname": "h", "nodeName": "n",
+    fn an_endpoint_is_small_and_loses_nothing() {
+        assert_eq!(size_of::<Endpoint>(), 48);
+        let given = json!({"addresses": ["fd00::1", "fd00::2"], "hostname": "h", "nodeName": "n",
             "hints": {"forZones": [{"name": "z"}]}});
-        let given =
-            json!({"metadata": {"name": "a"}, "addressType": "IPv6", "ports": [{"port": 80}], "endpoints": [endpoint]});
-        let whole: whole::EndpointSlice = from_value(given.clone()).expect("a whole slice");
-        let slice: EndpointSlice = from_value(to_value(whole).expect("JSON")).expect("a slice");
-        assert_eq!(slice.ready().count(), 0);
-        let seen = to_value(slice).expect("JSON");
-        assert_eq!((&seen["endpoints"], &seen["ports"]), (&given["endpoints"], &given["ports"]));
+        let endpoint = &endpoints("IPv6", &given)[0];
+        assert_eq!(endpoint.ips().map(|ip| ip.to_string()).collect::<Vec<_>>(), ["fd00::1", "fd00::2"]);
+        assert_eq!((endpoint.hostname(), endpoint.node.as_deref()), (Some("h"), Some("n")));
+        assert_eq!(endpoint.meant_for(), [&[][..], &["z".to_owned()]]);
+        assert_eq!(endpoints("IPv4", &json!({"addresses": ["10.0.0.1"], "hints": {}}))[0].rare, None);
     }
 
     #[test]
     fn a_name_is_no_address() {
-        let endpoint: Endpoint = from_value(json!({"addresses": ["example.org", "10.0.0.1"]})).expect("an endpoint");
-        assert_eq!(*endpoint.addresses, [IpAddr::from([10, 0, 0, 1])]);
+        assert_eq!(*endpoints("IPv4", &json!({"addresses": ["example.org"]})), []);
+        assert_eq!(*endpoints("FQDN", &json!({"addresses": ["127.0.0.1"]})), []);
+    }
+
+    #[test]
+    fn names_are_shared_for_as_long_as_somebody_has_them() {
+        let mut names = Names::new();
+        let stays = names.share("stays");
+        (0..10 * Names::FEW).for_each(|i| drop(names.share(&i.to_string())));
+        assert!(names.known.len() <= Names::FEW);
+        assert!(Arc::ptr_eq(&stays, &names.share("stays")));
     }
 }

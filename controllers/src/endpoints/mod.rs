@@ -14,13 +14,11 @@ use api::{
     family::Family,
     selector::{Labels, Selector},
 };
-use client::{object, pod::Pod};
+use client::{object, pod::Pod, slice::HEADLESS};
 use k8s_openapi::{
     api::core::v1::{ObjectReference, Service, ServicePort},
     apimachinery::pkg::util::intstr::IntOrString,
 };
-
-const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// What selects a service's pods, if pods answer for it at all.
 pub fn selector(service: &Service) -> Option<Selector> {

@@ -20,8 +20,7 @@ use crate::{
     pod,
 };
 
-pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
-pub use client::policy::MANAGED_BY;
+pub use client::{policy::MANAGED_BY, slice::SERVICE_NAME};
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 
 const MAX_ENDPOINTS: usize = 100;

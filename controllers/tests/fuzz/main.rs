@@ -94,8 +94,8 @@ async fn world_over(stored: &[(&'static str, String)]) -> World {
 }
 
 /// Writes what no API server would, and answers the revision.
-async fn put(store: &Store, key: &'static str, value: &str) -> u64 {
-    let put = Op::Put { key: key.into(), value: value.to_owned().into(), lease: None };
+async fn put(store: &Store, key: &str, value: &str) -> u64 {
+    let put = Op::Put { key: key.to_owned().into(), value: value.to_owned().into(), lease: None };
     store.txn(Txn { then: vec![put], ..Txn::default() }).await.expect("written").revision as u64
 }
 
@@ -182,6 +182,22 @@ async fn a_condition_without_its_time_costs_nothing() {
     world.client.update_status(&read).await.expect("written back");
     let (_, answer) = world.send(Method::GET, "/api/v1/namespaces/default/services/pa", &Value::Null).await;
     assert_eq!(answer["status"]["conditions"], stored);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cache_has_all_pages_of_a_list() {
+    const MANY: usize = 1_100;
+    let world = world().await;
+    let made = (0..MANY).map(|nth| {
+        let map = json!({"metadata": {"name": format!("m{nth}"), "namespace": "many", "uid": nth.to_string()}});
+        let store = &world.store;
+        async move { put(store, &format!("/registry/configmaps/many/m{nth}"), &map.to_string()).await }
+    });
+    futures_util::future::join_all(made).await;
+    let fresh = Client::in_process(world.server.service(apiserver::Identity::master("fresh")));
+    let maps = fresh.cache::<ConfigMap>();
+    tokio::time::timeout(DEADLINE, maps.synced()).await.expect("listed");
+    assert_eq!(maps.list_in("many").len(), MANY);
 }
 
 /// What no API server would have stored, such as a hand or another version has: it costs itself, and is told of.

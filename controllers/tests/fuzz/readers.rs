@@ -9,10 +9,11 @@ use std::{
 };
 
 use api::kind::Kind;
-use client::{Cache, Client, Key, ListParams, Object, pod::Pod as Slim, slice::EndpointSlice};
+use client::{Cache, Cached, Client, Key, ListParams, Object, pod::Pod as Slim, slice::EndpointSlice};
 use hickory_proto::rr::{Name, RecordType};
 use jiff::Timestamp;
 use k8s_openapi::{
+    Resource,
     api::{
         admissionregistration::v1 as admissionregistration,
         apps::v1::{self as apps, Deployment, ReplicaSet},
@@ -71,7 +72,7 @@ pub async fn read(client: &Client, kind: &Kind, namespace: &str, name: &str) -> 
         }
         ("", "Service") => {
             let Some(service) = get::<Service>(client, namespace, name).await? else { return Ok(()) };
-            let _ = locals("n").map(|local| compile::service(&local, None, &service, &[]));
+            let _ = locals("n").map(|local| compile::service(&local, None, &service.clone().into(), &[]));
             resolve(service, namespace, name);
             Ok(())
         }
@@ -201,7 +202,7 @@ fn run(pod: &Pod) {
 fn resolve(service: Service, namespace: &str, name: &str) {
     let zone = Zone { domain: "cluster.local".into(), networks: Vec::new(), server: [10, 96, 0, 10].into() };
     let mut index = Index::default();
-    index.set_service(&Key::new(namespace, name), Some(Arc::new(service)));
+    index.set_service(&Key::new(namespace, name), Some(Arc::new(service.into())));
     let asked = Name::from_str(&format!("{name}.{namespace}.svc.cluster.local.")).expect("a name");
     for kind in [RecordType::A, RecordType::SRV, RecordType::CNAME] {
         let _ = zone.answer(Some(&index), &asked, kind);
@@ -224,7 +225,7 @@ fn typed<T>(answer: client::Result<T>) -> Result<Option<T>, String> {
 pub struct Caches {
     pods: Arc<Cache<Slim>>,
     whole_pods: Arc<Cache<Pod>>,
-    services: Arc<Cache<Service>>,
+    services: Arc<Cache<client::service::Service>>,
     nodes: Arc<Cache<Node>>,
     slices: Arc<Cache<EndpointSlice>>,
     endpoints: Arc<Cache<Endpoints>>,
@@ -280,10 +281,11 @@ impl Caches {
     }
 }
 
-async fn current<K: Object>(client: &Client, cache: &Cache<K>, deadline: Duration) {
-    let list = client.list::<K>("", &ListParams::default()).await.expect("a list");
+async fn current<K: Cached>(client: &Client, cache: &Cache<K>, deadline: Duration) {
+    let list = client.list::<K::Whole>("", &ListParams::default()).await.expect("a list");
+    let kind = K::Whole::KIND;
     let newest = list.items.iter().map(client::object::revision).max().unwrap_or(0);
     let reached = tokio::time::timeout(deadline, cache.wait_for(newest)).await;
-    assert!(reached.is_ok(), "the cache of {} stands at {}, not {newest}", K::KIND, cache.revision());
-    assert_eq!(cache.unreadable(), [], "{}", K::KIND);
+    assert!(reached.is_ok(), "the cache of {kind} stands at {}, not {newest}", cache.revision());
+    assert_eq!(cache.unreadable(), [], "{kind}");
 }

@@ -10,14 +10,15 @@ use std::{
 use api::{cidr::Cidr, family::Family};
 use client::{
     Key,
-    load_balancer::{is_local, pooled, serves},
+    load_balancer::serves,
     object,
+    service::{Service, Traffic},
     slice::EndpointSlice,
 };
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Node;
 
 use super::{election::Role, packets::Mac};
-use crate::{compile::SERVICE_NAME_LABEL, links::Address};
+use crate::links::Address;
 
 /// What the kernel shows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,13 +46,13 @@ pub struct Input<'a> {
 
 pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link, BTreeMap<IpAddr, Role>> {
     let name = node.filter(|node| serves(node)).map(object::name);
-    let here = slices.iter().filter(|slice| slice.ready().any(|it| name.is_some() && it.node_name.as_deref() == name));
-    let here: BTreeSet<(Key, Family)> =
-        here.filter_map(|slice| Some((service_of(slice)?, Family::parse(&slice.address_type)?))).collect();
+    let here = slices.iter().filter(|slice| slice.ready().any(|it| name.is_some() && it.node.as_deref() == name));
+    let here: BTreeSet<(Key, Family)> = here.filter_map(|slice| Some((slice.service()?, slice.family?))).collect();
     let mut links = BTreeMap::<Link, BTreeMap<IpAddr, Role>>::new();
     for service in services.iter() {
-        for (ip, link) in pooled(service).into_iter().filter_map(|ip| Some((ip, host.link(ip)?))) {
-            let is_reached = !is_local(service) || here.contains(&(Key::of(&**service), link.family));
+        for (ip, link) in service.pooled.iter().filter_map(|&ip| Some((ip, host.link(ip)?))) {
+            let is_reached =
+                service.external_traffic == Traffic::Cluster || here.contains(&(service.head.key.clone(), link.family));
             let role = if name.is_some() && is_reached { Role::Candidate } else { Role::Observer };
             links.entry(link).or_default().insert(ip, role);
         }
@@ -63,12 +64,11 @@ pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link
 /// then one node's word is enough.
 pub fn astray(host: &Host, services: &[Arc<Service>], (name, nodes): (&str, &[Arc<Node>])) -> BTreeSet<IpAddr> {
     let is_first = nodes.iter().filter(|node| serves(node)).map(|node| object::name(&**node)).min() == Some(name);
-    let all = services.iter().filter(|_| is_first && !host.addresses.is_empty()).flat_map(|service| pooled(service));
+    let all = services
+        .iter()
+        .filter(|_| is_first && !host.addresses.is_empty())
+        .flat_map(|service| service.pooled.iter().copied());
     all.filter(|ip| host.near(*ip).next().is_none()).collect()
-}
-
-pub fn service_of(slice: &EndpointSlice) -> Option<Key> {
-    Some(Key::new(object::namespace(slice), object::label(slice, SERVICE_NAME_LABEL)?))
 }
 
 impl Host {
@@ -87,7 +87,7 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
-    use client::load_balancer::FROM_POOL;
+    use client::{load_balancer::FROM_POOL, slice::SERVICE_NAME};
     use serde_json::{Value, from_value, json};
 
     use super::*;
@@ -101,7 +101,7 @@ mod tests {
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let service = json!({"metadata": {"name": "web", "namespace": "n"}, "spec": spec,
             "status": {"loadBalancer": {"ingress": [{"ip": ip}]}, "conditions": [mark]}});
-        let slice = json!({"metadata": {"namespace": "n", "labels": {SERVICE_NAME_LABEL: "web"}}, "addressType": "IPv4",
+        let slice = json!({"metadata": {"namespace": "n", "labels": {SERVICE_NAME: "web"}}, "addressType": "IPv4",
             "endpoints": [{"addresses": ["10.244.0.2"], "nodeName": "a"}]});
         let node: Option<Node> = from_value(node.clone()).unwrap();
         let (services, slices) = ([Arc::new(from_value(service).unwrap())], [Arc::new(from_value(slice).unwrap())]);

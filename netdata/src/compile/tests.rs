@@ -1,3 +1,4 @@
+use client::{Key, slice::HEADLESS};
 use serde_json::{Value, json};
 
 use super::*;
@@ -76,7 +77,7 @@ fn which_endpoints_serve() {
         let rules = rules(json!({}), endpoints);
         assert_eq!(rules.frontends.get(&vip(SERVICE, 80)), Some(&expected), "{name}");
     }
-    let for_names = rules(json!({"sliceLabels": {(HEADLESS_LABEL): ""}}), two());
+    let for_names = rules(json!({"sliceLabels": {(HEADLESS): ""}}), two());
     assert_eq!(for_names.frontends[&vip(SERVICE, 80)], Load::Reject);
 }
 
@@ -235,7 +236,7 @@ fn addresses_ports_affinity_and_ranges() {
     assert_eq!(outside.beyond, BTreeSet::from([[192, 0, 2, 9].into()]));
     let default = rules(json!({"sessionAffinity": "ClientIP"}), two());
     let Load::Special(special) = &default.frontends[&vip(SERVICE, 80)] else { panic!("{default:?}") };
-    assert_eq!(special.affinity_seconds, Some(AFFINITY_SECONDS));
+    assert_eq!(special.affinity_seconds, Some(3 * 60 * 60));
 }
 
 #[test]
@@ -274,7 +275,7 @@ fn source_ranges_of_the_annotation_count_where_the_field_has_none() {
     let annotations = json!({"service.beta.kubernetes.io/load-balancer-source-ranges": "10.0.0.0/8, 192.0.2.0/24"});
     for (field, expected) in [(json!([]), "10.0.0.0/8 192.0.2.0/24"), (json!(["10.1.0.0/16"]), "10.1.0.0/16")] {
         let service = json!({"metadata": {"annotations": annotations}, "spec": {"loadBalancerSourceRanges": field}});
-        let ranges = source_ranges(&serde_json::from_value(service).unwrap(), Family::V4);
+        let ranges = serde_json::from_value::<Service>(service).unwrap().sources;
         assert_eq!(ranges.iter().map(Cidr::to_string).collect::<Vec<_>>().join(" "), expected);
     }
 }

@@ -11,13 +11,13 @@ use std::{
 use api::cidr::Cidr;
 use client::{
     Key,
+    service::{Protocol, Service, Sort},
     slice::{Endpoint, EndpointSlice},
 };
 use hickory_proto::rr::{
     Name, RData, Record, RecordType,
     rdata::{CNAME, NS, PTR, SOA, SRV, TXT},
 };
-use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 
 use crate::index::Index;
 
@@ -141,17 +141,16 @@ impl Zone {
     }
 
     fn service(&self, index: &Index, name: &Name, kind: RecordType, asked: &Asked<'_>) -> Answer {
-        let Some(spec) = &asked.service.spec else { return Answer::NoSuchName };
-        if spec.type_.as_deref() == Some("ExternalName") {
+        if let Sort::ExternalName(target) = &asked.service.sort {
             // What looks like an address is none here, and no name that anybody outside knows.
-            let target = spec.external_name.as_deref().filter(|name| name.parse::<IpAddr>().is_err());
+            let target = Some(&**target).filter(|name| !name.is_empty() && name.parse::<IpAddr>().is_err());
             return match (asked.rest, target.map(absolute)) {
                 ([], Some(Ok(target))) => alias(name, kind, target),
                 _ => Answer::NoSuchName,
             };
         }
         let slices = index.slices(&asked.key);
-        let headless = spec.cluster_ip.as_deref() == Some("None");
+        let headless = asked.service.sort == Sort::Headless;
         match *asked.rest {
             [] if headless => match &*hosts(&slices, |_| true) {
                 [] => Answer::NoSuchName,
@@ -159,7 +158,7 @@ impl Zone {
                 found => Answer::addresses(name, found.iter().map(|host| host.ip), kind),
             },
             [] if kind == RecordType::SRV => self.service_ports(name, asked, |_, _| true),
-            [] => Answer::addresses(name, cluster_ips(spec), kind),
+            [] => Answer::addresses(name, asked.service.cluster_ips.iter().copied(), kind),
             // The specification gives single endpoints names under headless services only. Elsewhere they have them under all,
             // and stateful sets are written that count on it.
             [host] if !host.starts_with('_') => {
@@ -189,10 +188,8 @@ impl Zone {
 
     /// Ports by their names with the underscores that DNS puts before them.
     fn has_port(&self, asked: &Asked<'_>, slices: &[&EndpointSlice], wanted: impl Fn(&str, &str) -> bool) -> bool {
-        let ports = asked.service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-        let of_service = ports.map(|port| (port.name.as_deref(), port.protocol.as_deref()));
-        let ports = slices.iter().flat_map(|slice| slice.ports.iter().flatten());
-        let of_slices = ports.map(|port| (port.name.as_deref(), port.protocol.as_deref()));
+        let of_service = asked.service.ports.iter().map(|port| (&port.name, port.protocol));
+        let of_slices = slices.iter().flat_map(|slice| &slice.ports).map(|port| (&port.name, port.protocol));
         of_service.chain(of_slices).any(|(name, protocol)| {
             let (name, protocol) = underscored(name, protocol);
             name.len() > 1 && wanted(&name, &protocol)
@@ -201,14 +198,12 @@ impl Zone {
 
     fn service_ports(&self, name: &Name, asked: &Asked<'_>, wanted: impl Fn(&str, &str) -> bool) -> Answer {
         let Ok(target) = self.service_name(&asked.key, "") else { return Answer::NoSuchName };
-        let spec = asked.service.spec.as_ref();
-        let ports = spec.and_then(|spec| spec.ports.as_ref()).into_iter().flatten().filter(|port| {
-            let (name, protocol) = underscored(port.name.as_deref(), port.protocol.as_deref());
+        let ports = asked.service.ports.iter().filter(|port| {
+            let (name, protocol) = underscored(&port.name, port.protocol);
             wanted(&name, &protocol)
         });
-        let answers: Vec<Record> =
-            ports.filter_map(|port| srv(name, u16::try_from(port.port).ok()?, &target)).collect();
-        let ips = spec.into_iter().flat_map(cluster_ips);
+        let answers: Vec<Record> = ports.map(|port| srv(name, port.number, &target)).collect();
+        let ips = asked.service.cluster_ips.iter().copied();
         let additionals = if answers.is_empty() { Vec::new() } else { with_addresses(&target, ips) };
         Answer::Records { answers, additionals }
     }
@@ -224,11 +219,11 @@ impl Zone {
     ) -> Answer {
         let mut found: BTreeSet<(Host, u16)> = BTreeSet::new();
         for slice in slices {
-            let ports = slice.ports.iter().flatten().filter(|port| {
-                let (name, protocol) = underscored(port.name.as_deref(), port.protocol.as_deref());
+            let ports = slice.ports.iter().filter(|port| {
+                let (name, protocol) = underscored(&port.name, port.protocol);
                 wanted(&name, &protocol)
             });
-            let ports: Vec<u16> = ports.filter_map(|port| u16::try_from(port.port?).ok()).collect();
+            let ports: Vec<u16> = ports.filter_map(|port| port.number).collect();
             let hosts = hosts(&[slice], |_| true);
             found.extend(hosts.iter().flat_map(|host| ports.iter().map(|port| (host.clone(), *port))));
         }
@@ -236,7 +231,7 @@ impl Zone {
         let mut before = None;
         for (host, port) in &found {
             let Ok(target) = self.service_name(&asked.key, &host.name) else { continue };
-            answers.extend(srv(name, *port, &target));
+            answers.push(srv(name, *port, &target));
             if before.replace(host) != Some(host) {
                 additionals.extend(with_addresses(&target, [host.ip]));
             }
@@ -260,11 +255,8 @@ impl Zone {
     fn endpoint_names(&self, index: &Index, ip: IpAddr) -> Vec<Name> {
         let mut names = BTreeSet::new();
         for key in index.by_endpoint_ip(ip) {
-            let spec = index.service(key).and_then(|service| service.spec.as_ref());
-            if spec.is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None")) {
-                let hosts = hosts(&index.slices(key), |host| host.ip == ip);
-                names.extend(hosts.iter().filter_map(|host| self.service_name(key, &host.name).ok()));
-            }
+            let hosts = hosts(&index.slices(key), |host| host.ip == ip);
+            names.extend(hosts.iter().filter_map(|host| self.service_name(key, &host.name).ok()));
         }
         names.into_iter().collect()
     }
@@ -334,14 +326,13 @@ fn with_addresses(name: &Name, ips: impl IntoIterator<Item = IpAddr>) -> Vec<Rec
     data.map(|data| record(name, data)).collect()
 }
 
-fn srv(name: &Name, port: u16, target: &Name) -> Option<Record> {
+fn srv(name: &Name, port: u16, target: &Name) -> Record {
     // All alike: priority 0, and a weight that leaves the choice to chance.
-    (port > 0).then(|| record(name, RData::SRV(SRV::new(0, 100, port, target.clone()))))
+    record(name, RData::SRV(SRV::new(0, 100, port, target.clone())))
 }
 
-fn underscored(name: Option<&str>, protocol: Option<&str>) -> (String, String) {
-    let protocol = protocol.unwrap_or("TCP").to_ascii_lowercase();
-    (format!("_{}", name.unwrap_or_default()), format!("_{protocol}"))
+fn underscored(name: &str, protocol: Protocol) -> (String, String) {
+    (format!("_{name}"), format!("_{protocol}"))
 }
 
 /// A pod's name is its address with dashes, whether or not there is such a pod.
@@ -351,10 +342,6 @@ fn pod_answer(name: &Name, pod: &str, kind: RecordType) -> Answer {
         Ok(ip) => Answer::addresses(name, [ip], kind),
         Err(_) => Answer::NoSuchName,
     }
-}
-
-fn cluster_ips(spec: &ServiceSpec) -> BTreeSet<IpAddr> {
-    spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).filter_map(|ip| ip.parse().ok()).collect()
 }
 
 /// The address of a reverse name: its bytes, or the half bytes of IPv6, from the last one on.
@@ -371,9 +358,8 @@ fn reversed(name: &str) -> Option<IpAddr> {
 
 /// The endpoints that a name may lead to: the ready ones, each once.
 fn hosts(slices: &[&EndpointSlice], wanted: impl Fn(&Host) -> bool) -> Vec<Host> {
-    let slices = slices.iter().filter(|slice| slice.address_type != "FQDN");
     let mut found: BTreeMap<IpAddr, Host> = BTreeMap::new();
-    for host in slices.flat_map(|slice| slice.ready()).flat_map(hosts_of) {
+    for host in slices.iter().flat_map(|slice| slice.ready()).flat_map(hosts_of) {
         if wanted(&host) {
             found.entry(host.ip).or_insert(host);
         }
@@ -382,8 +368,8 @@ fn hosts(slices: &[&EndpointSlice], wanted: impl Fn(&Host) -> bool) -> Vec<Host>
 }
 
 fn hosts_of(endpoint: &Endpoint) -> impl Iterator<Item = Host> {
-    endpoint.addresses.iter().map(|&ip| {
-        let name = endpoint.hostname.as_deref().filter(|name| !name.is_empty());
+    endpoint.ips().map(|ip| {
+        let name = endpoint.hostname();
         Host { name: name.map_or_else(|| ip.to_string().replace(['.', ':'], "-"), str::to_owned), ip }
     })
 }

@@ -261,7 +261,7 @@ proptest! {
             let step = step.into_iter().map(|(n, rules)| (key(&n.to_string()), rules));
             kernel.apply(&ruleset.apply(step).batch);
             let mut fresh = Kernel::new();
-            fresh.apply(&ruleset.full());
+            ruleset.full().for_each(|piece| fresh.apply(&piece));
             prop_assert_eq!(&kernel, &fresh);
         }
         let all: Vec<Owner> = ruleset.owners().cloned().collect();

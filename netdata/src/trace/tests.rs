@@ -65,7 +65,7 @@ impl World {
         let slice = json!({"metadata": {"name": name, "namespace": "n", "labels": of}, "addressType": "IPv4",
             "endpoints": endpoints.collect::<Vec<_>>(), "ports": [{"port": 8080}]});
         self.index.set_service(&key, Some(Arc::new(serde_json::from_value(service).unwrap())));
-        self.index.set_slice(&key, Some(Arc::new(serde_json::from_value(slice).unwrap())));
+        self.index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
         let Skeleton { cluster_cidr, cluster_dns, .. } = self.skeleton;
         let local = Local { node_name: "a".to_owned(), pods: cluster_cidr, cluster_dns };
         let rules = compile::service(&local, None, self.index.service(&key).unwrap(), &self.index.slices(&key));

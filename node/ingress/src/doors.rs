@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     fs,
-    io::{self, Cursor, ErrorKind},
+    io::{self, ErrorKind},
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     pin::pin,
@@ -16,7 +16,7 @@ use std::{
 };
 
 use api::gateway::Protocol;
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, stream::FuturesUnordered};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -24,7 +24,7 @@ use hyper_util::{
 };
 use rustls::{ServerConfig, crypto::ring::Ticketer, server::Acceptor};
 use tokio::{
-    io::{AsyncReadExt, copy_bidirectional, join},
+    io::{AsyncReadExt, copy_bidirectional},
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     task::JoinSet,
@@ -40,6 +40,7 @@ use crate::{
     routes::{Door, Rule, pick},
     services::Place,
     way::{AHEAD, Stream, connect, watch_over},
+    wire::Wire,
 };
 
 /// Connections at a time, of each port.
@@ -229,14 +230,14 @@ impl Inside {
         if self.served.table().doors.get(&self.port).is_some_and(Door::is_secure) {
             return self.greet(stream, begin, asker).await;
         }
-        self.speak(rewound(begin, stream), asker).await;
+        self.speak(Wire::rewound(begin, stream), asker).await;
         Ok(())
     }
 
     /// Finds out for whom a connection is, and what is spoken with him. `begin` has been read of it.
     async fn greet(&self, mut stream: TcpStream, mut begin: Vec<u8>, mut asker: Asker) -> io::Result<()> {
         let name = timeout(HANDSHAKE, hello(&mut stream, &mut begin)).await??;
-        let mut stream = rewound(begin, stream);
+        let mut stream = Wire::rewound(begin, stream);
         let table = self.served.table();
         let listener = table.doors.get(&self.port).and_then(|door| door.listener(&name));
         let listener = listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{name:?} is nobody's")))?;
@@ -299,21 +300,24 @@ impl Inside {
         builder.http2().max_concurrent_streams(SHARING).max_send_buf_size(AHEAD).max_header_list_size(AHEAD as u32);
         let mut spoken = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let mut closing = self.closing.subscribe();
-        let ended = tokio::select! {
-            // Until it is known which HTTP is spoken, nobody else looks at the time.
-            ended = timeout(self.patience, &mut spoken) => ended.ok(),
-            () = closed(&mut closing) => None,
+        // Until it is known which HTTP is spoken, nobody else looks at the time.
+        let over = async {
+            if timeout(self.patience, closed(&mut closing)).await.is_err() && has_asked.load(Ordering::Relaxed) {
+                closed(&mut closing).await;
+            }
         };
-        let ended = match ended {
-            Some(ended) => ended,
-            None if !has_asked.load(Ordering::Relaxed) => return,
-            None => tokio::select! {
-                ended = &mut spoken => ended,
-                () = closed(&mut closing) => {
-                    spoken.as_mut().graceful_shutdown();
-                    spoken.await
+        // In a set, it is looked at when it has news, and not with each request.
+        let mut over = FuturesUnordered::from_iter([over]);
+        let ended = tokio::select! {
+            biased;
+            ended = &mut spoken => ended,
+            _ = over.next() => {
+                if !has_asked.load(Ordering::Relaxed) {
+                    return;
                 }
-            },
+                spoken.as_mut().graceful_shutdown();
+                spoken.await
+            }
         };
         if let Err(error) = ended {
             tracing::debug!(error = &*error, "a connection broke off");
@@ -360,12 +364,6 @@ async fn read_more(stream: &mut TcpStream, begin: &mut Vec<u8>) -> io::Result<()
         0 => Err(ErrorKind::UnexpectedEof.into()),
         _ => Ok(()),
     }
-}
-
-/// A connection as it was before `begin` was read of it.
-fn rewound(begin: Vec<u8>, stream: TcpStream) -> impl Stream + 'static {
-    let (read, write) = stream.into_split();
-    join(Cursor::new(begin).chain(read), write)
 }
 
 #[cfg(test)]

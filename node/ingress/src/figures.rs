@@ -41,7 +41,8 @@ pub struct About {
 /// Where a table has requests counted. It looks for its counts once, and so finds those of the table before.
 #[derive(Debug, Default)]
 pub struct Meter {
-    about: About,
+    /// Read once: out of the way of what each request reads.
+    about: Box<About>,
     counts: OnceLock<Arc<Counts>>,
 }
 
@@ -58,7 +59,7 @@ pub struct Counts {
 impl Meter {
     pub fn new(kind: &'static str, route: Key, service: &str) -> Meter {
         let about = About { kind, namespace: route.namespace, name: route.name, service: service.to_owned() };
-        Meter { about, counts: OnceLock::new() }
+        Meter { about: Box::new(about), counts: OnceLock::new() }
     }
 }
 
@@ -81,12 +82,14 @@ impl Figures {
             let (requests, received, sent) = Default::default();
             Arc::new(Counts { about: about.clone(), requests, took: Histogram::new(TOOK), received, sent })
         };
-        meter.counts.get_or_init(|| Arc::clone(lock(&self.all).entry(meter.about.clone()).or_insert_with_key(new)))
+        meter
+            .counts
+            .get_or_init(|| Arc::clone(lock(&self.all).entry(About::clone(&meter.about)).or_insert_with_key(new)))
     }
 
     /// Forgets all that none of these counts.
     pub fn keep<'m>(&self, meters: impl Iterator<Item = &'m Meter>) {
-        let kept: HashSet<&About> = meters.map(|meter| &meter.about).collect();
+        let kept: HashSet<&About> = meters.map(|meter| &*meter.about).collect();
         lock(&self.all).retain(|about, _| kept.contains(about));
     }
 

@@ -187,6 +187,11 @@ impl Filters {
         }
     }
 
+    /// The page that has asked, if the answer is to say something about that.
+    pub fn origin(&self, asked: &HeaderMap) -> Option<HeaderValue> {
+        self.cors.as_ref().and_then(|_| asked.get(header::ORIGIN).cloned())
+    }
+
     /// Changes the answer of a service. `origin` is the page that has asked.
     pub fn finish(&self, origin: Option<&HeaderValue>, answer: &mut HeaderMap) {
         if let Some(cors) = &self.cors {

@@ -8,8 +8,11 @@ use api::{
     meta, pattern,
     time::duration,
 };
-use client::{Key, ingress::BackendProtocol};
-use k8s_openapi::api::core::v1::Service;
+use client::{
+    Key,
+    ingress::BackendProtocol,
+    service::{Service, Sort},
+};
 use serde_json::Value;
 
 use crate::{
@@ -55,10 +58,10 @@ pub fn add(table: &mut Table, world: World<'_>, services: &Services) {
 
 /// The port at which nodes have a listener: its own, or one that the gateway's service has for it alone.
 fn door(services: &Services, listener: &Listener<'_>) -> Option<(u16, Protocol)> {
-    let spec = services.get(meta::uid(listener.gateway))?.spec.as_ref()?;
-    let port = spec.ports.iter().flatten().find(|port| port.port == i32::from(listener.port))?;
-    let own = port.node_port.filter(|_| spec.type_.as_deref() == Some("NodePort"));
-    Some((u16::try_from(own.unwrap_or(port.port)).ok()?, listener.protocol?))
+    let service = services.get(meta::uid(listener.gateway))?;
+    let port = service.ports.iter().find(|port| port.number == listener.port)?;
+    let own = port.node_port.filter(|_| service.sort == Sort::NodePort);
+    Some((own.unwrap_or(port.number), listener.protocol?))
 }
 
 /// The routes that a rule is, one for each kind of request that it is for.

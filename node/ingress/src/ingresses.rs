@@ -146,7 +146,14 @@ impl Host<'_> {
             Gate { auth, keeper }
         });
         let (sources, limits) = (self.wishes.sources.clone(), self.wishes.limits);
-        Rule { is_for_tls: self.is_for_tls, sources, gate, limits, meter: self.meter(""), ..Rule::default() }
+        Rule {
+            is_for_tls: self.is_for_tls,
+            sources,
+            gate: gate.map(Box::new),
+            limits,
+            meter: self.meter(""),
+            ..Rule::default()
+        }
     }
 
     fn meter(self, service: &str) -> Meter {
@@ -346,7 +353,6 @@ mod tests {
         }
     }
 
-    /// The cases of <https://github.com/kubernetes-sigs/ingress-controller-conformance>.
     #[test]
     fn a_canary_takes_nothing_from_the_ingress_that_it_stands_beside() {
         let to = |service| json!({"rules": [rule("a.org", &[("/", "Prefix", service)])]});
@@ -357,6 +363,7 @@ mod tests {
         assert_eq!(led(&table.sorted(), 80, "a.org", "/"), Some("old"));
     }
 
+    /// The cases of <https://github.com/kubernetes-sigs/ingress-controller-conformance>.
     #[test]
     fn requests_are_led_as_kubernetes_asks_of_all_who_lead_them() {
         let paths = json!({"rules": [

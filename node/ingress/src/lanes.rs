@@ -1,10 +1,21 @@
 //! Threads for those who have come in, one for each processor. A connection stays on one, and asks services through
 //! connections of the same.
 
-use std::{num::NonZero, sync::Mutex, thread::available_parallelism};
+use std::{num::NonZero, ptr, sync::Mutex, thread::available_parallelism};
 
 use client::{Lane, lock};
 use tokio::runtime::Handle;
+
+/// Tells the threads that there are apart, as a `ThreadId` does, but has an order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LaneId(usize);
+
+impl LaneId {
+    pub fn current() -> LaneId {
+        thread_local!(static OWN: u8 = const { 0 });
+        OWN.with(|own| LaneId(ptr::from_ref(own).addr()))
+    }
+}
 
 /// Each begins with its first connection, and all end with this.
 pub struct Lanes {
@@ -33,8 +44,6 @@ impl Lanes {
 
 #[cfg(test)]
 mod tests {
-    use std::thread;
-
     use super::*;
 
     #[tokio::test]
@@ -42,9 +51,9 @@ mod tests {
         let lanes = Lanes { most: 2, ..Lanes::new() };
         let mut threads = Vec::new();
         for _ in 0..4 {
-            threads.push(lanes.next().spawn(async { thread::current().id() }).await.expect("no panic"));
+            threads.push(lanes.next().spawn(async { LaneId::current() }).await.expect("no panic"));
         }
-        assert!(threads[0] != threads[1] && threads[..2] == threads[2..] && !threads.contains(&thread::current().id()));
+        assert!(threads[0] != threads[1] && threads[..2] == threads[2..] && !threads.contains(&LaneId::current()));
         let endless = lanes.next().spawn(std::future::pending::<()>());
         drop(lanes);
         assert!(endless.await.is_err_and(|error| error.is_cancelled()));

@@ -5,7 +5,7 @@
 //! - [`doors`]: the ports of the node; [`certificates`]: what TLS shows there; [`forwarded`]: who is behind a proxy
 //! - [`lanes`]: the threads that serve those who have come in
 //! - [`pass`]: a request on its way, and its [`body`]; [`services`] finds where to, and [`way`] has the connections, by TLS
-//!   where there is a policy for whom to [`trust`]
+//!   where there is a policy for whom to [`trust`]; both sides are [`wire`]s
 //! - [`auth`]: who is asked whether it may pass; [`affinity`]: how a client stays with its endpoint
 //! - [`record`]: what is noted of it, in the access log and in [`figures`]
 //!
@@ -29,6 +29,7 @@ mod routes;
 mod services;
 mod trust;
 mod way;
+mod wire;
 
 use std::{
     collections::BTreeMap,
@@ -43,14 +44,15 @@ use std::{
 
 use api::gateway::{Objects, World};
 use client::{
-    Cache, Client, Object, Pulse, Subscription,
+    Cache, Cached, Client, Pulse, Subscription,
     events::Note,
-    gateway::{Gateways, of, served},
+    gateway::{Gateways, served},
     pulse::{LOOP_WITHIN, TICK},
+    service::Service,
 };
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::{
-    core::v1::{Namespace, Service},
+    core::v1::Namespace,
     networking::v1::{Ingress, IngressClass},
 };
 use netdata::{Cidr, Dual};
@@ -145,7 +147,8 @@ async fn serve(
     loop {
         pulse.beat();
         changes.skip();
-        let own = services.list().into_iter().filter_map(|service| Some((of(&service)?.to_owned(), service)));
+        let own =
+            services.list().into_iter().filter_map(|service| Some((service.gateway.as_deref()?.to_owned(), service)));
         let own: gateways::Services = own.collect();
         pulse.while_waiting(seen.look(client, !own.is_empty(), is_time)).await;
         let mut table = Table::default();
@@ -201,7 +204,7 @@ impl Changes {
     async fn next(&mut self) {
         tokio::select! {
             () = changed(&mut self.ingresses, |_| true) => {}
-            () = changed(&mut self.services, |service| of(service).is_some()) => {}
+            () = changed(&mut self.services, |service| service.gateway.is_some()) => {}
             () = changed(&mut self.namespaces, |_| true) => {}
             () = changed(&mut self.classes, |_| true) => {}
         }
@@ -216,7 +219,7 @@ impl Changes {
 }
 
 /// Waits for a change of an object that matters.
-async fn changed<K: Object>(changes: &mut Subscription<K>, matters: impl Fn(&K) -> bool) {
+async fn changed<K: Cached>(changes: &mut Subscription<K>, matters: impl Fn(&K) -> bool) {
     while let Some(update) = changes.next().await {
         let either = update.change().map(|change| [&change.old, &change.new]);
         if either.is_none_or(|either| either.into_iter().flatten().any(|object| matters(object))) {

@@ -31,7 +31,7 @@ use crate::{
     filters::Asked,
     forwarded::{self, FORWARDED_FOR, FORWARDED_PROTO, Proxies},
     record::{AccessLog, Record},
-    routes::{Backend, Gate, Keeper, Listener, Route, Rule, Table, Target, pick, share},
+    routes::{Backend, Gate, Keeper, Listener, Route, Rule, Table, Target, pick, share, split_port},
     services::{NOWHERE, Refusal, SILENT, Services},
     way::{Failure, copy},
 };
@@ -48,27 +48,9 @@ const ASIDE: usize = 256;
 const VERDICT: Duration = Duration::from_secs(30);
 /// Requests at a time, in all connections: each may have an answer that nobody reads, as much of it as is read ahead.
 const REQUESTS: usize = 10_000;
-/// Headers of one connection, which another one has for itself.
-static HOPS: [HeaderName; 6] = [
-    header::CONNECTION,
-    header::PROXY_AUTHENTICATE,
-    header::TE,
-    header::TRAILER,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-/// More names under which services are told who asks, and how. What comes in by them is anybody's word.
-static CLAIMS: [HeaderName; 6] = [
-    header::FORWARDED,
-    HeaderName::from_static("x-forwarded-prefix"),
-    HeaderName::from_static("x-forwarded-protocol"),
-    HeaderName::from_static("x-forwarded-scheme"),
-    HeaderName::from_static("x-forwarded-server"),
-    HeaderName::from_static("x-forwarded-ssl"),
-];
 
 const BUSY: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "too many requests are under way here\n");
 const BARRED: Refusal = (StatusCode::FORBIDDEN, "nobody is let in from there\n");
@@ -209,7 +191,8 @@ async fn lead(
     if rule.limits.body_size.is_some_and(|most| body.size_hint().lower() > most) {
         return Err(TOO_LARGE);
     }
-    let (origin, mut cookies) = (parts.headers.get(header::ORIGIN).cloned(), Vec::new());
+    let origin = [&rule.filters, &backend.filters].into_iter().find_map(|filters| filters.origin(&parts.headers));
+    let mut cookies = Vec::new();
     let passing = Passing { served, table: &table, rule };
     if let Some(gate) = &rule.gate {
         let said = Box::pin(passing.consult(gate, &asked, caller.ip)).await?;
@@ -414,19 +397,33 @@ fn told((code, text): Refusal) -> Response<Answer> {
     response
 }
 
-fn drop_hops(headers: &mut HeaderMap) {
-    // A connection may name others that are its own. It has one line for that as a rule, which takes no list.
-    let mut lines = headers.get_all(header::CONNECTION).iter().cloned();
-    let (first, more): (Option<HeaderValue>, Vec<HeaderValue>) = (lines.next(), lines.collect());
-    for name in first.iter().chain(&more).filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(',')) {
-        headers.remove(name.trim());
-    }
-    remove(headers, &HOPS);
+/// Headers of one connection, which another one has for itself.
+fn is_hop(name: &HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection" | "keep-alive" | "proxy-authenticate" | "te" | "trailer" | "transfer-encoding" | "upgrade"
+    )
 }
 
-/// Most messages have none of them, and comparing names is cheaper than looking each of them up.
-fn remove(headers: &mut HeaderMap, names: &[HeaderName]) {
-    while let Some(name) = headers.keys().find_map(|had| names.iter().find(|name| *name == had)) {
+/// More names under which services are told who asks, and how. What comes in by them is anybody's word.
+fn is_claim(name: &HeaderName) -> bool {
+    let rest = name.as_str().strip_prefix("x-forwarded-");
+    name == header::FORWARDED || matches!(rest, Some("prefix" | "protocol" | "scheme" | "server" | "ssl"))
+}
+
+fn drop_hops(headers: &mut HeaderMap) {
+    // A connection may name others that are its own.
+    let lines = headers.get_all(header::CONNECTION).iter().filter(|line| *line != "keep-alive");
+    let lines: Vec<HeaderValue> = lines.cloned().collect();
+    for name in lines.iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(',')) {
+        headers.remove(name.trim());
+    }
+    remove(headers, is_hop);
+}
+
+/// Most messages have none of them, and going through a few names is cheaper than looking each of them up.
+fn remove(headers: &mut HeaderMap, is_meant: impl Fn(&HeaderName) -> bool) {
+    while let Some(name) = headers.keys().find(|name| is_meant(name)).cloned() {
         headers.remove(name);
     }
 }
@@ -440,7 +437,7 @@ fn is_upgrade(headers: &HeaderMap) -> bool {
 
 /// Makes of a request what one server says to another: for whom, and by which name he asked.
 fn prepare(headers: &mut HeaderMap, host: HeaderValue, caller: &Caller) {
-    if !is_upgrade(headers) {
+    if headers.keys().any(is_hop) && !is_upgrade(headers) {
         // What says that somebody wants to know how an answer ended is meant for all on the way.
         let wants_trailers = headers.get(header::TE).is_some_and(|value| value == "trailers");
         drop_hops(headers);
@@ -449,16 +446,16 @@ fn prepare(headers: &mut HeaderMap, host: HeaderValue, caller: &Caller) {
         }
     }
     // HTTP/2 may have each cookie in a line of its own, and HTTP/1.1 may not: RFC 9113, 8.2.3.
-    if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
+    if headers.len() > headers.keys_len() && headers.get_all(header::COOKIE).iter().nth(1).is_some() {
         let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
         if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
             headers.insert(header::COOKIE, joined);
         }
     }
     // Whoever is asked believes this one and nobody before it.
-    remove(headers, &CLAIMS);
+    remove(headers, is_claim);
     let (scheme, port) = if caller.is_secure { ("https", "443") } else { ("http", "80") };
-    let named = host.to_str().ok().and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+    let named = host.to_str().ok().and_then(|host| split_port(host).1);
     headers.insert(FORWARDED_PORT, named.map_or(HeaderValue::from_static(port), HeaderValue::from));
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
     headers.insert(header::HOST, host.clone());

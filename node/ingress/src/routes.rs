@@ -116,7 +116,7 @@ pub struct Rule {
     /// Those who come without TLS are sent to where it is spoken.
     pub is_for_tls: bool,
     pub sources: Sources,
-    pub gate: Option<Gate>,
+    pub gate: Option<Box<Gate>>,
     pub limits: Limits,
     /// For requests that have no backend.
     pub meter: Meter,
@@ -227,7 +227,7 @@ impl Table {
     pub fn keeper(&self, port: u16, keeper: &Keeper, question: &Parts) -> Option<&Route> {
         let (Keeper::Host(host) | Keeper::Beside(host)) = keeper else { return None };
         let routes = self.doors.get(&port)?.listener(host)?.hosts.get(&entry(host))?;
-        let route = routes.find(question, host.matches('.').count())?;
+        let route = routes.find(question, dots(host))?;
         let takes_all = matches!(keeper, Keeper::Beside(_)) && route.when.path.fits("/");
         (route.rule.gate.is_none() && route.rule.filters.lead_on() && !takes_all).then_some(route)
     }
@@ -292,7 +292,7 @@ impl Listener {
     }
 
     pub fn find(&self, host: &str, asked: &Parts) -> Option<&Route> {
-        let dots = host.matches('.').count();
+        let dots = dots(host);
         entries(host).find_map(|name| self.hosts.get(name)?.find(asked, dots))
     }
 
@@ -300,7 +300,8 @@ impl Listener {
     /// resolve `..` in many ways, so none is believed where anything is guarded; browsers send none.
     fn may_pass_guard(&self, host: &str, asked: &Parts, route: &Route) -> bool {
         let path = asked.uri.path();
-        let is_odd = path.contains(['%', ';', '\\']) || path.contains("//") || path.contains("/.");
+        let is_odd = path.bytes().any(|byte| matches!(byte, b'%' | b';' | b'\\'))
+            || path.as_bytes().windows(2).any(|two| matches!(two, b"//" | b"/."));
         if !is_odd || !entries(host).filter_map(|name| self.hosts.get(name)).any(|routes| routes.has_guard) {
             return false;
         }
@@ -333,7 +334,7 @@ impl Routes {
     fn find(&self, asked: &Parts, dots: usize) -> Option<&Route> {
         let Some(index) = &self.index else { return self.all.iter().find(|route| route.when.holds(asked, dots)) };
         let (path, holds) = (asked.uri.path(), |place: &&usize| self.all[**place].when.holds(asked, dots));
-        let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
+        let ends = (0..path.len()).filter(|at| path.as_bytes()[*at] == b'/').chain([path.len()]);
         let named = ends.take_while(|end| *end <= index.longest).filter_map(|end| index.by_path.get(&path[..end]));
         let first = named.filter_map(|places| places.iter().find(holds)).min();
         let other = index.others.iter().take_while(|place| first.is_none_or(|first| *place < first)).find(holds);
@@ -400,7 +401,7 @@ fn entry(host: &str) -> String {
 
 /// All that may be about a host, what says the most first.
 fn entries(host: &str) -> impl Iterator<Item = &str> {
-    let ends = host.match_indices('.').map(move |(at, _)| &host[at..]);
+    let ends = (0..host.len()).filter(|at| host.as_bytes()[*at] == b'.').map(|at| &host[at..]);
     iter::once(host).chain(ends).chain(Some(""))
 }
 
@@ -410,12 +411,20 @@ pub fn is_about(hosts: &str, host: &str) -> bool {
     entries(&entry(host)).any(|name| name == all)
 }
 
+fn dots(host: &str) -> usize {
+    host.bytes().filter(|byte| *byte == b'.').count()
+}
+
+/// A host without its port, and that port.
+pub fn split_port(host: &str) -> (&str, Option<u16>) {
+    let digits = host.bytes().rev().take_while(u8::is_ascii_digit).count();
+    let (name, port) = host.split_at(host.len() - digits);
+    name.strip_suffix(':').and_then(|name| Some((name, Some(port.parse().ok()?)))).unwrap_or((host, None))
+}
+
 /// A host's name as tables have it, without a port; an empty text for what is no name.
 pub fn plain(host: &str) -> Cow<'_, str> {
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() => name,
-        _ => host,
-    };
+    let name = split_port(host).0;
     // With a dot at its end it is the same one.
     match name.strip_suffix('.').unwrap_or(name) {
         name if name.len() > LONGEST => Cow::Borrowed(""),

@@ -1,18 +1,23 @@
 //! Where services are, and the way to them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    net::{IpAddr, SocketAddr},
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    ptr,
     sync::{
         Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use client::{Cache, Client, Key, object, slice::EndpointSlice, with_causes};
+use client::{
+    Cache, Client, Key,
+    service::{self, Service, Sort},
+    slice::{EndpointSlice, Stage},
+    with_causes,
+};
 use http::StatusCode;
-use k8s_openapi::api::core::v1::{ConfigMap, Service, ServicePort, ServiceSpec};
-use netdata::compile::SERVICE_NAME_LABEL;
+use k8s_openapi::api::core::v1::ConfigMap;
 
 use crate::{
     affinity::mark,
@@ -52,11 +57,12 @@ pub struct Services {
     turns: AtomicU64,
 }
 
-/// Of services, by the name of a port, as they were asked for since the slices were at a revision.
+/// Of ports, as they were asked for since the slices were at a revision.
 #[derive(Default)]
 struct Endpoints {
     revision: u64,
-    all: HashMap<Key, BTreeMap<String, Arc<[SocketAddr]>>>,
+    /// By where the port lies. Its service is kept, so that no other one comes to lie there.
+    all: BTreeMap<usize, (Arc<Service>, Arc<[SocketAddr]>)>,
 }
 
 #[derive(Clone)]
@@ -94,21 +100,19 @@ impl Services {
     /// `wanted` is the [`mark`] of the endpoint at which a client was before.
     pub fn find(&self, table: &Table, to: &Target, wanted: Option<u64>) -> Result<Place, Refusal> {
         let service = self.services.by_key(&to.service).ok_or(NOWHERE)?;
-        let spec = service.spec.as_ref().ok_or(NOWHERE)?;
-        if spec.type_.as_deref() == Some("ExternalName") {
+        if let Sort::ExternalName(_) = service.sort {
             return Err(EXTERNAL);
         }
-        let is_meant = |port: &&ServicePort| match &to.port {
-            Port::Number(number) => port.port == *number,
-            Port::Name(name) => port.name.as_ref() == Some(name),
+        let is_meant = |port: &&service::Port| match &to.port {
+            Port::Number(number) => i32::from(port.number) == *number,
+            Port::Name(name) => *port.name == **name,
         };
-        let port = spec.ports.iter().flatten().find(is_meant).ok_or(NOWHERE)?;
-        let is_http2 = to.protocol.is_grpc || port.app_protocol.as_deref() == Some("kubernetes.io/h2c");
-        let name = port.name.as_deref().unwrap_or_default();
-        let own = spec.cluster_ip.as_ref().filter(|_| !is_http2 && to.cookie.is_none() && is_chosen_by_kernel(spec));
-        let address = match (own.and_then(|ip| ip.parse::<IpAddr>().ok()), u16::try_from(port.port)) {
-            (Some(ip), Ok(port)) => Some(SocketAddr::new(ip, port)),
-            _ => self.endpoint(&to.service, name, wanted),
+        let port = service.ports.iter().find(is_meant).ok_or(NOWHERE)?;
+        let (name, is_http2) = (&*port.name, to.protocol.is_grpc || port.is_h2c);
+        let is_left_to_kernel = !is_http2 && to.cookie.is_none() && is_chosen_by_kernel(&service);
+        let address = match service.cluster_ips.first().filter(|_| is_left_to_kernel) {
+            Some(ip) => Some(SocketAddr::new(*ip, port.number)),
+            None => self.endpoint(&service, port, wanted),
         };
         let way = match table.trust(&to.service, name) {
             None if to.protocol.is_tls => {
@@ -132,7 +136,7 @@ impl Services {
     }
 
     /// One of a service's endpoints.
-    fn endpoint(&self, service: &Key, port: &str, wanted: Option<u64>) -> Option<SocketAddr> {
+    fn endpoint(&self, service: &Arc<Service>, port: &service::Port, wanted: Option<u64>) -> Option<SocketAddr> {
         let all = self.endpoints(service, port);
         let (first, avoided) = (share(self.turn(), all.len() as u64) as usize, read(&self.avoided));
         let (before, after) = all.split_at(first);
@@ -141,20 +145,20 @@ impl Services {
         own.or_else(|| reachable.next()).or(all.get(first)).copied()
     }
 
-    fn endpoints(&self, service: &Key, port: &str) -> Arc<[SocketAddr]> {
-        let revision = self.slices.revision();
+    fn endpoints(&self, service: &Arc<Service>, port: &service::Port) -> Arc<[SocketAddr]> {
+        let (revision, place) = (self.slices.revision(), ptr::from_ref(port).addr());
         let known = read(&self.endpoints);
-        let ports = known.all.get(service).filter(|_| known.revision == revision);
-        if let Some(all) = ports.and_then(|ports| ports.get(port)) {
+        if let Some((_, all)) = known.all.get(&place).filter(|_| known.revision == revision) {
             return Arc::clone(all);
         }
         drop(known);
-        let all: Arc<[SocketAddr]> = serving(&self.slices.by_index(BY_SERVICE, &service.to_string()), port).into();
+        let slices = self.slices.by_index(BY_SERVICE, &service.head.key.to_string());
+        let all: Arc<[SocketAddr]> = serving(&slices, &port.name).into();
         let mut known = write(&self.endpoints);
         if known.revision != revision {
-            *known = Endpoints { revision, all: HashMap::new() };
+            *known = Endpoints { revision, all: BTreeMap::new() };
         }
-        known.all.entry(service.clone()).or_default().insert(port.to_owned(), Arc::clone(&all));
+        known.all.insert(place, (Arc::clone(service), Arc::clone(&all)));
         all
     }
 
@@ -162,10 +166,7 @@ impl Services {
     /// wrong with them, by policy.
     pub async fn prepare(&self, client: &Client, table: &Table, is_time: bool) -> BTreeMap<String, String> {
         if !table.doors.is_empty() {
-            self.slices.add_index(BY_SERVICE, |slice| {
-                let service = object::label(slice, SERVICE_NAME_LABEL);
-                service.map(|name| Key::new(object::namespace(slice), name).to_string()).into_iter().collect()
-            });
+            self.slices.add_index(BY_SERVICE, |slice| slice.service().iter().map(Key::to_string).collect());
         }
         let before = read(&self.secure).clone();
         let (mut now, mut wrong) = (BTreeMap::new(), BTreeMap::new());
@@ -197,27 +198,22 @@ impl Services {
 
 /// Whether the kernel has to choose an endpoint: it knows who comes back where, and who is near. But it does so for a
 /// connection, and those that last would keep all requests from an endpoint that is new.
-fn is_chosen_by_kernel(spec: &ServiceSpec) -> bool {
-    spec.session_affinity.as_deref() == Some("ClientIP") || spec.traffic_distribution.is_some()
+fn is_chosen_by_kernel(service: &Service) -> bool {
+    service.affinity_seconds.is_some() || service.prefers_near
 }
 
 /// The endpoints of a port that are ready; where there is none, those that still serve while they end.
 fn serving(slices: &[Arc<EndpointSlice>], port: &str) -> Vec<SocketAddr> {
     let (mut ready, mut leaving) = (Vec::new(), Vec::new());
-    // `127.0.0.1` is a valid name, where it is no valid address of an endpoint.
-    for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
-        let ports = slice.ports.iter().flatten();
-        let port =
-            ports.filter(|served| served.name.as_deref().unwrap_or_default() == port).find_map(|served| served.port);
-        let Some(port) = port.and_then(|port| u16::try_from(port).ok()) else { continue };
-        for endpoint in slice.endpoints.iter().flatten() {
-            let Some(ip) = endpoint.addresses.first().copied() else { continue };
-            let (is_ready, serves) =
-                endpoint.conditions.as_ref().map_or((None, None), |conditions| (conditions.ready, conditions.serving));
-            match (is_ready.unwrap_or(true), serves) {
-                (true, _) => ready.push(SocketAddr::new(ip, port)),
-                (false, Some(true)) => leaving.push(SocketAddr::new(ip, port)),
-                (false, _) => {}
+    for slice in slices {
+        let Some(port) = slice.ports.iter().filter(|served| *served.name == *port).find_map(|it| it.number) else {
+            continue;
+        };
+        for endpoint in &slice.endpoints {
+            match endpoint.stage {
+                Stage::Ready => ready.push(SocketAddr::new(endpoint.ip, port)),
+                Stage::Leaving => leaving.push(SocketAddr::new(endpoint.ip, port)),
+                Stage::Not => {}
             }
         }
     }
@@ -272,15 +268,12 @@ mod tests {
                 "ports": [{"name": "other", "port": 1}, {"name": port, "port": 80}]});
             Arc::new(from_value::<EndpointSlice>(slice).expect("a slice"))
         };
-        let is = |ip: &str, ready: Value, serving: Value| json!({"addresses": [ip], "conditions": {"ready": ready, "serving": serving}});
+        let is = |ip: &str, ready: Value, serving: Value| json!({"addresses": [ip], "conditions": {"ready": ready, "serving": serving, "terminating": serving}});
         let leaving = slice("web", json!([is("10.0.0.1", false.into(), true.into())]));
         let starting = slice("web", json!([is("10.0.0.2", false.into(), false.into())]));
         let ready = slice("web", json!([is("10.0.0.3", Value::Null, Value::Null), {"addresses": ["10.0.0.4"]}]));
         let elsewhere = slice("api", json!([is("10.0.0.5", true.into(), true.into())]));
-        let mut named = slice("web", json!([{"addresses": ["127.0.0.1"]}]));
-        Arc::make_mut(&mut named).address_type = "FQDN".to_owned();
         for (slices, wanted) in [
-            (vec![named], vec![]),
             (vec![leaving.clone(), starting.clone(), ready, elsewhere], vec!["10.0.0.3:80", "10.0.0.4:80"]),
             (vec![leaving, starting], vec!["10.0.0.1:80"]),
         ] {

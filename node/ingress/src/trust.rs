@@ -16,7 +16,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use x509_parser::extensions::GeneralName;
 
-use crate::routes::{Identity, Trust};
+use crate::{
+    routes::{Identity, Trust},
+    wire::Wire,
+};
 
 pub struct Tls {
     connector: TlsConnector,
@@ -42,13 +45,13 @@ impl Tls {
     }
 
     /// `protocols` are what is to be spoken in it; none where nobody here knows.
-    pub async fn speak(&self, stream: TcpStream, protocols: &[&str]) -> io::Result<TlsStream<TcpStream>> {
+    pub async fn speak(&self, stream: TcpStream, protocols: &[&str]) -> io::Result<TlsStream<Wire>> {
         let protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         let name = match &self.name {
             Some(name) => name.clone(),
             None => stream.peer_addr()?.ip().into(),
         };
-        self.connector.with_alpn(protocols).connect(name, stream).await
+        self.connector.with_alpn(protocols).connect(name, Wire::new(stream)).await
     }
 }
 

@@ -1,12 +1,11 @@
 //! Connections to services, kept for the next request.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     io, mem,
     net::SocketAddr,
     os::fd::AsFd,
     sync::{Arc, Mutex},
-    thread::{self, ThreadId},
     time::Duration,
 };
 
@@ -26,7 +25,9 @@ use tokio::{
 
 use crate::{
     body::{Answer, Body},
+    lanes::LaneId,
     trust::Tls,
+    wire::Wire,
 };
 
 /// Unless an ingress says otherwise.
@@ -72,7 +73,7 @@ pub struct Peer {
 pub struct Way {
     tls: Option<Tls>,
     /// For one request at a time each; those that have none. They stay with the [lane](crate::lanes) that has made them.
-    single: Mutex<HashMap<(ThreadId, SocketAddr), Vec<Single>>>,
+    single: Mutex<BTreeMap<(LaneId, SocketAddr), Vec<Single>>>,
     /// HTTP/2, for many.
     shared: Mutex<HashMap<SocketAddr, Vec<Shared>>>,
 }
@@ -95,7 +96,7 @@ pub type Room = Arc<()>;
 /// A connection that waits for the next request once this is dropped.
 pub struct Lent {
     way: Arc<Way>,
-    to: (ThreadId, SocketAddr),
+    to: (LaneId, SocketAddr),
     sender: Option<http1::SendRequest<Body>>,
 }
 
@@ -131,7 +132,7 @@ impl Way {
             *request.uri_mut() = path(&request).into();
         }
         *request.version_mut() = Version::HTTP_11;
-        let way = (thread::current().id(), to.address);
+        let way = (LaneId::current(), to.address);
         let mut waiting = self.waiting(way);
         loop {
             let is_new = waiting.is_none();
@@ -185,7 +186,7 @@ impl Way {
     }
 
     /// A connection that has no request, the last one that had.
-    fn waiting(&self, to: (ThreadId, SocketAddr)) -> Option<http1::SendRequest<Body>> {
+    fn waiting(&self, to: (LaneId, SocketAddr)) -> Option<http1::SendRequest<Body>> {
         let mut single = lock(&self.single);
         let waiting = single.get_mut(&to)?;
         let at = waiting.iter().rposition(|connection| connection.sender.is_ready())?;
@@ -256,7 +257,7 @@ impl Way {
     pub async fn stream(&self, to: Peer, protocols: &[&str]) -> io::Result<Box<dyn Stream>> {
         let stream = connect(to).await?;
         match &self.tls {
-            None => Ok(Box::new(stream)),
+            None => Ok(Box::new(Wire::new(stream))),
             Some(tls) => Ok(Box::new(timeout(to.connect_timeout, tls.speak(stream, protocols)).await??)),
         }
     }

@@ -24,7 +24,7 @@ use hyper_util::{
     server::conn::auto::Builder,
     service::TowerToHyperService,
 };
-use k8s_openapi::{api::core::v1::Node, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::api::core::v1::Node;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -266,12 +266,9 @@ fn nodes_spread_over_servers() {
 
 #[test]
 fn only_a_list_of_servers_is_one() {
-    let slice = |text: Option<&str>| EndpointSlice {
-        metadata: ObjectMeta {
-            annotations: text.map(|text| [(SERVERS_ANNOTATION.to_owned(), text.to_owned())].into()),
-            ..ObjectMeta::default()
-        },
-        ..EndpointSlice::default()
+    let slice = |text: Option<&str>| -> EndpointSlice {
+        let annotations = text.map(|text| serde_json::json!({api::names::SERVERS_ANNOTATION: text}));
+        serde_json::from_value(serde_json::json!({"metadata": {"annotations": annotations}})).expect("a slice")
     };
     let good = "https://10.0.0.1:6443,https://[fd00::1]:7443";
     assert_eq!(named(&slice(Some(good))), Some(list(&["https://10.0.0.1:6443", "https://[fd00::1]:7443"])));

@@ -7,13 +7,14 @@ use std::{
 
 use client::{
     Client, Object, object,
+    service::Service,
     storage::{claim_of, is_bound, volume_name},
     with_causes,
 };
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
-    core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service},
+    core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret},
     node::v1::RuntimeClass,
 };
 

@@ -34,7 +34,7 @@ fn index() -> Index {
         let object = json!({"addressType": "IPv4", "ports": [{"name": "http", "port": port}],
                 "endpoints": endpoints, "metadata": {"name": name, "namespace": "default",
                     "labels": {"kubernetes.io/service-name": service}}});
-        index.set_slice(&Key::new("default", &name), Some(Arc::new(serde_json::from_value(object).unwrap())));
+        index.set_slice(None, Some(&Arc::new(serde_json::from_value(object).unwrap())));
     };
     slice_at("odd", 8081, json!([{"addresses": ["10.244.1.7"], "hostname": "h1"}]));
     slice_at("odd", 8082, json!([{"addresses": ["10.244.1.8"], "hostname": "h2"}]));
@@ -170,9 +170,17 @@ fn the_index_forgets() {
     let mut index = index();
     let ip: IpAddr = "10.244.1.2".parse().unwrap();
     assert_eq!(index.by_endpoint_ip(ip).count(), 1);
-    assert_eq!(index.set_slice(&Key::new("default", "own-x"), None), [Key::new("default", "own")]);
-    assert_eq!(index.by_endpoint_ip(ip).count(), 0);
-    assert_eq!(index.set_slice(&Key::new("default", "own-x"), None), []);
+    let own = Key::new("default", "own");
+    let service = index.service(&own).cloned();
+    index.set_service(&own, None);
+    assert_eq!(index.by_endpoint_ip(ip).count(), 0, "without a service, endpoints have no names");
+    index.set_service(&own, service);
+    assert_eq!(index.by_endpoint_ip(ip).count(), 1);
+    let slice = index.slices(&own)[0].clone();
+    for _ in 0..2 {
+        assert_eq!(index.set_slice(Some(&slice), None), std::slice::from_ref(&own));
+        assert_eq!(index.by_endpoint_ip(ip).count(), 0);
+    }
     index.set_service(&Key::new("default", "web"), None);
     assert_eq!(index.by_cluster_ip("10.96.1.1".parse().unwrap()), None);
     assert!(index.slices(&Key::new("default", "own")).is_empty());

@@ -1,0 +1,255 @@
+//! A service as nodes see it: what they route by and answer with, read once, and nothing else.
+//!
+//! Every node has all services. A whole one decodes to some 2 KB, and more with its labels; this one takes 400 bytes.
+
+use std::{collections::BTreeSet, fmt, net::IpAddr};
+
+use api::cidr::Cidr;
+use k8s_openapi::api::core::v1::{self as whole, ServicePort, ServiceSpec};
+use serde::Deserialize;
+
+use crate::{
+    gateway,
+    kind::{About, Cached},
+    load_balancer, object,
+    readable::Head,
+};
+
+const OTHER_PROXY_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+/// How manifests from before there was the field name their callers.
+const SOURCES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+/// Kubernetes' default of `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
+const AFFINITY_SECONDS: u32 = 10_800;
+
+/// Lists of addresses have both families, and each address once. What is no address or no port is left out.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(from = "whole::Service")]
+pub struct Service {
+    pub head: Head,
+    pub sort: Sort,
+    /// That of its first family first.
+    pub cluster_ips: Box<[IpAddr]>,
+    pub ports: Box<[Port]>,
+    pub external_ips: Box<[IpAddr]>,
+    /// Those of its load balancer, unless that wants to see the traffic itself (`ipMode: Proxy`).
+    pub balancer_ips: Box<[IpAddr]>,
+    /// Those of its load balancer that are from the pool.
+    pub pooled: Box<[IpAddr]>,
+    /// Who may call its load balancer; none means all.
+    pub sources: Box<[Cidr]>,
+    pub internal_traffic: Traffic,
+    pub external_traffic: Traffic,
+    /// Where load balancers ask whether a node has endpoints.
+    pub health_port: Option<u16>,
+    /// For how long after its last new connection a client comes back to the same endpoint.
+    pub affinity_seconds: Option<u32>,
+    /// Whether it has a `trafficDistribution`.
+    pub prefers_near: bool,
+    /// Whether its label leaves it to another proxy.
+    pub has_other_proxy: bool,
+    /// The uid of the gateway whose service it is.
+    pub gateway: Option<Box<str>>,
+}
+
+/// Its `type`, and whether it has an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sort {
+    ClusterIp,
+    Headless,
+    NodePort,
+    LoadBalancer,
+    ExternalName(Box<str>),
+}
+
+/// To which endpoints a node leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Traffic {
+    Cluster,
+    /// Its own alone.
+    Local,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Port {
+    /// Empty where it has none.
+    pub name: Box<str>,
+    pub protocol: Protocol,
+    pub number: u16,
+    pub node_port: Option<u16>,
+    /// Whether its `appProtocol` is HTTP/2 in the clear.
+    pub is_h2c: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Protocol {
+    Tcp,
+    Udp,
+    Sctp,
+}
+
+impl Protocol {
+    /// Kubernetes' name for it; an absent one means TCP.
+    pub fn parse(name: Option<&str>) -> Option<Protocol> {
+        match name {
+            None | Some("TCP") => Some(Protocol::Tcp),
+            Some("UDP") => Some(Protocol::Udp),
+            Some("SCTP") => Some(Protocol::Sctp),
+            Some(_) => None,
+        }
+    }
+
+    /// By its number in a packet's head.
+    pub fn numbered(number: u8) -> Option<Protocol> {
+        match number {
+            6 => Some(Protocol::Tcp),
+            17 => Some(Protocol::Udp),
+            132 => Some(Protocol::Sctp),
+            _ => None,
+        }
+    }
+
+    /// The kernel's name for it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+            Protocol::Sctp => "sctp",
+        }
+    }
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl From<whole::Service> for Service {
+    fn from(whole: whole::Service) -> Service {
+        let nothing = ServiceSpec::default();
+        let spec = whole.spec.as_ref().unwrap_or(&nothing);
+        let (sort, external_traffic) = (Sort::of(spec), Traffic::of(spec.external_traffic_policy.as_deref()));
+        let is_asked = sort == Sort::LoadBalancer && external_traffic == Traffic::Local;
+        let first = spec.cluster_ip.iter().filter(|ip| !spec.cluster_ips.iter().flatten().any(|other| other == *ip));
+        let ingress = whole.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let ingress = ingress.into_iter().flatten().filter(|it| it.ip_mode.as_deref() != Some("Proxy"));
+        Service {
+            head: Head::of(&whole),
+            sort,
+            cluster_ips: first.chain(spec.cluster_ips.iter().flatten()).filter_map(|ip| ip.parse().ok()).collect(),
+            ports: spec.ports.iter().flatten().filter_map(Port::of).collect(),
+            external_ips: addresses(spec.external_ips.iter().flatten()),
+            balancer_ips: addresses(ingress.filter_map(|it| it.ip.as_ref())),
+            pooled: load_balancer::pooled(&whole).into_iter().collect(),
+            sources: sources(&whole, spec),
+            internal_traffic: Traffic::of(spec.internal_traffic_policy.as_deref()),
+            external_traffic,
+            health_port: spec.health_check_node_port.filter(|_| is_asked).and_then(port_number),
+            affinity_seconds: affinity(spec),
+            prefers_near: spec.traffic_distribution.is_some(),
+            has_other_proxy: object::label(&whole, OTHER_PROXY_LABEL).is_some(),
+            gateway: gateway::of(&whole).map(Box::from),
+        }
+    }
+}
+
+impl Cached for Service {
+    type Whole = whole::Service;
+
+    fn keep(whole: whole::Service) -> Service {
+        whole.into()
+    }
+
+    fn about(&self) -> About<'_> {
+        self.head.about()
+    }
+}
+
+impl Sort {
+    fn of(spec: &ServiceSpec) -> Sort {
+        match spec.type_.as_deref() {
+            Some("ExternalName") => Sort::ExternalName(spec.external_name.as_deref().unwrap_or_default().into()),
+            _ if spec.cluster_ip.as_deref() == Some("None") => Sort::Headless,
+            Some("NodePort") => Sort::NodePort,
+            Some("LoadBalancer") => Sort::LoadBalancer,
+            _ => Sort::ClusterIp,
+        }
+    }
+}
+
+impl Traffic {
+    fn of(policy: Option<&str>) -> Traffic {
+        if policy == Some("Local") { Traffic::Local } else { Traffic::Cluster }
+    }
+}
+
+impl Port {
+    fn of(port: &ServicePort) -> Option<Port> {
+        Some(Port {
+            name: port.name.as_deref().unwrap_or_default().into(),
+            protocol: Protocol::parse(port.protocol.as_deref())?,
+            number: port_number(port.port)?,
+            node_port: port.node_port.and_then(port_number),
+            is_h2c: port.app_protocol.as_deref() == Some("kubernetes.io/h2c"),
+        })
+    }
+}
+
+pub(crate) fn port_number(port: i32) -> Option<u16> {
+    u16::try_from(port).ok().filter(|port| *port > 0)
+}
+
+fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> Box<[IpAddr]> {
+    texts.filter_map(|text| text.parse().ok()).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn sources(service: &whole::Service, spec: &ServiceSpec) -> Box<[Cidr]> {
+    let given = spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
+    let annotated = object::annotation(service, SOURCES_ANNOTATION).filter(|_| given.is_empty());
+    let ranges = given.iter().map(String::as_str).chain(annotated.into_iter().flat_map(|list| list.split(',')));
+    ranges.filter_map(|range| range.trim().parse().ok()).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn affinity(spec: &ServiceSpec) -> Option<u32> {
+    let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
+    let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or(AFFINITY_SECONDS);
+    (spec.session_affinity.as_deref() == Some("ClientIP")).then_some(seconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn service(spec: &Value) -> Service {
+        from_value(json!({"spec": spec})).expect("a service")
+    }
+
+    #[test]
+    fn sorts_and_their_addresses() {
+        let rows: [(Value, Sort, &[&str]); 5] = [
+            (json!({}), Sort::ClusterIp, &[]),
+            (json!({"clusterIP": "None", "clusterIPs": ["None"]}), Sort::Headless, &[]),
+            (json!({"type": "NodePort", "clusterIP": "10.0.0.1"}), Sort::NodePort, &["10.0.0.1"]),
+            (
+                json!({"clusterIP": "fd00::1", "clusterIPs": ["fd00::1", "10.0.0.1"]}),
+                Sort::ClusterIp,
+                &["fd00::1", "10.0.0.1"],
+            ),
+            (json!({"type": "ExternalName", "externalName": "a.b"}), Sort::ExternalName("a.b".into()), &[]),
+        ];
+        for (spec, sort, ips) in rows {
+            let service = service(&spec);
+            assert_eq!(service.sort, sort, "{spec}");
+            assert_eq!(service.cluster_ips.iter().map(IpAddr::to_string).collect::<Vec<_>>(), ips, "{spec}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_port_is_left_out() {
+        let ports = json!([{"port": 0}, {"port": 70_000}, {"port": 1, "protocol": "IP"}, {"port": 80, "nodePort": 0}]);
+        let only = Port { name: "".into(), protocol: Protocol::Tcp, number: 80, node_port: None, is_h2c: false };
+        assert_eq!(*service(&json!({"ports": ports})).ports, [only]);
+    }
+}
