@@ -163,3 +163,35 @@ fn answer(plan: Plan, result: OpResult, revision: Revision) -> ResponseOp {
     };
     ResponseOp { response: Some(response) }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::{
+        super::messages::kv::{DeleteRangeRequest, PutRequest},
+        *,
+    };
+
+    /// The operation in the branch that is not taken of a transaction within a transaction.
+    fn is_let_through(request: Request) -> bool {
+        let only = |request| vec![RequestOp { request: Some(request) }];
+        let inner = TxnRequest { failure: only(request), ..TxnRequest::default() };
+        check(&TxnRequest { success: only(Request::Txn(inner)), ..TxnRequest::default() }, MAX_OPS).is_ok()
+    }
+
+    #[test]
+    fn no_transaction_reaches_the_groups_own_keys_however_deep() {
+        let words = ["\0", "/", "/minik8s", "/minik8s.", "/minik8s/", "/minik8s/\0", "/minik8s/z", "/minik8s0", "z"];
+        let is_own = |key: &str| key.starts_with("/minik8s/");
+        for key in words {
+            let put = PutRequest { key: Bytes::from(key), ..PutRequest::default() };
+            assert_eq!(is_let_through(Request::Put(put)), !is_own(key), "{key:?}");
+            for end in words.into_iter().filter(|end| *end > key || *end == "\0") {
+                let reaches = words.iter().any(|word| is_own(word) && key <= *word && (*word < end || end == "\0"));
+                let delete = DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
+                assert_eq!(is_let_through(Request::DeleteRange(delete)), !reaches, "{key:?} to {end:?}");
+            }
+        }
+    }
+}
