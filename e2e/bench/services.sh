@@ -5,6 +5,7 @@
 # At the last size also: how long one change takes to the kernel, and all of them, for an agent that starts without rules.
 # The bars: the same latency and throughput at all sizes, 60 MB, 20 ms for a change. Needs iperf3 and python3, too.
 # With KUBE-PROXY, that takes the agent's place in the end, in its nftables mode, with the same objects; it enforces no policies.
+# No calls are timed through it: by the time that it has all, the node counts as gone, and its pods with it.
 # usage: services.sh MINIK8S [KUBE-PROXY]
 set -euo pipefail
 bin=$(readlink -f "${1:?usage: services.sh MINIK8S [KUBE-PROXY]}"); proxy=${2:-}; sizes=${SIZES:-10 1000 10000}
@@ -87,5 +88,4 @@ $enter "$proxy" --kubeconfig "$dir/data/kubeconfig.yaml" --proxy-mode nftables -
   --masquerade-all --conntrack-max-per-core 0 --oom-score-adj 0 >"$dir/proxy.log" 2>&1 & agent=$!
 patience=600 soon is_led
 echo "from kube-proxy's start until the kernel has all: $(since_ms "$begun") ms; CPU of it and nft: $(cpu_with_children); $(memory)"
-measure open
 SETTLE=15 changes=10 patience=600 flips "$enter" 720 "$server" "$agent"

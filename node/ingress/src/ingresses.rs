@@ -82,8 +82,14 @@ struct Host<'i> {
 
 impl Host<'_> {
     fn add(self, table: &mut Table, given: &IngressRule) {
-        let paths: Vec<(When, Arc<Rule>)> =
-            given.http.iter().flat_map(|http| &http.paths).filter_map(|path| self.route(path)).collect();
+        // Paths that follow each other to one backend share its rule, unless cookies or rewrites tell them apart.
+        let are_alike = self.wishes.cookie.is_none() && !self.wishes.has_patterns();
+        let all = given.http.as_ref().map_or(&[][..], |http| &http.paths);
+        let mut paths: Vec<(When, Arc<Rule>)> = Vec::new();
+        for alike in all.chunk_by(|one, next| are_alike && one.backend == next.backend) {
+            let Some(rule) = self.to(alike[0].path.as_deref().unwrap_or_default(), &alike[0].backend) else { continue };
+            paths.extend(alike.iter().filter_map(|path| self.route(path, Arc::clone(&rule))));
+        }
         let is_passed = self.wishes.ssl_passthrough && !self.wishes.is_refused() && !self.name.is_empty();
         if let Some((_, first)) = paths.first().filter(|_| is_passed) {
             secure(table).pass(self.name, Arc::clone(first));
@@ -95,9 +101,8 @@ impl Host<'_> {
         }
     }
 
-    fn route(self, given: &HTTPIngressPath) -> Option<(When, Arc<Rule>)> {
+    fn route(self, given: &HTTPIngressPath, mut rule: Arc<Rule>) -> Option<(When, Arc<Rule>)> {
         let text = given.path.as_deref().unwrap_or_default();
-        let mut rule = self.to(text, &given.backend)?;
         let path = match self.wishes.pattern(given).map(|pattern| pattern::read(&pattern)) {
             None if given.path_type == "Exact" => Path::Exact(text.to_owned()),
             None => Path::Prefix(text.to_owned()),
