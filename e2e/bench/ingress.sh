@@ -1,12 +1,13 @@
 #!/bin/bash
 # The agent's ingress beside nginx, both in front of the same two pods, with ROUTES routes (default 1000): as hosts with one
 # path each and as paths of one host, plain and by TLS. wrk asks for all routes in turn over CONNECTIONS connections (default 64)
-# for DURATION seconds (default 10), RUNS times (default 3) in turns. Neither proxy logs requests. Needs wrk and openssl, too.
+# for DURATION seconds (default 2), RUNS times (default 21) in turns: a machine drifts by more than the two differ.
+# Neither proxy logs requests. Needs wrk and openssl, too.
 # On few cores wrk and the pods take their share, so the figure to compare is the CPU time of the proxy for a request.
 # usage: ingress.sh MINIK8S
 set -euo pipefail
 bin=$(readlink -f "${1:?usage: ingress.sh MINIK8S}")
-routes=${ROUTES:-1000}; connections=${CONNECTIONS:-64}; duration=${DURATION:-10}; runs=${RUNS:-3}
+routes=${ROUTES:-1000}; connections=${CONNECTIONS:-64}; duration=${DURATION:-2}; runs=${RUNS:-21}
 . "$(dirname "$0")/lib.sh"
 at=10.78.0.1
 declare -A ports=([ours-http]=80 [ours-https]=443 [nginx-http]=8080 [nginx-https]=8443)

@@ -5,7 +5,6 @@
 # At the last size also: how long one change takes to the kernel, and all of them, for an agent that starts without rules.
 # The bars: the same latency and throughput at all sizes, 60 MB, 20 ms for a change. Needs iperf3 and python3, too.
 # With KUBE-PROXY, that takes the agent's place in the end, in its nftables mode, with the same objects; it enforces no policies.
-# No calls are timed through it: by the time that it has all, the node counts as gone, and its pods with it.
 # usage: services.sh MINIK8S [KUBE-PROXY]
 set -euo pipefail
 bin=$(readlink -f "${1:?usage: services.sh MINIK8S [KUBE-PROXY]}"); proxy=${2:-}; sizes=${SIZES:-10 1000 10000}
@@ -47,7 +46,7 @@ last_up() {
   done
   k create -f - >/dev/null <<Y
 ---
-{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: last-$port}, spec: {podSelector: {matchLabels: {run: guarded}},
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: the-last-$port}, spec: {podSelector: {matchLabels: {run: guarded}},
  ingress: [{from: [{podSelector: {matchLabels: {run: caller}}}], ports: [{port: $port, endPort: $((port + 1))}]}]}}
 Y
 }
@@ -57,7 +56,7 @@ measure() { # POD
   echo "  $1: $($caller python3 "$(dirname "$0")/calls.py" "$(<"$dir/$1")" $port 1000 1 | cut -d' ' -f1,2,6)" \
     "$($caller iperf3 --client "$(<"$dir/$1")" --port $((port + 1)) --time 2 --format g | awk '/receiver/{print $7, $8}')"
 }
-memory() { awk '/^VmRSS/{now=$2} /^VmHWM/{most=$2} END{printf "resident=%.0fMB, at most %.0fMB", now/1024, most/1024}' "/proc/$agent/status"; }
+memory() { awk '/^VmRSS/{now=$2} /^VmHWM/{most=$2} END{printf "resident=%.1fMB, at most %.1fMB", now/1024, most/1024}' "/proc/$agent/status"; }
 cpu_with_children() { awk '{printf "%d ms", ($14+$15+$16+$17) * 10}' "/proc/$agent/stat"; }
 
 servers=()
@@ -67,7 +66,7 @@ k create namespace load >/dev/null; k config set-context --current --namespace l
 caller=$(pod_up caller); declare -A pods=([open]=$(pod_up open) [guarded]=$(pod_up guarded))
 mkdir "$dir/www"; echo hello >"$dir/www/index.html"
 
-have=0; port=8000
+have=0; port=30000 # beyond those of all other policies
 for n in $sizes; do
   begun=$(date +%s%N); port=$((port + 2))
   create $have "$n"; last_up; soon is_programmed
@@ -83,9 +82,13 @@ load_average
 [ -n "$proxy" ] || exit 0
 
 kill "$agent"; wait "$agent" || true; in_ns nft flush ruleset
+# Else the node would count as gone, and its pods with it, before kube-proxy has all.
+while k patch lease $node -n kube-node-lease -p "{\"spec\": {\"renewTime\": \"$(date -u +%FT%T.%6NZ)\"}}" >/dev/null; do sleep 10; done &
+servers+=($!)
 begun=$(date +%s%N)
 $enter "$proxy" --kubeconfig "$dir/data/kubeconfig.yaml" --proxy-mode nftables --hostname-override $node --cluster-cidr 10.128.0.0/12 \
   --masquerade-all --conntrack-max-per-core 0 --oom-score-adj 0 >"$dir/proxy.log" 2>&1 & agent=$!
 patience=600 soon is_led
 echo "from kube-proxy's start until the kernel has all: $(since_ms "$begun") ms; CPU of it and nft: $(cpu_with_children); $(memory)"
+measure open
 SETTLE=15 changes=10 patience=600 flips "$enter" 720 "$server" "$agent"

@@ -106,14 +106,11 @@ impl Cluster {
         let registry = Registry::start(r, dir.path())?;
         let mut hosts = Vec::new();
         for (i, spec) in workers.iter().enumerate() {
-            let mut words = spec.split(' ');
-            let name = words.next().unwrap_or_default().to_owned();
-            let host = network.host(test, &name, &format!("10.77.0.{}", 11 + i))?;
-            let (flags, labels) = words.map(str::to_owned).partition(|word| word.starts_with("--"));
-            hosts.push(Worker { node: name.clone(), name, host, labels, flags, agent: None });
+            let name = spec.split(' ').next().unwrap_or_default();
+            hosts.push(network.host(test, name, &format!("10.77.0.{}", 11 + i))?);
         }
         if families != Families::V4 {
-            hosts.iter().map(|worker| &worker.host).chain([&m, &x]).try_for_each(Host::speak_v6)?;
+            hosts.iter().chain([&m, &x]).try_for_each(Host::speak_v6)?;
         }
         let test = test.to_owned();
         let mut cluster = Cluster {
@@ -121,7 +118,7 @@ impl Cluster {
             m,
             x,
             registry,
-            workers: hosts,
+            workers: Vec::new(),
             server_flags: Vec::new(),
             families,
             server: None,
@@ -135,11 +132,18 @@ impl Cluster {
             format!("mirrors:\n  docker.io:\n    endpoint: [\"{}\"]\n", cluster.registry.url()),
         )?;
         cluster.start_server()?;
-        for i in 0..cluster.workers.len() {
-            cluster.start_agent(i)?;
-        }
+        workers.iter().zip(hosts).try_for_each(|(spec, host)| cluster.join(spec, host))?;
         cluster.wait_nodes_ready()?;
         Ok(cluster)
+    }
+
+    /// Starts the agent of one more worker, which is written as for [`start`](Cluster::start).
+    pub fn join(&mut self, worker: &str, host: Host) -> Result<()> {
+        let mut words = worker.split(' ').map(str::to_owned);
+        let name = words.next().unwrap_or_default();
+        let (flags, labels) = words.partition(|word| word.starts_with("--"));
+        self.workers.push(Worker { node: name.clone(), name, host, labels, flags, agent: None });
+        self.start_agent(self.workers.len() - 1)
     }
 
     fn push_images(&self) -> Result<()> {
@@ -254,11 +258,20 @@ impl Cluster {
 
     /// `kubectl apply -f -` with a manifest.
     pub fn apply(&self, manifest: &str) -> Result<String> {
+        self.feed(&["apply"], manifest)
+    }
+
+    pub fn create(&self, objects: &[Value]) -> Result<String> {
+        self.feed(&["create"], &objects.iter().map(Value::to_string).collect::<String>())
+    }
+
+    /// kubectl with these arguments, and a manifest as its file.
+    pub fn feed(&self, args: &[&str], manifest: &str) -> Result<String> {
         let mut command = self.kubectl_command();
-        command.args(["apply", "-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.args(args).args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("run kubectl")?;
         child.stdin.take().context("kubectl's input")?.write_all(manifest.as_bytes())?;
-        text(child.wait_with_output()?, "kubectl apply")
+        text(child.wait_with_output()?, &format!("kubectl {}", args.join(" ")))
     }
 
     /// The items of `kubectl get WHAT`; `what` may carry flags.

@@ -14,20 +14,32 @@ pub struct Network {
 }
 
 impl Network {
-    /// Makes a bridge in a namespace called after the test.
+    /// Makes the bridges of two links in a namespace called after the test.
     pub fn new(name: &str) -> Result<Network> {
         let network = Network { name: format!("m8s-{name}-sw"), hosts: Vec::new() };
         let _ = delete(&network.name);
-        sh(&format!(
-            "ip netns add {0} && ip -n {0} link set lo up && ip -n {0} link add br0 type bridge && ip -n {0} link set br0 up",
-            network.name
-        ))?;
+        sh(&format!("ip netns add {}", network.name))?;
+        // A bridge without an address of its own has that of a port, and another one when that goes.
+        let bridges = "for n in 77 78; do ip link add br$n address 02:00:00:00:00:$n up type bridge || exit; done";
+        network.router().sh(&format!("ip link set lo up && {bridges}"))?;
         Ok(network)
     }
 
-    /// Adds a host at 10.77.`subnet`.`number`, one link away from every other in that subnet.
+    /// The namespace of the bridges.
+    pub fn router(&self) -> Host {
+        Host { netns: self.name.clone(), address: "10.77.0.254".to_owned() }
+    }
+
+    /// Has that pass packets from one link to the other, in both families.
+    pub fn route(&self) -> Result<()> {
+        let line = "set -e; sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
+            for n in 77 78; do ip addr add 10.$n.0.254/24 dev br$n; ip addr add fd$n::fe/64 dev br$n nodad; done";
+        self.router().sh(line).map(drop)
+    }
+
+    /// Adds a host at an address of 10.77.0.0/24 or 10.78.0.0/24, on the link that has it.
     pub fn host(&mut self, test: &str, name: &str, address: &str) -> Result<Host> {
-        let host = Host { netns: format!("m8s-{test}-{name}"), address: address.to_owned() };
+        let mut host = Host { netns: format!("m8s-{test}-{name}"), address: address.to_owned() };
         let _ = delete(&host.netns);
         self.hosts.push(host.netns.clone());
         let port = format!("p-{name}");
@@ -35,13 +47,23 @@ impl Network {
             "set -e; n={ns}; s={switch}
              ip netns add $n; ip -n $n link set lo up
              ip -n $s link add {port} type veth peer name eth0 netns $n
-             ip -n $s link set {port} master br0 up
-             ip -n $n addr add {address}/24 dev eth0; ip -n $n link set eth0 up
-             ip -n $n route add default via 10.77.0.254",
+             ip -n $n link set eth0 up",
             ns = host.netns,
             switch = self.name,
         ))?;
-        Ok(host)
+        self.move_host(name, &mut host, address).map(|()| host)
+    }
+
+    /// Gives a host this address in place of all that it has, on the link of that.
+    pub fn move_host(&self, name: &str, host: &mut Host, address: &str) -> Result<()> {
+        address.clone_into(&mut host.address);
+        sh(&format!(
+            "set -e; ip -n {switch} link set p-{name} master br{link} up; ip -n {ns} addr flush dev eth0 scope global
+             ip -n {ns} addr add {address}/24 dev eth0; ip -n {ns} route add default via 10.{link}.0.254",
+            ns = host.netns,
+            switch = self.name,
+            link = host.link(),
+        ))
     }
 
     /// Pulls a host's plug, or puts it in again.
@@ -88,12 +110,18 @@ impl Host {
     /// Its address of IPv6, once it has been told to [`speak_v6`](Host::speak_v6).
     pub fn address_v6(&self) -> String {
         let number = self.address.rsplit('.').next().unwrap_or_default();
-        format!("fd77::{number}")
+        format!("fd{}::{number}", self.link())
+    }
+
+    /// 77 or 78.
+    fn link(&self) -> &str {
+        self.address.split('.').nth(1).unwrap_or_default()
     }
 
     pub fn speak_v6(&self) -> Result<()> {
-        let address = self.address_v6();
-        self.sh(&format!("ip addr add {address}/64 dev eth0 nodad && ip -6 route add default via fd77::fe")).map(drop)
+        let (address, link) = (self.address_v6(), self.link());
+        self.sh(&format!("ip addr add {address}/64 dev eth0 nodad && ip -6 route replace default via fd{link}::fe"))
+            .map(drop)
     }
 
     /// What `curl` gets, within two seconds.

@@ -44,6 +44,10 @@ impl Registry {
         Ok(registry)
     }
 
+    pub fn host(&self) -> &Host {
+        &self.host
+    }
+
     /// Its address as a mirror.
     pub fn url(&self) -> String {
         format!("http://{}:5000", self.host.address)

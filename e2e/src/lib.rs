@@ -5,6 +5,7 @@
 //! - [`cluster`]: a server, agents, kubectl, and their end
 //! - [`wait`]: the only way to wait: a condition with a deadline
 //! - [`fuzz`]: hostile input for unit tests of other crates
+//! - [`policies`]: random network policies, and what the documentation says of them
 //!
 //! Invariant: the machine's root namespace gets no address, link or nft table; everything has the test's own name and
 //! directory, and goes when the test ends, however it ends.
@@ -12,6 +13,7 @@
 pub mod fuzz;
 pub mod host;
 pub mod images;
+pub mod policies;
 pub mod wait;
 
 pub mod cluster;

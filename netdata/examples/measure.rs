@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     ruleset.apply((0..services).map(|n| (key(n), Some(rules(n, 0, ENDPOINTS)))));
     println!("{services} services of {ENDPOINTS} endpoints, compiled: {:?}", started.elapsed());
     let started = Instant::now();
-    nft::apply_text(&skeleton::replace(&skeleton, Former::Replaced, &ruleset)).await?;
+    nft::apply_text(&skeleton::replace(&skeleton, Former::Replaced, &ruleset).collect::<String>()).await?;
     println!("the whole table put in place: {:?}", started.elapsed());
 
     let commits = watch_commits()?;

@@ -180,7 +180,7 @@ fn choose((local, zone): (&Local, Option<&str>), port: &Port, slices: &[&Endpoin
             Stage::Leaving => &mut leaving,
             Stage::Not => continue,
         };
-        let here = endpoint.node.as_deref() == Some(&*local.node_name);
+        let here = endpoint.node() == Some(&*local.node_name);
         let [nodes, zones] = endpoint.meant_for();
         let meant = [Meant::of(nodes, Some(&local.node_name)), Meant::of(zones, zone)];
         wanted.insert(Place { at, here, meant });

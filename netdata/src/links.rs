@@ -175,14 +175,23 @@ impl Links {
 
     /// The room of a packet on the link that has this address, if there is one.
     pub async fn mtu_of(&self, ip: IpAddr) -> Result<Option<u32>> {
+        // The loopback's 64 KiB are no link's.
+        let mtu = |link: LinkMessage| mtu_in(&link).filter(|_| link.header.index != LOOPBACK).unwrap_or(DEFAULT_MTU);
+        Ok(self.with_address(ip).await?.map(mtu))
+    }
+
+    /// Whether a bridge has this address.
+    pub async fn is_bridged(&self, ip: IpAddr) -> Result<bool> {
+        let is_bridge = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::LinkInfo(all) if all.contains(&LinkInfo::Kind(InfoKind::Bridge)));
+        Ok(self.with_address(ip).await?.is_some_and(|link| link.attributes.iter().any(is_bridge)))
+    }
+
+    async fn with_address(&self, ip: IpAddr) -> Result<Option<LinkMessage>> {
         let Some(address) = self.addresses().await?.into_iter().find(|address| address.ip == ip) else {
             return Ok(None);
         };
         let mut links = self.handle.link().get().match_index(address.index).execute();
-        let link = links.try_next().await.map_err(Error::netlink("find interface of", ip.to_string()))?;
-        // The loopback's 64 KiB are no link's.
-        let mtu = link.as_ref().and_then(mtu_in).filter(|_| address.index != LOOPBACK);
-        Ok(Some(mtu.unwrap_or(DEFAULT_MTU)))
+        links.try_next().await.map_err(Error::netlink("find interface of", ip.to_string()))
     }
 
     /// The ports of a bridge that have another room than this for a packet.

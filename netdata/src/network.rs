@@ -34,8 +34,8 @@ use crate::{
     nft,
     records::Records,
     removal,
-    routes::{self, Peer, Routes},
-    shaping,
+    routes::{self, Peer, Routes, Way},
+    shaping, sysctl,
     trouble::{Part, Troubles},
     wireguard::{
         self, Interface,
@@ -238,7 +238,12 @@ impl Nodes {
             fabric::ensure_service_route(&self.links, fabric.realm().service_cidr, bridge, gateway).await?;
             fabric.adopt(&self.links, wanted).await?;
         }
-        fabric.sync(&self.links, wanted, gateway).await
+        fabric.sync(&self.links, wanted, gateway).await?;
+        let has_neighbours = wanted.to.values().any(|(_, way)| *way == Way::Direct);
+        if has_neighbours && self.links.is_bridged(fabric.realm().node_ip).await? {
+            sysctl::doubt_bridge_netfilter(fabric.realm().family());
+        }
+        Ok(())
     }
 
     async fn establish(&self, pods: Dual<Cidr>) -> Result<()> {

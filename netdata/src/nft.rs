@@ -3,11 +3,19 @@
 //! The process ends about 10 ms after its transaction is in force: closing the socket waits for the kernel to free
 //! what was deleted. So callers gather what changes meanwhile, and never wait for a batch to be worth sending.
 
-use std::{env, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio, time::Duration};
-
-use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
+use std::{
+    env,
+    fs::File,
+    io::{Seek, Write},
+    os::unix::fs::PermissionsExt,
+    path::PathBuf,
+    process::Stdio,
+    time::Duration,
+};
 
 use nftables::schema::Nftables;
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use tokio::{process::Command, time::timeout};
 
 use crate::{
     batch::{Batch, Table},
@@ -38,12 +46,38 @@ pub async fn apply(changes: &[(Table<'_>, Batch)]) -> Result<()> {
 /// Carries a transaction out, all of it or nothing.
 pub async fn apply_typed(transaction: &Nftables<'_>) -> Result<()> {
     let bytes = serde_json::to_vec(transaction).map_err(|e| Error::NftEncode { source: e.into() })?;
-    run(&["-j", "-f", "-"], &bytes).await.map(drop)
+    run(&["-j", "-f", "-"], Script::of(&bytes)?.input()?).await.map(drop)
 }
 
 /// Carries a script out, all of it or nothing.
 pub async fn apply_text(script: &str) -> Result<()> {
-    run(&["-f", "-"], script.as_bytes()).await.map(drop)
+    Script::of(script.as_bytes())?.apply().await
+}
+
+/// What nft is given, in a file without a name. From a pipe it would carry out as much as had come when this process died.
+pub struct Script(File);
+
+impl Script {
+    pub fn of(begin: &[u8]) -> Result<Script> {
+        let file = memfd_create("nft", MFdFlags::MFD_CLOEXEC).map_err(|errno| Error::nft_start(errno.into()))?;
+        let mut script = Script(file.into());
+        script.add(begin)?;
+        Ok(script)
+    }
+
+    pub fn add(&mut self, more: &[u8]) -> Result<()> {
+        self.0.write_all(more).map_err(Error::nft_start)
+    }
+
+    /// Carries it out, all of it or nothing.
+    pub async fn apply(self) -> Result<()> {
+        run(&["-f", "-"], self.input()?).await.map(drop)
+    }
+
+    fn input(mut self) -> Result<Stdio> {
+        self.0.rewind().map_err(Error::nft_start)?;
+        Ok(self.0.into())
+    }
 }
 
 /// The tables that are there, as `ip minik8s-1f2e3d4c`. It costs one small process, and reads no rules.
@@ -60,7 +94,7 @@ pub fn tables_in(list: &str) -> Vec<String> {
 
 /// All tables with their chains, and of each chain what the kernel knows of it, without its rules.
 pub async fn chains() -> Result<String> {
-    let chains = run(&["list", "chains"], b"").await?;
+    let chains = run(&["list", "chains"], Stdio::null()).await?;
     Ok(String::from_utf8_lossy(&chains).into_owned())
 }
 
@@ -68,13 +102,13 @@ pub async fn chains() -> Result<String> {
 pub async fn sets(table: Table<'_>) -> Result<String> {
     let name = table.to_string();
     let words: Vec<&str> = ["list", "sets", "table"].into_iter().chain(name.split(' ')).collect();
-    Ok(String::from_utf8_lossy(&run(&words, b"").await?).into_owned())
+    Ok(String::from_utf8_lossy(&run(&words, Stdio::null()).await?).into_owned())
 }
 
 /// The rules of a chain, which is named as `ip filter FORWARD`, with their numbers.
 pub async fn list_chain(chain: &str) -> Result<String> {
     let words: Vec<&str> = ["-a", "list", "chain"].into_iter().chain(chain.split(' ')).collect();
-    Ok(String::from_utf8_lossy(&run(&words, b"").await?).into_owned())
+    Ok(String::from_utf8_lossy(&run(&words, Stdio::null()).await?).into_owned())
 }
 
 /// Where the program is.
@@ -95,27 +129,11 @@ pub(crate) fn find(mut dirs: impl Iterator<Item = PathBuf>, program: &str) -> Op
     })
 }
 
-async fn run(arguments: &[&str], input: &[u8]) -> Result<Vec<u8>> {
-    let run = async {
-        let mut nft = Command::new(program().unwrap_or_else(|| "nft".into()))
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(Error::nft_start)?;
-        let stdin = nft.stdin.take();
-        let write = async move {
-            if let Some(mut stdin) = stdin {
-                // If nft stops reading, its exit code and error text say why.
-                let _ = stdin.write_all(input).await;
-            }
-        };
-        let (output, ()) = tokio::join!(nft.wait_with_output(), write);
-        output.map_err(Error::nft_start)
-    };
-    let output = timeout(TIME_LIMIT, run).await.map_err(|_| Error::NftTimeout { seconds: TIME_LIMIT.as_secs() })??;
+async fn run(arguments: &[&str], input: Stdio) -> Result<Vec<u8>> {
+    let mut nft = Command::new(program().unwrap_or_else(|| "nft".into()));
+    let run = nft.args(arguments).stdin(input).kill_on_drop(true).output();
+    let output = timeout(TIME_LIMIT, run).await.map_err(|_| Error::NftTimeout { seconds: TIME_LIMIT.as_secs() })?;
+    let output = output.map_err(Error::nft_start)?;
     if output.status.success() {
         return Ok(output.stdout);
     }

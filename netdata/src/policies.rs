@@ -214,14 +214,14 @@ impl Policies {
     }
 
     async fn follow(&self) {
+        let synced = async { tokio::join!(self.policies.synced(), self.slices.synced(), self.pods.synced()) };
+        self.pulse.while_waiting(synced).await;
         let mut changes = Changes {
             policies: self.policies.subscribe(),
             slices: self.slices.subscribe(),
             pods: self.pods.subscribe(),
             come: self.gate.come.subscribe(),
         };
-        let synced = async { tokio::join!(self.policies.synced(), self.slices.synced(), self.pods.synced()) };
-        self.pulse.while_waiting(synced).await;
         // What happens meanwhile does not put the look for the table off.
         let mut look = interval(LOOK);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,9 +1,11 @@
 //! What network policies let through to and from this node's pods, as a table of its own. Pure.
 //!
 //! A policy holds where the pod is that it selects: at the receiver's node for what comes in, at the sender's for what goes out.
-//! Pods for which the same is allowed share a chain, so a packet passes the rules of its own two pods, however many policies
-//! there are. What a connection has been let through for, its later packets are too. The host itself reaches its pods always,
+//! Pods for which the same is allowed share a [chain], so a packet passes a few rules for each of its two pods, however many
+//! policies there are. What a connection has been let through for, its later packets are too. The host itself reaches its pods always,
 //! as does a pod itself.
+
+mod chain;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -37,6 +39,7 @@ use crate::{
     names::Names,
     text::address_type,
 };
+use chain::{Chain, Pass, Peer, Port, join};
 
 /// A pod of this node, and where it is connected in one family of addresses.
 #[derive(Clone, Debug)]
@@ -149,69 +152,6 @@ fn words(direction: Direction) -> (&'static str, &'static str) {
 /// The name of a chain, and of what counts there.
 fn counter(direction: Direction, number: usize) -> String {
     format!("{}-{number}", words(direction).0)
-}
-
-/// What a policy lets through.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Pass {
-    peer: Peer,
-    port: Port,
-}
-
-/// Who may be on the other side.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Peer {
-    Anybody,
-    /// A range of addresses without some parts of it.
-    Within(Cidr, Vec<Cidr>),
-    /// The set of this number.
-    Set(usize),
-}
-
-/// What may be called.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Port {
-    Any,
-    Of(Protocol),
-    /// From the first to the last.
-    Range(Protocol, u16, u16),
-}
-
-impl Port {
-    fn one(protocol: &str, number: i32) -> Option<Port> {
-        let number = u16::try_from(number).ok()?;
-        Some(Port::Range(Protocol::parse(Some(protocol))?, number, number))
-    }
-
-    fn is(self, protocol: Protocol, port: u16) -> bool {
-        match self {
-            Port::Any => true,
-            Port::Of(wanted) => wanted == protocol,
-            Port::Range(wanted, first, last) => wanted == protocol && (first..=last).contains(&port),
-        }
-    }
-}
-
-impl Pass {
-    /// In nft's words, for the side of a connection that the peer is on.
-    fn text(&self, family: Family, side: &str) -> String {
-        let ip = keyword(family);
-        let peer = match &self.peer {
-            Peer::Anybody => String::new(),
-            Peer::Within(range, but) => {
-                let but = but.iter().map(|part| format!("{ip} {side} != {part} "));
-                format!("{ip} {side} {range} {}", but.collect::<String>())
-            }
-            Peer::Set(number) => format!("{ip} {side} @peers-{number} "),
-        };
-        match self.port {
-            Port::Any => peer,
-            Port::Of(protocol) => format!("{peer}meta l4proto {protocol} "),
-            // Some versions of nft take no range of one.
-            Port::Range(protocol, first, last) if first == last => format!("{peer}{protocol} dport {first} "),
-            Port::Range(protocol, first, last) => format!("{peer}{protocol} dport {first}-{last} "),
-        }
-    }
 }
 
 /// The addresses of a policy's peer, by the ports that its pods have by name.
@@ -348,17 +288,19 @@ impl<'s> Rules<'s> {
         let own = own.iter().map(|own| format!("{own} . {own}"));
         // Writing to a string cannot fail.
         let _ = writeln!(out, "  set itself {{ type {address} . {address}; elements = {{ {} }} }}", join(own));
-        for (addresses, number) in &self.sets {
-            let _ = writeln!(out, "  set peers-{number} {{ type {address}; elements = {{ {} }} }}", join(addresses));
-        }
+        let sets: BTreeMap<usize, &BTreeSet<IpAddr>> = self.sets.iter().map(|(all, number)| (*number, all)).collect();
+        let (mut used, mut chains) = (BTreeSet::new(), String::new());
         for ((direction, _, passes), number) in &self.chains {
             let (name, (_, side)) = (counter(*direction, *number), words(*direction));
-            let _ = writeln!(out, "  counter {name} {{ }}\n  chain {name} {{");
-            for pass in passes {
-                let _ = writeln!(out, "    {}return", pass.text(table.family, side));
-            }
-            let _ = writeln!(out, "    counter name {name} drop\n  }}");
+            let chain = Chain::of(passes, &sets);
+            used.extend(chain.sets());
+            chains += &chain.text(&name, table.family, side);
         }
+        for number in used {
+            let _ =
+                writeln!(out, "  set peers-{number} {{ type {address}; elements = {{ {} }} }}", join(sets[&number]));
+        }
+        out += &chains;
         let mut asked = String::new();
         for (direction, link) in [(Direction::Out, "iifname"), (Direction::In, "oifname")] {
             let (map, _) = words(direction);
@@ -384,10 +326,6 @@ impl<'s> Rules<'s> {
         );
         out
     }
-}
-
-fn join<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
-    all.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// A range of addresses without some parts of it; none where it has no addresses of the family.
@@ -481,18 +419,14 @@ delete table ip minik8s-0000000a-policies
 table ip minik8s-0000000a-policies {
   set itself { type ipv4_addr . ipv4_addr; elements = { 10.244.1.2 . 10.244.1.2, 10.244.1.3 . 10.244.1.3 } }
   set peers-0 { type ipv4_addr; elements = { 10.244.1.2, 10.244.2.2 } }
-  set peers-2 { type ipv4_addr; elements = { 10.244.1.8 } }
   set peers-1 { type ipv4_addr; elements = { 10.244.1.9 } }
+  set peers-2 { type ipv4_addr; elements = { 10.244.1.8 } }
   counter entering-0 { }
   chain entering-0 {
+    ip saddr 10.0.0.0/8 ip saddr != 10.1.0.0/16 tcp dport { 80-90, 443, 8080 } return
     ip saddr 10.0.0.0/8 ip saddr != 10.1.0.0/16 meta l4proto udp return
-    ip saddr 10.0.0.0/8 ip saddr != 10.1.0.0/16 tcp dport 80-90 return
-    ip saddr 10.0.0.0/8 ip saddr != 10.1.0.0/16 tcp dport 443 return
-    ip saddr 10.0.0.0/8 ip saddr != 10.1.0.0/16 tcp dport 8080 return
+    ip saddr @peers-0 tcp dport { 80-90, 443, 8080 } return
     ip saddr @peers-0 meta l4proto udp return
-    ip saddr @peers-0 tcp dport 80-90 return
-    ip saddr @peers-0 tcp dport 443 return
-    ip saddr @peers-0 tcp dport 8080 return
     counter name entering-0 drop
   }
   counter leaving-1 { }

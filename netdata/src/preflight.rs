@@ -117,7 +117,7 @@ impl Trial {
         let pods = range(cluster, family.bits() - 2);
         Trial {
             cluster: skeleton.cluster_cidr,
-            rules: skeleton::replace(&skeleton, Former::Replaced, &Ruleset::default()),
+            rules: skeleton::replace(&skeleton, Former::Replaced, &Ruleset::default()).collect(),
             bridge_rules: guard::replace(&names, pods.into()),
             names,
         }

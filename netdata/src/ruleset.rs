@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Owners or frontends that are made into commands at a time, where all of them are: that takes five times their room.
-pub const PIECE: usize = 500;
+pub const PIECE: usize = 200;
 
 /// What becomes of a new connection to a frontend.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -19,9 +19,9 @@ pub fn again(table: Table<'_>, script: &str, former: &str) -> String {
     kept.map(|(name, clients)| format!("add element {table} {name} {{{clients}}}\n")).collect()
 }
 
-/// Whether a script declares sets of clients.
-pub fn has_some(script: &str) -> bool {
-    script.contains("\nadd set ")
+/// The lines of a script that declare sets of clients.
+pub fn declared(script: &str) -> impl Iterator<Item = &str> {
+    script.split_inclusive('\n').filter(|line| line.starts_with("add set "))
 }
 
 #[cfg(test)]
@@ -58,6 +58,6 @@ table ip t {
                       add set ip6 t seen-60-gone { type ipv6_addr; }\n";
         let kept = "add element ip t seen-60-a { 10.0.0.1 expires 59s996ms,\n\t\t\t     10.0.0.2 expires 19s996ms }\n";
         assert_eq!(again(Table { family: Family::V4, name: "t" }, script, former), kept);
-        assert!(has_some(script) && !has_some("add table ip t\nadd map ip t vip-0 { }\n"));
+        assert_eq!(declared(script).collect::<String>(), script.replace("add table ip t\n", ""));
     }
 }

@@ -187,12 +187,13 @@ impl Services {
 
     /// Begun anew it looks at the whole caches, and replaces the kernel's rules at once, as at the first time.
     async fn follow(&self) {
-        let mut changes = self.subscribe();
         let synced = async {
             let of_services = async { tokio::join!(self.services.synced(), self.slices.synced()) };
             tokio::join!(of_services, self.namespaces.synced(), self.nodes.synced(), self.pods.synced())
         };
         self.pulse.while_waiting(synced).await;
+        // No sooner: the first lists would come as changes too, and all would be compiled once more.
+        let mut changes = self.subscribe();
         let mut applied = Applied::nothing(&self.settings.sides);
         let none = self.settings.sides.iter().map(|_| Ruleset::default()).collect();
         *self.rulesets.write().unwrap_or_else(PoisonError::into_inner) = none;
@@ -487,28 +488,41 @@ impl Services {
         }
     }
 
-    /// What the tables that are there know of clients, for those of this script.
-    async fn known_clients(&self, script: &str) -> String {
+    /// What replaces all tables, and its lines that declare sets of clients. As one text it would take a sixth of the heap.
+    fn script(&self, former: Former) -> Result<(nft::Script, String)> {
+        let (mut script, mut sets) = (nft::Script::of(b"")?, String::new());
+        for (side, ruleset) in self.settings.sides.iter().zip(&*self.rulesets()) {
+            for piece in skeleton::replace(&side.skeleton, former, ruleset) {
+                sets.extend(seen::declared(&piece));
+                script.add(piece.as_bytes())?;
+            }
+        }
+        Ok((script, sets))
+    }
+
+    /// What the tables that are there know of clients, for the sets that these lines declare.
+    async fn known_clients(&self, sets: &str) -> String {
         let mut known = String::new();
-        for side in self.settings.sides.iter().filter(|_| seen::has_some(script)) {
+        for side in self.settings.sides.iter().filter(|_| !sets.is_empty()) {
             let table = side.skeleton.table();
             // Where there is no table yet nobody is known.
             if let Ok(former) = nft::sets(table).await {
-                known += &seen::again(table, script, &former);
+                known += &seen::again(table, sets, &former);
             }
         }
         known
     }
 
     async fn replace(&self) -> Result<()> {
-        let Settings { sides, renamed, .. } = &self.settings;
+        let renamed = &self.settings.renamed;
         let former = if renamed.exists() { Former::Replaced } else { Former::Possible };
-        let table = |(side, ruleset): (&Side, &Ruleset)| skeleton::replace(&side.skeleton, former, ruleset);
-        let script: String = sides.iter().zip(&*self.rulesets()).map(table).collect();
-        let clients = self.known_clients(&script).await;
-        // Rather without them than not at all.
-        if clients.is_empty() || nft::apply_text(&format!("{script}{clients}")).await.is_err() {
-            nft::apply_text(&script).await?;
+        let (mut script, sets) = self.script(former)?;
+        let clients = self.known_clients(&sets).await;
+        script.add(clients.as_bytes())?;
+        match script.apply().await {
+            // Rather without them than not at all.
+            Err(_) if !clients.is_empty() => self.script(former)?.0.apply().await?,
+            applied => applied?,
         }
         if former == Former::Possible
             && let Err(error) = fs::write(renamed, "")

@@ -3,7 +3,7 @@
 //! It is text, and with it all that the first transaction puts into the table: JSON cannot declare the maps to
 //! endpoints (see `json`), and a table must be replaced in one transaction, or traffic would miss it in between.
 
-use std::{fmt::Write, net::IpAddr};
+use std::{fmt::Write, iter, net::IpAddr};
 
 use api::{
     cidr::Cidr,
@@ -46,18 +46,17 @@ pub enum Former {
     Possible,
 }
 
-/// One transaction that puts the whole table in place of whatever was there under its name, or of its former self.
+/// The pieces of one transaction that puts the whole table in place of whatever was there under its name, or of its former self.
 /// Deleting what may be absent is an error, hence each is added first.
-pub fn replace(skeleton: &Skeleton, former: Former, ruleset: &Ruleset) -> String {
+pub fn replace(skeleton: &Skeleton, former: Former, ruleset: &Ruleset) -> impl Iterator<Item = String> {
     let table = skeleton.table();
     let old = match (former, table.family) {
         (Former::Possible, Family::V4) => delete(Table { name: FORMER.table, ..table }),
         // In those days there was IPv4 only.
         (Former::Replaced, _) | (_, Family::V6) => String::new(),
     };
-    let mut script = format!("{old}{}{}", delete(table), declare(skeleton));
-    script.extend(ruleset.full().map(|piece| text::encode(table, &piece)));
-    script
+    let begin = format!("{old}{}{}", delete(table), declare(skeleton));
+    iter::once(begin).chain(ruleset.full().map(move |piece| text::encode(table, &piece)))
 }
 
 fn delete(table: Table<'_>) -> String {

@@ -121,6 +121,21 @@ pub fn expect_bridge_netfilter() {
     }
 }
 
+/// Of a node whose address is a bridge's: says once if the IP rules see what that gets. What they send on to a neighbour, the
+/// kernel then bridges instead of routing it, and a bridge sends nothing back by the port that it came by.
+pub fn doubt_bridge_netfilter(family: Family) {
+    static TOLD: [Once; 2] = [const { Once::new() }; 2];
+    let (told, rules) = if family == Family::V4 { (&TOLD[0], "iptables") } else { (&TOLD[1], "ip6tables") };
+    if read(&format!("net/bridge/bridge-nf-call-{rules}")).is_some_and(|value| value == "1") {
+        told.call_once(|| {
+            tracing::warn!(
+                "node ports and load balancers lead to no pod of another node on this link, as this node's address is a \
+                 bridge's: run `sysctl net.bridge.bridge-nf-call-{rules}=0`"
+            );
+        });
+    }
+}
+
 /// The namespace of a pod, for a thread that is in it.
 pub fn prepare_pod(link: &str, mut families: impl Iterator<Item = Family>) -> Result<()> {
     ["all", "default", link].into_iter().for_each(distrust_routers);

@@ -91,14 +91,16 @@ impl OfFamily for Cidr {
     }
 }
 
-fn number(ip: IpAddr) -> u128 {
+/// An address as a number.
+pub fn number(ip: IpAddr) -> u128 {
     match ip {
         IpAddr::V4(ip) => ip.to_bits().into(),
         IpAddr::V6(ip) => ip.to_bits(),
     }
 }
 
-fn address(family: Family, number: u128) -> Option<IpAddr> {
+/// None where the number is too large for the family.
+pub fn address(family: Family, number: u128) -> Option<IpAddr> {
     match family {
         Family::V4 => u32::try_from(number).ok().map(|bits| Ipv4Addr::from_bits(bits).into()),
         Family::V6 => Some(Ipv6Addr::from_bits(number).into()),

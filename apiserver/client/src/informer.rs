@@ -32,7 +32,7 @@ use crate::{
 const CHANGES_KEPT: usize = 4096;
 
 /// Objects in one answer of a list: as text, all of them together take several times the room that they take here.
-const PAGE: usize = 1_000;
+const PAGE: usize = 500;
 
 /// What follows the objects of one kind, whichever that is. Dropping the last handle ends its watch.
 pub struct Informer {
@@ -429,7 +429,7 @@ mod tests {
         fn send(&self, request: http::Request<bytes::Bytes>) -> transport::Answer {
             let (code, body) = match request.uri().query().unwrap_or_default() {
                 "" => (200, r#"{"metadata": {"resourceVersion": "9"}, "items": [{"metadata": {"name": "new"}}]}"#),
-                "limit=1000" => (200, r#"{"metadata": {"continue": "a"}, "items": [{"metadata": {"name": "old"}}]}"#),
+                "limit=500" => (200, r#"{"metadata": {"continue": "a"}, "items": [{"metadata": {"name": "old"}}]}"#),
                 _ => (410, r#"{"kind": "Status", "code": 410, "reason": "Expired"}"#),
             };
             let body = Full::new(body.into()).map_err(Into::into).boxed_unsync();

@@ -1,6 +1,6 @@
 //! A slice of endpoints as nodes see it: what they route by and answer with, read once, and nothing else.
 //!
-//! Every node has all slices. A whole endpoint decodes to some 600 bytes, most of them about its pod; this one takes 48.
+//! Every node has all slices. A whole endpoint decodes to some 600 bytes, most of them about its pod; this one takes 32.
 
 use std::{
     collections::BTreeSet,
@@ -74,13 +74,13 @@ pub struct Endpoint {
     /// Its first address. All of them are the same place.
     pub ip: IpAddr,
     pub stage: Stage,
-    pub node: Option<Arc<str>>,
-    rare: Option<Box<Rare>>,
+    rest: Arc<Rest>,
 }
 
-/// What few endpoints have.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Rare {
+/// What most endpoints have in common with all others on their node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rest {
+    node: Option<String>,
     further_ips: Vec<IpAddr>,
     hostname: Option<String>,
     for_nodes: Vec<String>,
@@ -150,28 +150,31 @@ impl Endpoint {
     fn of(whole: &whole::Endpoint) -> Option<Endpoint> {
         let mut ips = whole.addresses.iter().filter_map(|text| text.parse().ok());
         let (ip, hints) = (ips.next()?, whole.hints.iter());
-        let rare = Rare {
+        let rest = Rest {
+            node: whole.node_name.clone(),
             further_ips: ips.collect(),
             hostname: whole.hostname.clone().filter(|name| !name.is_empty()),
             for_nodes: hints.clone().flat_map(|it| it.for_nodes.iter().flatten()).map(|it| it.name.clone()).collect(),
             for_zones: hints.flat_map(|it| it.for_zones.iter().flatten()).map(|it| it.name.clone()).collect(),
         };
-        let (stage, node) = (Stage::of(whole.conditions.as_ref()), whole.node_name.as_deref());
-        let node = node.map(|name| lock(&NODES).share(name));
-        Some(Endpoint { ip, stage, node, rare: (rare != Rare::default()).then(|| Box::new(rare)) })
+        Some(Endpoint { ip, stage: Stage::of(whole.conditions.as_ref()), rest: lock(&RESTS).share(rest) })
     }
 
     pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
-        iter::once(self.ip).chain(self.rare.iter().flat_map(|rare| rare.further_ips.iter().copied()))
+        iter::once(self.ip).chain(self.rest.further_ips.iter().copied())
+    }
+
+    pub fn node(&self) -> Option<&str> {
+        self.rest.node.as_deref()
     }
 
     pub fn hostname(&self) -> Option<&str> {
-        self.rare.as_ref()?.hostname.as_deref()
+        self.rest.hostname.as_deref()
     }
 
     /// The nodes and the zones that its hints name.
     pub fn meant_for(&self) -> [&[String]; 2] {
-        self.rare.as_ref().map_or([&[], &[]], |rare| [&rare.for_nodes, &rare.for_zones])
+        [&self.rest.for_nodes, &self.rest.for_zones]
     }
 }
 
@@ -188,33 +191,33 @@ impl Stage {
     }
 }
 
-static NODES: Mutex<Names> = Mutex::new(Names::new());
+static RESTS: Mutex<Rests> = Mutex::new(Rests::new());
 
-/// Names that many endpoints have, each kept once.
-struct Names {
-    known: BTreeSet<Arc<str>>,
+/// Each is kept once.
+struct Rests {
+    known: BTreeSet<Arc<Rest>>,
     /// With so many, those that nobody has any more are let go.
     many: usize,
 }
 
-impl Names {
+impl Rests {
     const FEW: usize = 64;
 
-    const fn new() -> Names {
-        Names { known: BTreeSet::new(), many: Names::FEW }
+    const fn new() -> Rests {
+        Rests { known: BTreeSet::new(), many: Rests::FEW }
     }
 
-    fn share(&mut self, name: &str) -> Arc<str> {
-        if let Some(known) = self.known.get(name) {
+    fn share(&mut self, rest: Rest) -> Arc<Rest> {
+        if let Some(known) = self.known.get(&rest) {
             return Arc::clone(known);
         }
         if self.known.len() >= self.many {
-            self.known.retain(|name| Arc::strong_count(name) > 1);
-            self.many = (2 * self.known.len()).max(Names::FEW);
+            self.known.retain(|rest| Arc::strong_count(rest) > 1);
+            self.many = (2 * self.known.len()).max(Rests::FEW);
         }
-        let name = Arc::from(name);
-        self.known.insert(Arc::clone(&name));
-        name
+        let rest = Arc::new(rest);
+        self.known.insert(Arc::clone(&rest));
+        rest
     }
 }
 
@@ -231,14 +234,14 @@ mod tests {
 
     #[test]
     fn an_endpoint_is_small_and_loses_nothing() {
-        assert_eq!(size_of::<Endpoint>(), 48);
+        assert_eq!(size_of::<Endpoint>(), 32);
         let given = json!({"addresses": ["fd00::1", "fd00::2"], "hostname": "h", "nodeName": "n",
             "hints": {"forZones": [{"name": "z"}]}});
         let endpoint = &endpoints("IPv6", &given)[0];
         assert_eq!(endpoint.ips().map(|ip| ip.to_string()).collect::<Vec<_>>(), ["fd00::1", "fd00::2"]);
-        assert_eq!((endpoint.hostname(), endpoint.node.as_deref()), (Some("h"), Some("n")));
+        assert_eq!((endpoint.hostname(), endpoint.node()), (Some("h"), Some("n")));
         assert_eq!(endpoint.meant_for(), [&[][..], &["z".to_owned()]]);
-        assert_eq!(endpoints("IPv4", &json!({"addresses": ["10.0.0.1"], "hints": {}}))[0].rare, None);
+        assert_eq!(endpoints("IPv4", &json!({"addresses": ["10.0.0.1"], "hints": {}}))[0].rest, Arc::default());
     }
 
     #[test]
@@ -248,11 +251,11 @@ mod tests {
     }
 
     #[test]
-    fn names_are_shared_for_as_long_as_somebody_has_them() {
-        let mut names = Names::new();
-        let stays = names.share("stays");
-        (0..10 * Names::FEW).for_each(|i| drop(names.share(&i.to_string())));
-        assert!(names.known.len() <= Names::FEW);
-        assert!(Arc::ptr_eq(&stays, &names.share("stays")));
+    fn what_endpoints_have_in_common_is_shared_for_as_long_as_somebody_has_it() {
+        let (mut rests, on) = (Rests::new(), |node: &str| Rest { node: Some(node.to_owned()), ..Rest::default() });
+        let stays = rests.share(on("stays"));
+        (0..10 * Rests::FEW).for_each(|i| drop(rests.share(on(&i.to_string()))));
+        assert!(rests.known.len() <= Rests::FEW);
+        assert!(Arc::ptr_eq(&stays, &rests.share(on("stays"))));
     }
 }

@@ -249,16 +249,6 @@ fn a_restored_server_has_its_node_again() -> Result<()> {
     Ok(())
 }
 
-/// Gives a host another address, as DHCP or another network does.
-fn move_to(host: &mut Host, address: &str) -> Result<()> {
-    let former = std::mem::replace(&mut host.address, address.to_owned());
-    // The default route goes with the address.
-    host.sh(&format!(
-        "ip addr del {former}/24 dev eth0; ip addr add {address}/24 dev eth0; ip route add default via 10.77.0.254"
-    ))?;
-    Ok(())
-}
-
 /// A node that counts as lost only after 40 seconds must not have to wait until then.
 #[test]
 fn a_machine_that_has_moved_is_ready_there_at_once() -> Result<()> {
@@ -287,13 +277,13 @@ fn a_machine_that_has_moved_is_ready_there_at_once() -> Result<()> {
                 Ok((at && kubectl(&["exec", "web", "--", "echo", "through"])?.trim() == "through").then_some(()))
             })
         };
-        move_to(&mut host, second)?;
+        cluster.network.move_host(name, &mut host, second)?;
         is_at(second).inspect_err(|_| eprintln!("{}", machine.said(cluster).unwrap_or_default()))?;
         let pod: Value = serde_json::from_str(&kubectl(&["get", "pod", "web", "-o", "json"])?)?;
         ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0, "the pod goes on: {pod}");
 
         machine.stop(cluster)?;
-        move_to(&mut host, third)?;
+        cluster.network.move_host(name, &mut host, third)?;
         let begun = Instant::now();
         machine.start_again(cluster)?;
         ensure!(begun.elapsed() < seconds(25), "{name} was Ready only after {:?}", begun.elapsed());

@@ -16,6 +16,7 @@ mod ingress;
 mod kube_rs;
 mod kubectl;
 mod machines;
+mod network;
 mod pool;
 mod python;
 mod resize;

@@ -46,7 +46,7 @@ pub struct Input<'a> {
 
 pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link, BTreeMap<IpAddr, Role>> {
     let name = node.filter(|node| serves(node)).map(object::name);
-    let here = slices.iter().filter(|slice| slice.ready().any(|it| name.is_some() && it.node.as_deref() == name));
+    let here = slices.iter().filter(|slice| slice.ready().any(|it| name.is_some() && it.node() == name));
     let here: BTreeSet<(Key, Family)> = here.filter_map(|slice| Some((slice.service()?, slice.family?))).collect();
     let mut links = BTreeMap::<Link, BTreeMap<IpAddr, Role>>::new();
     for service in services.iter() {

@@ -109,7 +109,7 @@ fn lead_where_a_whole_table_leads(family: Family, skeleton: &Skeleton) {
     let table = Table { family, name: "minik8s-0000000a" };
     let mut ruleset = Ruleset::default();
     let whole = |host: &Host, ruleset: &Ruleset| {
-        let script = skeleton::replace(skeleton, Former::Replaced, ruleset);
+        let script: String = skeleton::replace(skeleton, Former::Replaced, ruleset).collect();
         host.on(async move { nft::apply_text(&script).await }).unwrap();
     };
     whole(&changed, &ruleset);

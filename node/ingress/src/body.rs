@@ -2,6 +2,7 @@
 
 use std::{
     future::pending,
+    io,
     net::SocketAddr,
     pin::Pin,
     sync::{Arc, atomic::Ordering},
@@ -20,15 +21,14 @@ use tokio::{
 
 use crate::{
     figures::Counts,
+    framing::Malformed,
     record::Record,
-    way::{Lent, Room},
+    way::{Lent, Room, Stream},
 };
 
 /// The rest of a request.
 pub enum Body {
-    /// It goes on as it comes.
-    Passed(Incoming),
-    /// The same, and is counted.
+    /// It goes on as it comes, and is counted.
     Upload(Box<Upload>),
     /// All of it is here.
     Whole(Full<Bytes>),
@@ -63,6 +63,12 @@ pub struct Progress {
 pub enum Cut {
     #[error(transparent)]
     Broken(hyper::Error),
+    #[error(transparent)]
+    Lost(#[from] io::Error),
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error("the request is not as long as it says")]
+    Misstated,
     #[error("the request is larger than its ingress allows")]
     TooLarge,
     #[error("the service is silent for longer than its ingress allows")]
@@ -71,7 +77,7 @@ pub enum Cut {
 
 /// The rest of an answer, and what it needs of a connection until it has ended.
 pub struct Answer {
-    body: Body,
+    source: Source,
     /// Who gives it, if a service does.
     pub endpoint: Option<SocketAddr>,
     /// How long that may be silent.
@@ -79,12 +85,16 @@ pub struct Answer {
     /// Runs while it is.
     silence: Option<Pin<Box<Sleep>>>,
     record: Option<Record>,
-    _lent: Option<Lent>,
-    _room: Option<Room>,
     _turn: Option<OwnedSemaphorePermit>,
 }
 
-type Polled = Poll<Option<Result<Frame<Bytes>, Cut>>>;
+enum Source {
+    Whole(Full<Bytes>),
+    Alone(Lent),
+    AmongOthers { body: Incoming, _room: Room },
+}
+
+pub type Polled = Poll<Option<Result<Frame<Bytes>, Cut>>>;
 
 impl Body {
     pub fn whole(bytes: Bytes) -> Body {
@@ -96,7 +106,7 @@ impl Body {
         let (stage, watched) = (limits != Limits::default()).then(|| watch::channel(Stage::Awaited)).unzip();
         let progress = watched.map(|stage| Progress { stage, limits });
         if body.is_end_stream() {
-            return (Body::Passed(body), progress);
+            return (Body::whole(Bytes::new()), progress);
         }
         let left = limits.body_size.unwrap_or(u64::MAX);
         (Body::Upload(Box::new(Upload { body, counts: Arc::clone(counts), left, stage })), progress)
@@ -105,7 +115,6 @@ impl Body {
     /// The same once more, if all of it is here.
     pub fn again(&self) -> Option<Body> {
         match self {
-            Body::Passed(body) => body.is_end_stream().then(|| Body::whole(Bytes::new())),
             Body::Upload(_) => None,
             Body::Whole(body) => Some(Body::Whole(body.clone())),
         }
@@ -161,17 +170,25 @@ impl Progress {
 
 impl Answer {
     pub fn whole(bytes: Bytes) -> Answer {
-        Answer::of(Body::whole(bytes))
+        Answer::of(Source::Whole(Full::new(bytes)))
     }
 
     /// It has a connection for itself.
-    pub fn alone(body: Incoming, lent: Lent) -> Answer {
-        Answer { _lent: Some(lent), ..Answer::of(Body::Passed(body)) }
+    pub fn alone(lent: Lent) -> Answer {
+        Answer::of(Source::Alone(lent))
     }
 
     /// It is one of several in a connection.
     pub fn among_others(body: Incoming, room: Room) -> Answer {
-        Answer { _room: Some(room), ..Answer::of(Body::Passed(body)) }
+        Answer::of(Source::AmongOthers { body, _room: room })
+    }
+
+    /// Takes its connection for another protocol, with what has arrived of that.
+    pub fn switch(&mut self) -> Option<(Bytes, Box<dyn Stream>)> {
+        match &mut self.source {
+            Source::Alone(lent) => Some(lent.connection.take()?.into_stream()),
+            Source::Whole(_) | Source::AmongOthers { .. } => None,
+        }
     }
 
     /// Takes the request's turn and record, which last until all of it has been taken.
@@ -179,9 +196,8 @@ impl Answer {
         (self._turn, self.record) = (turn, Some(record));
     }
 
-    fn of(body: Body) -> Answer {
-        let (endpoint, read_timeout, silence, record) = (None, None, None, None);
-        Answer { body, endpoint, read_timeout, silence, record, _lent: None, _room: None, _turn: None }
+    fn of(source: Source) -> Answer {
+        Answer { source, endpoint: None, read_timeout: None, silence: None, record: None, _turn: None }
     }
 }
 
@@ -198,7 +214,6 @@ impl hyper::body::Body for Body {
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         match self.get_mut() {
-            Body::Passed(body) => Pin::new(body).poll_frame(context).map_err(Cut::Broken),
             Body::Upload(upload) => upload.poll(context),
             Body::Whole(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
         }
@@ -206,7 +221,6 @@ impl hyper::body::Body for Body {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Body::Passed(body) => body.is_end_stream(),
             Body::Upload(upload) => upload.body.is_end_stream(),
             Body::Whole(body) => body.is_end_stream(),
         }
@@ -214,7 +228,6 @@ impl hyper::body::Body for Body {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Body::Passed(body) => body.size_hint(),
             Body::Upload(upload) => upload.body.size_hint(),
             Body::Whole(body) => body.size_hint(),
         }
@@ -227,7 +240,11 @@ impl hyper::body::Body for Answer {
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let answer = self.get_mut();
-        let polled = Pin::new(&mut answer.body).poll_frame(context);
+        let polled = match &mut answer.source {
+            Source::Whole(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
+            Source::Alone(lent) => lent.connection.as_mut().map_or(Poll::Ready(None), |it| it.poll_frame(context)),
+            Source::AmongOthers { body, .. } => Pin::new(body).poll_frame(context).map_err(Cut::Broken),
+        };
         if let Some(limit) = answer.read_timeout.filter(|_| polled.is_pending()) {
             ready!(answer.silence.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(context));
             return Poll::Ready(Some(Err(Cut::Late)));
@@ -240,11 +257,19 @@ impl hyper::body::Body for Answer {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        match &self.source {
+            Source::Whole(body) => body.is_end_stream(),
+            Source::Alone(lent) => lent.left() == Some(0),
+            Source::AmongOthers { body, .. } => body.is_end_stream(),
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        match &self.source {
+            Source::Whole(body) => body.size_hint(),
+            Source::Alone(lent) => lent.left().map(SizeHint::with_exact).unwrap_or_default(),
+            Source::AmongOthers { body, .. } => body.size_hint(),
+        }
     }
 }
 

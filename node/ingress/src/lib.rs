@@ -6,6 +6,7 @@
 //! - [`lanes`]: the threads that serve those who have come in
 //! - [`pass`]: a request on its way, and its [`body`]; [`services`] finds where to, and [`way`] has the connections, by TLS
 //!   where there is a policy for whom to [`trust`]; both sides are [`wire`]s
+//! - [`exchange`]: HTTP/1.1 with a service; [`framing`]: where its messages end
 //! - [`auth`]: who is asked whether it may pass; [`affinity`]: how a client stays with its endpoint
 //! - [`record`]: what is noted of it, in the access log and in [`figures`]
 //!
@@ -17,9 +18,11 @@ mod auth;
 mod body;
 mod certificates;
 mod doors;
+mod exchange;
 mod figures;
 mod filters;
 mod forwarded;
+mod framing;
 mod gateways;
 mod ingresses;
 mod lanes;

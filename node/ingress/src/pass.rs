@@ -19,6 +19,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use tokio::{
+    io::{AsyncWriteExt, copy_bidirectional},
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{sleep, timeout},
 };
@@ -27,13 +28,13 @@ use crate::{
     affinity::{self, mark},
     auth::{self, Verdict},
     body::{Answer, Body, Progress},
-    figures::{Counts, Figures, Meter},
+    figures::{Figures, Meter},
     filters::Asked,
     forwarded::{self, FORWARDED_FOR, FORWARDED_PROTO, Proxies},
     record::{AccessLog, Record},
     routes::{Backend, Gate, Keeper, Listener, Route, Rule, Table, Target, pick, share, split_port},
     services::{NOWHERE, Refusal, SILENT, Services},
-    way::{Failure, copy},
+    way::{Failure, Question, Stream},
 };
 
 /// Larger ones are sent once, and to one service.
@@ -66,7 +67,8 @@ const NO_AUTH_SERVICE: Refusal =
 const AUTH_SILENT: Refusal = (StatusCode::INTERNAL_SERVER_ERROR, "the server of the auth-url does not answer\n");
 const NO_VERDICT: Refusal =
     (StatusCode::INTERNAL_SERVER_ERROR, "the server of the auth-url answers with neither 2xx, 401 nor 403\n");
-const HUNG_UP: Refusal = (StatusCode::BAD_GATEWAY, "the service has ended the connection without an answer\n");
+const HUNG_UP: Refusal = (StatusCode::BAD_GATEWAY, "the service gives no answer, or a malformed one\n");
+const UNASKED: Refusal = (StatusCode::BAD_GATEWAY, "the service switches to a protocol that nobody has asked for\n");
 
 /// What is served, and by whom.
 pub struct Served {
@@ -163,14 +165,13 @@ pub async fn answer(served: &Served, asker: &Arc<Asker>, request: Request<Incomi
 async fn lead(
     served: &Served,
     (asker, caller): (&Arc<Asker>, &Caller),
-    mut request: Request<Incoming>,
+    request: Request<Incoming>,
     record: &mut Record,
 ) -> Result<Response<Answer>, Refusal> {
     // Whoever wants a tunnel wants another kind of proxy.
     if request.method() == Method::CONNECT {
         return Err((StatusCode::METHOD_NOT_ALLOWED, "there is no way through here\n"));
     }
-    let client = hyper::upgrade::on(&mut request);
     let ((mut parts, body), table) = (request.into_parts(), served.table());
     let named = host(&parts);
     let host = named.to_str().unwrap_or_default();
@@ -211,10 +212,14 @@ async fn lead(
     }
     let sticky = backend.to.as_ref().and_then(|to| to.cookie.as_ref());
     let sticky = sticky.map(|cookie| (cookie, affinity::brought(cookie, &parts.headers)));
-    let mut response = passing.pass(backend, counts, (parts, body)).await?;
+    let (body, progress) = Body::limited(body, counts, rule.limits);
+    let mut question = Question::new(parts, passing.kept(backend, body).await?);
+    let mut response = passing.pass(backend, &mut question, progress).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        client::spawn(join(client, hyper::upgrade::on(&mut response), Arc::clone(asker)));
-    } else {
+        let both = question.parts.extensions.remove().zip(response.body_mut().switch());
+        let (client, service) = both.filter(|_| is_upgrade(&question.parts.headers)).ok_or(UNASKED)?;
+        client::spawn(join(client, service, Arc::clone(asker)));
+    } else if response.headers().keys().any(is_hop) {
         drop_hops(response.headers_mut());
     }
     for cookie in cookies.into_iter().chain(sticky.and_then(|sticky| new_cookie(sticky, response.body(), scheme))) {
@@ -249,9 +254,12 @@ fn new_cookie((cookie, brought): (&Cookie, Option<u64>), answer: &Answer, scheme
 }
 
 /// Two sides that speak something else from now on. Ends when either has had enough.
-async fn join(client: OnUpgrade, service: OnUpgrade, _asker: Arc<Asker>) {
-    let (Ok(client), Ok(service)) = tokio::join!(client, service) else { return };
-    let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(service)).await;
+async fn join(client: OnUpgrade, (begin, mut service): (Bytes, Box<dyn Stream>), _asker: Arc<Asker>) {
+    let Ok(mut client) = client.await.map(TokioIo::new) else { return };
+    if client.write_all(&begin).await.is_ok() && client.flush().await.is_ok() {
+        drop(begin);
+        let _ = copy_bidirectional(&mut client, &mut service).await;
+    }
 }
 
 struct Passing<'a> {
@@ -277,7 +285,8 @@ impl Passing<'_> {
                 backend.and_then(|backend| backend.to.as_ref()).ok_or(NO_KEEPER)?
             }
         };
-        let said = pin!(self.ask(to, Request::from_parts(question, Body::whole(Bytes::new()))));
+        let mut question = Question::new(question, Body::whole(Bytes::new()));
+        let said = pin!(self.ask(to, &mut question));
         match within(Some(VERDICT), said).await {
             Ok(answer) => Ok(answer.into_parts().0),
             Err(NOWHERE) => Err(NO_AUTH_SERVICE),
@@ -285,87 +294,101 @@ impl Passing<'_> {
         }
     }
 
+    /// A body with all of it here, if it is short and may be wanted once more.
+    async fn kept(&self, backend: &Backend, body: Body) -> Result<Body, Refusal> {
+        let has_mirrors = !(self.rule.filters.mirrors.is_empty() && backend.filters.mirrors.is_empty());
+        match body.size_hint().upper() {
+            Some(..=KEPT) if self.rule.again.times > 0 || has_mirrors => {
+                Ok(Body::whole(Box::pin(body.collect()).await.map_err(|_| BROKEN)?.to_bytes()))
+            }
+            _ => Ok(body),
+        }
+    }
+
     async fn pass(
         &self,
         backend: &Backend,
-        counts: &Arc<Counts>,
-        (parts, body): (Parts, Incoming),
+        question: &mut Question,
+        progress: Option<Progress>,
     ) -> Result<Response<Answer>, Refusal> {
         let (rule, to) = (self.rule, backend.to.as_ref().ok_or(NOWHERE)?);
-        let (body, progress) = Body::limited(body, counts, rule.limits);
         let mirrors = rule.filters.mirrors.iter().chain(&backend.filters.mirrors);
-        let is_wanted_again = rule.again.times > 0 || mirrors.clone().next().is_some();
-        let body = match body.size_hint().upper() {
-            Some(..=KEPT) if is_wanted_again => Body::whole(body.collect().await.map_err(|_| BROKEN)?.to_bytes()),
-            _ => body,
-        };
-        let request = Request::from_parts(parts, body);
         for mirror in mirrors.filter(|mirror| share(self.served.services.turn(), mirror.part.1) < mirror.part.0) {
-            if let (Some(to), Some(request)) = (&mirror.to, copy(&request)) {
-                self.tell(to, request);
+            if let (Some(to), Some(question)) = (&mirror.to, question.copy()) {
+                self.tell(to, question);
             }
         }
-        let answer = pin!(self.try_all(to, request));
+        // Most rules have no limits, and their requests need not carry the room for the clocks.
+        if progress.is_none() && rule.within.or(rule.attempt_within).is_none() && rule.again.times == 0 {
+            return self.ask(to, question).await;
+        }
+        Box::pin(self.ask_within_limits(to, question, progress)).await
+    }
+
+    async fn ask_within_limits(
+        &self,
+        to: &Target,
+        question: &mut Question,
+        progress: Option<Progress>,
+    ) -> Result<Response<Answer>, Refusal> {
+        let answer = pin!(self.try_all(to, question));
         let mut response = match progress {
             Some(progress) => watched(progress, answer).await,
-            None => within(rule.within, answer).await,
+            None => within(self.rule.within, answer).await,
         }?;
-        response.body_mut().read_timeout = rule.limits.read_timeout;
+        response.body_mut().read_timeout = self.rule.limits.read_timeout;
         Ok(response)
     }
 
     /// Asks as often as the rule wants it.
-    async fn try_all(&self, to: &Target, mut request: Request<Body>) -> Result<Response<Answer>, Refusal> {
+    async fn try_all(&self, to: &Target, question: &mut Question) -> Result<Response<Answer>, Refusal> {
         let rule = self.rule;
         let mut left = rule.again.times;
         loop {
-            let next = if left > 0 { copy(&request) } else { None };
-            let answer = within(rule.attempt_within, pin!(self.ask(to, request))).await;
-            let is_worth_it = |next: &Request<Body>| match &answer {
+            let answer = within(rule.attempt_within, pin!(self.ask(to, question))).await;
+            let is_worth_it = match &answer {
                 Ok(answer) => rule.again.codes.contains(&answer.status().as_u16()),
                 Err(SILENT) => true,
                 Err(NOWHERE) => false,
                 // Somebody may have done already what it asks for.
-                Err(_) => next.method().is_idempotent(),
+                Err(_) => question.parts.method.is_idempotent(),
             };
-            request = match next.filter(is_worth_it) {
-                Some(next) => next,
-                None => return answer,
-            };
+            if left == 0 || !is_worth_it || !question.can_be_sent() {
+                return answer;
+            }
             left -= 1;
             sleep(rule.again.pause).await;
         }
     }
 
-    async fn ask(&self, to: &Target, mut request: Request<Body>) -> Result<Response<Answer>, Refusal> {
+    async fn ask(&self, to: &Target, question: &mut Question) -> Result<Response<Answer>, Refusal> {
         let services = &self.served.services;
-        let wanted = to.cookie.as_ref().and_then(|cookie| affinity::brought(cookie, request.headers()));
+        let wanted = to.cookie.as_ref().and_then(|cookie| affinity::brought(cookie, &question.parts.headers));
         for _ in 0..TRIES {
             let place = services.find(self.table, to, wanted)?;
             let address = place.peer.address;
-            request = match place.way.ask(place.peer, request).await {
+            match place.way.ask(place.peer, question).await {
                 Ok(answer) => return Ok(answer),
-                Err(Failure::Unsent(request, error)) => {
+                Err(Failure::Unsent(error)) => {
                     tracing::debug!(%address, error = &*error, "a service cannot be reached");
                     services.avoid(address);
-                    *request
                 }
                 Err(Failure::Broken(error)) => {
                     tracing::debug!(%address, error = &*error, "a service does not answer");
                     return Err(HUNG_UP);
                 }
-            };
+            }
         }
         Err(SILENT)
     }
 
     /// Asks somebody whose answer does not matter, unless too many have not given theirs.
-    fn tell(&self, to: &Target, request: Request<Body>) {
+    fn tell(&self, to: &Target, mut question: Question) {
         let Ok(permit) = Arc::clone(&self.served.aside).try_acquire_owned() else { return };
         if let Ok(place) = self.served.services.find(self.table, to, None) {
             tokio::spawn(async move {
                 let _permit = permit;
-                let _ = timeout(UNHEARD, place.way.ask(place.peer, request)).await;
+                let _ = timeout(UNHEARD, place.way.ask(place.peer, &mut question)).await;
             });
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    io, mem,
+    io, iter, mem,
     net::SocketAddr,
     os::fd::AsFd,
     sync::{Arc, Mutex},
@@ -12,9 +12,10 @@ use std::{
 use client::lock;
 use http::{
     Request, Response, Uri, Version, header,
+    request::Parts,
     uri::{Authority, PathAndQuery, Scheme},
 };
-use hyper::client::conn::{http1, http2};
+use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::{
@@ -25,6 +26,7 @@ use tokio::{
 
 use crate::{
     body::{Answer, Body},
+    exchange::Connection,
     lanes::LaneId,
     trust::Tls,
     wire::Wire,
@@ -48,10 +50,18 @@ const ABSENT: u32 = 5 * 60 * 1000;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
+/// A request on its way, which may be sent several times.
+pub struct Question {
+    /// Its host stands in its headers.
+    pub parts: Parts,
+    /// None once it has begun to go, unless all of it is here.
+    body: Option<Body>,
+}
+
 /// Why there is no answer.
 pub enum Failure {
     /// Nobody has seen the request, so it can be sent again.
-    Unsent(Box<Request<Body>>, Error),
+    Unsent(Error),
     /// Somebody may have done what it asks for.
     Broken(Error),
 }
@@ -79,7 +89,7 @@ pub struct Way {
 }
 
 struct Single {
-    sender: http1::SendRequest<Body>,
+    connection: Box<Connection>,
     /// Nobody has wanted it for a while.
     is_old: bool,
 }
@@ -97,19 +107,46 @@ pub type Room = Arc<()>;
 pub struct Lent {
     way: Arc<Way>,
     to: (LaneId, SocketAddr),
-    sender: Option<http1::SendRequest<Body>>,
+    pub connection: Option<Box<Connection>>,
+}
+
+impl Question {
+    pub fn new(parts: Parts, body: Body) -> Question {
+        Question { parts, body: Some(body) }
+    }
+
+    pub fn can_be_sent(&self) -> bool {
+        self.body.is_some()
+    }
+
+    /// The same for somebody else, if all of it is here.
+    pub fn copy(&self) -> Option<Question> {
+        let body = self.body.as_ref()?.again()?;
+        Some(Question::new(self.parts.clone(), body))
+    }
+
+    fn body_to_send(&mut self) -> Result<Body, Failure> {
+        let body = self.body.as_ref().and_then(Body::again).or_else(|| self.body.take());
+        body.ok_or_else(|| Failure::Broken("the request has been sent before".into()))
+    }
+}
+
+impl Lent {
+    /// How many bytes of its answer are still to come, if that is known.
+    pub fn left(&self) -> Option<u64> {
+        self.connection.as_ref().map_or(Some(0), |connection| connection.left())
+    }
 }
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        let Some(sender) = self.sender.take().filter(|sender| !sender.is_closed()) else { return };
-        let mut single = lock(&self.way.single);
-        let waiting = single.entry(self.to).or_default();
-        if waiting.len() == WAITING {
-            waiting.retain(|connection| !connection.sender.is_closed());
-        }
-        if waiting.len() < WAITING {
-            waiting.push(Single { sender, is_old: false });
+        let Some(mut connection) = self.connection.take() else { return };
+        if connection.finish() {
+            let mut single = lock(&self.way.single);
+            let waiting = single.entry(self.to).or_default();
+            if waiting.len() < WAITING {
+                waiting.push(Single { connection, is_old: false });
+            }
         }
     }
 }
@@ -119,89 +156,65 @@ impl Way {
         Way { tls, single: Mutex::default(), shared: Mutex::default() }
     }
 
-    /// Passes on a request whose host stands in its headers.
-    pub async fn ask(self: &Arc<Self>, to: Peer, request: Request<Body>) -> Result<Response<Answer>, Failure> {
-        let mut response =
-            if to.is_http2 { self.ask_among_others(to, request).await } else { self.ask_alone(to, request).await }?;
-        response.body_mut().endpoint = Some(to.address);
-        Ok(response)
-    }
-
-    async fn ask_alone(self: &Arc<Self>, to: Peer, mut request: Request<Body>) -> Result<Response<Answer>, Failure> {
-        if request.uri().authority().is_some() {
-            *request.uri_mut() = path(&request).into();
+    pub async fn ask(self: Arc<Self>, to: Peer, question: &mut Question) -> Result<Response<Answer>, Failure> {
+        if to.is_http2 {
+            return Box::pin(self.ask_among_others(to, question)).await;
         }
-        *request.version_mut() = Version::HTTP_11;
         let way = (LaneId::current(), to.address);
         let mut waiting = self.waiting(way);
         loop {
             let is_new = waiting.is_none();
-            let mut sender = match waiting.take() {
-                Some(sender) => sender,
+            let mut connection = match waiting.take() {
+                Some(connection) => connection,
                 // Boxed, as all handshakes are: else each request would carry the room for one, and few need it.
-                None => match Box::pin(self.dial_alone(to)).await {
-                    Ok(sender) => sender,
-                    Err(error) => return Err(Failure::Unsent(Box::new(request), error)),
+                None => match Box::pin(self.stream(to, &["http/1.1"])).await {
+                    Ok(stream) => Box::new(Connection::new(stream)),
+                    Err(error) => return Err(Failure::Unsent(error.into())),
                 },
             };
-            // A service may end a connection that waits at the very moment at which it gets a request.
-            let is_repeatable = !is_new && request.method().is_idempotent();
-            let again = if is_repeatable { copy(&request) } else { None };
-            let mut error = match sender.try_send_request(request).await {
-                Ok(response) => {
-                    let lent = Lent { way: Arc::clone(self), to: way, sender: Some(sender) };
-                    return Ok(response.map(|body| Answer::alone(body, lent)));
+            let body = question.body_to_send()?;
+            match connection.ask(&question.parts, body).await {
+                Ok(head) => {
+                    let mut answer = Answer::alone(Lent { way: self, to: way, connection: Some(connection) });
+                    answer.endpoint = Some(to.address);
+                    return Ok(head.map(|()| answer));
                 }
-                Err(error) => error,
-            };
-            request = match error.take_message().or(again) {
-                Some(request) if !is_new => request,
-                Some(request) => return Err(Failure::Unsent(Box::new(request), error.into_error().into())),
-                None => return Err(Failure::Broken(error.into_error().into())),
-            };
+                // A service may end a connection that waits at the very moment at which it gets a request.
+                Err(_) if !is_new && question.parts.method.is_idempotent() && question.can_be_sent() => {}
+                Err(error) => return Err(Failure::Broken(error.into())),
+            }
         }
     }
 
-    async fn ask_among_others(&self, to: Peer, mut request: Request<Body>) -> Result<Response<Answer>, Failure> {
+    async fn ask_among_others(&self, to: Peer, question: &mut Question) -> Result<Response<Answer>, Failure> {
+        let (mut sender, room) = self.shared(to).await.map_err(Failure::Unsent)?;
+        let mut request = Request::from_parts(question.parts.clone(), question.body_to_send()?);
         let host = request.headers_mut().remove(header::HOST);
         let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
-        let (path, mut parts) = (path(&request), mem::take(request.uri_mut()).into_parts());
-        parts.scheme = Some(if self.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP });
-        // It stands there already if this is not the first try.
-        parts.authority = host.or(parts.authority).or_else(|| Some(Authority::from_static("localhost")));
-        parts.path_and_query = Some(path);
-        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+        let mut uri = mem::take(request.uri_mut()).into_parts();
+        uri.scheme = Some(if self.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP });
+        uri.authority = host.or(uri.authority).or_else(|| Some(Authority::from_static("localhost")));
+        uri.path_and_query.get_or_insert(PathAndQuery::from_static("/"));
+        *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
         *request.version_mut() = Version::HTTP_2;
-        let (mut sender, room) = match self.shared(to).await {
-            Ok(shared) => shared,
-            Err(error) => return Err(Failure::Unsent(Box::new(request), error)),
+        let mut error = match sender.try_send_request(request).await {
+            Ok(response) => {
+                let mut response = response.map(|body| Answer::among_others(body, room));
+                response.body_mut().endpoint = Some(to.address);
+                return Ok(response);
+            }
+            Err(error) => error,
         };
-        match sender.try_send_request(request).await {
-            Ok(response) => Ok(response.map(|body| Answer::among_others(body, room))),
-            Err(mut error) => Err(match error.take_message() {
-                Some(request) => Failure::Unsent(Box::new(request), error.into_error().into()),
-                None => Failure::Broken(error.into_error().into()),
-            }),
-        }
+        let Some(request) = error.take_message() else { return Err(Failure::Broken(error.into_error().into())) };
+        question.body = Some(request.into_body());
+        Err(Failure::Unsent(error.into_error().into()))
     }
 
     /// A connection that has no request, the last one that had.
-    fn waiting(&self, to: (LaneId, SocketAddr)) -> Option<http1::SendRequest<Body>> {
+    fn waiting(&self, to: (LaneId, SocketAddr)) -> Option<Box<Connection>> {
         let mut single = lock(&self.single);
         let waiting = single.get_mut(&to)?;
-        let at = waiting.iter().rposition(|connection| connection.sender.is_ready())?;
-        Some(waiting.remove(at).sender)
-    }
-
-    async fn dial_alone(&self, to: Peer) -> Result<http1::SendRequest<Body>, Error> {
-        let stream = self.stream(to, &["http/1.1"]).await?;
-        let (new, connection) = http1::Builder::new().max_buf_size(AHEAD).handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(to = %to.address, %error, "a connection to a service broke off");
-            }
-        });
-        Ok(new)
+        iter::from_fn(|| waiting.pop()).find_map(|mut last| last.connection.is_quiet().then_some(last.connection))
     }
 
     /// A connection in which there is room for one more.
@@ -241,7 +254,7 @@ impl Way {
     /// Ends connections that nobody has wanted since this was last called.
     pub fn tidy(&self) {
         lock(&self.single).retain(|_, all| {
-            all.retain_mut(|connection| !connection.sender.is_closed() && !mem::replace(&mut connection.is_old, true));
+            all.retain_mut(|one| one.connection.is_quiet() && !mem::replace(&mut one.is_old, true));
             !all.is_empty()
         });
         lock(&self.shared).retain(|_, all| {
@@ -261,19 +274,6 @@ impl Way {
             Some(tls) => Ok(Box::new(timeout(to.connect_timeout, tls.speak(stream, protocols)).await??)),
         }
     }
-}
-
-fn path(request: &Request<Body>) -> PathAndQuery {
-    request.uri().path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"))
-}
-
-/// The same request once more, if all of it is here.
-pub fn copy(request: &Request<Body>) -> Option<Request<Body>> {
-    let mut copy = Request::new(request.body().again()?);
-    copy.method_mut().clone_from(request.method());
-    copy.uri_mut().clone_from(request.uri());
-    copy.headers_mut().clone_from(request.headers());
-    Some(copy)
 }
 
 pub async fn connect(to: Peer) -> io::Result<TcpStream> {
@@ -314,6 +314,11 @@ mod tests {
         Peer { address, is_http2: false, connect_timeout: CONNECT }
     }
 
+    fn question(method: Method) -> Question {
+        let (parts, ()) = Request::builder().method(method).body(()).expect("a request").into_parts();
+        Question::new(parts, Body::whole(Bytes::new()))
+    }
+
     /// Answers two requests in each connection, and hangs up at the third.
     async fn serve(listener: TcpListener, connections: Arc<AtomicUsize>) {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -348,12 +353,10 @@ mod tests {
             (Method::POST, false, 2),
             (Method::GET, true, 3),
         ] {
-            let mut request = Request::new(Body::whole(Bytes::new()));
-            *request.method_mut() = method.clone();
-            let answer = match way.ask(peer(to), request).await {
+            let answer = match Arc::clone(&way).ask(peer(to), &mut question(method.clone())).await {
                 Ok(answer) => Some(answer.into_body().collect().await.expect("a body").to_bytes()),
                 Err(Failure::Broken(_)) => None,
-                Err(Failure::Unsent(_, error)) => panic!("{error}"),
+                Err(Failure::Unsent(error)) => panic!("{error}"),
             };
             assert_eq!((answer.is_some(), connections.load(Ordering::Relaxed)), (is_answered, count), "{method}");
         }
@@ -379,9 +382,9 @@ mod tests {
         let way = Arc::new(Way::new(None));
         let mut answers = Vec::new();
         for _ in 0..10 {
-            match way.ask(Peer { is_http2: true, ..peer(to) }, Request::new(Body::whole(Bytes::new()))).await {
+            match Arc::clone(&way).ask(Peer { is_http2: true, ..peer(to) }, &mut question(Method::GET)).await {
                 Ok(answer) => answers.push(answer.into_body()),
-                Err(Failure::Unsent(_, error) | Failure::Broken(error)) => panic!("{error}"),
+                Err(Failure::Unsent(error) | Failure::Broken(error)) => panic!("{error}"),
             }
         }
         let last = answers.pop().expect("an answer");

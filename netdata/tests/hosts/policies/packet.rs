@@ -1,6 +1,6 @@
 //! One packet on its way through a table of network policies, by the words that nft gets.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, fmt::Debug, net::IpAddr, str::FromStr};
 
 use netdata::Cidr;
 
@@ -40,22 +40,32 @@ impl<'t> Rules<'t> {
             let jump = format!("{own} : jump ");
             let mut verdicts = self.elements.get(map).into_iter().flatten();
             let chain = verdicts.find_map(|element| element.strip_prefix(jump.as_str()));
-            chain.is_none_or(|chain| self.chains[chain].iter().any(|rule| self.returns(rule, packet)))
+            chain.is_none_or(|chain| self.returns(chain, packet))
         })
     }
 
-    /// Whether a rule has the packet go on. All others of such a chain only count and drop, and are its last.
-    fn returns(&self, rule: &str, packet: &Packet) -> bool {
+    /// Whether a chain has the packet go on. Each ends with a rule that drops.
+    fn returns(&self, chain: &str, packet: &Packet) -> bool {
+        self.chains[chain].iter().find_map(|rule| self.verdict(rule, packet)).expect("a verdict")
+    }
+
+    /// Whether a rule has the packet go on, if it is about it.
+    fn verdict(&self, rule: &str, packet: &Packet) -> Option<bool> {
+        let rule = rule.replace("{ ", "").replace(" }", "").replace(", ", ",");
         let mut words = rule.split(' ');
         let mut next = || words.next().unwrap_or_default();
         loop {
             let is_met = match next() {
-                "return" => return true,
-                "counter" | "}" => return false,
+                "return" => return Some(true),
+                "counter" => return Some(false),
                 "ip" | "ip6" => {
                     let ip = if next() == "saddr" { packet.from } else { packet.to };
                     match next() {
                         "!=" => !within(next(), ip),
+                        "vmap" => {
+                            let mut all = self.elements[&next()[1..]].iter().filter_map(|it| it.split_once(" : goto "));
+                            return all.find(|(span, _)| spans(span, ip)).map(|(_, chain)| self.returns(chain, packet));
+                        }
                         set if set.starts_with('@') => self.elements[&set[1..]].contains(&ip.to_string().as_str()),
                         range => within(range, ip),
                     }
@@ -63,16 +73,20 @@ impl<'t> Rules<'t> {
                 "meta" => next() == "l4proto" && next() == packet.protocol,
                 protocol => {
                     let ports = (next(), next()).1;
-                    let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-                    let [first, last] = [first, last].map(|port| port.parse::<u16>().expect("a port"));
-                    protocol == packet.protocol && (first..=last).contains(&packet.port)
+                    protocol == packet.protocol && ports.split(',').any(|span| spans(span, packet.port))
                 }
             };
             if !is_met {
-                return false;
+                return None;
             }
         }
     }
+}
+
+/// Whether it is the one that is written, or lies between the two.
+fn spans<T: FromStr<Err: Debug> + Ord>(span: &str, one: T) -> bool {
+    let (first, last) = span.split_once('-').unwrap_or((span, span));
+    (first.parse().expect("a first one")..=last.parse().expect("a last one")).contains(&one)
 }
 
 fn within(range: &str, ip: IpAddr) -> bool {

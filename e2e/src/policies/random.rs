@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use fastrand::Rng;
-use netdata::{Cidr, Dual, Family};
 use serde_json::{Value, json};
 
 pub type Labels = BTreeMap<String, String>;
@@ -24,6 +23,8 @@ const VALUES: [&str; 2] = ["one", "two"];
 const TYPES: [&[&str]; 3] = [&["Ingress"], &["Egress"], &["Ingress", "Egress"]];
 /// Of one world, at most.
 const POLICIES: u64 = 5;
+/// Rules in each direction of one more, which every other world has.
+const CROWD: usize = 20;
 
 /// Who calls, or is called.
 #[derive(Clone, Debug)]
@@ -34,7 +35,8 @@ pub struct Party {
     pub labels: Labels,
     /// Name, protocol and number.
     pub ports: Vec<(&'static str, &'static str, u16)>,
-    pub ips: Dual<IpAddr>,
+    /// That of IPv4, and that of IPv6.
+    pub ips: [IpAddr; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,13 +44,15 @@ pub struct Call {
     /// By their places in [`World::parties`].
     pub from: usize,
     pub to: usize,
-    pub family: Family,
+    /// By its place in [`Party::ips`].
+    pub family: usize,
     pub protocol: &'static str,
     pub port: u16,
 }
 
 #[derive(Debug)]
 pub struct World {
+    pub seed: u64,
     /// Those of [`PODS`], and then a machine outside.
     pub parties: Vec<Party>,
     /// The labels of namespaces.
@@ -57,8 +61,8 @@ pub struct World {
 }
 
 impl World {
-    /// The addresses are those of the parties in their order, each of both families.
-    pub fn new(seed: u64, ips: &[Dual<IpAddr>]) -> World {
+    /// The addresses are those of the parties in their order.
+    pub fn new(seed: u64, ips: &[[IpAddr; 2]]) -> World {
         let mut dice = Dice(Rng::with_seed(seed));
         let mut parties = Vec::new();
         for ((namespace, name, web, names), ips) in PODS.into_iter().zip(ips) {
@@ -69,24 +73,27 @@ impl World {
         let (labels, ports) = (Labels::new(), Vec::new());
         parties.push(Party { namespace: None, name: "outside", labels, ports, ips: ips[PODS.len()] });
         let namespaces = NAMESPACES.map(|namespace| (namespace, dice.labels())).into();
-        let policies = (0..=dice.0.u64(..POLICIES)).map(|number| dice.policy(&format!("p{seed}-{number}"), &parties));
-        let policies = policies.collect();
-        World { parties, namespaces, policies }
+        let policies = (0..=dice.0.u64(..POLICIES)).map(|number| dice.policy(&format!("p{number}"), &parties));
+        let mut policies: Vec<Value> = policies.collect();
+        if seed.is_multiple_of(2) {
+            policies.push(dice.crowd(&parties));
+        }
+        World { seed, parties, namespaces, policies }
     }
 
     /// Everybody calls everybody else.
     pub fn calls(&self) -> Vec<Call> {
         let (all, mut calls) = (self.parties.len(), Vec::new());
         for (from, to) in (0..all * all).map(|pair| (pair / all, pair % all)).filter(|(from, to)| from != to) {
-            for (family, protocol) in [Family::V4, Family::V6].into_iter().flat_map(|it| [(it, "TCP"), (it, "UDP")]) {
+            for (family, protocol) in [(0, "TCP"), (0, "UDP"), (1, "TCP"), (1, "UDP")] {
                 calls.extend(PORTS.map(|port| Call { from, to, family, protocol, port }));
             }
         }
         calls
     }
 
-    pub fn ip(&self, party: usize, family: Family) -> IpAddr {
-        self.parties[party].ips.get(family).expect("an address of each family")
+    pub fn ip(&self, party: usize, family: usize) -> IpAddr {
+        self.parties[party].ips[family]
     }
 
     /// A call in words.
@@ -96,6 +103,14 @@ impl World {
             format!("{}/{name} ({})", namespace.unwrap_or_default(), self.ip(party, call.family))
         };
         format!("{} to {} at {}/{}", name(call.from), name(call.to), call.port, call.protocol)
+    }
+
+    /// How somebody who reads of a failure has it again.
+    pub fn again(&self) -> String {
+        let policies: Vec<String> = self.policies.iter().map(Value::to_string).collect();
+        let parties: Vec<String> = self.parties.iter().map(|party| format!("{party:?}")).collect();
+        let (seed, policies, parties) = (self.seed, policies.join("\n"), parties.join("\n"));
+        format!("POLICY_SEED={seed} POLICY_ROUNDS=1 has it again\n{policies}\n{parties}\n{:?}\n", self.namespaces)
     }
 }
 
@@ -115,10 +130,25 @@ impl Dice {
     }
 
     fn policy(&mut self, name: &str, parties: &[Party]) -> Value {
-        json!({"metadata": {"name": name, "namespace": self.pick(&NAMESPACES), "uid": name}, "spec": {
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"name": name, "namespace": self.pick(&NAMESPACES), "uid": name}, "spec": {
             "podSelector": self.selector(), "policyTypes": self.pick(&TYPES),
             "ingress": self.some(|dice| dice.rule("from", parties)),
             "egress": self.some(|dice| dice.rule("to", parties))}})
+    }
+
+    /// One with many narrow rules, as a pod has that many policies are about.
+    fn crowd(&mut self, parties: &[Party]) -> Value {
+        let mut policy = self.policy("crowd", parties);
+        for (rules, key) in [("ingress", "from"), ("egress", "to")] {
+            let rule = |_| {
+                let peer = self.peer(parties);
+                json!({key: [peer], "ports": [self.port(peer["ipBlock"].is_null())]})
+            };
+            policy["spec"][rules] = (0..CROWD).map(rule).collect();
+        }
+        policy["spec"]["podSelector"] = json!({});
+        policy
     }
 
     fn selector(&mut self) -> Value {
@@ -156,16 +186,12 @@ impl Dice {
 
     /// A range around one of the parties, perhaps without some others in it.
     fn block(&mut self, parties: &[Party]) -> Value {
-        let (family, lengths) = self.pick(&[(Family::V4, [0, 16, 24, 31, 32]), (Family::V6, [0, 56, 64, 127, 128])]);
-        let range = |dice: &mut Dice| {
-            let ip = parties[dice.0.usize(..parties.len())].ips.get(family).expect("an address");
-            (ip, Cidr::around(ip, dice.pick(&lengths)).expect("a range"))
-        };
-        let (_, whole) = range(self);
-        let parts = self.some(range);
-        let parts = parts.into_iter().filter(|(ip, part)| whole.contains(*ip) && part.prefix() > whole.prefix());
-        let parts: Vec<String> = parts.map(|(_, part)| part.to_string()).collect();
-        json!({"ipBlock": {"cidr": whole.to_string(), "except": parts}})
+        let (family, lengths) = self.pick(&[(0, [0, 16, 24, 31, 32]), (1, [0, 56, 64, 127, 128])]);
+        let range = |dice: &mut Dice| (parties[dice.0.usize(..parties.len())].ips[family], dice.pick(&lengths));
+        let (ip, length) = range(self);
+        let whole = around(ip, length);
+        let parts = self.some(range).into_iter().filter(|part| part.1 > length && around(part.0, length) == whole);
+        json!({"ipBlock": {"cidr": whole, "except": Vec::from_iter(parts.map(|(ip, length)| around(ip, length)))}})
     }
 
     fn port(&mut self, has_names: bool) -> Value {
@@ -178,4 +204,13 @@ impl Dice {
             _ => json!({"protocol": protocol, "port": self.pick(&["web", "names"])}),
         }
     }
+}
+
+/// The range whose addresses have so many bits in common with this one.
+fn around(ip: IpAddr, length: u32) -> String {
+    let base = match ip {
+        IpAddr::V4(ip) => IpAddr::V4((ip.to_bits() & !u32::MAX.unbounded_shr(length)).into()),
+        IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::MAX.unbounded_shr(length)).into()),
+    };
+    format!("{base}/{length}")
 }

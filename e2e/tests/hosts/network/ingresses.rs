@@ -1,0 +1,148 @@
+//! What Kubernetes asks of whoever serves ingresses, by the features of its suite: paths, hosts with TLS, the default backend,
+//! classes and balancing. curl asks, and nginx answers.
+//! <https://github.com/kubernetes-sigs/ingress-controller-conformance>
+
+use std::{collections::BTreeSet, fs};
+
+use anyhow::{Result, ensure};
+use e2e::{Cluster, wait::seconds};
+use serde_json::{Value, json};
+
+/// Each is a port of both pods, from 8000 on.
+const SERVICES: [&str; 7] = ["exact", "foo", "aaa", "aaa-bbb", "wild", "named", "rest"];
+
+/// Host, path, its type, and the service.
+const RULES: [(&str, &str, &str, &str); 10] = [
+    ("exact", "/foo", "Exact", "exact"),
+    ("prefix", "/foo", "Prefix", "foo"),
+    ("prefix", "/aaa/bbb", "Prefix", "aaa-bbb"),
+    ("prefix", "/aaa", "Prefix", "aaa"),
+    ("mixed", "/foo", "Prefix", "foo"),
+    ("mixed", "/foo", "Exact", "exact"),
+    ("slash", "/aaa/bbb/", "Prefix", "aaa-bbb"),
+    ("slash", "/foo/", "Exact", "exact"),
+    ("*.foo.com", "/", "Prefix", "wild"),
+    ("foo.bar.com", "/", "Prefix", "named"),
+];
+
+/// What is asked for, and the service that answers, if any does.
+const ASKED: [(&str, Option<&str>); 22] = [
+    ("http://exact/foo", Some("exact")),
+    ("http://exact/foo/", None),
+    ("http://exact/FOO", None),
+    ("http://exact/bar", None),
+    ("http://prefix/foo", Some("foo")),
+    ("http://prefix/foo/", Some("foo")),
+    ("http://prefix/FOO", None),
+    ("http://prefix/aaa/bbb", Some("aaa-bbb")),
+    ("http://prefix/aaa/bbb/ccc", Some("aaa-bbb")),
+    ("http://prefix/aaa/ccc", Some("aaa")),
+    ("http://prefix/aaaccc", None),
+    ("http://mixed/foo", Some("exact")),
+    ("http://slash/aaa/bbb", Some("aaa-bbb")),
+    ("http://slash/aaa/bbb/", Some("aaa-bbb")),
+    ("http://slash/foo", None),
+    ("https://foo.bar.com/", Some("named")),
+    ("http://subdomain.bar.com/", None),
+    ("http://bar.foo.com/", Some("wild")),
+    ("http://bar.foo.com/a?b=c", Some("wild")),
+    ("http://baz.bar.foo.com/", None),
+    ("http://foo.com/", None),
+    ("http://classy/", None),
+];
+
+/// At port 9 somebody switches to a protocol in which he greets, and then says what he hears.
+const SWITCH: &str = r"while read -r line && [ ${#line} -gt 1 ]; do :; done
+    printf 'HTTP/1.1 101 Go\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\nhello\n'; cat";
+
+#[test]
+fn requests_are_led_as_kubernetes_asks() -> Result<()> {
+    let cluster = Cluster::start("led", &["a"])?;
+    deploy(&cluster)?;
+    let (node, authority) = (&cluster.workers[0].host.address, cluster.path("tls.crt"));
+    let curl = |args: &str| {
+        cluster.x.sh(&format!("curl -sSi -m 10 --cacert {} --connect-to ::{node}: {args}", authority.display()))
+    };
+    cluster.wait("answers of both pods", seconds(60), || {
+        let answers = curl("'https://foo.bar.com/[1-8]'")?;
+        let pods: BTreeSet<&str> = answers.split_whitespace().filter(|word| word.starts_with("web-")).collect();
+        Ok((pods.len() == 2).then_some(()))
+    })?;
+    for (url, service) in ASKED {
+        let asked = url.split_once("//").unwrap_or_default().1;
+        let wanted = service.map_or(" 404 ".to_owned(), |service| format!("{service} GET {asked} HTTP/1.1 curl/"));
+        let answer = cluster.wait("endpoints", seconds(20), || served(curl(&format!("'{url}'"))?))?;
+        ensure!(answer.contains(&wanted), "{url} is not answered with {wanted:?}:\n{answer}");
+    }
+    let told =
+        |name: &str| cluster.kubectl(&["get", "ingress", name, "-o=jsonpath={.status.loadBalancer.ingress[*].ip}"]);
+    cluster.wait("address of the ingress", seconds(20), || Ok((told("rules")? == *node).then_some(())))?;
+    ensure!(told("classy")?.is_empty(), "that of another class has no address");
+
+    let unasked = cluster.wait("endpoints", seconds(20), || served(curl("http://switch/")?))?;
+    ensure!(unasked.starts_with("HTTP/1.1 502"), "nobody has asked for that: {unasked}");
+    let talk = format!(
+        r#"exec 3<>/dev/tcp/{node}/80; printf "GET / HTTP/1.1\r\nhost: switch\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n" >&3
+           while read -r line <&3 && [ "$line" != hello ]; do echo $line; done; echo again >&3; head -1 <&3"#
+    );
+    let heard = cluster.x.sh(&format!("timeout 20 bash -c '{talk}'"))?;
+    ensure!(heard.starts_with("HTTP/1.1 101 Go") && heard.ends_with("\nagain\n"), "{heard}");
+
+    cluster.apply(&ingress("rest", json!({"defaultBackend": backend("rest")})).to_string())?;
+    cluster.wait("default backend", seconds(20), || Ok(curl("http://any/")?.contains(" 200 ").then_some(())))?;
+    for (method, asked) in [("GET", "my-host/sub-path"), ("POST", "some-host/"), ("PUT", "a/b"), ("DELETE", "a/b")] {
+        let answer = curl(&format!("-X {method} http://{asked}"))?;
+        let wanted = ["content-length: ", "content-type: ", "date: ", "server: ", &format!("rest {method} {asked} ")];
+        ensure!(wanted.iter().all(|part| answer.contains(part)), "{method} {asked}:\n{answer}");
+    }
+    Ok(())
+}
+
+/// An answer, unless it says that the node does not know yet where the service is.
+fn served(answer: String) -> Result<Option<String>> {
+    ensure!(!answer.contains(" 500 ") && !answer.contains(" 503 "), "{answer}");
+    Ok(Some(answer))
+}
+
+fn deploy(cluster: &Cluster) -> Result<()> {
+    let made = rcgen::generate_simple_self_signed(["foo.bar.com".to_owned()])?;
+    fs::write(cluster.path("tls.crt"), made.cert.pem())?;
+    let mut all =
+        vec![json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "type": "kubernetes.io/tls",
+        "stringData": {"tls.crt": made.cert.pem(), "tls.key": made.signing_key.serialize_pem()}})];
+    let told = "$request_method $http_host$request_uri $server_protocol $http_user_agent $hostname\\n";
+    let servers =
+        (8000..).zip(SERVICES).map(|(port, name)| format!("server {{ listen {port}; return 200 '{name} {told}'; }}"));
+    let conf = format!("daemon off; user root; pid /tmp/pid; events {{}} http {{ {} }}", String::from_iter(servers));
+    let run = r#"nc -ll -p 9 -e sh -c "$SWITCH" & printf %s "$CONF" >/tmp/conf; exec nginx -c /tmp/conf"#;
+    all.extend(["web-0", "web-1"].map(|name| {
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "web"}},
+            "spec": {"containers": [{"name": "c", "image": "nginx:latest", "command": ["sh", "-c", run],
+                "env": [{"name": "CONF", "value": conf}, {"name": "SWITCH", "value": SWITCH}],
+                "readinessProbe": {"tcpSocket": {"port": 8000}, "periodSeconds": 1}}]}})
+    }));
+    all.extend((8000..).zip(SERVICES).chain([(9, "switch")]).map(|(port, name)| {
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+            "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": port}]}})
+    }));
+    let rules: Vec<Value> = RULES.into_iter().chain([("switch", "/", "Prefix", "switch")]).map(rule).collect();
+    all.push(ingress(
+        "classy",
+        json!({"ingressClassName": "other", "rules": [rule(("classy", "/", "Prefix", "rest"))]}),
+    ));
+    all.push(ingress("rules", json!({"tls": [{"hosts": ["foo.bar.com"], "secretName": "tls"}], "rules": rules})));
+    cluster.create(&all)?;
+    cluster.pods_ready("app=web", 2, seconds(60)).map(drop)
+}
+
+fn ingress(name: &str, spec: Value) -> Value {
+    json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name}, "spec": spec})
+}
+
+fn rule((host, path, kind, service): (&str, &str, &str, &str)) -> Value {
+    json!({"host": host, "http": {"paths": [{"path": path, "pathType": kind, "backend": backend(service)}]}})
+}
+
+fn backend(service: &str) -> Value {
+    json!({"service": {"name": service, "port": {"number": 80}}})
+}

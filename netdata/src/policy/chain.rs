@@ -1,0 +1,266 @@
+//! What is allowed for a pod in one direction, as a chain of a few rules however much that is. Pure.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    fmt::{Display, Write},
+    net::IpAddr,
+};
+
+use api::{
+    cidr::{Cidr, address, number},
+    family::Family,
+    order::Order,
+};
+
+use crate::{batch::keyword, frontend::Protocol, text::address_type};
+
+/// So many peers have rules of their own. Those are the largest, as chains share their sets; a map is each chain's own.
+const FEW: usize = 3;
+
+/// What a policy lets through.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Pass {
+    pub peer: Peer,
+    pub port: Port,
+}
+
+/// Who may be on the other side.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Peer {
+    Anybody,
+    /// A range of addresses without some parts of it.
+    Within(Cidr, Vec<Cidr>),
+    /// The set of this number.
+    Set(usize),
+}
+
+/// What may be called.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Port {
+    Any,
+    Of(Protocol),
+    /// From the first to the last.
+    Range(Protocol, u16, u16),
+}
+
+type Ports = BTreeSet<Port>;
+/// By their numbers.
+type Sets<'s> = BTreeMap<usize, &'s BTreeSet<IpAddr>>;
+/// Addresses as numbers, from the first to the last.
+type Span = (u128, u128);
+
+pub struct Chain<'p> {
+    /// Those that have rules of their own.
+    own: BTreeMap<&'p Peer, Ports>,
+    /// All others. Invariant: upwards, and no two overlap.
+    spans: Vec<(Span, Ports)>,
+}
+
+impl Port {
+    pub fn one(protocol: &str, number: i32) -> Option<Port> {
+        let number = u16::try_from(number).ok()?;
+        Some(Port::Range(Protocol::parse(Some(protocol))?, number, number))
+    }
+
+    pub fn is(self, protocol: Protocol, port: u16) -> bool {
+        match self {
+            Port::Any => true,
+            Port::Of(wanted) => wanted == protocol,
+            Port::Range(wanted, first, last) => wanted == protocol && (first..=last).contains(&port),
+        }
+    }
+}
+
+impl<'p> Chain<'p> {
+    pub fn of(passes: &'p BTreeSet<Pass>, sets: &Sets<'_>) -> Chain<'p> {
+        let mut peers: BTreeMap<&Peer, Ports> = BTreeMap::new();
+        for pass in passes {
+            peers.entry(&pass.peer).or_default().insert(pass.port);
+        }
+        let mut own = Vec::from_iter(peers);
+        own.order_by_key(|(peer, _)| match peer {
+            Peer::Anybody => Reverse(usize::MAX),
+            Peer::Within(..) => Reverse(0),
+            Peer::Set(number) => Reverse(sets[number].len()),
+        });
+        let others = own.split_off(FEW.min(own.len()));
+        Chain { own: own.into_iter().collect(), spans: cut(&others, sets) }
+    }
+
+    /// The numbers of those that its rules name.
+    pub fn sets(&self) -> impl Iterator<Item = usize> {
+        self.own.keys().filter_map(|peer| if let Peer::Set(number) = peer { Some(*number) } else { None })
+    }
+
+    /// In nft's words, with a counter of the same name for what it drops. `side` is where a packet has the peer's address.
+    pub fn text(&self, name: &str, family: Family, side: &str) -> String {
+        let (ip, end) = (keyword(family), format!("    counter name {name} drop\n  }}\n"));
+        let mut out = format!("  counter {name} {{ }}\n  chain {name} {{\n");
+        for (peer, ports) in &self.own {
+            let peer = match peer {
+                Peer::Anybody => String::new(),
+                Peer::Within(range, but) => {
+                    let but = but.iter().map(|part| format!("{ip} {side} != {part} "));
+                    format!("{ip} {side} {range} {}", but.collect::<String>())
+                }
+                Peer::Set(number) => format!("{ip} {side} @peers-{number} "),
+            };
+            out += &rules(&peer, ports);
+        }
+        if self.spans.is_empty() {
+            return out + &end;
+        }
+        // Writing to a string cannot fail.
+        let _ = write!(out, "    {ip} {side} vmap @{name}\n{end}");
+        let (mut numbers, mut elements) = (BTreeMap::new(), Vec::new());
+        for (span, ports) in &self.spans {
+            let next = numbers.len();
+            let number = *numbers.entry(ports).or_insert_with(|| {
+                let _ = write!(out, "  chain {name}-{next} {{\n{}{end}", rules("", ports));
+                next
+            });
+            elements.push(format!("{} : goto {name}-{number}", addresses(*span, family)));
+        }
+        let (kind, elements) = (address_type(family), join(elements));
+        out + &format!("  map {name} {{ type {kind} : verdict; flags interval; elements = {{ {elements} }} }}\n")
+    }
+}
+
+/// Cuts the addresses of peers, which may overlap, into spans in each of which all may call the same.
+fn cut(peers: &[(&Peer, Ports)], sets: &Sets<'_>) -> Vec<(Span, Ports)> {
+    // Where a peer begins or ends. No two of its spans touch.
+    let mut edges: BTreeMap<u128, Vec<usize>> = BTreeMap::new();
+    for (number, (peer, _)) in peers.iter().enumerate() {
+        let edges_of = |(first, last): Span| [Some(first), last.checked_add(1)].into_iter().flatten();
+        spans(peer, sets).into_iter().flat_map(edges_of).for_each(|edge| edges.entry(edge).or_default().push(number));
+    }
+    let (mut inside, mut all) = (BTreeSet::new(), Vec::new());
+    let lasts = edges.keys().skip(1).map(|next| next - 1).chain([u128::MAX]);
+    for ((first, numbers), last) in edges.iter().zip(lasts) {
+        for number in numbers {
+            if !inside.remove(number) {
+                inside.insert(*number);
+            }
+        }
+        if !inside.is_empty() {
+            all.push(((*first, last), inside.iter().flat_map(|number| &peers[*number].1).copied().collect()));
+        }
+    }
+    all
+}
+
+fn spans(peer: &Peer, sets: &Sets<'_>) -> Vec<Span> {
+    let whole = |range: &Cidr| (number(range.base()), number(range.last()));
+    match peer {
+        // It is the largest, and so has rules of its own.
+        Peer::Anybody => Vec::new(),
+        Peer::Set(set) => merged(sets[set].iter().map(|ip| (number(*ip), number(*ip))).collect()),
+        Peer::Within(range, but) => {
+            let ((first, last), holes) = (whole(range), merged(but.iter().map(whole).collect()));
+            let firsts = holes.iter().map(|hole| hole.1.checked_add(1));
+            let lasts = holes.iter().map(|hole| hole.0.checked_sub(1)).chain([Some(last)]);
+            let between = [Some(first)].into_iter().chain(firsts).zip(lasts);
+            let within = between.filter_map(|(from, to)| Some((from?.max(first), to?.min(last))));
+            within.filter(|(from, to)| from <= to).collect()
+        }
+    }
+}
+
+/// The same numbers in as few spans as can be, upwards.
+fn merged(spans: BTreeSet<Span>) -> Vec<Span> {
+    let mut all: Vec<Span> = Vec::new();
+    for (first, last) in spans {
+        match all.last_mut().filter(|before| first <= before.1.saturating_add(1)) {
+            Some(before) => before.1 = before.1.max(last),
+            None => all.push((first, last)),
+        }
+    }
+    all
+}
+
+/// What lets packets through to these ports, with the words of a peer before it: a rule for each protocol at most.
+fn rules(peer: &str, ports: &Ports) -> String {
+    if ports.contains(&Port::Any) {
+        return format!("    {peer}return\n");
+    }
+    let rule = |protocol: Protocol| {
+        let ranges = ports.iter().filter_map(|port| match *port {
+            Port::Range(of, first, last) => (of == protocol).then_some((first.into(), last.into())),
+            Port::Any | Port::Of(_) => None,
+        });
+        let ranges: Vec<String> = merged(ranges.collect()).into_iter().map(|(first, last)| span(first, last)).collect();
+        match &ranges[..] {
+            _ if ports.contains(&Port::Of(protocol)) => format!("    {peer}meta l4proto {protocol} return\n"),
+            [] => String::new(),
+            [only] => format!("    {peer}{protocol} dport {only} return\n"),
+            _ => format!("    {peer}{protocol} dport {{ {} }} return\n", join(ranges)),
+        }
+    };
+    [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(rule).concat()
+}
+
+/// Some versions of nft take no range of one.
+fn span<T: Display + PartialEq>(first: T, last: T) -> String {
+    if first == last { first.to_string() } else { format!("{first}-{last}") }
+}
+
+fn addresses((first, last): Span, family: Family) -> String {
+    let [first, last] = [first, last].map(|number| address(family, number).unwrap_or(family.unspecified()));
+    span(first, last)
+}
+
+pub fn join<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
+    all.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn within(range: &str, but: &[&str]) -> Peer {
+        Peer::Within(range.parse().unwrap(), but.iter().map(|part| part.parse().unwrap()).collect())
+    }
+
+    #[test]
+    fn peers_that_overlap_may_call_what_either_may() {
+        let pods = BTreeSet::from([[10, 0, 0, 1], [10, 0, 0, 2], [10, 0, 1, 0]].map(IpAddr::from));
+        let last = "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff";
+        for (peers, family, wanted) in [
+            (vec![within("0.0.0.0/0", &[])], Family::V4, "0.0.0.0-255.255.255.255 0".to_owned()),
+            (vec![within("::/0", &["::/1"])], Family::V6, format!("8000::-{last} 0")),
+            (vec![within("::/0", &["8000::/1", "::/1"])], Family::V6, String::new()),
+            (
+                vec![
+                    within("10.0.0.0/24", &["10.0.0.2/32", "10.0.0.128/26", "10.0.0.128/25", "11.0.0.0/8"]),
+                    Peer::Set(7),
+                ],
+                Family::V4,
+                "10.0.0.0 0, 10.0.0.1 0+1, 10.0.0.2 1, 10.0.0.3-10.0.0.127 0, 10.0.1.0 1".to_owned(),
+            ),
+        ] {
+            let port = |place: usize| Port::Range(Protocol::Tcp, place as u16, place as u16);
+            let peers: Vec<(&Peer, Ports)> =
+                peers.iter().enumerate().map(|(at, peer)| (peer, [port(at)].into())).collect();
+            let told = cut(&peers, &[(7, &pods)].into()).into_iter().map(|(span, ports)| {
+                let places = (0..peers.len()).filter(|at| ports.contains(&port(*at)));
+                format!("{} {}", addresses(span, family), join(places).replace(", ", "+"))
+            });
+            assert_eq!(join(told), wanted);
+        }
+    }
+
+    #[test]
+    fn a_thousand_peers_take_no_more_rules_than_a_few() {
+        let rules_for = |count: u16| {
+            let pass = |at: u16| {
+                let (peer, port) = (format!("10.{}.{}.0/24", at / 256, at % 256), 2 * at + 1);
+                [within(&peer, &[]), Peer::Anybody]
+                    .map(|peer| Pass { peer, port: Port::Range(Protocol::Tcp, port, port) })
+            };
+            let text = Chain::of(&(0..count).flat_map(pass).collect(), &Sets::new()).text("c", Family::V4, "saddr");
+            text.split("  chain ").map(|chain| chain.lines().filter(|line| line.starts_with("    ")).count()).max()
+        };
+        assert_eq!((rules_for(4), rules_for(1000)), (Some(FEW + 2), Some(FEW + 2)));
+    }
+}
