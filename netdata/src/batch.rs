@@ -18,8 +18,8 @@ pub const HAIRPIN: &str = "hairpin";
 /// The set of endpoints' addresses that are not of the pod network.
 pub const BEYOND: &str = "beyond";
 
-/// The set of addresses that services have from the pool.
-pub const POOLED: &str = "pooled";
+/// The set of services' addresses, outside the cluster's own range for them, at which no other port leads anywhere.
+pub const CLOSED: &str = "closed";
 
 /// The chain that counts a call on its way to an endpoint. What is counted is in the set of its name, by where was called; so
 /// it is with the next three.

@@ -33,6 +33,8 @@ pub struct Local {
     pub node_name: String,
     /// The addresses of pods.
     pub pods: Cidr,
+    /// Those of services, as the cluster was begun with them.
+    pub services: Cidr,
     /// The address at which this node answers cluster DNS itself, whichever its family: nothing may lead away from it.
     pub cluster_dns: IpAddr,
 }
@@ -72,8 +74,8 @@ pub fn service(local: &Local, zone: Option<&str>, service: &Service, slices: &[&
             }
         }
     }
-    rules.pooled = of(family, &service.pooled).collect();
     rules.own = of(family, &service.cluster_ips).chain(of(family, &service.pooled)).collect();
+    rules.closed = rules.own.iter().copied().filter(|ip| !local.services.contains(*ip)).collect();
     let check = |port| Check { service: service.head.key.clone(), port, endpoints: ready_here.len() };
     rules.health = service.health_port.map(check);
     rules

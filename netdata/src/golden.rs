@@ -49,7 +49,7 @@ impl Side {
         let (pods, service_cidr) = (pods.parse().expect("a range"), services.parse().expect("a range"));
         let (names, cluster_dns) = (Names::new("0000000a"), [10, 96, 0, 10].into());
         let skeleton = Skeleton { names, cluster_cidr: pods, service_cidr, cluster_dns, wiring: Wiring::Bridge };
-        let local = Local { node_name: "a".to_owned(), pods, cluster_dns };
+        let local = Local { node_name: "a".to_owned(), pods, services: service_cidr, cluster_dns };
         Side { local, skeleton, ruleset: None, policies: String::new() }
     }
 

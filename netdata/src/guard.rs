@@ -48,7 +48,7 @@ pub fn replace(names: &Names, pods: Dual<Cidr>) -> String {
     }
     let (prefix, bridge) = (names.pod_link_prefix(), mac(ips::gateways(pods).first()));
     // Frames to the neighbours' own hardware addresses would pass the host's rules by. Groups remain: who asks for the
-    // host's hardware address asks everybody.
+    // host's hardware address asks everybody. What the kernel says by itself on each new link is no forgery to be counted.
     format!(
         "add table bridge {table}
 delete table bridge {table}
@@ -58,7 +58,8 @@ table bridge {table} {{
     type filter hook prerouting priority -300; policy accept;
     iifname != \"{prefix}*\" accept
     ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 ether daddr != {bridge} drop
-{honest}    counter name other_sender drop
+{honest}    ether type ip6 ip6 saddr {{ ::, fe80::/10 }} drop
+    counter name other_sender drop
   }}
 }}
 "
@@ -80,7 +81,7 @@ mod tests {
         let text = replace(&Names::new("1f2e3d4c"), pods);
         assert!(text.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . 10.244.1.2, \"mk81"), "{text}");
         assert_eq!(text.matches(" . 02:6d:").count(), 5, "{text}");
-        assert!(text.contains("ether daddr != 02:6d:0a:f4:01:01 drop") && !text.contains("ip6"), "{text}");
+        assert!(text.contains("ether daddr != 02:6d:0a:f4:01:01 drop") && !text.contains("pods6"), "{text}");
         let both = replace(&Names::new("1f2e3d4c"), "10.244.1.0/29,fd00::/64".parse().unwrap());
         assert!(both.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . fd00::2, \"mk81"), "{both}");
         assert_eq!(both.matches(" . 02:6d:").count(), 10, "{both}");

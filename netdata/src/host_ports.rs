@@ -63,7 +63,7 @@ mod tests {
         let object: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status})).unwrap();
         let shown = |pods: &str| {
             let (pods, cluster_dns) = (pods.parse().unwrap(), "10.96.0.10".parse().unwrap());
-            pod(&Local { node_name: "a".to_owned(), pods, cluster_dns }, &object).unwrap_or_default()
+            pod(&Local { node_name: "a".to_owned(), pods, services: pods, cluster_dns }, &object).unwrap_or_default()
         };
         let rules = [shown("10.244.0.0/16"), shown("fd00::/56")];
         let show = |(frontend, load): (&Frontend, &Load)| {

@@ -179,7 +179,12 @@ impl Config {
     /// What services need to know, for each family.
     fn sides(&self) -> Vec<Side> {
         let side = |(cluster_cidr, service_cidr)| Side {
-            local: Local { node_name: self.node_name.clone(), pods: cluster_cidr, cluster_dns: self.cluster_dns },
+            local: Local {
+                node_name: self.node_name.clone(),
+                pods: cluster_cidr,
+                services: service_cidr,
+                cluster_dns: self.cluster_dns,
+            },
             skeleton: Skeleton {
                 names: self.names.clone(),
                 cluster_cidr,

@@ -16,7 +16,7 @@ use api::cidr::Cidr;
 use client::Key;
 
 use crate::{
-    batch::{BEYOND, Batch, HAIRPIN, Items, MapValue, POOLED, REFUSE, Rule, SILENT, Slot},
+    batch::{BEYOND, Batch, CLOSED, HAIRPIN, Items, MapValue, REFUSE, Rule, SILENT, Slot},
     frontend::{Face, Frontend, Protocol, word},
     health::Check,
 };
@@ -78,8 +78,8 @@ pub struct Rules {
     pub lasting: BTreeSet<SocketAddr>,
     /// Addresses that it was given, and did not choose. There it comes before those who claim them, too.
     pub own: BTreeSet<IpAddr>,
-    /// Those of them that are from the pool: their other ports lead to no program of a host.
-    pub pooled: BTreeSet<IpAddr>,
+    /// Those of them from the pool or from a further range: their other ports lead to no program of a host, nor out.
+    pub closed: BTreeSet<IpAddr>,
     /// What its health check port tells.
     pub health: Option<Check>,
 }
@@ -88,8 +88,8 @@ impl Rules {
     /// Its elements in sets that all share.
     fn members(&self) -> impl Iterator<Item = Member> {
         let local = self.local.iter().map(|ip| (HAIRPIN, Slot::Itself(*ip)));
-        let pooled = self.pooled.iter().map(|ip| (POOLED, Slot::Address(*ip)));
-        local.chain(self.beyond.iter().map(|ip| (BEYOND, Slot::Address(*ip)))).chain(pooled)
+        let closed = self.closed.iter().map(|ip| (CLOSED, Slot::Address(*ip)));
+        local.chain(self.beyond.iter().map(|ip| (BEYOND, Slot::Address(*ip)))).chain(closed)
     }
 }
 
@@ -122,6 +122,14 @@ struct Held {
     frontends: Box<[Frontend]>,
     members: Box<[Member]>,
     lasting: Box<[SocketAddr]>,
+}
+
+/// How all was that a change touches.
+#[derive(Default)]
+struct Before {
+    loads: BTreeMap<Frontend, Option<Load>>,
+    /// Whether each was in its set.
+    members: BTreeMap<Member, bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -157,9 +165,9 @@ impl Ruleset {
         self.owners.keys()
     }
 
-    /// Whether a service has this address from the pool.
-    pub fn is_pooled(&self, ip: IpAddr) -> bool {
-        self.members.contains_key(&(POOLED, Slot::Address(ip)))
+    /// Whether a service has this address from the pool or from a further range.
+    pub fn is_closed(&self, ip: IpAddr) -> bool {
+        self.members.contains_key(&(CLOSED, Slot::Address(ip)))
     }
 
     /// What health check ports tell.
@@ -170,15 +178,14 @@ impl Ruleset {
     /// Takes over what changed owners ask for now (none: the owner is gone) and says what the kernel needs.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = (Owner, Option<Rules>)>) -> Change {
         let shape = self.shape();
-        let members_before: Vec<Member> = self.members.keys().copied().collect();
-        let mut before: BTreeMap<Frontend, Option<Load>> = BTreeMap::new();
+        let mut before = Before::default();
         for (key, rules) in changes {
             self.replace(key, rules, &mut before);
         }
 
         let (mut old, mut new) = (Items::default(), Items::default());
         let mut flows = Flows::new();
-        for (frontend, was) in &before {
+        for (frontend, was) in &before.loads {
             self.settle(frontend, was.as_ref());
             if frontend.protocol == Protocol::Udp {
                 let called = SocketAddr::new(frontend.ip, frontend.port);
@@ -192,8 +199,8 @@ impl Ruleset {
             was.iter().for_each(|load| expand(frontend, load, &mut old));
             is.iter().for_each(|load| expand(frontend, load, &mut new));
         }
-        expand_members(members_before, &mut old);
-        expand_members(self.members.keys().copied(), &mut new);
+        expand_members(before.members.iter().filter(|(_, was)| **was).map(|(member, _)| *member), &mut old);
+        expand_members(before.members.keys().copied().filter(|member| self.members.contains_key(member)), &mut new);
         if self.shape() != shape {
             expand_shared(&shape, &mut old);
             expand_shared(&self.shape(), &mut new);
@@ -252,8 +259,8 @@ impl Ruleset {
         self.widths.keys().copied().collect()
     }
 
-    /// Puts one owner's claims in place, and notes what each frontend that it touches had before the first of them.
-    fn replace(&mut self, key: Owner, rules: Option<Rules>, before: &mut BTreeMap<Frontend, Option<Load>>) {
+    /// Puts one owner's claims in place, and notes how all that it touches was before the first of them.
+    fn replace(&mut self, key: Owner, rules: Option<Rules>, before: &mut Before) {
         let held = |rules: &Rules| Held {
             frontends: rules.frontends.keys().copied().collect(),
             members: rules.members().collect(),
@@ -270,7 +277,10 @@ impl Ruleset {
             None => self.health.remove(&key),
         };
         for frontend in old.frontends.iter().chain(new.frontends.keys()) {
-            before.entry(*frontend).or_insert_with(|| self.load(frontend).cloned());
+            before.loads.entry(*frontend).or_insert_with(|| self.load(frontend).cloned());
+        }
+        for member in old.members.iter().copied().chain(new.members()) {
+            before.members.entry(member).or_insert_with(|| self.members.contains_key(&member));
         }
         for frontend in &old.frontends {
             if let Some(claims) = self.claims.get_mut(frontend) {

@@ -600,7 +600,7 @@ mod tests {
             node_name: "a".to_owned(),
             names: names(),
             sides: vec![Side {
-                local: Local { node_name: "a".to_owned(), pods, cluster_dns },
+                local: Local { node_name: "a".to_owned(), pods, services: cidr("10.96.0.0/16"), cluster_dns },
                 skeleton: Skeleton {
                     names: names(),
                     cluster_cidr: pods,

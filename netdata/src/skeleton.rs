@@ -11,7 +11,7 @@ use api::{
 };
 
 use crate::{
-    batch::{BARRED, BEYOND, CALLED, HAIRPIN, POOLED, REFUSE, SILENT, Table, keyword},
+    batch::{BARRED, BEYOND, CALLED, CLOSED, HAIRPIN, REFUSE, SILENT, Table, keyword},
     cni::Wiring,
     frontend::Face,
     names::{FORMER, Names},
@@ -138,7 +138,7 @@ fn declare(skeleton: &Skeleton) -> String {
         "table {table} {{
 {maps}  set {HAIRPIN} {{ type {address} . {address}; }}
   set {BEYOND} {{ type {address}; }}
-  set {POOLED} {{ type {address}; }}
+  set {CLOSED} {{ type {address}; }}
   counter no_such_service {{ }}
   counter not_led {{ }}
   counter invalid {{ }}
@@ -173,7 +173,7 @@ fn declare(skeleton: &Skeleton) -> String {
 {past}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
     {vip} vmap @{vip_map}
     {ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
-    {ip} daddr @{POOLED} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
+    {ip} daddr @{CLOSED} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
     fib daddr type local {node} vmap @{node_map}
   }}
   chain raw {{
@@ -200,7 +200,7 @@ fn declare(skeleton: &Skeleton) -> String {
   chain filter-output {{
     type filter hook output priority filter; policy accept;
     {but_dns}{ip} daddr {service_cidr} counter name not_led drop
-    {ip} daddr @{POOLED} meta l4proto {{ tcp, udp, sctp }} counter name not_led drop
+    {ip} daddr @{CLOSED} meta l4proto {{ tcp, udp, sctp }} counter name not_led drop
   }}
   chain filter-input {{
     type filter hook input priority filter; policy accept;
@@ -209,7 +209,7 @@ fn declare(skeleton: &Skeleton) -> String {
   chain forward {{
     type filter hook forward priority filter; policy accept;
     {ip} daddr {service_cidr} counter name not_led drop
-    {ip} daddr @{POOLED} counter name not_led drop
+    {ip} daddr @{CLOSED} counter name not_led drop
     {ip} saddr {cluster_cidr} ct state invalid counter name invalid drop
     oifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
     iifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu

@@ -97,7 +97,7 @@ impl Place<'_> {
         };
         let is_outside = !self.is_inside(packet.from) && !self.has(packet.from);
         let outside = || ask(Face::VipOutside).or_else(|| ask(Face::NodeOutside));
-        let nobody = || (self.skeleton.service_cidr.contains(ip) || ruleset.is_pooled(ip)).then_some(Led::Nobody);
+        let nobody = || (self.skeleton.service_cidr.contains(ip) || ruleset.is_closed(ip)).then_some(Led::Nobody);
         let led = is_outside.then(outside).flatten().or_else(|| ask(Face::Vip));
         led.or_else(nobody).or_else(|| ask(Face::Node)).unwrap_or(Led::Past)
     }

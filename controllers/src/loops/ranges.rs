@@ -41,8 +41,9 @@ impl Controller for Ranges {
     }
 
     async fn plan(&self, turn: &Turn, now: Timestamp) -> client::Result<Plan> {
-        let range = self.caches.service_ranges.by_key(&turn.key);
-        Ok(range.map_or_else(Plan::nothing, |range| service_range::plan(&range, now)))
+        let Caches { service_ranges: ranges, services, .. } = &self.caches;
+        let plan = |range: Arc<_>| service_range::plan(&range, &ranges.list(), &services.list(), now);
+        Ok(ranges.by_key(&turn.key).map_or_else(Plan::nothing, plan))
     }
 }
 

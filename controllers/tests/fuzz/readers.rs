@@ -164,6 +164,7 @@ const FAMILIES: [(Family, &str); 2] = [(Family::V4, "10.244.0.0/16"), (Family::V
 /// What a node knows of itself in each family of addresses.
 fn locals(node: &str) -> [compile::Local; 2] {
     FAMILIES.map(|(_, pods)| compile::Local {
+        services: pods.parse().expect("a range"),
         node_name: node.into(),
         pods: pods.parse().expect("a range"),
         cluster_dns: [10, 96, 0, 10].into(),

@@ -73,7 +73,7 @@ const INGRESSES: [(&str, u16, &[&str]); 14] = [
 ];
 
 /// What curl is told by the trusted proxy, and a part of what it shows: the head of the answer, and its body.
-const ASKED: [(&str, &str); 25] = [
+const ASKED: [(&str, &str); 26] = [
     ("-H 'X-Forwarded-For: 1.1.1.1, 192.0.2.7' http://some.test", "for=192.0.2.7,http "),
     ("-H 'X-Forwarded-For: 192.0.2.66' http://some.test", "HTTP/1.1 403"),
     ("--haproxy-protocol http://plain.test", "for=10.77.0.200,http "),
@@ -86,6 +86,7 @@ const ASKED: [(&str, &str); 25] = [
     ("-d $(printf %01024d 0) -H 'Transfer-Encoding: chunked' http://small.test/upload", "HTTP/1.1 200"),
     ("-d $(printf %01025d 0) -H 'Transfer-Encoding: chunked' http://small.test/upload", "HTTP/1.1 413"),
     ("-d $(printf %01025d 0) -H 'Content-Length:' --http2 https://small.test/upload", "HTTP/2 413"),
+    ("--data-binary @/bin/busybox --http2 https://small.test/upload", "HTTP/2 413"),
     ("http://slow.test", "HTTP/1.1 504"),
     ("http://https.test", "location: http://https.test/app"),
     ("http://https.test/app", "https HTTP/1.1 inner.test"),
@@ -174,7 +175,7 @@ fn pods(shown: &str) -> usize {
 /// In an event, the access log and the metrics; in the last only for as long as the ingress is there.
 fn is_told_of(cluster: &Cluster) -> Result<()> {
     let metrics = || cluster.kubectl(&["get", "--raw", "/api/v1/nodes/b/proxy/metrics"]);
-    let counted = r#"_requests{kind="Ingress",namespace="default",ingress="small",service="echo",status="4xx"} 3"#;
+    let counted = r#"_requests{kind="Ingress",namespace="default",ingress="small",service="echo",status="4xx"} 4"#;
     cluster.wait("an event, a line and a count", seconds(30), || {
         let events = cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=wrong"])?;
         let log = fs::read_to_string(cluster.path("b.log"))?;

@@ -7,7 +7,12 @@ const SERVICE: &str = "10.96.1.1";
 
 fn here() -> Local {
     let pods = "10.244.0.0/16".parse().unwrap();
-    Local { node_name: "a".into(), pods, cluster_dns: [10, 96, 0, 10].into() }
+    Local {
+        node_name: "a".into(),
+        pods,
+        services: "10.96.0.0/16".parse().unwrap(),
+        cluster_dns: [10, 96, 0, 10].into(),
+    }
 }
 
 fn rules(spec: Value, endpoints: Value) -> Rules {

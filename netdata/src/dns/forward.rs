@@ -59,6 +59,8 @@ const WAITING: usize = 4096;
 
 /// How often it is read which domains have servers of their own: a node watches no config maps.
 const READ_AGAIN: Duration = Duration::from_secs(60);
+/// When no server has answered.
+const TRY_AGAIN: Duration = Duration::from_secs(5);
 
 /// So long an asker waits for a new answer where there is an old one: his own patience is five seconds, usually.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -127,12 +129,13 @@ impl Forward {
                 // What was said before holds while no server answers.
                 Err(_) => None,
             };
+            let pause = if stubs.is_some() { READ_AGAIN } else { TRY_AGAIN };
             if let Some(stubs) = stubs.filter(|stubs| *stubs != *lock(&self.stubs)) {
                 *lock(&self.stubs) = stubs;
                 // Others know those names now.
                 *lock(&self.cache) = Cache::default();
             }
-            sleep(READ_AGAIN).await;
+            sleep(pause).await;
         }
     }
 

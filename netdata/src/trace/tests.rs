@@ -67,7 +67,8 @@ impl World {
         self.index.set_service(&key, Some(Arc::new(serde_json::from_value(service).unwrap())));
         self.index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
         let Skeleton { cluster_cidr, cluster_dns, .. } = self.skeleton;
-        let local = Local { node_name: "a".to_owned(), pods: cluster_cidr, cluster_dns };
+        let local =
+            Local { node_name: "a".to_owned(), pods: cluster_cidr, services: cidr("10.96.0.0/16"), cluster_dns };
         let rules = compile::service(&local, None, self.index.service(&key).unwrap(), &self.index.slices(&key));
         self.ruleset.apply([(Owner::Service(key), Some(rules))]);
     }

@@ -12,9 +12,11 @@ use std::{
 
 use bytes::Bytes;
 use client::ingress::Limits;
-use http_body_util::Full;
+use http::Version;
+use http_body_util::{BodyExt, Full};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use tokio::{
+    runtime::Handle,
     sync::{OwnedSemaphorePermit, watch},
     time::{Sleep, sleep, timeout},
 };
@@ -26,6 +28,17 @@ use crate::{
     way::{Lent, Room, Stream},
 };
 
+/// So long a client of HTTP/2 may go on sending what nobody wants any more. Some take no notice of an answer that comes together
+/// with the end of its stream.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// The rest of a request, as its client sends it.
+pub struct Sent {
+    /// None where there is nothing.
+    body: Option<Incoming>,
+    lingers: bool,
+}
+
 /// The rest of a request.
 pub enum Body {
     /// It goes on as it comes, and is counted.
@@ -35,7 +48,7 @@ pub enum Body {
 }
 
 pub struct Upload {
-    body: Incoming,
+    sent: Sent,
     counts: Arc<Counts>,
     /// So many bytes more it may have.
     left: u64,
@@ -96,20 +109,45 @@ enum Source {
 
 pub type Polled = Poll<Option<Result<Frame<Bytes>, Cut>>>;
 
+impl Sent {
+    pub fn new(body: Incoming, version: Version) -> Sent {
+        Sent { body: Some(body).filter(|body| !body.is_end_stream()), lingers: version == Version::HTTP_2 }
+    }
+
+    pub fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map_or(SizeHint::with_exact(0), Incoming::size_hint)
+    }
+
+    fn is_over(&self) -> bool {
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+}
+
+impl Drop for Sent {
+    fn drop(&mut self) {
+        if self.lingers
+            && !self.is_over()
+            && let (Some(mut body), Ok(lane)) = (self.body.take(), Handle::try_current())
+        {
+            lane.spawn(async move { timeout(LINGER, async { while let Some(Ok(_)) = body.frame().await {} }).await });
+        }
+    }
+}
+
 impl Body {
     pub fn whole(bytes: Bytes) -> Body {
         Body::Whole(Full::new(bytes))
     }
 
     /// That of a client's request, and its progress if there are limits to that.
-    pub fn limited(body: Incoming, counts: &Arc<Counts>, limits: Limits) -> (Body, Option<Progress>) {
+    pub fn limited(sent: Sent, counts: &Arc<Counts>, limits: Limits) -> (Body, Option<Progress>) {
         let (stage, watched) = (limits != Limits::default()).then(|| watch::channel(Stage::Awaited)).unzip();
         let progress = watched.map(|stage| Progress { stage, limits });
-        if body.is_end_stream() {
+        if sent.is_over() {
             return (Body::whole(Bytes::new()), progress);
         }
         let left = limits.body_size.unwrap_or(u64::MAX);
-        (Body::Upload(Box::new(Upload { body, counts: Arc::clone(counts), left, stage })), progress)
+        (Body::Upload(Box::new(Upload { sent, counts: Arc::clone(counts), left, stage })), progress)
     }
 
     /// The same once more, if all of it is here.
@@ -123,7 +161,8 @@ impl Body {
 
 impl Upload {
     fn poll(&mut self, context: &mut Context<'_>) -> Polled {
-        let polled = Pin::new(&mut self.body).poll_frame(context).map_err(Cut::Broken);
+        let Some(body) = &mut self.sent.body else { return Poll::Ready(None) };
+        let polled = Pin::new(body).poll_frame(context).map_err(Cut::Broken);
         let length = length(&polled);
         self.counts.received.fetch_add(length, Ordering::Relaxed);
         let (stage, polled) = match self.left.checked_sub(length) {
@@ -221,14 +260,14 @@ impl hyper::body::Body for Body {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Body::Upload(upload) => upload.body.is_end_stream(),
+            Body::Upload(upload) => upload.sent.is_over(),
             Body::Whole(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Body::Upload(upload) => upload.body.size_hint(),
+            Body::Upload(upload) => upload.sent.size_hint(),
             Body::Whole(body) => body.size_hint(),
         }
     }

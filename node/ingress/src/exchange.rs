@@ -145,7 +145,11 @@ impl Connection {
         if !read.try_reclaim(self.room) && read.capacity() - read.len() < LEAST {
             read.reserve(self.room);
         }
-        let length = ready!(pin!(self.stream.read_buf(read)).poll(context))?;
+        let length = match ready!(pin!(self.stream.read_buf(read)).poll(context)) {
+            // Many end TLS without a word. Where an answer says how long it is, its end is missed all the same.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
+            length => length?,
+        };
         if read.len() == read.capacity() {
             self.room = AHEAD;
         }
@@ -259,6 +263,7 @@ mod tests {
 
     use super::*;
     use crate::{
+        body::Sent,
         figures::{Figures, Meter},
         way::{CONNECT, Failure, Peer, Question, Way},
     };
@@ -270,7 +275,8 @@ mod tests {
         let (way, counts) = (Arc::new(Way::new(None)), Arc::clone(Figures::default().of(&Meter::default())));
         let pass = service_fn(move |request: Request<Incoming>| {
             let (way, (parts, body)) = (Arc::clone(&way), request.into_parts());
-            let mut question = Question::new(parts, Body::limited(body, &counts, Limits::default()).0);
+            let (body, _) = Body::limited(Sent::new(body, parts.version), &counts, Limits::default());
+            let mut question = Question::new(parts, body);
             async move {
                 let answer = way.ask(to, &mut question).await;
                 answer.map_err(|(Failure::Unsent(error) | Failure::Broken(error))| error)

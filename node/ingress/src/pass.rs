@@ -27,7 +27,7 @@ use tokio::{
 use crate::{
     affinity::{self, mark},
     auth::{self, Verdict},
-    body::{Answer, Body, Progress},
+    body::{Answer, Body, Progress, Sent},
     figures::{Figures, Meter},
     filters::Asked,
     forwarded::{self, FORWARDED_FOR, FORWARDED_PROTO, Proxies},
@@ -173,7 +173,7 @@ async fn lead(
         return Err((StatusCode::METHOD_NOT_ALLOWED, "there is no way through here\n"));
     }
     let ((mut parts, body), table) = (request.into_parts(), served.table());
-    let named = host(&parts);
+    let (body, named) = (Sent::new(body, parts.version), host(&parts));
     let host = named.to_str().unwrap_or_default();
     let (listener, Route { when, rule }) = find(&table, asker, host, &parts)?;
     let backend = pick(&rule.backends, served.services.turn());

@@ -18,7 +18,7 @@ use super::place::{Outcome, Place, cluster_ips, pod, service};
 
 /// Who calls whom, and what comes of it. `a` and `b` are nodes, `a.pods` is the address of one among its pods, and `x` and `m`
 /// are strangers. The pods `client` and `near` are on `a`; `far` and `shy` are on `b`.
-const VERDICTS: [(&str, &str, &str); 34] = [
+const VERDICTS: [(&str, &str, &str); 37] = [
     ("client", "far:8080", "far sees client"),
     ("client", "far:9", "refused"),
     ("client", "x:8080", "x sees a"),
@@ -35,6 +35,10 @@ const VERDICTS: [(&str, &str, &str); 34] = [
     ("client", "nearest:80", "near sees client"),
     ("client", "leaving:80", "far sees client"),
     ("client", "beyond:80", "x sees a"),
+    // An address of a range that has come later
+    ("client", "further:80", "far sees client"),
+    ("client", "further:81", "refused"),
+    ("a", "further:80", "far sees a"),
     // internalTrafficPolicy: Local
     ("client", "inner:80", "silent"),
     ("shy", "inner:80", "far sees shy"),
@@ -68,6 +72,13 @@ spec:
   podSelector: {matchLabels: {app: shy}}
   ingress: [{from: [{podSelector: {matchLabels: {app: client}}}], ports: [{port: 8080}]}]
   egress: [{to: [{podSelector: {matchLabels: {app: far}}}]}]
+";
+
+const FURTHER: &str = "---
+apiVersion: networking.k8s.io/v1
+kind: ServiceCIDR
+metadata: {name: further}
+spec: {cidrs: [10.201.0.0/24, 'fd00:201::/120']}
 ";
 
 const EXTERNAL: [&str; 2] = ["192.0.2.5", "2001:db8::5"];
@@ -119,7 +130,7 @@ impl Scene {
         for (external, node) in EXTERNAL.iter().zip(addresses["a"]) {
             cluster.x.sh(&format!("ip route add {external} via {node}"))?;
         }
-        cluster.apply(SHY)?;
+        cluster.apply(&format!("{SHY}{FURTHER}"))?;
         cluster.create(&services(&addresses))?;
         for service in cluster.get("services -l !component")? {
             addresses
@@ -194,6 +205,7 @@ fn services(addresses: &BTreeMap<String, [IpAddr; 2]>) -> Vec<Value> {
         ("nearest", json!({"selector": {"is": "both"}, "trafficDistribution": "PreferSameNode"})),
         ("leaving", json!({"selector": null})),
         ("beyond", json!({"selector": null})),
+        ("further", json!({"clusterIP": "10.201.0.7", "clusterIPs": ["10.201.0.7", "fd00:201::7"]})),
         ("inner", json!({"internalTrafficPolicy": "Local"})),
         ("outer", json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [port(80, 30081)]})),
         ("some", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": only_x, "ports": [port(8000, 30082)]})),
