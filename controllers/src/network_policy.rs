@@ -1,6 +1,9 @@
 //! Where the peers of a network policy are, for the nodes: endpoint slices that belong to the policy.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api::family::Family;
 use client::{
@@ -16,7 +19,7 @@ use k8s_openapi::api::{
 use crate::{
     endpoints::{
         address, named_port,
-        slices::{Change, MANAGED_BY, Wanted, in_turn},
+        slices::{Change, MANAGED_BY, Ports, Wanted, in_turn},
         target,
     },
     plan::{ObjectRef, Plan, Write},
@@ -59,7 +62,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
 }
 
 fn wanted(named: &Named<'_>, family: Family, pods: &[Arc<Pod>]) -> Wanted {
-    let mut wanted = Wanted::new();
+    let (mut wanted, names) = (Wanted::new(), named.ports.iter().copied().collect::<BTreeSet<_>>());
     for pod in pods {
         let Some(ip) = address(pod, family).filter(|_| has_own_address(pod)) else { continue };
         let port = |(name, protocol): &(&str, &str)| {
@@ -67,8 +70,15 @@ fn wanted(named: &Named<'_>, family: Family, pods: &[Arc<Pod>]) -> Wanted {
         };
         let endpoint =
             Endpoint { addresses: vec![ip.to_owned()], target_ref: Some(target(pod)), ..Endpoint::default() };
-        let ports = named.ports.iter().filter_map(port).collect();
-        wanted.entry(ports).or_default().insert(object::uid(&**pod).to_owned(), endpoint);
+        // A slice has each name once, and is found again by their order. A pod may have a name for several protocols.
+        let mut groups: BTreeMap<&str, Ports> = BTreeMap::new();
+        for (protocol, port) in names.iter().filter_map(|name| Some((name.1, port(name)?))) {
+            groups.entry(protocol).or_default().push(port);
+        }
+        let none = groups.is_empty().then(Ports::new);
+        for ports in groups.into_values().chain(none) {
+            wanted.entry(ports).or_default().insert(object::uid(&**pod).to_owned(), endpoint.clone());
+        }
     }
     wanted
 }
@@ -140,5 +150,22 @@ mod tests {
             });
             assert_eq!(made.collect::<Vec<_>>(), [families[0].name()]);
         }
+    }
+
+    #[test]
+    fn a_slice_has_the_names_of_its_ports_once_and_in_order() {
+        let named = [("web", "TCP"), ("dns", "TCP"), ("web", "TCP"), ("dns", "UDP")];
+        let ports = named.map(|(name, protocol)| json!({"port": name, "protocol": protocol}));
+        let policy: NetworkPolicy = serde_json::from_value(json!({"spec": {"egress": [{"ports": ports}]}})).unwrap();
+        let container = |(name, protocol)| {
+            let port = json!({"name": name, "containerPort": 53, "protocol": protocol});
+            serde_json::from_value(json!({"name": "c", "ports": [port]})).unwrap()
+        };
+        let mut pod = running("a", "n", Some(1));
+        pod.spec.as_mut().unwrap().containers = named.map(container).into();
+        pod.status.as_mut().unwrap().pod_ip = Some("10.0.0.1".to_owned());
+        let groups = wanted(&policy::named(&policy)[0], Family::V4, &[Arc::new(pod)]);
+        let told = |ports: &Ports| Vec::from_iter(ports.iter().map(|port| format!("{}/{}", port.0, port.2))).join(" ");
+        assert_eq!(Vec::from_iter(groups.keys().map(told)), ["dns/TCP web/TCP", "dns/UDP"]);
     }
 }
