@@ -169,9 +169,10 @@ fn mask(object: &mut Value, request: &Request) {
         Some(status) if request.method == "POST" => drop(status.remove("lastPhaseTransitionTime")),
         _ => object["status"] = Value::Null,
     }
-    // Nobody here would take them away again.
+    // Controllers put them there, sooner or later, and nobody here would take them away again.
     if let Some(finalizers) = object.pointer_mut("/metadata/finalizers").and_then(Value::as_array_mut) {
-        finalizers.retain(|finalizer| !finalizer.as_str().is_some_and(|name| name.ends_with("-protection")));
+        let protects = |name: &str| name.ends_with("-protection") || name.ends_with("/service-cidr-finalizer");
+        finalizers.retain(|finalizer| !finalizer.as_str().is_some_and(protects));
         if finalizers.is_empty() {
             object["metadata"]["finalizers"].take();
         }
