@@ -132,6 +132,8 @@ def well_formed(wire):
         return None
     is_plain = not query.flags & dns.flags.QR and query.opcode() == 0 and not (query.answer or query.authority or query.additional)
     asks = [question for question in query.question if question.rdclass == 1 and not dns.rdatatype.is_metatype(question.rdtype)]
+    # dnspython follows a pointer into the header, where there is no name to point to (RFC 1035, 4.1.4).
+    is_plain = is_plain and all(wire[12:].startswith(question.name.to_wire()) for question in query.question)
     return query if is_plain and wire[4:6] == b"\0\1" and asks and not query.options else None
 
 

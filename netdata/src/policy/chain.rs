@@ -3,7 +3,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    fmt::{Display, Write},
+    fmt::Display,
     net::IpAddr,
 };
 
@@ -15,8 +15,9 @@ use api::{
 
 use crate::{batch::keyword, frontend::Protocol, text::address_type};
 
-/// So many peers have rules of their own. Those are the largest, as chains share their sets; a map is each chain's own.
+/// So many peers have rules of their own. Those are the largest, as chains share their sets; the rest is each chain's own.
 const FEW: usize = 3;
+const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 
 /// What a policy lets through.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,22 +109,22 @@ impl<'p> Chain<'p> {
             };
             out += &rules(&peer, ports);
         }
-        if self.spans.is_empty() {
-            return out + &end;
-        }
-        // Writing to a string cannot fail.
-        let _ = write!(out, "    {ip} {side} vmap @{name}\n{end}");
-        let (mut numbers, mut elements) = (BTreeMap::new(), Vec::new());
-        for (span, ports) in &self.spans {
-            let next = numbers.len();
-            let number = *numbers.entry(ports).or_insert_with(|| {
-                let _ = write!(out, "  chain {name}-{next} {{\n{}{end}", rules("", ports));
-                next
+        // No map of spans to chains: nft reads all of those whenever it is run, be it for another table. And a set for each
+        // protocol, as some of its versions cannot join that to a range.
+        let mut sets = String::new();
+        for protocol in [None].into_iter().chain(PROTOCOLS.map(Some)) {
+            let elements = self.spans.iter().flat_map(|(span, ports)| {
+                let span = addresses(*span, family);
+                ranges(ports, protocol).into_iter().map(move |range| format!("{span} . {range}"))
             });
-            elements.push(format!("{} : goto {name}-{number}", addresses(*span, family)));
+            let (elements, head) = (join(elements), protocol.map_or("th".to_owned(), |protocol| protocol.to_string()));
+            if !elements.is_empty() {
+                let kind = format!("type {} . inet_service; flags interval", address_type(family));
+                out += &format!("    {ip} {side} . {head} dport @{name}-{head} return\n");
+                sets += &format!("  set {name}-{head} {{ {kind}; elements = {{ {elements} }} }}\n");
+            }
         }
-        let (kind, elements) = (address_type(family), join(elements));
-        out + &format!("  map {name} {{ type {kind} : verdict; flags interval; elements = {{ {elements} }} }}\n")
+        out + &end + &sets
     }
 }
 
@@ -184,20 +185,23 @@ fn rules(peer: &str, ports: &Ports) -> String {
     if ports.contains(&Port::Any) {
         return format!("    {peer}return\n");
     }
-    let rule = |protocol: Protocol| {
-        let ranges = ports.iter().filter_map(|port| match *port {
-            Port::Range(of, first, last) => (of == protocol).then_some((first.into(), last.into())),
-            Port::Any | Port::Of(_) => None,
-        });
-        let ranges: Vec<String> = merged(ranges.collect()).into_iter().map(|(first, last)| span(first, last)).collect();
-        match &ranges[..] {
-            _ if ports.contains(&Port::Of(protocol)) => format!("    {peer}meta l4proto {protocol} return\n"),
-            [] => String::new(),
-            [only] => format!("    {peer}{protocol} dport {only} return\n"),
-            _ => format!("    {peer}{protocol} dport {{ {} }} return\n", join(ranges)),
-        }
+    let rule = |protocol: Protocol| match &ranges(ports, Some(protocol))[..] {
+        _ if ports.contains(&Port::Of(protocol)) => format!("    {peer}meta l4proto {protocol} return\n"),
+        [] => String::new(),
+        [only] => format!("    {peer}{protocol} dport {only} return\n"),
+        all => format!("    {peer}{protocol} dport {{ {} }} return\n", join(all)),
     };
-    [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(rule).concat()
+    PROTOCOLS.map(rule).concat()
+}
+
+/// Those that are allowed for this protocol, or whatever the protocol. No two overlap.
+fn ranges(ports: &Ports, protocol: Option<Protocol>) -> Vec<String> {
+    let ranges = ports.iter().filter_map(|port| match *port {
+        Port::Range(of, first, last) => (Some(of) == protocol).then_some((first.into(), last.into())),
+        Port::Of(of) => (Some(of) == protocol).then_some((0, u16::MAX.into())),
+        Port::Any => protocol.is_none().then_some((0, u16::MAX.into())),
+    });
+    merged(ranges.collect()).into_iter().map(|(first, last)| span(first, last)).collect()
 }
 
 /// Some versions of nft take no range of one.

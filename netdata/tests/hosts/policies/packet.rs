@@ -62,9 +62,11 @@ impl<'t> Rules<'t> {
                     let ip = if next() == "saddr" { packet.from } else { packet.to };
                     match next() {
                         "!=" => !within(next(), ip),
-                        "vmap" => {
-                            let mut all = self.elements[&next()[1..]].iter().filter_map(|it| it.split_once(" : goto "));
-                            return all.find(|(span, _)| spans(span, ip)).map(|(_, chain)| self.returns(chain, packet));
+                        "." => {
+                            let [protocol, _, set] = [next(), next(), next()];
+                            let mut all = self.elements[&set[1..]].iter().filter_map(|it| it.split_once(" . "));
+                            ["th", packet.protocol].contains(&protocol)
+                                && all.any(|(ips, ports)| spans(ips, ip) && spans(ports, packet.port))
                         }
                         set if set.starts_with('@') => self.elements[&set[1..]].contains(&ip.to_string().as_str()),
                         range => within(range, ip),
