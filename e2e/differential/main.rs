@@ -14,10 +14,10 @@
 //! By default, mutations start from the API server's golden objects and follow the OpenAPI schemas that Kubernetes
 //! publishes. Only those objects are created; all other writes are dry runs.
 
-mod answer;
-mod change;
 mod cluster;
+mod mutation;
 mod record;
+mod response;
 mod schema;
 
 use std::{
@@ -33,9 +33,9 @@ use clap::Parser;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use answer::NormalizedResponse;
 use cluster::{Cluster, Kinds, Request};
 use record::Record;
+use response::NormalizedResponse;
 use schema::Schemas;
 
 /// Keeps both servers busy without overloading them.
@@ -159,7 +159,7 @@ fn requests(args: &Args, kinds: &Kinds, schemas: &Schemas, objects: &[Value]) ->
     let mut requests = Vec::new();
     for (number, object) in objects.iter().enumerate() {
         let Some(schema) = schemas.by_kind(object) else { continue };
-        for change in change::all(schemas, schema, object) {
+        for change in mutation::all(schemas, schema, object) {
             let mutations =
                 iter::once(kinds.create(&change, NAMESPACE)?).chain(kinds.update(&change, NAMESPACE, number)?);
             let tried = |request: Request| {

@@ -7,7 +7,7 @@ use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{answer::NormalizedResponse, cluster::Request};
+use crate::{cluster::Request, response::NormalizedResponse};
 
 #[derive(Deserialize, Serialize)]
 pub struct Record {

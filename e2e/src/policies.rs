@@ -2,13 +2,13 @@
 //!
 //! `POLICY_ROUNDS=500` makes the tests that use them run longer, and `POLICY_SEED` sets the first seed.
 
-mod documented;
 mod random;
+mod reference_model;
 
 use std::{env, ops::Range};
 
-pub use documented::allows;
 pub use random::{PODS, PORTS, PolicyConnection, PolicyPeer, PolicyScenario};
+pub use reference_model::allows;
 
 /// The default number of rounds with real connections.
 const ROUNDS: u64 = 8;

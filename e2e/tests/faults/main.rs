@@ -17,13 +17,13 @@ mod members;
 
 mod schedule;
 
-mod cut;
 mod disk;
+mod partition;
 mod servers;
 
 mod clients;
-mod inside;
 mod kube;
+mod netns_runtime;
 mod watchers;
 
 mod check;

@@ -17,10 +17,10 @@ use tokio::task::JoinHandle;
 use super::{
     check::check,
     clients::{self, PROBES, Shared},
-    cut::{self, NetworkFault},
     disk::DiskFailure,
     history::{History, Items, Micros, Name, Operation, Outcome, Request, Revision, WatchEvent},
     kube::{self, Protocol},
+    partition::{self, NetworkFault},
     report::{Death, Report, acks},
     schedule::{Fault, Kind, Role, Schedule, SecondFault},
     servers::Servers,
@@ -160,7 +160,7 @@ impl Run {
         };
         let done = self.inject(&fault, victim);
         if let Some(at) = bad_link {
-            cut::heal(&self.servers.all[at].host)?;
+            partition::heal(&self.servers.all[at].host)?;
         }
         let what = || format!("{:?} of {:?} s{victim} at {}", fault.kind, fault.role, self.shared.now());
         let what = what();
@@ -248,7 +248,7 @@ impl Run {
     fn cut(&mut self, fault: &Fault, victim: usize, cut: &NetworkFault) -> Result<()> {
         cut.apply(&self.servers.all[victim].host)?;
         let held = self.hold(fault.duration);
-        cut::heal(&self.servers.all[victim].host)?;
+        partition::heal(&self.servers.all[victim].host)?;
         held
     }
 

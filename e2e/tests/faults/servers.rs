@@ -22,8 +22,8 @@ use reqwest::Client;
 
 use super::{
     disk::{self, Disk},
-    inside::NetnsRuntime,
     kube::{self, Credentials, Protocol, Status},
+    netns_runtime::NetnsRuntime,
 };
 
 /// How long a server may take to become a ready, voting member.
