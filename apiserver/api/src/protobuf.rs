@@ -8,10 +8,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
 
-use crate::{
-    schema::{self, Field, Form, Message, Presence, Type},
-    util::lookup,
-};
+use crate::schema::{self, Field, Form, Message, Presence, Type};
 
 pub mod encode;
 pub(crate) mod wire;
@@ -132,7 +129,7 @@ impl Decoder {
                 self.fields(inner, wire.bytes().map_err(|e| e.at(&*message.short_name))?, object, depth + 1)?;
                 continue;
             }
-            let known = if number > highest { None } else { lookup::get_mut(object, &field.name) };
+            let known = if number > highest { None } else { object.get_mut(&field.name) };
             highest = highest.max(number);
             match known {
                 Some(known) => match self.field(message, field, wire, Some(known.take()), depth)? {

@@ -4,4 +4,3 @@ pub mod cron;
 pub mod hollow;
 pub mod job_indexes;
 pub mod json_path;
-pub(crate) mod lookup;

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::{CowStr, Field, Form, Message, Presence, Type, numbers::normalize_numbers, structural::PruneVisitor};
-use crate::{meta::quantity, util::lookup, validation::field::Path};
+use crate::{meta::quantity, validation::field::Path};
 
 /// A value of the wrong type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,7 +99,7 @@ impl Decoder {
             object.iter_mut().filter(|(name, _)| *name != "metadata").for_each(|(_, value)| normalize_numbers(value));
         }
         for (name, value) in message.always() {
-            if lookup::get(object, name).is_none() {
+            if object.get(name).is_none() {
                 object.insert(name.to_string(), value.clone());
             }
         }

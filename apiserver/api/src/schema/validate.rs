@@ -10,12 +10,9 @@ use super::{
     rules::{RuledField, hint},
     zero,
 };
-use crate::{
-    util::lookup,
-    validation::{
-        field::{Errors, Path, get, str_field},
-        names,
-    },
+use crate::validation::{
+    field::{Errors, Path, get, str_field},
+    names,
 };
 
 /// An object with a filter of its field names.
@@ -53,7 +50,7 @@ pub fn apply_defaults(message: &Message, object: &mut Value) {
         }
         let excluded = |(key, other): (&str, &str)| fields.get(key).is_some_and(|value| value == other);
         if let Some(default) = &ruled.rules.default
-            && (!may_be_there || is_unset(&ruled.ty, ruled.presence, lookup::get(fields, &ruled.name)))
+            && (!may_be_there || is_unset(&ruled.ty, ruled.presence, fields.get(&ruled.name)))
             && !ruled.rules.not.is_some_and(excluded)
         {
             fields.insert(ruled.name.to_string(), default.clone());
@@ -61,7 +58,7 @@ pub fn apply_defaults(message: &Message, object: &mut Value) {
         }
         if may_be_there
             && let Some(message) = ruled.ty.message()
-            && let Some(value) = lookup::get_mut(fields, &ruled.name)
+            && let Some(value) = fields.get_mut(&ruled.name)
         {
             fill_each(message, &ruled.ty, value);
         }
@@ -116,20 +113,20 @@ pub fn is_valid_for(name: &str, value: &Value) -> bool {
 /// Reports changes to immutable fields.
 pub fn check_update(errors: &mut Errors, message: &Message, new: &Value, old: &Value) {
     for ruled in message.ruled() {
-        unchanged(errors, &Path::root(&ruled.name), ruled, (new, old));
+        check_immutable(errors, &Path::root(&ruled.name), ruled, new, old);
     }
 }
 
 /// Checks one field's immutability, recursively.
-fn unchanged(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, (new, old): (&Value, &Value)) {
+fn check_immutable(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, new: &Value, old: &Value) {
     if ruled.rules.immutable {
         return errors.immutable(at, get(new, &ruled.name), get(old, &ruled.name));
     }
     if let Type::Message(message) = &ruled.ty
-        && let Some(both) = get(new, &ruled.name).zip(get(old, &ruled.name))
+        && let Some((new, old)) = get(new, &ruled.name).zip(get(old, &ruled.name))
     {
         for ruled in message.ruled() {
-            unchanged(errors, &at.child(&ruled.name), ruled, both);
+            check_immutable(errors, &at.child(&ruled.name), ruled, new, old);
         }
     }
 }

@@ -7,10 +7,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{
-    meta::cause::{Cause, CauseReason},
-    util::lookup,
-};
+use crate::meta::cause::{Cause, CauseReason};
 
 /// A field path. It lives on the stack and is formatted only for an error.
 #[derive(Clone, Copy)]
@@ -306,11 +303,11 @@ pub fn quoted(text: &str) -> String {
 
 /// Like [`Value::get`], with fewer calls.
 pub fn get<'v>(value: &'v Value, key: &str) -> Option<&'v Value> {
-    lookup::get(value.as_object()?, key)
+    value.as_object()?.get(key)
 }
 
 fn get_mut<'v>(value: &'v mut Value, key: &str) -> Option<&'v mut Value> {
-    lookup::get_mut(value.as_object_mut()?, key)
+    value.as_object_mut()?.get_mut(key)
 }
 
 /// Returns a field, or null if it is unset.
@@ -360,7 +357,7 @@ pub fn entries<'v>(value: &'v Value, key: &str) -> impl Iterator<Item = (&'v str
 /// Sets a field that is unset.
 pub fn set_default(value: &mut Value, key: &str, default: impl Into<Value>) {
     if let Some(fields) = value.as_object_mut()
-        && lookup::get(fields, key).is_none()
+        && fields.get(key).is_none()
     {
         fields.insert(key.to_owned(), default.into());
     }
