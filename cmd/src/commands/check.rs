@@ -107,14 +107,22 @@ fn totals(results: &[(&Check, Verdict)]) -> [(&'static str, usize); 4] {
 
 fn as_json(machine: &[Requirement], results: &[(&Check, Verdict)]) -> Value {
     let machine = machine.iter().map(|Requirement { what, need, state }| {
-        json!({"what": what, "isNeeded": *need == Need::Must, "isThere": state.is_ok(), "why": state.as_ref().err()})
+        let (required, met, reason) = (*need == Need::Must, state.is_ok(), state.as_ref().err());
+        json!({
+            "title": what, "required": required, "met": met, "reason": reason,
+            // The same values under their deprecated names.
+            "what": what, "isNeeded": required, "isThere": met, "why": reason,
+        })
     });
     let checks = results.iter().flat_map(|(check, verdict)| {
         let (result, reason, remediation) = verdict_parts(verdict);
-        check
-            .ids
-            .iter()
-            .map(move |id| json!({"id": id, "what": check.title, "result": result, "why": reason, "todo": remediation}))
+        check.ids.iter().map(move |id| {
+            json!({
+                "id": id, "title": check.title, "result": result, "reason": reason, "remediation": remediation,
+                // The same values under their deprecated names.
+                "what": check.title, "why": reason, "todo": remediation,
+            })
+        })
     });
     let totals = totals(results).into_iter().map(|(result, count)| (result.to_owned(), Value::from(count)));
     json!({

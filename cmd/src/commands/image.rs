@@ -1,6 +1,10 @@
 //! `minik8s image`: imports, lists and removes a node's container images.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    io::{self, IsTerminal},
+    path::Path,
+};
 
 use anyhow::{Context, Result};
 use node::image::{Collect, ImageStore, Registries};
@@ -31,8 +35,12 @@ pub async fn run(flags: Image) -> Result<()> {
             }
         }
         ImageAction::Ls => {
-            for image in images.list()? {
-                println!("{}\t{}\t{}", image.reference, image.digest, size(image.size));
+            let rows = images.list()?.into_iter().map(|image| [image.reference, image.digest, size(image.size)]);
+            if io::stdout().is_terminal() {
+                print!("{}", output::table(["IMAGE", "DIGEST", "SIZE"], rows));
+            } else {
+                // Scripts read tab-separated fields, without a header.
+                rows.for_each(|row| println!("{}", row.join("\t")));
             }
         }
         ImageAction::Rm { images: names } => {

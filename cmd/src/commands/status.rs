@@ -8,7 +8,10 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::{
-    cli::flags::{Networks, RunningServer},
+    cli::{
+        flags::{Networks, RunningServer},
+        output,
+    },
     commands::server::join,
     util::admin_client::AdminClient,
 };
@@ -151,7 +154,7 @@ fn networks(status: &Value) -> String {
 
 /// Formats a table with one row per server.
 fn table(status: &Value) -> String {
-    let mut rows = vec![["NAME", "ADDRESS", "ROLE", "REACHABLE", "ID"].map(str::to_owned)];
+    let mut rows = Vec::new();
     for member in members(status) {
         let role = match (member["id"] == status["leader"], member["voter"] == true) {
             (true, _) => "leader",
@@ -171,15 +174,7 @@ fn table(status: &Value) -> String {
             text(&member["id"]),
         ]);
     }
-    let mut widths = [0; 5];
-    for row in &rows {
-        widths.iter_mut().zip(row).for_each(|(width, cell)| *width = (*width).max(cell.len()));
-    }
-    let line = |row: &[String; 5]| {
-        let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        format!("{}\n", cells.join("   ").trim_end())
-    };
-    rows.iter().map(line).collect()
+    output::table(["NAME", "ADDRESS", "ROLE", "REACHABLE", "ID"], rows)
 }
 
 #[cfg(test)]
