@@ -87,24 +87,25 @@ impl Cluster {
     /// Starts a cluster that runs another binary, such as an earlier release.
     pub fn start_binary(test: &str, workers: &[&str], binary: PathBuf) -> Result<Cluster> {
         let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Cluster::launch(test, workers, (Families::V4, Some(lock)), binary)
+        Cluster::launch(test, workers, Families::V4, Some(lock), binary)
     }
 
     /// Starts a cluster with the given IP families.
     pub fn start_with(test: &str, workers: &[&str], families: Families) -> Result<Cluster> {
         let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Cluster::launch(test, workers, (families, Some(lock)), binary()?)
+        Cluster::launch(test, workers, families, Some(lock), binary()?)
     }
 
     /// Starts a second cluster on hosts of its own, with no link to this one.
     pub fn start_second(&self, test: &str, workers: &[&str]) -> Result<Cluster> {
-        Cluster::launch(test, workers, (Families::V4, None), binary()?)
+        Cluster::launch(test, workers, Families::V4, None, binary()?)
     }
 
     fn launch(
         test: &str,
         workers: &[&str],
-        (families, lock): (Families, Option<MutexGuard<'static, ()>>),
+        families: Families,
+        lock: Option<MutexGuard<'static, ()>>,
         binary: PathBuf,
     ) -> Result<Cluster> {
         let dir = tempfile::Builder::new().prefix(&format!("m8s-{test}-")).tempdir()?;

@@ -273,7 +273,7 @@ pub struct Server {
     pub is_node: bool,
     /// IDs of the flags set on the command line or in the config file.
     #[arg(skip)]
-    pub typed: Vec<String>,
+    pub explicit_flags: Vec<String>,
     #[command(flatten)]
     pub node: Node,
     #[command(flatten)]
@@ -289,7 +289,7 @@ impl Server {
         // Environment variables are ignored here: they may be meant for an agent.
         let node_flags = "node_name node_ip kubelet_port node_label node_taint registries allowed_unsafe_sysctls \
                        pod_manifest_path ingress_trusted_proxies ingress_access_log cni_conf wireguard";
-        match node_flags.split(' ').find(|id| self.typed.iter().any(|typed| typed == id)) {
+        match node_flags.split(' ').find(|id| self.explicit_flags.iter().any(|flag| flag == id)) {
             Some(id) => {
                 let flag = id.replace('_', "-");
                 Err(format!("--{flag} applies only to nodes: add --node to run a node on this server"))
@@ -472,7 +472,7 @@ pub struct Dev {
     pub name: Option<String>,
     /// IDs of the flags that were left at their defaults.
     #[arg(skip)]
-    pub open: Vec<String>,
+    pub defaulted_flags: Vec<String>,
     #[command(flatten)]
     pub data: DataDir,
     /// Leave pods running on exit. The next start adopts them.

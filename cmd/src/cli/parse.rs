@@ -56,11 +56,11 @@ fn parse_from(args: Vec<OsString>) -> Result<Command, clap::Error> {
         };
         let networks = match &mut command {
             Command::Dev(dev) => {
-                dev.open = ids_where(&is_default);
+                dev.defaulted_flags = ids_where(&is_default);
                 Some(&mut dev.networks)
             }
             Command::Server(server) => {
-                server.typed = ids_where(&|id| source(id) == Some(ValueSource::CommandLine));
+                server.explicit_flags = ids_where(&|id| source(id) == Some(ValueSource::CommandLine));
                 Some(&mut server.networks)
             }
             _ => None,
@@ -225,7 +225,7 @@ mod tests {
             let Ok(Command::Dev(flags)) = parsed(&["dev", "--name", "b"]) else { panic!("a dev cluster is expected") };
             assert_eq!(flags.data.data_dir, Path::new("/x"));
             assert!(
-                flags.open.iter().any(|open| open == "data_dir"),
+                flags.defaulted_flags.iter().any(|flag| flag == "data_dir"),
                 "MINIK8S_DATA_DIR applies to the default cluster"
             );
             return;
@@ -367,9 +367,9 @@ mod tests {
         };
         assert_eq!(flags.name.as_deref(), Some("b"));
         for id in ["data_dir", "run_dir", "kubelet_port", "cluster_cidr", "service_cidr", "cluster_dns"] {
-            assert!(flags.open.iter().any(|open| open == id), "{id}: {:?}", flags.open);
+            assert!(flags.defaulted_flags.iter().any(|flag| flag == id), "{id}: {:?}", flags.defaulted_flags);
         }
-        assert!(!flags.open.iter().any(|open| open == "bind"), "{:?}", flags.open);
+        assert!(!flags.defaulted_flags.iter().any(|flag| flag == "bind"), "{:?}", flags.defaulted_flags);
     }
 
     #[test]

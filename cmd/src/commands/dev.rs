@@ -49,7 +49,7 @@ pub async fn run(mut flags: flags::Dev) -> Result<()> {
     // Keep one signal listener across restarts, so that no signal is lost.
     let mut shutdown = pin!(signals::shutdown_requested());
     while let StopReason::IpChanged(to) =
-        run_cluster(config.clone(), node.clone(), (flags.keep, shutdown.as_mut()), &mut rollback).await?
+        run_cluster(config.clone(), node.clone(), flags.keep, shutdown.as_mut(), &mut rollback).await?
     {
         agent::report_ip_change(to);
     }
@@ -60,7 +60,8 @@ pub async fn run(mut flags: flags::Dev) -> Result<()> {
 async fn run_cluster(
     config: Config,
     node: node::Config,
-    (keep, shutdown): (bool, Pin<&mut impl Future<Output = Result<()>>>),
+    keep: bool,
+    shutdown: Pin<&mut impl Future<Output = Result<()>>>,
     rollback: &mut Rollback,
 ) -> Result<StopReason> {
     let mut control_plane =

@@ -348,7 +348,7 @@ impl ControlPlane {
         if let Some(token) = join_token.filter(|_| !store::store_exists(&store_dir)) {
             let application =
                 apiserver::ServerJoinRequest { node: config.node, ..apiserver::ServerJoinRequest::of(&settings) };
-            join::join(&config.join, &token, (&config.data_dir, &store_dir), application).await?;
+            join::join(&config.join, &token, &config.data_dir, &store_dir, application).await?;
             rollback.commit();
         }
         join::clear_rejoin(&config.data_dir)?;
@@ -382,14 +382,20 @@ impl ControlPlane {
             node_monitor_grace: controllers::NODE_MONITOR_GRACE,
         };
         let service = |user: &str| server.service(apiserver::Identity::master(user));
-        let services = (service("system:kube-controller-manager"), service("system:kube-scheduler"));
-        let pulses = Watchdog::default();
-        let (for_health, for_metrics) = (pulses.clone(), pulses.clone());
+        let watchdog = Watchdog::default();
+        let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
         server.register_components(apiserver::ComponentProbes {
             now: Box::new(move || for_health.components()),
             write: Box::new(move |page| for_metrics.write_metrics(page)),
         });
-        tasks.spawn(run_as_leader(store.membership(), services, (controllers, config.profiles, pulses)));
+        tasks.spawn(run_as_leader(
+            store.membership(),
+            service("system:kube-controller-manager"),
+            service("system:kube-scheduler"),
+            controllers,
+            config.profiles,
+            watchdog,
+        ));
         if let Some(schedule) = config.snapshots {
             let keeping = snapshot::run_schedule(server.snapshots(), config.data_dir, schedule);
             tasks.spawn(async move {
@@ -489,8 +495,11 @@ async fn listen_for_etcd(
 /// stopped unexpectedly.
 async fn run_as_leader(
     mut group: watch::Receiver<Membership>,
-    (controllers, scheduler): (Service, Service),
-    (settings, profiles, pulses): (controllers::Config, Profiles, Watchdog),
+    controllers: Service,
+    scheduler: Service,
+    settings: controllers::Config,
+    profiles: Profiles,
+    watchdog: Watchdog,
 ) -> &'static str {
     loop {
         if group.wait_for(Membership::is_leader).await.is_err() {
@@ -504,8 +513,8 @@ async fn run_as_leader(
         let (controllers, scheduler) = (controllers.during(&term), scheduler.during(&term));
         let mut components = JoinSet::new();
         let manager =
-            Client::in_process(controllers.clone()).with_catalog(controllers.catalog()).with_watchdog(&pulses);
-        let scheduler = Client::in_process(scheduler).with_caches_of(&manager).with_watchdog(&pulses);
+            Client::in_process(controllers.clone()).with_catalog(controllers.catalog()).with_watchdog(&watchdog);
+        let scheduler = Client::in_process(scheduler).with_caches_of(&manager).with_watchdog(&watchdog);
         let scheduler = scheduler::run(scheduler, profiles.clone());
         components.spawn(async move {
             scheduler.await;

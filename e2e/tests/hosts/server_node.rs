@@ -28,7 +28,7 @@ struct Machine {
 
 impl Machine {
     /// Starts `server --node` or `agent`, with address autodetection.
-    fn start(cluster: &Cluster, host: Host, (command, name, more): (&str, &'static str, &[&str])) -> Result<Machine> {
+    fn start(cluster: &Cluster, host: Host, command: &str, name: &'static str, more: &[&str]) -> Result<Machine> {
         let log = fs::File::create(cluster.path(&format!("{name}.log")))?;
         let mut run = minik8s(cluster, &host, command, name)?;
         run.arg("--run-dir").arg(cluster.path(&format!("{name}-run")));
@@ -131,7 +131,7 @@ fn join_remove_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
     let join = format!("https://{}:6443", cluster.m.address);
     let (before, address) = (host_state(cluster, &host, "mo")?, host.address.clone());
     let mut joining =
-        Machine::start(cluster, host, ("server", "mo", &["--node", "--join", &join, "--token", token.trim()]))?;
+        Machine::start(cluster, host, "server", "mo", &["--node", "--join", &join, "--token", token.trim()])?;
     let node = cluster.get("node mo")?;
     ensure!(condition(&node[0], "Ready") == "True", "{}", node[0]);
     cluster.wait("role of the further server", seconds(20), || {
@@ -164,7 +164,7 @@ fn join_remove_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
 /// Runs a single-server cluster with a pod, and checks that `uninstall` leaves nothing behind.
 fn run_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
     let before = host_state(cluster, &host, "mn")?;
-    let mut first = Machine::start(cluster, host.clone(), ("server", "mn", &["--node"]))?;
+    let mut first = Machine::start(cluster, host.clone(), "server", "mn", &["--node"])?;
     let kubeconfig = cluster.path("mn/kubeconfig.yaml");
     let kubectl = |args: &[&str]| {
         let output = host_kubectl(&host, &kubeconfig).args(args).output()?;
@@ -209,7 +209,7 @@ fn worker_can_become_a_server() -> Result<()> {
     let (agents, servers) =
         (fs::read_to_string(cluster.path("m/token"))?, fs::read_to_string(cluster.path("m/server-token"))?);
     let mut worker =
-        Machine::start(&cluster, host.clone(), ("agent", "w", &["--join", &join, "--token", agents.trim()]))?;
+        Machine::start(&cluster, host.clone(), "agent", "w", &["--join", &join, "--token", agents.trim()])?;
     let joining = ["--node", "--join", &join, "--token", servers.trim()];
     // It conflicts with the running agent even with a separate data directory.
     for (data, message) in [("w", "in use by another agent"), ("w-other", "are those of the node w")] {
@@ -225,7 +225,7 @@ fn worker_can_become_a_server() -> Result<()> {
     // The Node object remains, but its node secret is deleted.
     worker.stop(&cluster)?;
     text(worker.uninstall(&cluster, &["--yes"])?, "uninstall")?;
-    let server = Machine::start(&cluster, host, ("server", "w", &joining))?;
+    let server = Machine::start(&cluster, host, "server", "w", &joining)?;
     let logged = server.read_log(&cluster)?;
     ensure!(logged.matches("not renewed its lease").count() == 1, "{logged}");
     Ok(())
@@ -235,7 +235,7 @@ fn worker_can_become_a_server() -> Result<()> {
 fn restored_server_reregisters_its_node() -> Result<()> {
     let mut cluster = Cluster::start("restored", &[])?;
     let host = cluster.network.host("restored", "rs", "10.77.0.50")?;
-    let mut machine = Machine::start(&cluster, host.clone(), ("server", "rs", &["--node"]))?;
+    let mut machine = Machine::start(&cluster, host.clone(), "server", "rs", &["--node"])?;
     let file = cluster.path("rs.tar");
     let snapshot = |what: &str| {
         let mut run = host.command(binary()?.to_str().context("a path in UTF-8")?);
@@ -264,7 +264,7 @@ fn node_is_ready_promptly_after_ip_change() -> Result<()> {
     ];
     for (command, name, more, [first, second, third]) in machines {
         let mut host = cluster.network.host("moves", name, first)?;
-        let mut machine = Machine::start(cluster, host.clone(), (command, name, more))?;
+        let mut machine = Machine::start(cluster, host.clone(), command, name, more)?;
         let kubeconfig = if command == "server" { cluster.path("sv/kubeconfig.yaml") } else { cluster.kubeconfig() };
         let kubectl = |args: &[&str]| {
             let output = host_kubectl(&machine.host, &kubeconfig).args(args).output()?;

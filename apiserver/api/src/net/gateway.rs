@@ -207,7 +207,7 @@ impl<'a> GatewayGraph<'a> {
     }
 
     /// Returns whether a reference is allowed: within the namespace, or by a ReferenceGrant.
-    pub fn permits(self, (kind, namespace): (&str, &str), to: &Reference<'_>) -> bool {
+    pub fn permits(self, kind: &str, namespace: &str, to: &Reference<'_>) -> bool {
         let is_from = |from: &Value| is_kind(from, kind) && str_field(from, "namespace") == namespace;
         let is_to = |target: &Value| {
             let name = non_empty_str(target, "name");
@@ -233,7 +233,7 @@ impl<'a> GatewayGraph<'a> {
         if (to.group, to.kind) != ("", "Service") {
             return Err("InvalidKind");
         }
-        if !self.permits((&route.kind.kind, route.namespace()), &to) {
+        if !self.permits(&route.kind.kind, route.namespace(), &to) {
             return Err("RefNotPermitted");
         }
         let port = int(raw, "port").and_then(|port| i32::try_from(port).ok());
@@ -244,7 +244,7 @@ impl<'a> GatewayGraph<'a> {
     pub fn certificates(self, listener: &Listener<'a>) -> Result<Vec<Reference<'a>>, &'static str> {
         let own = meta::namespace(listener.gateway);
         let check = |to: Reference<'a>| match (to.group, to.kind) {
-            ("", "Secret") if self.permits(("Gateway", own), &to) => Ok(to),
+            ("", "Secret") if self.permits("Gateway", own, &to) => Ok(to),
             ("", "Secret") => Err("RefNotPermitted"),
             _ => Err("InvalidCertificateRef"),
         };
@@ -562,11 +562,10 @@ mod tests {
         ] {
             assert_eq!(graph.service(route, &to).map(|(to, port)| (to.namespace, port)), expected, "{to}");
         }
-        assert!(
-            !graph.permits(
-                ("Gateway", "here"),
-                &Reference { group: "", kind: "Service", namespace: "there", name: "web" }
-            )
-        );
+        assert!(!graph.permits(
+            "Gateway",
+            "here",
+            &Reference { group: "", kind: "Service", namespace: "there", name: "web" }
+        ));
     }
 }

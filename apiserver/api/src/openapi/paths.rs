@@ -73,11 +73,7 @@ pub fn of(document: &str, kinds: &[&Arc<Kind>]) -> Map<String, Value> {
     let (what, schema, media_type) = discovery_operation(document);
     let content = content(schema.as_deref(), media_type);
     let fields = json!({ "responses": responses(&[], &content) });
-    builder.add(
-        format!("/{document}/"),
-        Operation { method: "get", parameters: BTreeSet::new(), fields },
-        ("get", what),
-    );
+    builder.add(format!("/{document}/"), Operation { method: "get", parameters: BTreeSet::new(), fields }, "get", what);
     kinds.iter().for_each(|kind| builder.add_kind(kind));
     builder.paths.into_iter().map(|(path, operations)| (path, item(operations))).collect()
 }
@@ -156,8 +152,8 @@ struct Subject<'a> {
 
 impl PathsBuilder {
     /// Adds an operation whose ID is the prefix, the group version and the suffix.
-    fn add(&mut self, path: String, mut operation: Operation, (start, end): (&str, &str)) {
-        operation.fields["operationId"] = format!("{start}{}{end}", self.word).into();
+    fn add(&mut self, path: String, mut operation: Operation, prefix: &str, suffix: &str) {
+        operation.fields["operationId"] = format!("{prefix}{}{suffix}", self.word).into();
         operation.fields["tags"] = json!([self.tag]);
         let in_path = ["name", "namespace", "path"].into_iter().filter(|name| path.contains(&format!("{{{name}}}")));
         operation.parameters.extend(in_path.map(|name| (name, "path", "string")));
@@ -233,7 +229,7 @@ impl PathsBuilder {
         let scope = if subject.kind.namespaced() { "Namespaced" } else { "" };
         let below = if path.ends_with("{path}") { "WithPath" } else { "" };
         let end = format!("{}{scope}{}{below}", identifier(method, true), subject.id_name);
-        self.add(path, Operation { method, parameters: parameters(options).collect(), fields }, ("connect", &end));
+        self.add(path, Operation { method, parameters: parameters(options).collect(), fields }, "connect", &end);
     }
 
     fn add_action(&mut self, path: String, subject: &Subject<'_>, action: &Action) {
@@ -270,7 +266,7 @@ impl PathsBuilder {
         }
         let end = subject.id_suffix(action, &path);
         let operation = Operation { method: action.method, parameters: subject.parameters(action), fields };
-        self.add(path, operation, (action.id_prefix, &end));
+        self.add(path, operation, action.id_prefix, &end);
     }
 }
 

@@ -59,7 +59,7 @@ pub async fn apply_defaults(flags: &mut Dev, name: &str) -> Result<PendingAlloca
         name.len() <= NAME_MAX && api::validation::names::dns1123_label(name).is_empty(),
         "--name {name:?}: must be at most {NAME_MAX} lowercase letters, digits and dashes, such as b"
     );
-    let defaulted = std::mem::take(&mut flags.open);
+    let defaulted = std::mem::take(&mut flags.defaulted_flags);
     let is_default = |flag: &str| defaulted.iter().any(|name| name == flag);
     for (flag, dir) in [("data_dir", &mut flags.data.data_dir), ("run_dir", &mut flags.node.run.run_dir)] {
         if is_default(flag) {

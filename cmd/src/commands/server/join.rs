@@ -96,7 +96,8 @@ pub fn clear_rejoin(data_dir: &Path) -> Result<()> {
 pub async fn join(
     servers: &[String],
     token: &Token,
-    (data_dir, store_dir): (&Path, &Path),
+    data_dir: &Path,
+    store_dir: &Path,
     application: ServerJoinRequest,
 ) -> Result<()> {
     let request = serde_json::to_value(&application)?;

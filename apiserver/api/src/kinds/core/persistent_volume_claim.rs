@@ -39,7 +39,7 @@ pub fn kind() -> Kind {
 pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 pub const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
-const PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
+pub const PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 
 struct PersistentVolumeClaims;
 

@@ -32,6 +32,11 @@ mod security;
 mod update;
 mod volumes;
 
+/// Tests whether an init container with this `restartPolicy` is a sidecar, which keeps running beside the others.
+pub fn is_sidecar(restart_policy: Option<&str>) -> bool {
+    restart_policy == Some("Always")
+}
+
 pub fn kind() -> Kind {
     Kind {
         short_names: cow_strs(&["po"]),

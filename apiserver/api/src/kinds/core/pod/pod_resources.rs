@@ -17,7 +17,7 @@ type Amounts = BTreeMap<String, Quantity>;
 pub fn container_totals(spec: &Value, part: &str) -> Amounts {
     let share = |container: &Value| ContainerAmounts {
         amounts: amounts(&container["resources"], part).map(|(name, amount)| (name.to_owned(), amount)).collect(),
-        is_sidecar: str_field(container, "restartPolicy") == "Always",
+        is_sidecar: super::is_sidecar(container["restartPolicy"].as_str()),
     };
     let (init, containers) = (items(spec, "initContainers").iter(), items(spec, "containers").iter());
     pod_total(init.map(share), containers.map(share), (&Amounts::new(), &Amounts::new()))

@@ -97,11 +97,12 @@ impl<'v> Pod<'v> {
 
     fn is_sidecar(&self, name: &str) -> bool {
         let init = items(self.spec, "initContainers").iter().find(|container| str_field(container, "name") == name);
-        init.is_some_and(|container| str_field(container, "restartPolicy") == "Always")
+        init.is_some_and(|container| super::is_sidecar(container["restartPolicy"].as_str()))
     }
 
     fn summary(&self) -> Summary {
-        let sidecars = items(self.spec, "initContainers").iter().filter(|c| str_field(c, "restartPolicy") == "Always");
+        let sidecars =
+            items(self.spec, "initContainers").iter().filter(|c| super::is_sidecar(c["restartPolicy"].as_str()));
         let total = items(self.spec, "containers").len() + sidecars.count();
         let gated = self.condition("PodScheduled").is_some_and(|c| str_field(c, "reason") == "SchedulingGated");
         let reason = if gated { "SchedulingGated".to_owned() } else { self.phase() };

@@ -149,7 +149,7 @@ pub fn resources(errors: &mut Errors, new: &Value, old: &Value) {
             let restarts = items(container, "resizePolicy")
                 .iter()
                 .any(|policy| str_field(policy, "restartPolicy") == "RestartContainer");
-            if restarts && resources != had && str_field(container, "restartPolicy") != "Always" {
+            if restarts && resources != had && !super::is_sidecar(container["restartPolicy"].as_str()) {
                 let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
                 errors.forbidden(&at, detail);
             }

@@ -72,14 +72,14 @@ pub fn pod(object: &Value) -> Vec<String> {
         out.warn(&Path::root("metadata.name"), format_args!("{message}: {}", label.join("; ")));
     }
     let (metadata, spec) = (Path::root("metadata"), Path::root("spec"));
-    all(&mut out, (&metadata, &spec), object);
+    all(&mut out, &metadata, &spec, object);
     out.0
 }
 
 /// Returns the warnings for the pod template at `path`.
 pub fn template(path: &Path<'_>, template: &Value) -> Vec<String> {
     let mut out = Warnings::default();
-    all(&mut out, (&path.child("metadata"), &path.child("spec")), template);
+    all(&mut out, &path.child("metadata"), &path.child("spec"), template);
     for container in items(&template["spec"], "containers") {
         let key = format!("{APPARMOR_CONTAINER}{}", str_field(container, "name"));
         let has_field = template["spec"].pointer("/securityContext/appArmorProfile").is_some()
@@ -104,7 +104,7 @@ fn has_annotation(object: &Value, key: &str) -> bool {
     object["metadata"].get("annotations").and_then(|all| all.get(key)).is_some()
 }
 
-fn all(out: &mut Warnings, (metadata, path): (&Path<'_>, &Path<'_>), object: &Value) {
+fn all(out: &mut Warnings, metadata: &Path<'_>, path: &Path<'_>, object: &Value) {
     let spec = member(object, "spec");
     node_labels(out, path, spec);
     annotations(out, metadata, object);
