@@ -48,7 +48,8 @@ use crate::{
     upstream::{
         body::{ClientBody, Progress, RequestBody, ResponseBody},
         endpoints::{BACKEND_NOT_FOUND, BACKEND_UNAVAILABLE, BackendResolver, ProxyError},
-        pool::{SendError, Stream, UpstreamRequest},
+        http1::{self, Upgraded},
+        pool::{SendError, UpstreamRequest},
     },
 };
 
@@ -256,10 +257,10 @@ async fn route_request(
     let mut upstream_request = UpstreamRequest::new(parts, forwarding.buffer_body(backend, body).await?);
     let mut response = forwarding.forward(backend, &mut upstream_request, progress).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let both = upstream_request.parts.extensions.remove().zip(response.body_mut().upgrade());
-        let (client, service) =
-            both.filter(|_| is_upgrade(&upstream_request.parts.headers)).ok_or(UNEXPECTED_UPGRADE)?;
-        tokio::spawn(relay_upgraded(client, service, Arc::clone(downstream)));
+        let upgrades = upstream_request.parts.extensions.remove().zip(response.extensions_mut().remove());
+        let (client_upgrade, backend_upgrade) =
+            upgrades.filter(|_| is_upgrade(&upstream_request.parts.headers)).ok_or(UNEXPECTED_UPGRADE)?;
+        tokio::spawn(relay_upgraded(client_upgrade, backend_upgrade, Arc::clone(downstream)));
     } else if response.headers().keys().any(is_hop_by_hop) {
         remove_hop_by_hop(response.headers_mut());
     }
@@ -308,15 +309,12 @@ fn new_cookie((cookie, current): (&Cookie, Option<u64>), answer: &ResponseBody, 
 }
 
 /// Relays an upgraded connection until either side closes it.
-async fn relay_upgraded(
-    client: OnUpgrade,
-    (begin, mut service): (Bytes, Box<dyn Stream>),
-    _downstream: Arc<Downstream>,
-) {
+async fn relay_upgraded(client: OnUpgrade, backend: OnUpgrade, _downstream: Arc<Downstream>) {
     let Ok(mut client) = client.await.map(TokioIo::new) else { return };
-    if client.write_all(&begin).await.is_ok() && client.flush().await.is_ok() {
-        drop(begin);
-        let _ = copy_bidirectional(&mut client, &mut service).await;
+    let Some(Upgraded { prefix, stream: mut backend }) = http1::upgraded(backend).await else { return };
+    if client.write_all(&prefix).await.is_ok() && client.flush().await.is_ok() {
+        drop(prefix);
+        let _ = copy_bidirectional(&mut client, &mut backend).await;
     }
 }
 

@@ -3,7 +3,6 @@
 pub mod body;
 pub mod endpoints;
 pub mod http1;
-pub mod http1_framing;
 pub mod pool;
 pub mod tcp;
 pub mod tls;

@@ -1,11 +1,11 @@
 //! Streaming request and response bodies, with size limits and timeouts.
 
 use std::{
+    fmt,
     future::pending,
-    io,
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -23,10 +23,7 @@ use tokio::{
 
 use crate::{
     telemetry::{access_log::RequestRecord, metrics::Counts},
-    upstream::{
-        http1_framing::Malformed,
-        pool::{PooledConnection, Stream, StreamSlot},
-    },
+    upstream::pool::{PooledConnection, StreamSlot},
 };
 
 /// How long an unwanted HTTP/2 request body is drained. Some clients ignore a response that arrives together with a
@@ -37,7 +34,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct ClientBody {
     /// `None` if empty.
     body: Option<Incoming>,
-    lingers: bool,
+    /// Whether to drain the rest on drop.
+    needs_drain: bool,
 }
 
 /// A request body for a backend.
@@ -49,13 +47,18 @@ pub enum RequestBody {
 }
 
 pub struct Upload {
-    sent: ClientBody,
+    source: ClientBody,
     counts: Arc<Counts>,
     /// Bytes remaining under the size limit.
     left: u64,
     /// Dropped once the body is sent, which [`Progress`] observes.
     stage: Option<watch::Sender<Stage>>,
+    /// Likewise, for [`UploadWatch`].
+    in_progress: Arc<()>,
 }
+
+/// Observes an upload that was handed to hyper, which drops it after the last chunk.
+pub struct UploadWatch(Weak<()>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -77,12 +80,6 @@ pub struct Progress {
 pub enum BodyError {
     #[error(transparent)]
     Hyper(hyper::Error),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error(transparent)]
-    Malformed(#[from] Malformed),
-    #[error("the request body does not match its Content-Length")]
-    LengthMismatch,
     #[error("the request is larger than its Ingress allows")]
     TooLarge,
     #[error("the backend exceeded the Ingress's timeout")]
@@ -104,15 +101,15 @@ pub struct ResponseBody {
 
 enum Source {
     Buffered(Full<Bytes>),
-    Http1(PooledConnection),
+    Http1 { body: Incoming, connection: PooledConnection },
     Http2 { body: Incoming, _slot: StreamSlot },
 }
 
-pub type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
 
 impl ClientBody {
     pub fn new(body: Incoming, version: Version) -> ClientBody {
-        ClientBody { body: Some(body).filter(|body| !body.is_end_stream()), lingers: version == Version::HTTP_2 }
+        ClientBody { body: Some(body).filter(|body| !body.is_end_stream()), needs_drain: version == Version::HTTP_2 }
     }
 
     pub fn size_hint(&self) -> SizeHint {
@@ -126,7 +123,7 @@ impl ClientBody {
 
 impl Drop for ClientBody {
     fn drop(&mut self) {
-        if self.lingers
+        if self.needs_drain
             && !self.is_finished()
             && let (Some(mut body), Ok(runtime)) = (self.body.take(), Handle::try_current())
         {
@@ -143,14 +140,15 @@ impl RequestBody {
     }
 
     /// Wraps a client's body. Also returns a tracker if there are limits.
-    pub fn limited(sent: ClientBody, counts: &Arc<Counts>, limits: Limits) -> (RequestBody, Option<Progress>) {
+    pub fn limited(source: ClientBody, counts: &Arc<Counts>, limits: Limits) -> (RequestBody, Option<Progress>) {
         let (stage, watched) = (limits != Limits::default()).then(|| watch::channel(Stage::WaitingForClient)).unzip();
         let progress = watched.map(|stage| Progress { stage, limits });
-        if sent.is_finished() {
+        if source.is_finished() {
             return (RequestBody::buffered(Bytes::new()), progress);
         }
         let left = limits.body_size.unwrap_or(u64::MAX);
-        (RequestBody::Upload(Box::new(Upload { sent, counts: Arc::clone(counts), left, stage })), progress)
+        let upload = Upload { source, counts: Arc::clone(counts), left, stage, in_progress: Arc::default() };
+        (RequestBody::Upload(Box::new(upload)), progress)
     }
 
     /// Clones the body if it is fully buffered.
@@ -160,11 +158,32 @@ impl RequestBody {
             RequestBody::Buffered(body) => Some(RequestBody::Buffered(body.clone())),
         }
     }
+
+    /// Returns `None` if the body is fully buffered.
+    pub fn watch_upload(&self) -> Option<UploadWatch> {
+        match self {
+            RequestBody::Upload(upload) => Some(UploadWatch(Arc::downgrade(&upload.in_progress))),
+            RequestBody::Buffered(_) => None,
+        }
+    }
+}
+
+/// Omits the content, which may be secret.
+impl fmt::Debug for RequestBody {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("RequestBody").finish_non_exhaustive()
+    }
+}
+
+impl UploadWatch {
+    pub fn is_in_progress(&self) -> bool {
+        self.0.strong_count() > 0
+    }
 }
 
 impl Upload {
     fn poll(&mut self, context: &mut Context<'_>) -> Polled {
-        let Some(body) = &mut self.sent.body else { return Poll::Ready(None) };
+        let Some(body) = &mut self.source.body else { return Poll::Ready(None) };
         let polled = Pin::new(body).poll_frame(context).map_err(BodyError::Hyper);
         let length = length(&polled);
         self.counts.received.fetch_add(length, Ordering::Relaxed);
@@ -216,21 +235,13 @@ impl ResponseBody {
     }
 
     /// Wraps a response on an HTTP/1.1 connection.
-    pub fn http1(connection: PooledConnection) -> ResponseBody {
-        ResponseBody::of(Source::Http1(connection))
+    pub fn http1(body: Incoming, connection: PooledConnection) -> ResponseBody {
+        ResponseBody::of(Source::Http1 { body, connection })
     }
 
     /// Wraps a response on an HTTP/2 stream.
     pub fn http2(body: Incoming, slot: StreamSlot) -> ResponseBody {
         ResponseBody::of(Source::Http2 { body, _slot: slot })
-    }
-
-    /// Takes the connection and its buffered bytes for a protocol upgrade.
-    pub fn upgrade(&mut self) -> Option<(Bytes, Box<dyn Stream>)> {
-        match &mut self.source {
-            Source::Http1(connection) => Some(connection.connection.take()?.into_stream()),
-            Source::Buffered(_) | Source::Http2 { .. } => None,
-        }
     }
 
     /// Keeps the request's permit and record until the body is dropped.
@@ -263,14 +274,14 @@ impl hyper::body::Body for RequestBody {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            RequestBody::Upload(upload) => upload.sent.is_finished(),
+            RequestBody::Upload(upload) => upload.source.is_finished(),
             RequestBody::Buffered(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            RequestBody::Upload(upload) => upload.sent.size_hint(),
+            RequestBody::Upload(upload) => upload.source.size_hint(),
             RequestBody::Buffered(body) => body.size_hint(),
         }
     }
@@ -281,20 +292,30 @@ impl hyper::body::Body for ResponseBody {
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
-        let answer = self.get_mut();
-        let polled = match &mut answer.source {
+        let this = self.get_mut();
+        let polled = match &mut this.source {
             Source::Buffered(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
-            Source::Http1(connection) => {
-                connection.connection.as_mut().map_or(Poll::Ready(None), |it| it.poll_frame(context))
+            Source::Http1 { body, connection } => {
+                let polled = Pin::new(&mut *body).poll_frame(context).map_err(BodyError::Hyper);
+                // A consumer stops polling after trailers, or after the last byte of a known length.
+                let has_ended = match &polled {
+                    Poll::Ready(None) => true,
+                    Poll::Ready(Some(Ok(frame))) => frame.is_trailers() || body.is_end_stream(),
+                    Poll::Ready(Some(Err(_))) | Poll::Pending => false,
+                };
+                if has_ended {
+                    connection.finish_response();
+                }
+                polled
             }
             Source::Http2 { body, .. } => Pin::new(body).poll_frame(context).map_err(BodyError::Hyper),
         };
-        if let Some(limit) = answer.read_timeout.filter(|_| polled.is_pending()) {
-            ready!(answer.read_timer.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(context));
+        if let Some(limit) = this.read_timeout.filter(|_| polled.is_pending()) {
+            ready!(this.read_timer.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(context));
             return Poll::Ready(Some(Err(BodyError::TimedOut)));
         }
-        answer.read_timer = None;
-        if let Some(record) = &mut answer.record {
+        this.read_timer = None;
+        if let Some(record) = &mut this.record {
             record.sent += length(&polled);
         }
         polled
@@ -303,16 +324,14 @@ impl hyper::body::Body for ResponseBody {
     fn is_end_stream(&self) -> bool {
         match &self.source {
             Source::Buffered(body) => body.is_end_stream(),
-            Source::Http1(connection) => connection.left() == Some(0),
-            Source::Http2 { body, .. } => body.is_end_stream(),
+            Source::Http1 { body, .. } | Source::Http2 { body, .. } => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.source {
             Source::Buffered(body) => body.size_hint(),
-            Source::Http1(connection) => connection.left().map(SizeHint::with_exact).unwrap_or_default(),
-            Source::Http2 { body, .. } => body.size_hint(),
+            Source::Http1 { body, .. } | Source::Http2 { body, .. } => body.size_hint(),
         }
     }
 }
@@ -326,7 +345,7 @@ mod tests {
         let soon = Some(Duration::ZERO);
         let (to_send, to_read) =
             (Limits { send_timeout: soon, ..Limits::default() }, Limits { read_timeout: soon, ..Limits::default() });
-        for (stage, is_sent, limits, wanted) in [
+        for (stage, is_sent, limits, expected) in [
             (Stage::WaitingForClient, false, to_send, "None"),
             (Stage::WaitingForBackend, false, to_send, "Some(TimedOut)"),
             (Stage::WaitingForBackend, false, to_read, "None"),
@@ -337,9 +356,9 @@ mod tests {
             let (sender, watched) = watch::channel(stage);
             let _upload = (!is_sent).then_some(sender);
             let mut progress = Progress { stage: watched, limits };
-            let waited = Duration::from_millis(if wanted == "None" { 10 } else { 60_000 });
-            let cut = timeout(waited, progress.overrun()).await.ok();
-            assert_eq!(format!("{cut:?}"), wanted, "{stage:?} {is_sent} {limits:?}");
+            let waited = Duration::from_millis(if expected == "None" { 10 } else { 60_000 });
+            let error = timeout(waited, progress.overrun()).await.ok();
+            assert_eq!(format!("{error:?}"), expected, "{stage:?} {is_sent} {limits:?}");
         }
     }
 }

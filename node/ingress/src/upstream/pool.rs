@@ -21,12 +21,13 @@ use nix::sys::socket::{setsockopt, sockopt};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
+    runtime::Handle,
     time::timeout,
 };
 
 use crate::upstream::{
     body::{RequestBody, ResponseBody},
-    http1::Connection,
+    http1::{Connection, RequestError},
     tcp::ProxyStream,
     tls::Tls,
     workers::WorkerId,
@@ -81,13 +82,19 @@ pub struct Peer {
 pub struct ConnectionPool {
     tls: Option<Tls>,
     /// Idle HTTP/1.1 connections. Each stays with the worker thread that opened it.
-    http1: Mutex<BTreeMap<(WorkerId, SocketAddr), Vec<IdleHttp1>>>,
+    http1: Mutex<BTreeMap<PoolKey, Vec<IdleHttp1>>>,
     /// HTTP/2 connections.
     http2: Mutex<HashMap<SocketAddr, Vec<Http2Connection>>>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PoolKey {
+    worker: WorkerId,
+    address: SocketAddr,
+}
+
 struct IdleHttp1 {
-    connection: Box<Connection>,
+    connection: Connection,
     /// Unused since the last idle sweep.
     is_old: bool,
 }
@@ -104,8 +111,9 @@ pub type StreamSlot = Arc<()>;
 /// An HTTP/1.1 connection that returns to the pool on drop.
 pub struct PooledConnection {
     pool: Arc<ConnectionPool>,
-    to: (WorkerId, SocketAddr),
-    pub connection: Option<Box<Connection>>,
+    key: PoolKey,
+    /// `None` only during drop.
+    connection: Option<Connection>,
 }
 
 impl UpstreamRequest {
@@ -130,21 +138,27 @@ impl UpstreamRequest {
 }
 
 impl PooledConnection {
-    /// Returns the remaining response body length, if known.
-    pub fn left(&self) -> Option<u64> {
-        self.connection.as_ref().map_or(Some(0), |connection| connection.left())
+    /// Records that the response body has ended.
+    pub fn finish_response(&mut self) {
+        if let Some(connection) = &mut self.connection {
+            connection.finish_response();
+        }
     }
 }
 
 impl Drop for PooledConnection {
     fn drop(&mut self) {
-        let Some(mut connection) = self.connection.take() else { return };
-        if connection.finish() {
-            let mut http1 = lock(&self.pool.http1);
-            let waiting = http1.entry(self.to).or_default();
-            if waiting.len() < MAX_IDLE_CONNECTIONS {
-                waiting.push(IdleHttp1 { connection, is_old: false });
-            }
+        let Some(mut connection) = self.connection.take().filter(Connection::is_reusable) else { return };
+        if connection.is_idle() {
+            self.pool.put_idle(self.key, connection);
+        } else if let Ok(runtime) = Handle::try_current() {
+            // The bodies of auth, mirror and retried responses are dropped unread.
+            let (pool, key) = (Arc::clone(&self.pool), self.key);
+            runtime.spawn(async move {
+                if connection.wait_until_idle().await.is_ok() {
+                    pool.put_idle(key, connection);
+                }
+            });
         }
     }
 }
@@ -162,28 +176,26 @@ impl ConnectionPool {
         if to.is_http2 {
             return Box::pin(self.send_http2(to, upstream)).await;
         }
-        let key = (WorkerId::current(), to.address);
-        let mut waiting = self.take_idle(key);
+        let key = PoolKey { worker: WorkerId::current(), address: to.address };
+        let mut idle = self.take_idle(key);
         loop {
-            let is_new = waiting.is_none();
-            let mut connection = match waiting.take() {
+            let is_reused = idle.is_some();
+            let mut connection = match idle.take() {
                 Some(connection) => connection,
                 // Handshakes are rare, so they are boxed to keep every request's future small.
-                None => match Box::pin(self.stream(to, &["http/1.1"])).await {
-                    Ok(stream) => Box::new(Connection::new(stream)),
-                    Err(error) => return Err(SendError::Unsent(error.into())),
-                },
+                None => Box::pin(self.dial_http1(to)).await.map_err(SendError::Unsent)?,
             };
             let body = upstream.body_to_send()?;
             match connection.send_request(&upstream.parts, body).await {
-                Ok(head) => {
-                    let mut response =
-                        ResponseBody::http1(PooledConnection { pool: self, to: key, connection: Some(connection) });
-                    response.endpoint = Some(to.address);
-                    return Ok(head.map(|()| response));
+                Ok(response) => {
+                    let connection = PooledConnection { pool: self, key, connection: Some(connection) };
+                    let mut response = response.map(|body| ResponseBody::http1(body, connection));
+                    response.body_mut().endpoint = Some(to.address);
+                    return Ok(response);
                 }
+                Err(RequestError::Unsent(body)) if is_reused => upstream.body = Some(body),
                 // The backend may have closed the idle connection just as the request was sent.
-                Err(_) if !is_new && upstream.parts.method.is_idempotent() && upstream.can_be_sent() => {}
+                Err(_) if is_reused && upstream.parts.method.is_idempotent() && upstream.can_be_sent() => {}
                 Err(error) => return Err(SendError::Broken(error.into())),
             }
         }
@@ -214,10 +226,23 @@ impl ConnectionPool {
     }
 
     /// Takes the most recently used idle connection.
-    fn take_idle(&self, to: (WorkerId, SocketAddr)) -> Option<Box<Connection>> {
+    fn take_idle(&self, key: PoolKey) -> Option<Connection> {
         let mut http1 = lock(&self.http1);
-        let waiting = http1.get_mut(&to)?;
-        iter::from_fn(|| waiting.pop()).find_map(|mut last| last.connection.is_idle().then_some(last.connection))
+        let idle = http1.get_mut(&key)?;
+        iter::from_fn(|| idle.pop()).map(|last| last.connection).find(Connection::is_idle)
+    }
+
+    fn put_idle(&self, key: PoolKey, mut connection: Connection) {
+        connection.finish_response();
+        let mut http1 = lock(&self.http1);
+        let idle = http1.entry(key).or_default();
+        if idle.len() < MAX_IDLE_CONNECTIONS {
+            idle.push(IdleHttp1 { connection, is_old: false });
+        }
+    }
+
+    async fn dial_http1(&self, to: Peer) -> Result<Connection, Error> {
+        Ok(Connection::handshake(self.stream(to, &["http/1.1"]).await?).await?)
     }
 
     /// Returns an HTTP/2 connection with a free stream slot.
@@ -349,7 +374,7 @@ mod tests {
         let (to, connections) = (listener.local_addr().expect("an address"), Arc::new(AtomicUsize::new(0)));
         tokio::spawn(serve(listener, Arc::clone(&connections)));
         let pool = Arc::new(ConnectionPool::new(None));
-        for (method, is_answered, count) in [
+        for (method, has_response, count) in [
             (Method::GET, true, 1),
             (Method::POST, true, 1),
             // Idempotent requests are retried.
@@ -363,7 +388,7 @@ mod tests {
                 Err(SendError::Broken(_)) => None,
                 Err(SendError::Unsent(error)) => panic!("{error}"),
             };
-            assert_eq!((response.is_some(), connections.load(Ordering::Relaxed)), (is_answered, count), "{method}");
+            assert_eq!((response.is_some(), connections.load(Ordering::Relaxed)), (has_response, count), "{method}");
         }
         pool.close_idle();
         assert_eq!(lock(&pool.http1).len(), 1);
@@ -392,7 +417,7 @@ mod tests {
                 Err(SendError::Unsent(error) | SendError::Broken(error)) => panic!("{error}"),
             }
         }
-        let last = responses.pop().expect("an answer");
+        let last = responses.pop().expect("a response");
         let read = timeout(CONNECT_TIMEOUT, last.collect()).await.expect("the others wait, and this one does not");
         assert_eq!(read.expect("a body").to_bytes().len(), LONG);
     }
