@@ -8,6 +8,7 @@
 //!
 //! No port is opened until an Ingress or Gateway needs it, and the Gateway API is watched only if there are Gateways.
 
+mod error;
 mod listener;
 mod proxy;
 mod routing;
@@ -98,7 +99,7 @@ async fn serve_and_close(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) {
     let mut closing = settings.closing.clone();
     let last_known = LastKnown::new(&settings.dir);
     tokio::select! {
-        () = serve(&settings, &heartbeat, (&served, &certificates, &last_known), &mut listeners) => {}
+        () = serve(&settings, &heartbeat, &served, &certificates, &last_known, &mut listeners) => {}
         () = last_known.run() => {}
         () = closed(&mut closing) => {}
     }
@@ -109,7 +110,9 @@ async fn serve_and_close(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) {
 async fn serve(
     settings: &Settings,
     heartbeat: &Heartbeat,
-    (served, certificates, last_known): (&ProxyState, &Certificates, &LastKnown),
+    served: &ProxyState,
+    certificates: &Certificates,
+    last_known: &LastKnown,
     listeners: &mut PortListeners,
 ) {
     let client = &settings.client;
@@ -128,7 +131,7 @@ async fn serve(
         tokio::select! {
             biased;
             _ = synced => {}
-            () = serve_last_known(settings, (served, certificates, last_known), listeners, &mut gateway_watch) => {}
+            () = serve_last_known(settings, served, certificates, last_known, listeners, &mut gateway_watch) => {}
         }
     };
     heartbeat.while_waiting(until_synced).await;
@@ -139,11 +142,11 @@ async fn serve(
     loop {
         heartbeat.beat();
         changes.skip();
-        let own = gateway_services(&services);
-        heartbeat.while_waiting(gateway_watch.refresh(client, !own.is_empty(), is_periodic)).await;
+        let by_gateway = gateway_services(&services);
+        heartbeat.while_waiting(gateway_watch.refresh(client, !by_gateway.is_empty(), is_periodic)).await;
         let (mut ingresses, classes) = (ingresses.list(), classes.list());
         ingresses.retain(|ingress| is_served(ingress, &classes));
-        let table = build_table((&ingresses, &classes), gateway_watch.objects.as_deref(), &namespaces, &own);
+        let table = build_table(&ingresses, &classes, gateway_watch.objects.as_deref(), &namespaces, &by_gateway);
         // Also reload periodically, to pick up renewed certificates. An unreachable API server is not fatal here.
         let mut errors = heartbeat.while_waiting(certificates.load(client, &table, is_periodic)).await;
         errors.extend(heartbeat.while_waiting(served.services.prepare(client, &table, is_periodic)).await);
@@ -180,7 +183,9 @@ async fn serve(
 /// Serves the saved state if no server answers soon. Runs until dropped.
 async fn serve_last_known(
     settings: &Settings,
-    (served, certificates, last_known): (&ProxyState, &Certificates, &LastKnown),
+    served: &ProxyState,
+    certificates: &Certificates,
+    last_known: &LastKnown,
     listeners: &mut PortListeners,
     gateway_watch: &mut GatewayWatch,
 ) {
@@ -196,8 +201,9 @@ async fn serve_last_known(
         services.usable().await;
     }
     gateway_watch.objects = state.gateway_objects.map(|lists| Arc::new(last_known::from_lists(lists)));
-    let (namespaces, own) = (settings.client.cache::<Namespace>(), gateway_services(&services));
-    let table = build_table((&state.ingresses, &state.classes), gateway_watch.objects.as_deref(), &namespaces, &own);
+    let (namespaces, by_gateway) = (settings.client.cache::<Namespace>(), gateway_services(&services));
+    let table =
+        build_table(&state.ingresses, &state.classes, gateway_watch.objects.as_deref(), &namespaces, &by_gateway);
     certificates.restore(&table, state.key_pairs);
     served.services.restore(&table, state.ca_bundles);
     if !table.ports.is_empty() {
@@ -212,7 +218,8 @@ fn gateway_services(services: &Cache<Service>) -> gateway::GatewayServices {
 }
 
 fn build_table(
-    (ingresses, classes): (&[Arc<Ingress>], &[Arc<IngressClass>]),
+    ingresses: &[Arc<Ingress>],
+    classes: &[Arc<IngressClass>],
     gateway_objects: Option<&Objects>,
     namespaces: &Cache<Namespace>,
     gateway_services: &gateway::GatewayServices,
@@ -230,8 +237,8 @@ async fn publish(settings: &Settings, served: &ProxyState, listeners: &mut PortL
     *served.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(table);
     served.metrics.retain(table.meters().chain([&served.unrouted]));
     let ports = table.ports.keys().copied();
-    let wanted = ports.flat_map(|port| settings.node_ips.iter().map(move |ip| SocketAddr::new(ip, port)));
-    for address in listeners.open(&wanted.collect()).await {
+    let addresses = ports.flat_map(|port| settings.node_ips.iter().map(move |ip| SocketAddr::new(ip, port)));
+    for address in listeners.open(&addresses.collect()).await {
         let message = format!("cannot serve Ingresses and Gateways on {address}: another process is using that port");
         (settings.record_event)(EventNote::warning("PortTaken", message));
     }
@@ -284,8 +291,8 @@ struct GatewayWatch {
 }
 
 impl GatewayWatch {
-    async fn refresh(&mut self, client: &Client, is_wanted: bool, is_periodic: bool) {
-        if !is_wanted {
+    async fn refresh(&mut self, client: &Client, has_gateways: bool, is_periodic: bool) {
+        if !has_gateways {
             *self = GatewayWatch::default();
             return;
         }

@@ -102,11 +102,11 @@ impl PortListeners {
     }
 
     /// Listens on exactly these addresses. Returns those newly found to be in use.
-    pub async fn open(&mut self, wanted: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
+    pub async fn open(&mut self, addresses: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
         let mut lost = Vec::new();
-        self.open.retain(|address, _| wanted.contains(address));
-        self.in_use.retain(|address| wanted.contains(address));
-        for address in wanted {
+        self.open.retain(|address, _| addresses.contains(address));
+        self.in_use.retain(|address| addresses.contains(address));
+        for address in addresses {
             if self.open.contains_key(address) {
                 continue;
             }
@@ -251,7 +251,7 @@ impl PortState {
         let name = timeout(HANDSHAKE_TIMEOUT, read_sni(&mut stream, &mut prefix)).await??;
         let mut stream = ProxyStream::with_prefix(prefix, stream);
         let table = self.served.table();
-        let listener = table.ports.get(&self.port).and_then(|door| door.listener(&name));
+        let listener = table.ports.get(&self.port).and_then(|routes| routes.listener(&name));
         let listener =
             listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("no listener matches {name:?}")))?;
         let (protocol, rule) = listener.stream(&name);
@@ -283,12 +283,12 @@ impl PortState {
         for _ in 0..CONNECT_ATTEMPTS {
             let backend = rule.as_ref().and_then(|rule| pick_backend(&rule.backends, services.next_counter()));
             let table = self.served.table();
-            let place = backend.and_then(|backend| services.find(&table, backend.to.as_ref()?, None).ok());
-            let Some(SelectedEndpoint { peer, pool: way }) = place else { break };
+            let endpoint = backend.and_then(|backend| services.find(&table, backend.to.as_ref()?, None).ok());
+            let Some(SelectedEndpoint { peer, pool }) = endpoint else { break };
             let reached = match protocol {
                 // Passthrough data is already TLS between the client and the backend.
                 Protocol::TlsPassthrough => connect(peer).await.map(|service| Box::new(service) as Box<dyn Stream>),
-                Protocol::Http | Protocol::Https | Protocol::TlsTerminate => way.stream(peer, &[]).await,
+                Protocol::Http | Protocol::Https | Protocol::TlsTerminate => pool.stream(peer, &[]).await,
             };
             match reached {
                 Ok(service) => return Ok(service),
@@ -422,17 +422,17 @@ mod tests {
             PortListeners::new(Arc::clone(&served), Arc::new(Certificates::new()), PathBuf::new()).port_state(80);
         state.header_timeout = Duration::from_millis(50);
         let get = "GET / HTTP/1.1\r\n\r\n";
-        for (request, turns, wanted) in
+        for (request, permits, expected) in
             [("", 1, ""), ("PRI", 1, ""), (get, 1, "HTTP/1.1 404"), (get, 1, "HTTP/1.1 404"), (get, 0, "HTTP/1.1 503")]
         {
-            served.request_permits.forget_permits(served.request_permits.available_permits() - turns);
+            served.request_permits.forget_permits(served.request_permits.available_permits() - permits);
             let ((mut client, stream), mut response) = (duplex(4096), String::new());
-            client.write_all(request.as_bytes()).await.expect("room");
+            client.write_all(request.as_bytes()).await.expect("a write");
             let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
             let (end, ()) = tokio::join!(client.read_to_string(&mut response), state.serve_http(stream, downstream));
             end.expect("an end");
             assert!(
-                response.starts_with(wanted) && response.is_empty() == wanted.is_empty(),
+                response.starts_with(expected) && response.is_empty() == expected.is_empty(),
                 "{request:?}: {response}"
             );
         }
@@ -444,19 +444,20 @@ mod tests {
         let served = Arc::new(ProxyState::new(&Client::new(Silent)));
         let get = "GET / HTTP/1.1\r\n\r\n";
         // (request, buffer size, response read before the shutdown, end of the response)
-        for (request, room, before, after) in [
+        for (request, buffer_size, before, after) in [
             ("", 4096, "", ""),
             ("GET / HT", 4096, "", ""),
             (get, 4096, "host and path\n", "host and path\n"),
             (get, 16, "HTTP/1.1", "host and path\n"),
         ] {
             let listeners = PortListeners::new(Arc::clone(&served), Arc::new(Certificates::new()), PathBuf::new());
-            let (state, (mut client, stream), mut response) = (listeners.port_state(80), duplex(room), Vec::new());
+            let (state, (mut client, stream), mut response) =
+                (listeners.port_state(80), duplex(buffer_size), Vec::new());
             let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
             tokio::spawn(async move { state.serve_http(stream, downstream).await });
-            client.write_all(request.as_bytes()).await.expect("room");
+            client.write_all(request.as_bytes()).await.expect("a write");
             while !response.ends_with(before.as_bytes()) {
-                response.push(client.read_u8().await.expect("an answer"));
+                response.push(client.read_u8().await.expect("a response"));
             }
             let ended = async { tokio::join!(listeners.close(), client.read_to_end(&mut response)) };
             timeout(HANDSHAKE_TIMEOUT, ended).await.expect("in time").1.expect("an end");
@@ -473,12 +474,12 @@ mod tests {
         let listeners =
             || PortListeners::new(Arc::clone(&served), Arc::new(Certificates::new()), dir.path().to_owned());
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.and_then(|it| it.local_addr()).expect("a port");
-        let wanted = BTreeSet::from([address]);
+        let addresses = BTreeSet::from([address]);
         let mut before = listeners();
-        assert!(before.open(&wanted).await.is_empty());
+        assert!(before.open(&addresses).await.is_empty());
         let mut other = listeners();
-        assert_eq!(other.open(&wanted).await, [address], "the port is in use");
-        assert!(other.open(&wanted).await.is_empty(), "reported only once");
+        assert_eq!(other.open(&addresses).await, [address], "the port is in use");
+        assert!(other.open(&addresses).await.is_empty(), "reported only once");
         drop(before);
         let closed = async {
             while TcpListener::bind(address).await.is_err() {
@@ -490,10 +491,10 @@ mod tests {
         let mut after = listeners();
         after.rebind().await;
         let mut client = TcpStream::connect(address).await.expect("nobody is refused");
-        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("room");
-        after.open(&wanted).await;
+        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("a write");
+        after.open(&addresses).await;
         let mut response = [0; 12];
-        timeout(HEADER_TIMEOUT, client.read_exact(&mut response)).await.expect("in time").expect("an answer");
+        timeout(HEADER_TIMEOUT, client.read_exact(&mut response)).await.expect("in time").expect("a response");
         assert_eq!(&response, b"HTTP/1.1 404");
 
         // Ports that are no longer served are not rebound.
@@ -522,7 +523,7 @@ mod tests {
         let secret = Secret { data: Some(data.into()), ..Secret::default() };
         let api = Client::new(FixedResponse(serde_json::to_vec(&secret).expect("a secret").into()));
         let mut table = RouteTable::default();
-        let listener = table.listener(443, "", (443, Protocol::Https));
+        let listener = table.listener(443, "", 443, Protocol::Https);
         listener.add_certificate("foo.bar.com", ("n".to_owned(), "tls".to_owned()));
         let (table, certificates) = (Arc::new(table), Arc::new(Certificates::new()));
         assert_eq!(certificates.load(&api, &table, true).await, BTreeMap::new());

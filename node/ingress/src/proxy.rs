@@ -33,8 +33,9 @@ use self::{
     external_auth::Verdict,
 };
 use crate::{
+    error::ProxyError,
     routing::{
-        filters::RequestContext,
+        filters::{Mirror, RequestContext},
         sticky_cookie::{self, endpoint_hash},
         table::{
             AuthBackend, Backend, ExternalAuth, Listener, Route, RouteTable, Rule, Target, pick_backend, split_port,
@@ -47,7 +48,7 @@ use crate::{
     },
     upstream::{
         body::{ClientBody, Progress, RequestBody, ResponseBody},
-        endpoints::{BACKEND_NOT_FOUND, BACKEND_UNAVAILABLE, BackendResolver, ProxyError},
+        endpoints::BackendResolver,
         http1::{self, Upgraded},
         pool::{SendError, UpstreamRequest},
     },
@@ -66,27 +67,6 @@ const MAX_REQUESTS: usize = 10_000;
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-
-const BUSY: ProxyError = (StatusCode::SERVICE_UNAVAILABLE, "too many concurrent requests\n");
-const SOURCE_DENIED: ProxyError = (StatusCode::FORBIDDEN, "the client address is not allowed\n");
-const UNSUPPORTED_ROUTE: ProxyError =
-    (StatusCode::INTERNAL_SERVER_ERROR, "the route uses an unsupported or invalid filter or annotation\n");
-const INVALID_REWRITE: ProxyError =
-    (StatusCode::INTERNAL_SERVER_ERROR, "the route rewrites the path to an invalid one\n");
-const BACKEND_TIMEOUT: ProxyError = (StatusCode::GATEWAY_TIMEOUT, "timed out waiting for the backend\n");
-const INCOMPLETE_REQUEST: ProxyError = (StatusCode::BAD_REQUEST, "the request body is incomplete\n");
-const TOO_LARGE: ProxyError = (StatusCode::PAYLOAD_TOO_LARGE, "the request is larger than proxy-body-size allows\n");
-const INVALID_HOST: ProxyError = (StatusCode::BAD_REQUEST, "invalid host in request\n");
-const NO_AUTH_ROUTE: ProxyError =
-    (StatusCode::INTERNAL_SERVER_ERROR, "the auth-url matches no Ingress that is itself without an auth-url\n");
-const NO_AUTH_SERVICE: ProxyError =
-    (StatusCode::INTERNAL_SERVER_ERROR, "the auth-url names a Service or port that does not exist\n");
-const AUTH_UNREACHABLE: ProxyError = (StatusCode::INTERNAL_SERVER_ERROR, "the auth-url server did not respond\n");
-const AUTH_BAD_STATUS: ProxyError =
-    (StatusCode::INTERNAL_SERVER_ERROR, "the auth-url server returned a status other than 2xx, 401 or 403\n");
-const BAD_RESPONSE: ProxyError = (StatusCode::BAD_GATEWAY, "the backend sent no response or a malformed one\n");
-const UNEXPECTED_UPGRADE: ProxyError =
-    (StatusCode::BAD_GATEWAY, "the backend switched protocols without an upgrade request\n");
 
 /// The state shared by all connections.
 pub struct ProxyState {
@@ -189,10 +169,8 @@ pub async fn handle_request(
     let mut record = RequestRecord::begin(state.log.as_ref(), caller.ip, &request);
     let permit = Arc::clone(&state.request_permits).try_acquire_owned().ok();
     let mut response = match permit {
-        Some(_) => {
-            route_request(state, (downstream, &caller), request, &mut record).await.unwrap_or_else(error_response)
-        }
-        None => error_response(BUSY),
+        Some(_) => route_request(state, downstream, &caller, request, &mut record).await.unwrap_or_else(error_response),
+        None => error_response(ProxyError::TooManyRequests),
     };
     record.counts.get_or_insert_with(|| Arc::clone(state.metrics.of(&state.unrouted)));
     (record.status, record.endpoint) = (response.status().as_u16(), response.body().endpoint);
@@ -202,36 +180,38 @@ pub async fn handle_request(
 
 async fn route_request(
     state: &ProxyState,
-    (downstream, caller): (&Arc<Downstream>, &OriginalClient),
+    downstream: &Arc<Downstream>,
+    caller: &OriginalClient,
     request: Request<Incoming>,
     record: &mut RequestRecord,
 ) -> Result<Response<ResponseBody>, ProxyError> {
     // This is not a forward proxy.
     if request.method() == Method::CONNECT {
-        return Err((StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported\n"));
+        return Err(ProxyError::ConnectNotAllowed);
     }
     let ((mut parts, body), table) = (request.into_parts(), state.table());
     let (body, named) = (ClientBody::new(body, parts.version), host(&parts));
     let host = named.to_str().unwrap_or_default();
-    let (listener, Route { matcher: when, rule }) = find(&table, downstream, host, &parts)?;
+    let routes = table.ports.get(&downstream.port).ok_or(ProxyError::NoRoute)?;
+    let (listener, Route { matcher, rule }) = routes.find(downstream.sni.as_deref(), host, &parts)?;
     let backend = pick_backend(&rule.backends, state.services.next_counter());
     let counts = state.metrics.of(backend.map_or(&rule.meter, |backend| &backend.meter));
     record.counts = Some(Arc::clone(counts));
     let port = downstream.external_port(caller, listener);
     set_forwarding_headers(&mut parts.headers, named.clone(), caller);
-    let context = RequestContext { parts: &parts, host, port, is_secure: caller.is_secure, matched: &when.path };
-    if let Some(answer) = local_response(rule, caller.ip, &context)? {
-        return Ok(answer.map(|()| ResponseBody::buffered(Bytes::new())));
+    let context = RequestContext { parts: &parts, host, port, is_secure: caller.is_secure, matched: &matcher.path };
+    if let Some(response) = local_response(rule, caller.ip, &context)? {
+        return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
     }
     if rule.filters.is_unsupported || backend.is_some_and(|backend| backend.filters.is_unsupported) {
-        return Err(UNSUPPORTED_ROUTE);
+        return Err(ProxyError::UnsupportedRoute);
     }
-    let (backend, scheme) = (backend.ok_or(BACKEND_NOT_FOUND)?, context.scheme());
-    if let Some(answer) = backend.filters.local_response(&context) {
-        return Ok(answer.map(|()| ResponseBody::buffered(Bytes::new())));
+    let (backend, scheme) = (backend.ok_or(ProxyError::BackendNotFound)?, context.scheme());
+    if let Some(response) = backend.filters.local_response(&context) {
+        return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
     }
     if rule.limits.body_size.is_some_and(|max| body.size_hint().lower() > max) {
-        return Err(TOO_LARGE);
+        return Err(ProxyError::RequestTooLarge);
     }
     let origin = [&rule.filters, &backend.filters].into_iter().find_map(|filters| filters.origin(&parts.headers));
     let mut cookies = Vec::new();
@@ -240,16 +220,17 @@ async fn route_request(
         let auth_response = Box::pin(forwarding.check_auth(gate, &context, caller.ip)).await?;
         match external_auth::verdict(&gate.auth, &context, auth_response.status, &auth_response.headers) {
             Verdict::Allowed(set_cookies) => cookies = set_cookies,
-            Verdict::Denied(mut answer) => {
-                rule.filters.apply_to_response(origin.as_ref(), answer.headers_mut());
-                return Ok(answer.map(|()| ResponseBody::buffered(Bytes::new())));
+            Verdict::Denied(mut response) => {
+                rule.filters.apply_to_response(origin.as_ref(), response.headers_mut());
+                return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
             }
-            Verdict::Unexpected => return Err(AUTH_BAD_STATUS),
+            Verdict::Unexpected => return Err(ProxyError::AuthBadStatus),
         }
         external_auth::apply_auth_headers(&gate.auth, &auth_response.headers, &mut parts.headers);
     }
-    if ![&rule.filters, &backend.filters].into_iter().all(|filters| filters.apply_to_request(&mut parts, &when.path)) {
-        return Err(INVALID_REWRITE);
+    if ![&rule.filters, &backend.filters].into_iter().all(|filters| filters.apply_to_request(&mut parts, &matcher.path))
+    {
+        return Err(ProxyError::InvalidRewrite);
     }
     let sticky = backend.to.as_ref().and_then(|to| to.cookie.as_ref());
     let sticky = sticky.map(|cookie| (cookie, sticky_cookie::parse_cookie(cookie, &parts.headers)));
@@ -259,32 +240,19 @@ async fn route_request(
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let upgrades = upstream_request.parts.extensions.remove().zip(response.extensions_mut().remove());
         let (client_upgrade, backend_upgrade) =
-            upgrades.filter(|_| is_upgrade(&upstream_request.parts.headers)).ok_or(UNEXPECTED_UPGRADE)?;
+            upgrades.filter(|_| is_upgrade(&upstream_request.parts.headers)).ok_or(ProxyError::UnexpectedUpgrade)?;
         tokio::spawn(relay_upgraded(client_upgrade, backend_upgrade, Arc::clone(downstream)));
     } else if response.headers().keys().any(is_hop_by_hop) {
         remove_hop_by_hop(response.headers_mut());
     }
-    for cookie in cookies.into_iter().chain(sticky.and_then(|sticky| new_cookie(sticky, response.body(), scheme))) {
+    let sticky_cookie = sticky.and_then(|(cookie, current)| new_cookie(cookie, current, response.body(), scheme));
+    for cookie in cookies.into_iter().chain(sticky_cookie) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     for filters in [&backend.filters, &rule.filters] {
         filters.apply_to_response(origin.as_ref(), response.headers_mut());
     }
     Ok(response)
-}
-
-fn find<'t>(
-    table: &'t RouteTable,
-    downstream: &Downstream,
-    host: &str,
-    parts: &Parts,
-) -> Result<(&'t Listener, &'t Route), ProxyError> {
-    let port = table.ports.get(&downstream.port).ok_or(StatusCode::NOT_FOUND);
-    port.and_then(|port| port.find(downstream.sni.as_deref(), host, parts)).map_err(|code| match code {
-        StatusCode::NOT_FOUND => (code, "no Ingress or HTTPRoute matches this host and path\n"),
-        StatusCode::BAD_REQUEST => (code, "the path is a non-canonical form of a protected path\n"),
-        _ => (code, "the host does not match this connection's TLS server name\n"),
-    })
 }
 
 /// Applies HTTPS redirects, source ranges and responding filters, which need no backend or auth server.
@@ -294,18 +262,15 @@ fn local_response(
     context: &RequestContext<'_>,
 ) -> Result<Option<Response<()>>, ProxyError> {
     if rule.redirects_to_https && !context.is_secure {
-        return context.https_redirect().map(Some).ok_or(INVALID_HOST);
+        return context.https_redirect().map(Some).ok_or(ProxyError::InvalidHost);
     }
-    if rule.sources.admit(client) { Ok(rule.filters.local_response(context)) } else { Err(SOURCE_DENIED) }
+    if rule.sources.admit(client) { Ok(rule.filters.local_response(context)) } else { Err(ProxyError::SourceDenied) }
 }
 
 /// Returns a sticky cookie, unless the client already has the one for this endpoint.
-fn new_cookie((cookie, current): (&Cookie, Option<u64>), answer: &ResponseBody, scheme: &str) -> Option<HeaderValue> {
-    sticky_cookie::set_cookie(
-        cookie,
-        answer.endpoint.filter(|endpoint| Some(endpoint_hash(*endpoint)) != current)?,
-        scheme,
-    )
+fn new_cookie(cookie: &Cookie, current: Option<u64>, body: &ResponseBody, scheme: &str) -> Option<HeaderValue> {
+    let endpoint = body.endpoint.filter(|endpoint| Some(endpoint_hash(*endpoint)) != current)?;
+    sticky_cookie::set_cookie(cookie, endpoint, scheme)
 }
 
 /// Relays an upgraded connection until either side closes it.
@@ -332,29 +297,29 @@ impl Forwarding<'_> {
         context: &RequestContext<'_>,
         client: IpAddr,
     ) -> Result<response::Parts, ProxyError> {
-        let mut upstream_request = external_auth::subrequest(&gate.auth, context).ok_or(INVALID_HOST)?;
+        let mut upstream_request = external_auth::subrequest(&gate.auth, context).ok_or(ProxyError::InvalidHost)?;
         let to = match &gate.backend {
             AuthBackend::Service(to) => to,
             AuthBackend::Host(_) | AuthBackend::SameHost(_) => {
                 let port = if gate.auth.url.is_tls { 443 } else { 80 };
-                let Route { matcher: when, rule } =
-                    self.table.auth_route(port, &gate.backend, &upstream_request).ok_or(NO_AUTH_ROUTE)?;
+                let Route { matcher, rule } =
+                    self.table.auth_route(port, &gate.backend, &upstream_request).ok_or(ProxyError::NoAuthRoute)?;
                 if !rule.sources.admit(client) {
-                    return Err(SOURCE_DENIED);
+                    return Err(ProxyError::SourceDenied);
                 }
-                if !rule.filters.apply_to_request(&mut upstream_request, &when.path) {
-                    return Err(INVALID_REWRITE);
+                if !rule.filters.apply_to_request(&mut upstream_request, &matcher.path) {
+                    return Err(ProxyError::InvalidRewrite);
                 }
                 let backend = pick_backend(&rule.backends, self.state.services.next_counter());
-                backend.and_then(|backend| backend.to.as_ref()).ok_or(NO_AUTH_ROUTE)?
+                backend.and_then(|backend| backend.to.as_ref()).ok_or(ProxyError::NoAuthRoute)?
             }
         };
         let mut upstream_request = UpstreamRequest::new(upstream_request, RequestBody::buffered(Bytes::new()));
         let auth_response = pin!(self.send(to, &mut upstream_request));
         match with_timeout(Some(AUTH_TIMEOUT), auth_response).await {
-            Ok(answer) => Ok(answer.into_parts().0),
-            Err(BACKEND_NOT_FOUND) => Err(NO_AUTH_SERVICE),
-            Err(_) => Err(AUTH_UNREACHABLE),
+            Ok(response) => Ok(response.into_parts().0),
+            Err(ProxyError::BackendNotFound) => Err(ProxyError::NoAuthService),
+            Err(_) => Err(ProxyError::AuthUnreachable),
         }
     }
 
@@ -362,9 +327,9 @@ impl Forwarding<'_> {
     async fn buffer_body(&self, backend: &Backend, body: RequestBody) -> Result<RequestBody, ProxyError> {
         let has_mirrors = !(self.rule.filters.mirrors.is_empty() && backend.filters.mirrors.is_empty());
         match body.size_hint().upper() {
-            Some(..=MAX_BUFFERED_BODY) if self.rule.retry.attempts > 0 || has_mirrors => {
-                Ok(RequestBody::buffered(Box::pin(body.collect()).await.map_err(|_| INCOMPLETE_REQUEST)?.to_bytes()))
-            }
+            Some(..=MAX_BUFFERED_BODY) if self.rule.retry.attempts > 0 || has_mirrors => Ok(RequestBody::buffered(
+                Box::pin(body.collect()).await.map_err(|_| ProxyError::IncompleteRequest)?.to_bytes(),
+            )),
             _ => Ok(body),
         }
     }
@@ -375,11 +340,11 @@ impl Forwarding<'_> {
         upstream_request: &mut UpstreamRequest,
         progress: Option<Progress>,
     ) -> Result<Response<ResponseBody>, ProxyError> {
-        let (rule, to) = (self.rule, backend.to.as_ref().ok_or(BACKEND_NOT_FOUND)?);
+        let (rule, to) = (self.rule, backend.to.as_ref().ok_or(ProxyError::BackendNotFound)?);
         let mirrors = rule.filters.mirrors.iter().chain(&backend.filters.mirrors);
-        for mirror in
-            mirrors.filter(|mirror| spread(self.state.services.next_counter(), mirror.fraction.1) < mirror.fraction.0)
-        {
+        let is_sampled =
+            |mirror: &&Mirror| spread(self.state.services.next_counter(), mirror.denominator) < mirror.numerator;
+        for mirror in mirrors.filter(is_sampled) {
             if let (Some(to), Some(upstream_request)) = (&mirror.to, upstream_request.try_clone()) {
                 self.mirror(to, upstream_request);
             }
@@ -397,10 +362,10 @@ impl Forwarding<'_> {
         upstream_request: &mut UpstreamRequest,
         progress: Option<Progress>,
     ) -> Result<Response<ResponseBody>, ProxyError> {
-        let answer = pin!(self.send_with_retries(to, upstream_request));
+        let response = pin!(self.send_with_retries(to, upstream_request));
         let mut response = match progress {
-            Some(progress) => with_limits(progress, answer).await,
-            None => with_timeout(self.rule.request_timeout, answer).await,
+            Some(progress) => with_limits(progress, response).await,
+            None => with_timeout(self.rule.request_timeout, response).await,
         }?;
         response.body_mut().read_timeout = self.rule.limits.read_timeout;
         Ok(response)
@@ -413,20 +378,20 @@ impl Forwarding<'_> {
         upstream_request: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, ProxyError> {
         let rule = self.rule;
-        let mut left = rule.retry.attempts;
+        let mut retries_left = rule.retry.attempts;
         loop {
-            let answer = with_timeout(rule.attempt_timeout, pin!(self.send(to, upstream_request))).await;
-            let is_retryable = match &answer {
-                Ok(answer) => rule.retry.codes.contains(&answer.status().as_u16()),
-                Err(BACKEND_UNAVAILABLE) => true,
-                Err(BACKEND_NOT_FOUND) => false,
+            let response = with_timeout(rule.attempt_timeout, pin!(self.send(to, upstream_request))).await;
+            let is_retryable = match &response {
+                Ok(response) => rule.retry.codes.contains(&response.status().as_u16()),
+                Err(ProxyError::BackendUnavailable) => true,
+                Err(ProxyError::BackendNotFound) => false,
                 // The backend may already have processed the request.
                 Err(_) => upstream_request.parts.method.is_idempotent(),
             };
-            if left == 0 || !is_retryable || !upstream_request.can_be_sent() {
-                return answer;
+            if retries_left == 0 || !is_retryable || !upstream_request.can_be_sent() {
+                return response;
             }
-            left -= 1;
+            retries_left -= 1;
             sleep(rule.retry.backoff).await;
         }
     }
@@ -437,33 +402,33 @@ impl Forwarding<'_> {
         upstream_request: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, ProxyError> {
         let services = &self.state.services;
-        let wanted =
+        let sticky_hash =
             to.cookie.as_ref().and_then(|cookie| sticky_cookie::parse_cookie(cookie, &upstream_request.parts.headers));
         for _ in 0..CONNECT_ATTEMPTS {
-            let place = services.find(self.table, to, wanted)?;
-            let address = place.peer.address;
-            match place.pool.send(place.peer, upstream_request).await {
-                Ok(answer) => return Ok(answer),
+            let endpoint = services.find(self.table, to, sticky_hash)?;
+            let address = endpoint.peer.address;
+            match endpoint.pool.send(endpoint.peer, upstream_request).await {
+                Ok(response) => return Ok(response),
                 Err(SendError::Unsent(error)) => {
                     tracing::debug!(%address, error = &*error, "failed to connect to backend");
                     services.avoid(address);
                 }
                 Err(SendError::Broken(error)) => {
                     tracing::debug!(%address, error = &*error, "failed to read backend response");
-                    return Err(BAD_RESPONSE);
+                    return Err(ProxyError::BadResponse);
                 }
             }
         }
-        Err(BACKEND_UNAVAILABLE)
+        Err(ProxyError::BackendUnavailable)
     }
 
     /// Sends a mirror request and discards the response. Skipped if too many are pending.
     fn mirror(&self, to: &Target, mut upstream_request: UpstreamRequest) {
         let Ok(permit) = Arc::clone(&self.state.mirror_permits).try_acquire_owned() else { return };
-        if let Ok(place) = self.state.services.find(self.table, to, None) {
+        if let Ok(endpoint) = self.state.services.find(self.table, to, None) {
             tokio::spawn(async move {
                 let _permit = permit;
-                let _ = timeout(MIRROR_TIMEOUT, place.pool.send(place.peer, &mut upstream_request)).await;
+                let _ = timeout(MIRROR_TIMEOUT, endpoint.pool.send(endpoint.peer, &mut upstream_request)).await;
             });
         }
     }
@@ -473,28 +438,31 @@ impl Forwarding<'_> {
 type ResponseFuture<'a> = Pin<&'a mut (dyn Future<Output = Result<Response<ResponseBody>, ProxyError>> + Send + 'a)>;
 
 /// Awaits the response while enforcing the Ingress's size and time limits.
-async fn with_limits(mut progress: Progress, answer: ResponseFuture<'_>) -> Result<Response<ResponseBody>, ProxyError> {
-    let answer = tokio::select! {
-        answer = answer => answer,
-        _ = progress.overrun() => Err(BACKEND_TIMEOUT),
+async fn with_limits(
+    mut progress: Progress,
+    response: ResponseFuture<'_>,
+) -> Result<Response<ResponseBody>, ProxyError> {
+    let response = tokio::select! {
+        response = response => response,
+        _ = progress.overrun() => Err(ProxyError::BackendTimeout),
     };
     // The backend may close on a truncated request before the overrun is noticed here.
-    if progress.is_too_large() { Err(TOO_LARGE) } else { answer }
+    if progress.is_too_large() { Err(ProxyError::RequestTooLarge) } else { response }
 }
 
 async fn with_timeout(
     limit: Option<Duration>,
-    answer: ResponseFuture<'_>,
+    response: ResponseFuture<'_>,
 ) -> Result<Response<ResponseBody>, ProxyError> {
     match limit {
-        Some(limit) => timeout(limit, answer).await.unwrap_or(Err(BACKEND_TIMEOUT)),
-        None => answer.await,
+        Some(limit) => timeout(limit, response).await.unwrap_or(Err(ProxyError::BackendTimeout)),
+        None => response.await,
     }
 }
 
-fn error_response((code, text): ProxyError) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::buffered(Bytes::from_static(text.as_bytes())));
-    *response.status_mut() = code;
+fn error_response(error: ProxyError) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::buffered(format!("{error}\n").into()));
+    *response.status_mut() = error.status();
     response
 }
 
@@ -581,7 +549,7 @@ mod tests {
     fn sets_forwarding_and_strips_hop_by_hop_headers() {
         let mut downstream = Downstream::new("192.0.2.7".parse().expect("an address"), 443);
         downstream.sni = Some("a.org".to_owned());
-        for (sent, wanted) in [
+        for (sent, expected) in [
             ("te: trailers, transfer-encoding: chunked, x-real-ip: 1.1.1.1", "te: trailers"),
             ("x-forwarded-for: 1.1.1.1, x-forwarded-proto: http", ""),
             ("cookie: a=1, cookie: b=2", "cookie: a=1; b=2"),
@@ -599,7 +567,7 @@ mod tests {
             }
             let caller = downstream.original_client(&TrustedProxies::default(), &headers);
             set_forwarding_headers(&mut headers, HeaderValue::from_static("a.org:443"), &caller);
-            let told = [
+            let forwarding = [
                 "host: a.org:443",
                 "x-forwarded-for: 192.0.2.7",
                 "x-forwarded-host: a.org:443",
@@ -610,9 +578,9 @@ mod tests {
             let line =
                 |(name, value): (&HeaderName, &HeaderValue)| format!("{name}: {}", value.to_str().expect("a text"));
             let mut all: Vec<String> = headers.iter().map(line).collect();
-            all.retain(|line| !told.contains(&&**line));
+            all.retain(|line| !forwarding.contains(&&**line));
             all.sort();
-            assert_eq!((all.join(", "), headers.len()), (wanted.to_owned(), all.len() + told.len()), "{sent}");
+            assert_eq!((all.join(", "), headers.len()), (expected.to_owned(), all.len() + forwarding.len()), "{sent}");
         }
     }
 }

@@ -128,9 +128,9 @@ fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -
     let key = provider.key_provider.load_private_key(key);
     let key = key.map_err(|_| "tls.key must be RSA (2048 bits or more), ECDSA (P-256 or P-384) or Ed25519")?;
     // rustls would check this itself, but it cannot parse the X.509 v1 certificates that `openssl x509 -req` creates.
-    let own = chain.first().ok_or("tls.crt has no certificate")?;
-    let (_, own) = x509_parser::parse_x509_certificate(own).map_err(|error| format!("tls.crt: {error}"))?;
-    if key.public_key().is_some_and(|public| *public != *own.public_key().raw) {
+    let leaf = chain.first().ok_or("tls.crt has no certificate")?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(leaf).map_err(|error| format!("tls.crt: {error}"))?;
+    if key.public_key().is_some_and(|public| *public != *leaf.public_key().raw) {
         return Err("tls.key is not the key of the first certificate in tls.crt".to_owned());
     }
     Ok(CertifiedKey::new(chain, key))
@@ -140,7 +140,7 @@ impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let known = self.certificates.known.read().unwrap_or_else(PoisonError::into_inner);
         let host = hello.server_name().unwrap_or_default().to_lowercase();
-        let listener = known.table.ports.get(&self.port).and_then(|door| door.listener(&host));
+        let listener = known.table.ports.get(&self.port).and_then(|routes| routes.listener(&host));
         let secret = listener.and_then(|listener| listener.certificate(&host));
         secret
             .and_then(|secret| known.keys.get(secret))
@@ -157,14 +157,14 @@ mod tests {
     #[test]
     fn accepts_v1_certificates_and_rejects_mismatched_keys() {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.org".to_owned()]).expect("made"));
-        let mut first = own.cert.der().to_vec();
+        let [leaf, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.org".to_owned()]).expect("made"));
+        let mut first = leaf.cert.der().to_vec();
         let version = first.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).expect("version 3");
         first[version + 4] = 0;
         for (certificate, key, expected) in [
-            (own.cert.der().clone(), &own, Ok(())),
-            (first.into(), &own, Ok(())),
-            (own.cert.der().clone(), &other, Err("tls.key is not the key of the first certificate in tls.crt".into())),
+            (leaf.cert.der().clone(), &leaf, Ok(())),
+            (first.into(), &leaf, Ok(())),
+            (leaf.cert.der().clone(), &other, Err("tls.key is not the key of the first certificate in tls.crt".into())),
         ] {
             let key = PrivatePkcs8KeyDer::from(key.signing_key.serialize_der()).into();
             assert_eq!(certified(vec![certificate], key).map(drop), expected);

@@ -125,7 +125,7 @@ mod tests {
         let from = |length, ip: &str| ProxyHeader::Present(length, Some(ip.parse().expect("an address")));
         let v2 = |rest: &[&[u8]]| [V2, &rest.concat()].concat();
         let six = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 7).octets();
-        for (read, wanted) in [
+        for (read, expected) in [
             (b"PROXY TCP4 192.0.2.7 10.0.0.1 5000 80\r\nGET".to_vec(), from(39, "192.0.2.7")),
             (b"PROXY TCP6 ::ffff:192.0.2.7 ::1 5000 80\r\n".to_vec(), from(41, "192.0.2.7")),
             (b"PROXY UNKNOWN\r\n".to_vec(), ProxyHeader::Present(15, None)),
@@ -141,8 +141,8 @@ mod tests {
             (b"PROPFIND / HTTP/1.1\r\n".to_vec(), ProxyHeader::Absent),
             (vec![0x16], ProxyHeader::Absent),
         ] {
-            assert_eq!(ProxyHeader::parse(&read), wanted, "{}", read.escape_ascii());
-            if let ProxyHeader::Present(length, _) = wanted {
+            assert_eq!(ProxyHeader::parse(&read), expected, "{}", read.escape_ascii());
+            if let ProxyHeader::Present(length, _) = expected {
                 assert!(
                     (0..length).all(|part| ProxyHeader::parse(&read[..part]) == ProxyHeader::Incomplete),
                     "it may come in pieces"
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn client_is_last_untrusted_address() {
         let proxies = TrustedProxies(vec!["10.0.0.0/8".parse().expect("a network")]);
-        for (lines, wanted) in [
+        for (lines, expected) in [
             (&[][..], "10.0.0.1"),
             (&["192.0.2.7"], "192.0.2.7"),
             (&["10.9.9.9, 192.0.2.7, 10.0.0.2"], "192.0.2.7"),
@@ -164,11 +164,11 @@ mod tests {
         ] {
             let line = |line: &&str| (FORWARDED_FOR, HeaderValue::from_bytes(line.as_bytes()).expect("a header"));
             let client = proxies.client([10, 0, 0, 1].into(), &lines.iter().map(line).collect());
-            assert_eq!(client.to_string(), wanted, "{lines:?}");
+            assert_eq!(client.to_string(), expected, "{lines:?}");
         }
-        for (value, wanted) in [(None, None), (Some("HTTPS"), Some(true)), (Some("https, http"), Some(false))] {
+        for (value, expected) in [(None, None), (Some("HTTPS"), Some(true)), (Some("https, http"), Some(false))] {
             let headers = value.map(|value| (FORWARDED_PROTO, HeaderValue::from_static(value))).into_iter().collect();
-            assert_eq!(is_secure(&headers), wanted, "{value:?}");
+            assert_eq!(is_secure(&headers), expected, "{value:?}");
         }
     }
 }

@@ -135,49 +135,50 @@ mod tests {
 
     #[test]
     fn subrequest_describes_original_request() {
-        let question = |host| with_context(host, |asked| subrequest(&auth(None), asked));
-        let wanted = headers(
+        let build = |host| with_context(host, |context| subrequest(&auth(None), context));
+        let expected = headers(
             "host: sso.org, cookie: s=1, x-original-url: https://a.org/a?b=$host&c, x-original-uri: /a?b=$host&c, \
              x-original-method: POST, x-forwarded-uri: /a?b=$host&c, x-forwarded-method: POST, \
              x-auth-request-redirect: /a?b=$host&c",
         );
-        let sent = question("a.org").expect("a question");
-        assert_eq!((sent.method, sent.uri.path(), sent.headers), (Method::GET, "/verify", wanted));
-        assert!(["public.org/?.a.org", "a.org@public.org", ""].into_iter().all(|host| question(host).is_none()));
+        let sent = build("a.org").expect("a subrequest");
+        assert_eq!((sent.method, sent.uri.path(), sent.headers), (Method::GET, "/verify", expected));
+        assert!(["public.org/?.a.org", "a.org@public.org", ""].into_iter().all(|host| build(host).is_none()));
     }
 
     #[test]
     fn status_code_decides_verdict() {
         let back = "%2Fa%3Fb%3D%24host%26c";
         let oauth2 = Some("https://$host/start?rd=$escaped_request_uri");
-        for (status, signin, wanted) in [
+        for (status, signin, expected) in [
             (202, oauth2, "allowed with 1".to_owned()),
             (401, None, "401 ".to_owned()),
             (403, oauth2, "403 ".to_owned()),
             (401, oauth2, format!("302 https://a.org/start?rd={back}")),
             (401, Some("/in?rm=$request_method"), format!("302 /in?rm=POST&rd=https://a.org:8443{back}")),
-            (302, oauth2, "unclear".to_owned()),
-            (500, None, "unclear".to_owned()),
+            (302, oauth2, "unexpected".to_owned()),
+            (500, None, "unexpected".to_owned()),
         ] {
             let (status, auth_headers) = (StatusCode::from_u16(status).expect("a code"), headers("set-cookie: s=2"));
-            let got = match with_context("a.org:8443", |asked| verdict(&auth(signin), asked, status, &auth_headers)) {
+            let got = match with_context("a.org:8443", |context| verdict(&auth(signin), context, status, &auth_headers))
+            {
                 Verdict::Allowed(cookies) => format!("allowed with {}", cookies.len()),
-                Verdict::Denied(answer) => {
-                    let to = answer.headers().get(header::LOCATION).map(|to| to.to_str().expect("a text"));
-                    format!("{} {}", answer.status().as_u16(), to.unwrap_or_default())
+                Verdict::Denied(response) => {
+                    let to = response.headers().get(header::LOCATION).map(|to| to.to_str().expect("a text"));
+                    format!("{} {}", response.status().as_u16(), to.unwrap_or_default())
                 }
-                Verdict::Unexpected => "unclear".to_owned(),
+                Verdict::Unexpected => "unexpected".to_owned(),
             };
-            assert_eq!(got, wanted);
+            assert_eq!(got, expected);
         }
     }
 
     #[test]
     fn client_cannot_forge_auth_headers() {
-        for (auth_headers, wanted) in [("x-user: ann, x-other: 1", "a: 1, x-user: ann"), ("", "a: 1")] {
+        for (auth_headers, expected) in [("x-user: ann, x-other: 1", "a: 1, x-user: ann"), ("", "a: 1")] {
             let mut request = headers("a: 1, x-user: root, x_user: root");
             apply_auth_headers(&auth(None), &headers(auth_headers), &mut request);
-            assert_eq!(request, headers(wanted), "{auth_headers}");
+            assert_eq!(request, headers(expected), "{auth_headers}");
         }
     }
 }

@@ -78,7 +78,7 @@ mod tests {
         let (parts, ()) = Request::get("/x?y").body(()).expect("a request").into_parts();
         let matched = Path::Prefix("/".to_owned());
         let context = RequestContext { parts: &parts, host: "a.org", port: 80, is_secure: false, matched: &matched };
-        for (name, to, wanted) in [
+        for (name, to, expected) in [
             ("permanent-redirect", "https://b.org/new", Some((301, "https://b.org/new?y"))),
             ("temporal-redirect", "https://b.org/login?for=shop", Some((302, "https://b.org/login?for=shop"))),
             ("temporal-redirect", "https://b.org?for=shop", Some((302, "https://b.org/?for=shop"))),
@@ -90,7 +90,7 @@ mod tests {
             let response = app_root(&wishes).unwrap_or_else(|| filters(&wishes, "/")).local_response(&context);
             let actual =
                 response.as_ref().map(|response| (response.status().as_u16(), &response.headers()[header::LOCATION]));
-            assert_eq!(actual.map(|(code, to)| (code, to.to_str().expect("a text"))), wanted, "{name}");
+            assert_eq!(actual.map(|(code, to)| (code, to.to_str().expect("a text"))), expected, "{name}");
         }
     }
 }

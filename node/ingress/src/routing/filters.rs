@@ -88,8 +88,9 @@ struct Cors {
 #[derive(Debug)]
 pub struct Mirror {
     pub to: Option<Target>,
-    /// The share of requests that it gets: numerator and denominator.
-    pub fraction: (u64, u64),
+    /// It gets `numerator` of every `denominator` requests.
+    pub numerator: u64,
+    pub denominator: u64,
 }
 
 /// An incoming request and its routing context.
@@ -140,12 +141,12 @@ impl Filters {
                 "RequestMirror" => {
                     let (mirror, fraction) = (&filter["requestMirror"], &filter["requestMirror"]["fraction"]);
                     let number = |of: &Value, key| int(of, key).and_then(|number| u64::try_from(number).ok());
-                    let part = match (number(mirror, "percent"), number(fraction, "numerator")) {
+                    let (numerator, denominator) = match (number(mirror, "percent"), number(fraction, "numerator")) {
                         (Some(percent), _) => (percent, 100),
-                        (None, Some(some)) => (some, number(fraction, "denominator").unwrap_or(100)),
+                        (None, Some(numerator)) => (numerator, number(fraction, "denominator").unwrap_or(100)),
                         (None, None) => (1, 1),
                     };
-                    filters.mirrors.push(Mirror { to: target(&mirror["backendRef"]), fraction: part });
+                    filters.mirrors.push(Mirror { to: target(&mirror["backendRef"]), numerator, denominator });
                 }
                 "CORS" => filters.cors = Some(Cors::of(&filter["cors"])),
                 _ => filters.is_unsupported = true,
@@ -175,10 +176,10 @@ impl Filters {
             && context.parts.headers.contains_key(header::ORIGIN)
             && context.parts.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
         if let Some(cors) = self.cors.as_ref().filter(|_| is_preflight) {
-            let mut answer = Response::new(());
-            *answer.status_mut() = StatusCode::NO_CONTENT;
-            cors.allow_preflight(&context.parts.headers, answer.headers_mut());
-            return Some(answer);
+            let mut response = Response::new(());
+            *response.status_mut() = StatusCode::NO_CONTENT;
+            cors.allow_preflight(&context.parts.headers, response.headers_mut());
+            return Some(response);
         }
         self.redirect.as_ref()?.response(context)
     }
@@ -353,8 +354,8 @@ impl Cors {
             return;
         }
         // Echo the request for `*`, because browsers take it literally when credentials are sent.
-        let listed = |all: &[String], wanted: HeaderName| match all.iter().any(|one| one == "*") {
-            true => request.get(wanted).and_then(|wanted| wanted.to_str().ok()).unwrap_or_default().to_owned(),
+        let listed = |all: &[String], name: HeaderName| match all.iter().any(|one| one == "*") {
+            true => request.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned(),
             false => all.join(", "),
         };
         let methods = listed(&self.methods, header::ACCESS_CONTROL_REQUEST_METHOD);
@@ -396,7 +397,7 @@ mod tests {
     fn redirect_builds_location() {
         let matched = Path::Prefix("/old".to_owned());
         let path = |new: &str| json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": new});
-        for (redirect, (port, is_secure), wanted) in [
+        for (redirect, (port, is_secure), expected) in [
             (json!({"scheme": "https"}), (80, false), "302 https://shop.org/old/x?y"),
             (json!({"scheme": "https", "port": 8443}), (80, false), "302 https://shop.org:8443/old/x?y"),
             (json!({"scheme": "http"}), (443, true), "302 http://shop.org/old/x?y"),
@@ -406,11 +407,11 @@ mod tests {
             (json!({"path": path("/")}), (80, false), "302 http://shop.org/x?y"),
         ] {
             let parts = request("/old/x?y", &[]);
-            let asked = RequestContext { parts: &parts, host: "shop.org:8080", port, is_secure, matched: &matched };
-            let answer =
-                filters("RequestRedirect", "requestRedirect", redirect).local_response(&asked).expect("an answer");
-            let to = answer.headers()[header::LOCATION].to_str().expect("a text");
-            assert_eq!(format!("{} {to}", answer.status().as_u16()), wanted);
+            let context = RequestContext { parts: &parts, host: "shop.org:8080", port, is_secure, matched: &matched };
+            let response =
+                filters("RequestRedirect", "requestRedirect", redirect).local_response(&context).expect("a response");
+            let to = response.headers()[header::LOCATION].to_str().expect("a text");
+            assert_eq!(format!("{} {to}", response.status().as_u16()), expected);
         }
     }
 
@@ -419,7 +420,7 @@ mod tests {
         let rewrite =
             |kind: &str, field: &str, new: &str| json!({"hostname": "b.org", "path": {"type": kind, field: new}});
         let prefix = |new: &str| rewrite("ReplacePrefixMatch", "replacePrefixMatch", new);
-        for (new, path, wanted) in [
+        for (new, path, expected) in [
             (prefix("/"), "/a?b", "/?b"),
             (prefix("/"), "/a/c", "/c"),
             (prefix("/x"), "/a", "/x"),
@@ -429,10 +430,10 @@ mod tests {
             filters("URLRewrite", "urlRewrite", new).apply_to_request(&mut parts, &Path::Prefix("/a".to_owned()));
             assert_eq!(
                 (parts.uri.to_string().as_str(), &parts.headers["host"]),
-                (wanted, &HeaderValue::from_static("b.org"))
+                (expected, &HeaderValue::from_static("b.org"))
             );
         }
-        for (pattern, new, path, wanted) in [
+        for (pattern, new, path, expected) in [
             ("/some(/|$)(.*)", "/$2", "/some/a/b?c", "/a/b?c"),
             ("/some(/|$)(.*)", "/$2", "/some", "/"),
             ("/some(/|$)(.*)", "/x/$2y$z$9", "/some/a", "/x/ay$z"),
@@ -441,7 +442,7 @@ mod tests {
             let mut parts = request(path, &[]);
             let pattern = Path::Pattern(Regex::new(&format!("^{pattern}")).expect("a pattern"));
             Filters::default().with_rewrite(new).apply_to_request(&mut parts, &pattern);
-            assert_eq!(parts.uri.to_string(), wanted, "{path}");
+            assert_eq!(parts.uri.to_string(), expected, "{path}");
         }
         let pair = |name: &str, value: &str| json!({"name": name, "value": value});
         let changes = json!({"set": [pair("X-Set", "new")], "add": [pair("x-add", "more")], "remove": ["X-Gone"]});
@@ -466,7 +467,7 @@ mod tests {
             ("access-control-request-method", "PATCH"),
             ("access-control-request-headers", "a, b"),
         ];
-        for (filters, wanted) in [
+        for (filters, expected) in [
             (cors("https://*.bar.com", json!({})), [Some(origin), Some("GET, PUT"), None, None]),
             (
                 cors("*", json!({"allowMethods": ["*"], "allowHeaders": ["*"], "allowCredentials": true})),
@@ -475,14 +476,15 @@ mod tests {
             (cors("https://bar.com", json!({})), [None; 4]),
         ] {
             let parts = request("/", &preflight);
-            let asked = RequestContext { parts: &parts, host: "a.org", port: 80, is_secure: false, matched: &matched };
-            let answer = filters.local_response(&asked).expect("an answer");
+            let context =
+                RequestContext { parts: &parts, host: "a.org", port: 80, is_secure: false, matched: &matched };
+            let response = filters.local_response(&context).expect("a response");
             let names = ["allow-origin", "allow-methods", "allow-headers", "allow-credentials"];
-            let actual = names.map(|name| answer.headers().get(format!("access-control-{name}")));
-            assert_eq!(actual.map(|value| value.map(|value| value.to_str().expect("a text"))), wanted);
+            let actual = names.map(|name| response.headers().get(format!("access-control-{name}")));
+            assert_eq!(actual.map(|value| value.map(|value| value.to_str().expect("a text"))), expected);
             let mut headers = HeaderMap::new();
             filters.apply_to_response(parts.headers.get(header::ORIGIN), &mut headers);
-            assert_eq!(headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN).is_some(), wanted[0].is_some());
+            assert_eq!(headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN).is_some(), expected[0].is_some());
         }
     }
 

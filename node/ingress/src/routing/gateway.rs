@@ -41,7 +41,7 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
         for listener in listeners(gateway).iter().filter(|listener| listener.rejection.is_none()) {
             let Some((at, protocol)) = node_port(services, listener) else { continue };
             // A listener claims its hostname even without routes.
-            let table = table.listener(at, listener.host, (listener.port, protocol));
+            let table = table.listener(at, listener.host, listener.port, protocol);
             let certificate = graph.certificates(listener).ok().and_then(|all| all.first().copied());
             if let Some(secret) = certificate.filter(|_| matches!(protocol, Protocol::Https | Protocol::TlsTerminate)) {
                 table.add_certificate("", (secret.namespace.to_owned(), secret.name.to_owned()));
@@ -53,7 +53,7 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
         let attached = graph.parents(route).into_iter().filter_map(|parent| graph.attach(route, parent).ok());
         for listener in attached.flatten() {
             let Some((at, protocol)) = node_port(services, &listener) else { continue };
-            let table = table.listener(at, listener.host, (listener.port, protocol));
+            let table = table.listener(at, listener.host, listener.port, protocol);
             for host in route.hosts().into_iter().filter(|host| hostnames_intersect(host, listener.host)) {
                 all.iter().for_each(|route| table.add(host, route.clone()));
             }
@@ -72,8 +72,8 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
 fn node_port(services: &GatewayServices, listener: &Listener<'_>) -> Option<(u16, Protocol)> {
     let service = services.get(meta::uid(listener.gateway))?;
     let port = service.ports.iter().find(|port| port.number == listener.port)?;
-    let own = port.node_port.filter(|_| service.sort == ServiceKind::NodePort);
-    Some((own.unwrap_or(port.number), listener.protocol?))
+    let node_port = port.node_port.filter(|_| service.sort == ServiceKind::NodePort);
+    Some((node_port.unwrap_or(port.number), listener.protocol?))
 }
 
 /// Expands a rule into one route per match.
@@ -120,7 +120,7 @@ fn routes(graph: GatewayGraph<'_>, route: api::net::gateway::Route<'_>, spec: &V
     let budget = route.pattern_budget();
     let conditions =
         all.iter().filter_map(|spec| if is_grpc { grpc_match(spec, budget) } else { http_match(spec, budget) });
-    conditions.map(|when| Route { matcher: when, rule: Arc::clone(&rule) }).collect()
+    conditions.map(|matcher| Route { matcher, rule: Arc::clone(&rule) }).collect()
 }
 
 /// Parses a duration. Missing or zero means no timeout.
@@ -139,12 +139,12 @@ fn compile(spec: &Value, budget: Budget) -> Option<regex::Regex> {
 
 fn named<N: for<'n> TryFrom<&'n str>>(spec: &Value, budget: Budget) -> Option<(N, ValueMatch)> {
     let (name, value) = (N::try_from(str_field(spec, "name")).ok()?, str_field(spec, "value"));
-    let wanted = if is_pattern(spec) {
+    let value = if is_pattern(spec) {
         ValueMatch::Pattern(compile(spec, budget)?)
     } else {
         ValueMatch::Exact(value.to_owned())
     };
-    Some((name, wanted))
+    Some((name, value))
 }
 
 /// Compiles an HTTPRouteMatch. Returns `None` if it is invalid; such a route is rejected as a whole.
@@ -278,7 +278,7 @@ mod tests {
         add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services);
         let table = table.sorted();
         assert_eq!(table.ports.keys().copied().collect::<Vec<_>>(), [80, 443, 30080], "one has no service yet");
-        for (at, host, path, version, wanted) in [
+        for (at, host, path, version, expected) in [
             (80, "a.org", "/", "1", "any"),
             (80, "a.org", "/new/x", "1", "new"),
             (80, "a.org", "/x", "2", "new"),
@@ -298,7 +298,7 @@ mod tests {
             let found =
                 table.ports[&at].listener(host).and_then(|listener| listener.find(host, &request.into_parts().0));
             let to = found.and_then(|route| route.rule.backends[0].to.as_ref());
-            assert_eq!(to.map_or("", |to| &*to.service.name), wanted, "{at} {host} {path} {version}");
+            assert_eq!(to.map_or("", |to| &*to.service.name), expected, "{at} {host} {path} {version}");
         }
         let (late, stream) = (table.ports[&30080].listener("b.org"), table.ports[&443].listener("a.org"));
         assert_eq!(late.map(|listener| listener.port), Some(80), "the listener keeps its own port");

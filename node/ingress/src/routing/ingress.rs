@@ -58,24 +58,24 @@ pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<In
     }
     // Default backends come last.
     for (rule, ports) in default_backends {
-        add_route(table, ("", ports), RouteMatch::path(Path::Prefix(String::new())), &rule);
+        add_route(table, "", ports, RouteMatch::path(Path::Prefix(String::new())), &rule);
     }
 }
 
 fn https_listener(table: &mut RouteTable) -> &mut Listener {
     let [_, (at, protocol)] = INGRESS_PORTS;
-    table.listener(at, "", (at, protocol))
+    table.listener(at, "", at, protocol)
 }
 
-fn add_route(table: &mut RouteTable, (host, ports): (&str, Ports), when: RouteMatch, rule: &Arc<Rule>) {
+fn add_route(table: &mut RouteTable, host: &str, ports: Ports, matcher: RouteMatch, rule: &Arc<Rule>) {
     // An Ingress wildcard matches exactly one label.
     let dots = host.starts_with('*').then(|| host.matches('.').count());
-    let when = RouteMatch { dots, ..when };
+    let matcher = RouteMatch { dots, ..matcher };
     for (at, protocol) in INGRESS_PORTS {
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };
         let placeholder = || Arc::new(Rule { availability: Availability::OtherPortOnly, ..Rule::default() });
         let rule = if is_served { Arc::clone(rule) } else { placeholder() };
-        table.listener(at, "", (at, protocol)).add(host, Route { matcher: when.clone(), rule });
+        table.listener(at, "", at, protocol).add(host, Route { matcher: matcher.clone(), rule });
     }
 }
 
@@ -109,10 +109,10 @@ impl Host<'_> {
         }
         let root = annotations::app_root(self.settings)
             .map(|filters| Arc::new(Rule { filters: filters.into(), ..self.rule() }));
-        for (when, rule) in
+        for (matcher, rule) in
             root.map(|rule| (RouteMatch::path(Path::Exact("/".to_owned())), rule)).into_iter().chain(paths)
         {
-            add_route(table, (self.name, ports), when, &rule);
+            add_route(table, self.name, ports, matcher, &rule);
         }
     }
 
@@ -392,10 +392,11 @@ mod tests {
         let passed = "ssl-passthrough=true";
         let table =
             annotated(&[("a.org", "/", passed), ("b.org", "/", ""), ("b.org", "/x", passed), ("", "/", passed)]);
-        for (host, wanted) in [("a.org", Protocol::TlsPassthrough), ("b.org", Protocol::Https), ("", Protocol::Https)] {
+        for (host, expected) in [("a.org", Protocol::TlsPassthrough), ("b.org", Protocol::Https), ("", Protocol::Https)]
+        {
             assert_eq!(
                 table.ports[&443].listener(host).map(|listener| listener.stream(host).0),
-                Some(wanted),
+                Some(expected),
                 "{host}"
             );
         }

@@ -41,17 +41,17 @@ mod tests {
     fn cookie_round_trips() {
         let cookie = Cookie { name: "route".to_owned(), path: Some("/app".to_owned()), seconds: Some(60) };
         let [one, other] = ["10.244.1.2:80", "10.244.1.3:80"].map(|endpoint| endpoint.parse().expect("an endpoint"));
-        let own = format!("route={:x}", endpoint_hash(one));
+        let pair = format!("route={:x}", endpoint_hash(one));
         let set = set_cookie(&cookie, one, "https").expect("a cookie");
-        assert_eq!(set, format!("{own}; Path=/app; Max-Age=60; Secure; HttpOnly"));
+        assert_eq!(set, format!("{pair}; Path=/app; Max-Age=60; Secure; HttpOnly"));
         assert_ne!(endpoint_hash(one), endpoint_hash(other));
-        for (sent, wanted) in [
-            (format!("routes=1; {own}; a=b"), Some(endpoint_hash(one))),
+        for (sent, expected) in [
+            (format!("routes=1; {pair}; a=b"), Some(endpoint_hash(one))),
             ("route=x".to_owned(), None),
             (String::new(), None),
         ] {
             let request = HeaderMap::from_iter([(header::COOKIE, sent.parse().expect("a header"))]);
-            assert_eq!(parse_cookie(&cookie, &request), wanted, "{sent}");
+            assert_eq!(parse_cookie(&cookie, &request), expected, "{sent}");
         }
     }
 }

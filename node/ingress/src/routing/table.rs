@@ -11,11 +11,11 @@ use std::{
 
 use api::net::gateway::Protocol;
 use client::Key;
-use http::{HeaderName, Method, StatusCode, request::Parts};
+use http::{HeaderName, Method, request::Parts};
 use regex::Regex;
 use shared::ingress::{Auth, BackendProtocol, Cookie, Limits, Sources};
 
-use crate::{routing::filters::CompactFilters, telemetry::metrics::Meter};
+use crate::{error::ProxyError, routing::filters::CompactFilters, telemetry::metrics::Meter};
 
 /// The namespace and name of a Secret, ConfigMap or policy.
 pub type NamespacedName = (String, String);
@@ -208,11 +208,12 @@ pub enum Identity {
 }
 
 impl RouteTable {
-    /// Returns or creates the listener for a host on a node port. An Ingress and a Gateway may share it.
-    pub fn listener(&mut self, at: u16, host: &str, (port, protocol): (u16, Protocol)) -> &mut Listener {
+    /// Returns or creates the listener for a host on a node port. An Ingress and a Gateway may share it. `port` is
+    /// the port that clients see.
+    pub fn listener(&mut self, node_port: u16, host: &str, port: u16, protocol: Protocol) -> &mut Listener {
         let (hosts, passthrough, certificates) = Default::default();
         let listener = || Listener { port, protocol, hosts, passthrough, certificates };
-        self.ports.entry(at).or_default().0.entry(host_key(host)).or_insert_with(listener)
+        self.ports.entry(node_port).or_default().0.entry(host_key(host)).or_insert_with(listener)
     }
 
     /// Returns the BackendTLSPolicy of a Service port.
@@ -266,21 +267,21 @@ impl PortRoutes {
         }
     }
 
-    /// Finds a request's route, or the status code to reject it with. `sni` is set for TLS connections.
-    pub fn find(&self, sni: Option<&str>, host: &str, request: &Parts) -> Result<(&Listener, &Route), StatusCode> {
+    /// Finds a request's route. `sni` is set for TLS connections.
+    pub fn find(&self, sni: Option<&str>, host: &str, request: &Parts) -> Result<(&Listener, &Route), ProxyError> {
         let (name, sni) = (normalize_host(host), sni.filter(|sni| !sni.is_empty()));
         let listener = self.listener(&name);
         // A connection cannot be reused for another listener, which may have a different certificate.
         let is_other = |sni: &str| self.listener(sni).map(ptr::from_ref) != listener.map(ptr::from_ref);
         if sni.is_some_and(|sni| sni != &*name && is_other(sni)) {
-            return Err(StatusCode::MISDIRECTED_REQUEST);
+            return Err(ProxyError::MisdirectedRequest);
         }
         let listener = listener.filter(|listener| matches!(listener.protocol, Protocol::Http | Protocol::Https));
         let found = listener.and_then(|listener| Some((listener, listener.find(&name, request)?)));
         let found = found.filter(|(_, route)| route.rule.availability != Availability::OtherPortOnly);
-        let (listener, route) = found.ok_or(StatusCode::NOT_FOUND)?;
+        let (listener, route) = found.ok_or(ProxyError::NoRoute)?;
         if listener.may_bypass_guard(&name, request, route) {
-            return Err(StatusCode::BAD_REQUEST);
+            return Err(ProxyError::NonCanonicalPath);
         }
         Ok((listener, route))
     }
@@ -476,14 +477,14 @@ impl RouteMatch {
     }
 
     fn matches(&self, request: &Parts, dots: usize) -> bool {
-        let has_header = |(name, wanted): &(HeaderName, ValueMatch)| {
-            request.headers.get_all(name).iter().any(|had| had.to_str().is_ok_and(|had| wanted.matches(had)))
+        let has_header = |(name, expected): &(HeaderName, ValueMatch)| {
+            request.headers.get_all(name).iter().any(|had| had.to_str().is_ok_and(|had| expected.matches(had)))
         };
-        let has_query = |(name, wanted): &(String, ValueMatch)| {
+        let has_query = |(name, expected): &(String, ValueMatch)| {
             let mut query = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
-            query.find(|(had, _)| had == name).is_some_and(|(_, had)| wanted.matches(&had))
+            query.find(|(had, _)| had == name).is_some_and(|(_, had)| expected.matches(&had))
         };
-        self.dots.is_none_or(|wanted| wanted == dots)
+        self.dots.is_none_or(|expected| expected == dots)
             && self.path.matches(request.uri.path())
             && self.method.as_ref().is_none_or(|method| *method == request.method)
             && self.headers.iter().all(has_header)
@@ -494,13 +495,13 @@ impl RouteMatch {
 impl Path {
     fn matches(&self, path: &str) -> bool {
         match self {
-            Path::Exact(wanted) => path == wanted,
+            Path::Exact(expected) => path == expected,
             Path::Pattern(pattern) => pattern.is_match(path),
             Path::Prefix(_) => self.rest(path).is_some(),
             Path::StringPrefix(prefix) => path.starts_with(prefix.as_str()),
-            Path::Method(wanted) => {
+            Path::Method(expected) => {
                 let parts = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-                parts.is_some_and(|(_, method)| method == wanted)
+                parts.is_some_and(|(_, method)| method == expected)
             }
         }
     }
@@ -516,7 +517,7 @@ impl Path {
 impl ValueMatch {
     fn matches(&self, text: &str) -> bool {
         match self {
-            ValueMatch::Exact(wanted) => text == wanted,
+            ValueMatch::Exact(expected) => text == expected,
             ValueMatch::Pattern(pattern) => pattern.is_match(text),
         }
     }
@@ -577,12 +578,12 @@ mod tests {
         ];
         let rules = all.clone().map(|(name, ..)| (name, rule()));
         let mut table = RouteTable::default();
-        for ((_, host, when), (_, rule)) in all.into_iter().zip(&rules) {
-            let listener = table.listener(80, "", (80, Protocol::Http));
-            listener.add(host, Route { matcher: when, rule: Arc::clone(rule) });
+        for ((_, host, matcher), (_, rule)) in all.into_iter().zip(&rules) {
+            let listener = table.listener(80, "", 80, Protocol::Http);
+            listener.add(host, Route { matcher, rule: Arc::clone(rule) });
         }
         let table = table.sorted();
-        for (method, uri, version, wanted) in [
+        for (method, uri, version, expected) in [
             ("GET", "/", "", "any"),
             ("POST", "/", "one", "posted"),
             ("GET", "/b", "one", "one"),
@@ -607,7 +608,7 @@ mod tests {
             let listener = table.ports[&80].listener(&host).expect("a listener");
             let found = listener.find(&host, &request.into_parts().0).expect("a route");
             let name = rules.iter().find(|(_, rule)| Arc::ptr_eq(rule, &found.rule)).map(|(name, _)| *name);
-            assert_eq!(name, Some(wanted), "{method} {uri} {version}");
+            assert_eq!(name, Some(expected), "{method} {uri} {version}");
         }
     }
 
@@ -615,11 +616,12 @@ mod tests {
     fn index_agrees_with_linear_scan() {
         let paths = ["", "/", "/a", "/a/", "/a/b", "/a/b/", "/ab", "/a//", "/1", "/a/b/c/d"];
         let pattern = RouteMatch::path(Path::Pattern(Regex::new("^/(a/b.*|[0-9])$").expect("a pattern")));
-        let whens = paths.iter().flat_map(|path| [Path::Exact((*path).to_owned()), Path::Prefix((*path).to_owned())]);
-        let whens: Vec<RouteMatch> =
-            whens.map(RouteMatch::path).chain([pattern, RouteMatch::path(Path::Method("b".into()))]).collect();
-        for left_out in 0..whens.len() - MAX_LINEAR_ROUTES {
-            let all = whens[left_out..].iter().map(|when| Route { matcher: when.clone(), rule: rule() });
+        let matchers =
+            paths.iter().flat_map(|path| [Path::Exact((*path).to_owned()), Path::Prefix((*path).to_owned())]);
+        let matchers: Vec<RouteMatch> =
+            matchers.map(RouteMatch::path).chain([pattern, RouteMatch::path(Path::Method("b".into()))]).collect();
+        for left_out in 0..matchers.len() - MAX_LINEAR_ROUTES {
+            let all = matchers[left_out..].iter().map(|matcher| Route { matcher: matcher.clone(), rule: rule() });
             let mut indexed = Routes { all: all.collect(), ..Routes::default() };
             indexed.sort();
             let scanned = Routes { all: indexed.all.clone(), ..Routes::default() };
@@ -636,10 +638,10 @@ mod tests {
         let mut table = RouteTable::default();
         for (at, host) in [(1, ""), (2, "*.example.com"), (3, "*.b.example.com"), (4, "a.b.example.com")] {
             table
-                .listener(443, host, (at, Protocol::TlsPassthrough))
+                .listener(443, host, at, Protocol::TlsPassthrough)
                 .add("", Route { matcher: RouteMatch::path(Path::Exact("".into())), rule: rule() });
         }
-        for (host, wanted) in [
+        for (host, expected) in [
             ("example.com", 1),
             ("b.example.com", 2),
             ("x.b.example.com", 3),
@@ -647,7 +649,7 @@ mod tests {
             ("a.b.example.com", 4),
         ] {
             let listener = table.ports[&443].listener(host);
-            assert_eq!(listener.map(|listener| listener.port), Some(wanted), "{host}");
+            assert_eq!(listener.map(|listener| listener.port), Some(expected), "{host}");
             assert!(listener.is_some_and(|listener| listener.stream(host).1.is_some()));
         }
     }
@@ -655,7 +657,7 @@ mod tests {
     #[test]
     fn certificate_lookup_normalizes_host() {
         let mut table = RouteTable::default();
-        let listener = table.listener(443, "", (443, Protocol::Https));
+        let listener = table.listener(443, "", 443, Protocol::Https);
         for host in ["", "*.Example.com", "a.example.com"] {
             listener.add_certificate(host, ("n".to_owned(), host.to_owned()));
             listener.add_certificate(host, ("n".to_owned(), "late".to_owned()));
@@ -680,10 +682,10 @@ mod tests {
         let mut table = RouteTable::default();
         for (host, protocol) in [("", Protocol::Https), ("a.org", Protocol::Https), ("b.org", Protocol::TlsPassthrough)]
         {
-            let when = RouteMatch::path(Path::Prefix("/here".to_owned()));
-            table.listener(443, host, (443, protocol)).add("", Route { matcher: when, rule: rule() });
+            let matcher = RouteMatch::path(Path::Prefix("/here".to_owned()));
+            table.listener(443, host, 443, protocol).add("", Route { matcher, rule: rule() });
         }
-        for (sni, host, path, wanted) in [
+        for (sni, host, path, expected) in [
             (Some("a.org"), "a.org:443", "/here", Ok(())),
             (Some("a.org"), "a.org", "/", Err(404)),
             (Some("a.org"), "c.org", "/here", Err(421)),
@@ -694,7 +696,7 @@ mod tests {
         ] {
             let (request, ()) = Request::get(path).body(()).expect("a request").into_parts();
             let found = table.ports[&443].find(sni, host, &request);
-            assert_eq!(found.map(|_| ()).map_err(|code| code.as_u16()), wanted, "{sni:?} {host} {path}");
+            assert_eq!(found.map(|_| ()).map_err(|error| error.status().as_u16()), expected, "{sni:?} {host} {path}");
         }
     }
 
@@ -709,7 +711,7 @@ mod tests {
             let position = all.iter().position(|backend| std::ptr::eq(backend, picked)).expect("its place");
             counts[position][spread(counter + 1, 2) as usize] += 1;
         }
-        let is_near = |count: i32, wanted: i32| (count - wanted).abs() < 40;
+        let is_near = |count: i32, expected: i32| (count - expected).abs() < 40;
         assert!(counts[0].iter().all(|count| is_near(*count, 350)), "{counts:?}");
         assert!(counts[1].iter().all(|count| is_near(*count, 150)) && counts[2] == [0; 2], "{counts:?}");
         assert!(pick_backend(&all[2..], 1).is_none() && pick_backend(&[], 1).is_none());

@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn client_text_is_escaped_and_truncated() {
         let (client, long) = (IpAddr::from([192, 0, 2, 7]), "x".repeat(2 * MAX_FIELD_BYTES));
-        for (agent, wanted) in
+        for (agent, expected) in
             [("curl/8", "curl/8"), ("a\" \\\t\u{9b}", r"a\x22 \x5C\x09\xC2\x9B"), (&*long, &long[..MAX_FIELD_BYTES])]
         {
             let request = Request::get("/a?b").header("host", "a.org").header("user-agent", agent.as_bytes());
@@ -153,7 +153,7 @@ mod tests {
             (record.status, record.sent, record.endpoint) = (200, 5, "10.244.1.2:80".parse().ok());
             let line = record.line(&Line::of(client, &request, Timestamp::UNIX_EPOCH), Duration::from_millis(12));
             let begin = r#"192.0.2.7 - - [01/Jan/1970:00:00:00 +0000] "GET /a?b HTTP/1.1" 200 5 "-""#;
-            assert_eq!(line, format!("{begin} \"{wanted}\" \"a.org\" 0.012 n/shop 10.244.1.2:80\n"));
+            assert_eq!(line, format!("{begin} \"{expected}\" \"a.org\" 0.012 n/shop 10.244.1.2:80\n"));
         }
     }
 

@@ -11,7 +11,6 @@ use std::{
 };
 
 use client::{Cache, Client, Key, with_causes};
-use http::StatusCode;
 use k8s_openapi::api::core::v1::ConfigMap;
 use shared::views::{
     endpoint_slice::{EndpointSlice, EndpointState},
@@ -19,6 +18,7 @@ use shared::views::{
 };
 
 use crate::{
+    error::ProxyError,
     routing::{
         sticky_cookie::endpoint_hash,
         table::{BackendTls, NamespacedName, Port, RouteTable, Target, spread},
@@ -30,21 +30,6 @@ use crate::{
 };
 
 const BY_SERVICE: &str = "service";
-
-/// The status and body of an error response from the proxy.
-pub type ProxyError = (StatusCode, &'static str);
-
-pub const BACKEND_NOT_FOUND: ProxyError = (
-    StatusCode::INTERNAL_SERVER_ERROR,
-    "the route names a Service or port that does not exist or that it may not reference\n",
-);
-const EXTERNAL_NAME: ProxyError = (
-    StatusCode::SERVICE_UNAVAILABLE,
-    "ExternalName backends are not supported: give the Service an EndpointSlice instead\n",
-);
-const UNENFORCEABLE_GUARD: ProxyError =
-    (StatusCode::INTERNAL_SERVER_ERROR, "an annotation of the Service restricts access, and cannot be enforced\n");
-pub const BACKEND_UNAVAILABLE: ProxyError = (StatusCode::SERVICE_UNAVAILABLE, "no backend endpoint is available\n");
 
 /// A selected endpoint and its connection pool.
 pub struct SelectedEndpoint {
@@ -106,25 +91,30 @@ impl BackendResolver {
         self.counter.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Selects an endpoint. `wanted` is the endpoint hash from the client's sticky cookie.
-    pub fn find(&self, table: &RouteTable, to: &Target, wanted: Option<u64>) -> Result<SelectedEndpoint, ProxyError> {
-        let service = self.services.by_key(&to.service).ok_or(BACKEND_NOT_FOUND)?;
+    /// Selects an endpoint. `sticky_hash` is the endpoint hash from the client's sticky cookie.
+    pub fn find(
+        &self,
+        table: &RouteTable,
+        to: &Target,
+        sticky_hash: Option<u64>,
+    ) -> Result<SelectedEndpoint, ProxyError> {
+        let service = self.services.by_key(&to.service).ok_or(ProxyError::BackendNotFound)?;
         if let ServiceKind::ExternalName(_) = service.sort {
-            return Err(EXTERNAL_NAME);
+            return Err(ProxyError::ExternalName);
         }
         if to.is_ingress_backend && service.has_ingress_guard {
-            return Err(UNENFORCEABLE_GUARD);
+            return Err(ProxyError::UnenforceableGuard);
         }
         let is_match = |port: &&service::Port| match &to.port {
             Port::Number(number) => i32::from(port.number) == *number,
             Port::Name(name) => *port.name == **name,
         };
-        let port = service.ports.iter().find(is_match).ok_or(BACKEND_NOT_FOUND)?;
+        let port = service.ports.iter().find(is_match).ok_or(ProxyError::BackendNotFound)?;
         let (name, is_http2) = (&*port.name, to.protocol.is_grpc || port.is_h2c);
         let is_left_to_kernel = !is_http2 && to.cookie.is_none() && is_chosen_by_kernel(&service);
         let address = match service.cluster_ips.first().filter(|_| is_left_to_kernel) {
             Some(ip) => Some(SocketAddr::new(*ip, port.number)),
-            None => self.endpoint(&service, port, wanted),
+            None => self.endpoint(&service, port, sticky_hash),
         };
         let pool = match table.backend_tls_for(&to.service, name) {
             None if to.protocol.is_tls => {
@@ -135,12 +125,12 @@ impl BackendResolver {
                 let secure = read(&self.secure);
                 let known = secure.get(&trust.policy).filter(|known| known.trust == *trust);
                 // Never fall back to plaintext if the CA bundle is missing.
-                Arc::clone(&known.ok_or(BACKEND_UNAVAILABLE)?.pool)
+                Arc::clone(&known.ok_or(ProxyError::BackendUnavailable)?.pool)
             }
         };
         let connect_timeout = to.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
         Ok(SelectedEndpoint {
-            peer: Peer { address: address.ok_or(BACKEND_UNAVAILABLE)?, is_http2, connect_timeout },
+            peer: Peer { address: address.ok_or(ProxyError::BackendUnavailable)?, is_http2, connect_timeout },
             pool,
         })
     }
@@ -150,19 +140,20 @@ impl BackendResolver {
         write(&self.avoided).insert(address);
     }
 
-    fn endpoint(&self, service: &Arc<Service>, port: &service::Port, wanted: Option<u64>) -> Option<SocketAddr> {
+    fn endpoint(&self, service: &Arc<Service>, port: &service::Port, sticky_hash: Option<u64>) -> Option<SocketAddr> {
         let all = self.endpoints(service, port);
         let (first, avoided) = (spread(self.next_counter(), all.len() as u64) as usize, read(&self.avoided));
         let (before, after) = all.split_at(first);
         let mut reachable = after.iter().chain(before).filter(|address| !avoided.contains(*address));
-        let own = wanted.and_then(|wanted| reachable.clone().find(|address| endpoint_hash(**address) == wanted));
-        own.or_else(|| reachable.next()).or(all.get(first)).copied()
+        let sticky = sticky_hash
+            .and_then(|sticky_hash| reachable.clone().find(|address| endpoint_hash(**address) == sticky_hash));
+        sticky.or_else(|| reachable.next()).or(all.get(first)).copied()
     }
 
     fn endpoints(&self, service: &Arc<Service>, port: &service::Port) -> Arc<[SocketAddr]> {
-        let (revision, place) = (self.slices.revision(), ptr::from_ref(port).addr());
+        let (revision, key) = (self.slices.revision(), ptr::from_ref(port).addr());
         let known = read(&self.endpoints);
-        if let Some((_, all)) = known.all.get(&place).filter(|_| known.revision == revision) {
+        if let Some((_, all)) = known.all.get(&key).filter(|_| known.revision == revision) {
             return Arc::clone(all);
         }
         drop(known);
@@ -172,7 +163,7 @@ impl BackendResolver {
         if known.revision != revision {
             *known = Endpoints { revision, all: BTreeMap::new() };
         }
-        known.all.insert(place, (Arc::clone(service), Arc::clone(&all)));
+        known.all.insert(key, (Arc::clone(service), Arc::clone(&all)));
         all
     }
 
@@ -308,12 +299,12 @@ mod tests {
         let starting = slice("web", json!([is("10.0.0.2", false.into(), false.into())]));
         let ready = slice("web", json!([is("10.0.0.3", Value::Null, Value::Null), {"addresses": ["10.0.0.4"]}]));
         let elsewhere = slice("api", json!([is("10.0.0.5", true.into(), true.into())]));
-        for (slices, wanted) in [
+        for (slices, expected) in [
             (vec![terminating.clone(), starting.clone(), ready, elsewhere], vec!["10.0.0.3:80", "10.0.0.4:80"]),
             (vec![terminating, starting], vec!["10.0.0.1:80"]),
         ] {
             let found: Vec<String> = serving(&slices, "web").iter().map(SocketAddr::to_string).collect();
-            assert_eq!(found, wanted);
+            assert_eq!(found, expected);
         }
     }
 }

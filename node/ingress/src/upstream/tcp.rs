@@ -99,7 +99,7 @@ mod tests {
         let writes: [&[&[u8]]; 4] = [&[b"one"], &[b"a", b"", b"b"], &[&long, b"c"], &[&long, b"de"]];
         for pieces in writes {
             let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-            assert_eq!(writer.write_vectored(&slices).await.expect("room"), pieces.concat().len());
+            assert_eq!(writer.write_vectored(&slices).await.expect("a write"), pieces.concat().len());
             sent.extend(pieces.concat());
         }
         writer.shutdown().await.expect("an end");

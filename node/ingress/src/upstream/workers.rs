@@ -12,8 +12,8 @@ pub struct WorkerId(usize);
 
 impl WorkerId {
     pub fn current() -> WorkerId {
-        thread_local!(static OWN: u8 = const { 0 });
-        OWN.with(|own| WorkerId(ptr::from_ref(own).addr()))
+        thread_local!(static MARKER: u8 = const { 0 });
+        MARKER.with(|marker| WorkerId(ptr::from_ref(marker).addr()))
     }
 }
 

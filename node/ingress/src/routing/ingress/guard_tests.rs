@@ -34,7 +34,7 @@ fn beside_open_route(annotations: Value) -> RouteTable {
 fn outcomes(table: &RouteTable, path: &str) -> [String; 2] {
     let (request, ()) = Request::get(path).body(()).expect("a request").into_parts();
     [80, 443].map(|port| match table.ports[&port].find(None, "a.org", &request) {
-        Err(code) => code.as_str().to_owned(),
+        Err(error) => error.status().as_str().to_owned(),
         Ok((_, route)) if route.rule.filters.is_unsupported => "500".to_owned(),
         Ok((_, route)) if route.rule.redirects_to_https && port == 80 => "308".to_owned(),
         Ok((_, route)) => route.rule.backends[0].to.as_ref().expect("a target").service.name.clone(),

@@ -1,0 +1,76 @@
+//! The error responses that the proxy itself sends. Pure.
+
+use http::StatusCode;
+
+/// Why a request got no response from a backend. The message is the response body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProxyError {
+    #[error("no Ingress or HTTPRoute matches this host and path")]
+    NoRoute,
+    #[error("the path is a non-canonical form of a protected path")]
+    NonCanonicalPath,
+    #[error("the host does not match this connection's TLS server name")]
+    MisdirectedRequest,
+    #[error("CONNECT is not supported")]
+    ConnectNotAllowed,
+    #[error("too many concurrent requests")]
+    TooManyRequests,
+    #[error("the client address is not allowed")]
+    SourceDenied,
+    #[error("the route uses an unsupported or invalid filter or annotation")]
+    UnsupportedRoute,
+    #[error("the route rewrites the path to an invalid one")]
+    InvalidRewrite,
+    #[error("timed out waiting for the backend")]
+    BackendTimeout,
+    #[error("the request body is incomplete")]
+    IncompleteRequest,
+    #[error("the request is larger than proxy-body-size allows")]
+    RequestTooLarge,
+    #[error("invalid host in request")]
+    InvalidHost,
+    #[error("the auth-url matches no Ingress that is itself without an auth-url")]
+    NoAuthRoute,
+    #[error("the auth-url names a Service or port that does not exist")]
+    NoAuthService,
+    #[error("the auth-url server did not respond")]
+    AuthUnreachable,
+    #[error("the auth-url server returned a status other than 2xx, 401 or 403")]
+    AuthBadStatus,
+    #[error("the backend sent no response or a malformed one")]
+    BadResponse,
+    #[error("the backend switched protocols without an upgrade request")]
+    UnexpectedUpgrade,
+    #[error("the route names a Service or port that does not exist or that it may not reference")]
+    BackendNotFound,
+    #[error("ExternalName backends are not supported: give the Service an EndpointSlice instead")]
+    ExternalName,
+    #[error("an annotation of the Service restricts access, and cannot be enforced")]
+    UnenforceableGuard,
+    #[error("no backend endpoint is available")]
+    BackendUnavailable,
+}
+
+impl ProxyError {
+    pub fn status(self) -> StatusCode {
+        match self {
+            Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::NonCanonicalPath | Self::IncompleteRequest | Self::InvalidHost => StatusCode::BAD_REQUEST,
+            Self::MisdirectedRequest => StatusCode::MISDIRECTED_REQUEST,
+            Self::ConnectNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
+            Self::TooManyRequests | Self::ExternalName | Self::BackendUnavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Self::SourceDenied => StatusCode::FORBIDDEN,
+            Self::UnsupportedRoute
+            | Self::InvalidRewrite
+            | Self::NoAuthRoute
+            | Self::NoAuthService
+            | Self::AuthUnreachable
+            | Self::AuthBadStatus
+            | Self::BackendNotFound
+            | Self::UnenforceableGuard => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::BackendTimeout => StatusCode::GATEWAY_TIMEOUT,
+            Self::RequestTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::BadResponse | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,
+        }
+    }
+}
