@@ -47,7 +47,7 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
     fs::create_dir_all(dir)?;
     let current = fs::read_link(dir.join(DATA)).ok();
     if let Some(current) = &current
-        && same(&dir.join(current), payload)
+        && is_up_to_date(&dir.join(current), payload, group)
     {
         return Ok(false);
     }
@@ -68,8 +68,8 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
         write_file(&home, path, file, group)?;
     }
     // Create links first: a new one dangles briefly, which readers see as a missing file.
-    let wanted: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
-    for name in &wanted {
+    let links: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
+    for name in &links {
         let link = dir.join(name);
         if fs::symlink_metadata(&link).is_err() {
             symlink(Path::new(DATA).join(name), &link)?;
@@ -85,7 +85,7 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
         let stale = if text.starts_with("..v") {
             Path::new(&name) != next
         } else {
-            entry.file_type()?.is_symlink() && !text.starts_with("..") && !wanted.contains(text.as_ref())
+            entry.file_type()?.is_symlink() && !text.starts_with("..") && !links.contains(text.as_ref())
         };
         if stale {
             remove_if_there(&dir.join(&name))?;
@@ -104,14 +104,22 @@ fn write_file(home: &Path, path: &str, file: &File, group: Option<u32>) -> io::R
     if file.uid.is_some() || group.is_some() {
         std::os::unix::fs::chown(&target, file.uid, group)?;
     }
-    // A group that owns the volume must be able to read it.
-    let mode = if group.is_some() { file.mode | 0o440 } else { file.mode };
-    fs::set_permissions(&target, fs::Permissions::from_mode(mode & 0o777))
+    fs::set_permissions(&target, fs::Permissions::from_mode(effective_mode(file, group)))
 }
 
-/// Whether `home` holds these files and no others.
-fn same(home: &Path, payload: &BTreeMap<String, &File>) -> bool {
-    let all = payload.iter().all(|(path, file)| fs::read(home.join(path)).is_ok_and(|found| found == file.content));
+/// A group that owns the volume must be able to read its files.
+fn effective_mode(file: &File, group: Option<u32>) -> u32 {
+    let mode = if group.is_some() { file.mode | 0o440 } else { file.mode };
+    mode & 0o777
+}
+
+/// Whether `home` holds these files, with their modes, and no others.
+fn is_up_to_date(home: &Path, payload: &BTreeMap<String, &File>, group: Option<u32>) -> bool {
+    let all = payload.iter().all(|(path, file)| {
+        let path = home.join(path);
+        fs::metadata(&path).is_ok_and(|meta| meta.permissions().mode() & 0o777 == effective_mode(file, group))
+            && fs::read(&path).is_ok_and(|content| content == file.content)
+    });
     all && count(home).is_some_and(|n| n == payload.len())
 }
 
@@ -170,6 +178,19 @@ mod tests {
         assert_ne!(fs::read_link(dir.join(DATA)).expect("a link"), before);
         assert_eq!(visible(&dir), [("a".to_owned(), "3".to_owned()), ("c".to_owned(), "4".to_owned())]);
         assert!(!dir.join("sub").exists() && !dir.join(before).exists());
+    }
+
+    #[test]
+    fn updates_a_file_whose_mode_alone_changed() {
+        for (group, expected) in [(None, 0o600), (Some(nix::unistd::getegid().as_raw()), 0o640)] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let write_with_mode = |mode| {
+                let payload = [("a".to_owned(), File { mode, ..File::default() })].into();
+                write(dir.path(), &payload, group).expect("written")
+            };
+            assert_eq!([0o644, 0o600, 0o600].map(write_with_mode), [true, true, false]);
+            assert_eq!(fs::metadata(dir.path().join("a")).expect("a file").permissions().mode() & 0o777, expected);
+        }
     }
 
     #[test]
