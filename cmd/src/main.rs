@@ -29,7 +29,7 @@ use crate::{
 use cli::flags::Command;
 
 #[global_allocator]
-static HEAP: node::host::allocator::Heap = node::host::allocator::Heap;
+static ALLOCATOR: node::host::allocator::PerProcessAllocator = node::host::allocator::PerProcessAllocator;
 
 fn main() -> ExitCode {
     // The shim must stay small and single-threaded, so it branches off before the runtime and logger are created.

@@ -1,7 +1,10 @@
-//! Selects the global allocator per process.
+//! The global allocator: jemalloc for servers and agents, the C library's for shims.
 //!
-//! Servers and agents use jemalloc: requests cost 10% less, and memory returns to the kernel after a peak. Shims use
-//! the libc allocator, which saves 250 KB per pod.
+//! With jemalloc, requests cost 10% less CPU and memory returns to the kernel after a peak. But it adds about 0.27 MB to
+//! an idle process, and a node runs one shim per pod.
+//!
+//! Both kinds of process are the same binary. `main` cannot make the choice, because reading its arguments already
+//! allocates, so the first allocation reads them from `/proc/self/cmdline`.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -13,35 +16,37 @@ use std::{
 use tikv_jemallocator::Jemalloc;
 
 /// Fixed at the first allocation: one allocator cannot free the other's memory.
-static CHOSEN: AtomicU8 = AtomicU8::new(NONE);
+static SELECTED: AtomicU8 = AtomicU8::new(UNSELECTED);
 
-const NONE: u8 = 0;
+const UNSELECTED: u8 = 0;
 const SYSTEM: u8 = 1;
 const JEMALLOC: u8 = 2;
 
-pub struct Heap;
+/// Enough for the start of a shim's command line, `minik8s shim`.
+const COMMAND_LINE_PREFIX_BYTES: usize = 64;
 
-impl Heap {
-    // Inline even in size-optimized builds: a call per allocation costs 1% of a request.
-    #[inline(always)]
-    fn uses_system(&self) -> bool {
-        match CHOSEN.load(Ordering::Relaxed) {
-            NONE => choose() == SYSTEM,
-            chosen => chosen == SYSTEM,
-        }
+/// Forwards every call to the allocator of this kind of process.
+pub struct PerProcessAllocator;
+
+// Inline even in size-optimized builds: a call per allocation costs 1% of a request.
+#[inline(always)]
+fn uses_system() -> bool {
+    match SELECTED.load(Ordering::Relaxed) {
+        UNSELECTED => select() == SYSTEM,
+        selected => selected == SYSTEM,
     }
 }
 
-/// Runs while the process is single-threaded, before arguments are parsed.
+/// Runs at the first allocation, while the process is single-threaded.
 #[cold]
-fn choose() -> u8 {
-    // Anything allocated here is also freed here.
-    CHOSEN.store(SYSTEM, Ordering::Relaxed);
-    let mut words = [0; 64];
-    let length = File::open("/proc/self/cmdline").and_then(|mut file| file.read(&mut words)).unwrap_or_default();
-    let chosen = if is_shim(&words[..length]) { SYSTEM } else { JEMALLOC };
-    CHOSEN.store(chosen, Ordering::Relaxed);
-    chosen
+fn select() -> u8 {
+    // Prevents recursion if reading the file allocates. Such memory is freed before the final selection.
+    SELECTED.store(SYSTEM, Ordering::Relaxed);
+    let mut prefix = [0; COMMAND_LINE_PREFIX_BYTES];
+    let length = File::open("/proc/self/cmdline").and_then(|mut file| file.read(&mut prefix)).unwrap_or_default();
+    let selected = if is_shim(&prefix[..length]) { SYSTEM } else { JEMALLOC };
+    SELECTED.store(selected, Ordering::Relaxed);
+    selected
 }
 
 fn is_shim(command_line: &[u8]) -> bool {
@@ -49,27 +54,25 @@ fn is_shim(command_line: &[u8]) -> bool {
 }
 
 // SAFETY: every call goes to the same one of two allocators for the life of the process.
-unsafe impl GlobalAlloc for Heap {
+unsafe impl GlobalAlloc for PerProcessAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the allocator's contract.
-        unsafe { if self.uses_system() { System.alloc(layout) } else { Jemalloc.alloc(layout) } }
+        unsafe { if uses_system() { System.alloc(layout) } else { Jemalloc.alloc(layout) } }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        unsafe { if self.uses_system() { System.alloc_zeroed(layout) } else { Jemalloc.alloc_zeroed(layout) } }
+        unsafe { if uses_system() { System.alloc_zeroed(layout) } else { Jemalloc.alloc_zeroed(layout) } }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
         // SAFETY: as above, and this allocator returned the pointer.
-        unsafe { if self.uses_system() { System.dealloc(at, layout) } else { Jemalloc.dealloc(at, layout) } }
+        unsafe { if uses_system() { System.dealloc(ptr, layout) } else { Jemalloc.dealloc(ptr, layout) } }
     }
 
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: as above, and this allocator returned the pointer.
-        unsafe {
-            if self.uses_system() { System.realloc(at, layout, size) } else { Jemalloc.realloc(at, layout, size) }
-        }
+        unsafe { if uses_system() { System.realloc(ptr, layout, size) } else { Jemalloc.realloc(ptr, layout, size) } }
     }
 }
 
@@ -94,12 +97,12 @@ mod tests {
         let layout = Layout::from_size_align(100, 64).expect("a layout");
         // SAFETY: the layout is not empty, and each pointer is used only while allocated.
         unsafe {
-            let at = Heap.alloc_zeroed(layout);
-            assert!(!at.is_null() && at.addr().is_multiple_of(64) && at.add(99).read() == 0);
-            at.write(7);
-            let at = Heap.realloc(at, layout, 1 << 20);
-            assert_eq!(at.read(), 7);
-            Heap.dealloc(at, Layout::from_size_align(1 << 20, 64).expect("a layout"));
+            let ptr = PerProcessAllocator.alloc_zeroed(layout);
+            assert!(!ptr.is_null() && ptr.addr().is_multiple_of(64) && ptr.add(99).read() == 0);
+            ptr.write(7);
+            let ptr = PerProcessAllocator.realloc(ptr, layout, 1 << 20);
+            assert_eq!(ptr.read(), 7);
+            PerProcessAllocator.dealloc(ptr, Layout::from_size_align(1 << 20, 64).expect("a layout"));
         }
     }
 }
