@@ -4,12 +4,13 @@
 //! - [`containers`]: container roles; [`state`]: the observed state; [`plan`]: the next actions
 //! - [`status`]: the reported PodStatus; [`spec`]: runtime specs; [`admission`]: kubelet admission
 //! - [`allocation`] and [`resize`]: in-place resize; [`ephemeral_storage`]: disk limits and eviction
-//! - [`restore`]: state after an agent restart; `state_update`: applies outcomes; `pull_secrets`: registry credentials
+//! - [`restore`]: state after an agent restart; `state_update`: state after an action; `status_sync`: the next status
+//!   write; `pull_secrets`: registry credentials
 //!
 //! The shell:
 //! - [`manager`]: one worker per pod; [`node_affinity`]: the node selector check; `static_pods`: manifests on disk
-//! - `worker`: observes, plans and acts through `actions`, `references`, `certificates`, `pull`, `sandbox_check` and
-//!   `status_manager`
+//! - `worker`: observes, plans and acts through `actions`, `references`, `certificates`, `pull`, `sandbox_check`,
+//!   `probers` and `status_manager`
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
 //!   steps
 
@@ -32,12 +33,14 @@ mod clock;
 mod inputs;
 pub mod manager;
 pub mod node_affinity;
+mod probers;
 mod pull;
 mod pull_secrets;
 pub(crate) mod references;
 mod sandbox_check;
 mod state_update;
 mod status_manager;
+mod status_sync;
 mod worker;
 
 #[cfg(test)]

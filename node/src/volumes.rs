@@ -49,8 +49,22 @@ use crate::{
 
 /// A volume cannot be provided; the text goes into an event.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct VolumeError(pub String);
+pub enum VolumeError {
+    /// Worded as by the kubelet.
+    #[error("MountVolume.SetUp failed for volume {volume:?} : {message}")]
+    SetUp { volume: String, message: String },
+    /// A CSI driver failed to set up a volume. The message names it.
+    #[error("{0}")]
+    Csi(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl VolumeError {
+    pub(crate) fn set_up(volume: &str, error: impl std::fmt::Display) -> VolumeError {
+        VolumeError::SetUp { volume: volume.to_owned(), message: error.to_string() }
+    }
+}
 
 /// A volume that is ready to be mounted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,15 +85,8 @@ impl PreparedVolume {
 pub type PreparedVolumes = BTreeMap<String, PreparedVolume>;
 
 pub fn volume_dir(pod_dir: &Path, volume: &str) -> Result<PathBuf, VolumeError> {
-    let name = component(volume).map_err(|error| VolumeError(error.to_string()))?;
+    let name = component(volume).map_err(|error| VolumeError::Other(error.to_string()))?;
     Ok(pod_dir.join("volumes").join(name))
-}
-
-/// Begins the message about a volume that cannot be mounted, as with the kubelet.
-pub const SET_UP_FAILED: &str = "MountVolume.SetUp failed";
-
-fn set_up(volume: &str, error: impl std::fmt::Display) -> VolumeError {
-    VolumeError(format!("{SET_UP_FAILED} for volume {volume:?} : {error}"))
 }
 
 fn group(pod: &Pod) -> Option<u32> {
@@ -115,9 +122,9 @@ fn prepare_one(
     sources: &Sources,
     budget: &mut Budget,
 ) -> Result<PreparedVolume, VolumeError> {
-    let failed = |error: io::Error| set_up(&volume.name, error);
+    let failed = |error: io::Error| VolumeError::set_up(&volume.name, error);
     if let Some(files) = payload::build(pod, volume, sources, budget) {
-        let (files, secrecy) = files.map_err(|error| set_up(&volume.name, error))?;
+        let (files, secrecy) = files.map_err(|error| VolumeError::set_up(&volume.name, error))?;
         fs::create_dir_all(dir).map_err(failed)?;
         if secrecy == Secrecy::Secret && !mounts::is_mounted(dir) {
             in_memory(dir, "mode=0755").map_err(failed)?;
@@ -126,7 +133,7 @@ fn prepare_one(
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Projected));
     }
     if let Some(source) = &volume.empty_dir {
-        empty_dir(dir, source, (sources.memory, group(pod))).map_err(failed)?;
+        empty_dir(dir, source, sources.memory, group(pod)).map_err(failed)?;
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Write));
     }
     if let Some(source) = &volume.host_path {
@@ -134,12 +141,12 @@ fn prepare_one(
         return Ok(PreparedVolume { path, access: Access::Write, create_if_missing: is_untyped(source) });
     }
     if let Some(source) = &volume.csi {
-        let path =
-            csi::mount_point(&sources.node.kubelet, pod, &volume.name).map_err(|error| set_up(&volume.name, error))?;
+        let path = csi::mount_point(&sources.node.kubelet, pod, &volume.name)
+            .map_err(|error| VolumeError::set_up(&volume.name, error))?;
         return Ok(PreparedVolume::new(path, allowed(source.read_only)));
     }
     if let Some(source) = &volume.nfs {
-        nfs::provide(dir, source, &[]).map_err(|error| set_up(&volume.name, error))?;
+        nfs::provide(dir, source, &[]).map_err(|error| VolumeError::set_up(&volume.name, error))?;
         return Ok(PreparedVolume::new(dir.to_owned(), allowed(source.read_only)));
     }
     if volume.image.is_some() {
@@ -150,14 +157,14 @@ fn prepare_one(
         let found = sources.claimed.get(&claim).cloned();
         let found = found.unwrap_or_else(|| Err(format!("persistentvolumeclaim {claim:?} not found")));
         let access = allowed(volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only));
-        let found = found.map_err(|error| set_up(&volume.name, error))?.volume;
-        let path =
-            persistent(&found, (dir, &sources.node), pod, access).map_err(|error| set_up(&volume.name, error))?;
+        let found = found.map_err(|error| VolumeError::set_up(&volume.name, error))?.volume;
+        let path = persistent(&found, dir, &sources.node, pod, access)
+            .map_err(|error| VolumeError::set_up(&volume.name, error))?;
         let create_if_missing = found.spec.as_ref().and_then(|spec| spec.host_path.as_ref()).is_some_and(is_untyped);
         return Ok(PreparedVolume { path, access, create_if_missing });
     }
     let kind = kind(volume);
-    Err(set_up(
+    Err(VolumeError::set_up(
         &volume.name,
         format!("its kind is {kind}, and this node provides {} only", PROVIDED_VOLUMES.join(", ")),
     ))
@@ -174,7 +181,8 @@ fn allowed(read_only: Option<bool>) -> Access {
 /// Prepares a PersistentVolume and returns its path: a local directory, or the pod's mount point.
 fn persistent(
     volume: &PersistentVolume,
-    (place, node): (&Path, &NodeView),
+    place: &Path,
+    node: &NodeView,
     pod: &Pod,
     access: Access,
 ) -> Result<PathBuf, String> {
@@ -259,7 +267,7 @@ fn tmpfs_size(source: &EmptyDirVolumeSource, memory: Option<i64>) -> Option<i64>
     size.into_iter().chain(memory).min()
 }
 
-fn empty_dir(dir: &Path, source: &EmptyDirVolumeSource, (memory, group): (Option<i64>, Option<u32>)) -> io::Result<()> {
+fn empty_dir(dir: &Path, source: &EmptyDirVolumeSource, memory: Option<i64>, group: Option<u32>) -> io::Result<()> {
     let fresh = !dir.exists();
     fs::create_dir_all(dir)?;
     if source.medium.as_deref() == Some("Memory") && !mounts::is_mounted(dir) {
@@ -312,14 +320,14 @@ pub fn files(
 fn host_path(source: &HostPathVolumeSource, kubelet: &KubeletDirs) -> Result<PathBuf, VolumeError> {
     let known = Path::new(&source.path);
     if !known.is_absolute() || known.components().any(|c| c == std::path::Component::ParentDir) {
-        return Err(VolumeError(format!("hostPath {:?} is not an absolute path without \"..\"", source.path)));
+        return Err(VolumeError::Other(format!("hostPath {:?} is not an absolute path without \"..\"", source.path)));
     }
     let shared = kubelet.share(known);
-    shared.map_err(|error| VolumeError(format!("hostPath {} cannot be made: {error}", source.path)))?;
+    shared.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be made: {error}", source.path)))?;
     let path = &kubelet.resolve(known);
     let kind = source.type_.as_deref().unwrap_or_default();
     let make = |made: io::Result<()>| {
-        made.map_err(|error| VolumeError(format!("hostPath {} cannot be created: {error}", source.path)))
+        made.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be created: {error}", source.path)))
     };
     match kind {
         "DirectoryOrCreate" if !path.exists() => make(fs::create_dir_all(path))?,
@@ -334,12 +342,12 @@ fn host_path(source: &HostPathVolumeSource, kubelet: &KubeletDirs) -> Result<Pat
         "Socket" => (found.is_some_and(|t| t.is_socket()), "socket file"),
         "CharDevice" => (found.is_some_and(|t| t.is_char_device()), "character device"),
         "BlockDevice" => (found.is_some_and(|t| t.is_block_device()), "block device"),
-        other => return Err(VolumeError(format!("hostPath type {other:?} is not known"))),
+        other => return Err(VolumeError::Other(format!("hostPath type {other:?} is not known"))),
     };
     if good {
         return Ok(path.clone());
     }
-    Err(VolumeError(format!("hostPath type check failed: {} is not a {what}", source.path)))
+    Err(VolumeError::Other(format!("hostPath type check failed: {} is not a {what}", source.path)))
 }
 
 /// The mounts of one container, subPaths resolved and pinned.
@@ -352,7 +360,7 @@ pub fn mounts(
     let mut out = Vec::new();
     for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
         let Some(volume) = prepared.get(&wanted.name) else {
-            return Err(VolumeError(format!(
+            return Err(VolumeError::Other(format!(
                 "volume {:?} of container {} is not prepared",
                 wanted.name, container.name
             )));
@@ -368,18 +376,21 @@ pub fn mounts(
                 // A hostPath without a type may not exist yet. The runtime needs a directory to mount.
                 if !volume.path.exists() {
                     if !volume.create_if_missing {
-                        return Err(set_up(&wanted.name, format!("{} is missing", volume.path.display())));
+                        return Err(VolumeError::set_up(&wanted.name, format!("{} is missing", volume.path.display())));
                     }
                     let made = fs::create_dir_all(&volume.path);
-                    made.map_err(|error| VolumeError(format!("create {}: {error}", volume.path.display())))?;
+                    made.map_err(|error| VolumeError::Other(format!("create {}: {error}", volume.path.display())))?;
                 }
                 volume.path.clone()
             }
             Some((path, written)) => {
-                let name = component(&container.name).map_err(|error| VolumeError(error.to_string()))?;
+                let name = component(&container.name).map_err(|error| VolumeError::Other(error.to_string()))?;
                 let pin = pod_dir.join("subpaths").join(format!("{name}-{index}"));
                 pin_sub_path(&volume.path, Path::new(&path), &pin).map_err(|error| {
-                    VolumeError(format!("subPath {written:?} of volume {:?} cannot be mounted: {error}", wanted.name))
+                    VolumeError::Other(format!(
+                        "subPath {written:?} of volume {:?} cannot be mounted: {error}",
+                        wanted.name
+                    ))
                 })?;
                 pin
             }
@@ -402,10 +413,10 @@ pub fn mounts(
 pub fn devices(prepared: &PreparedVolumes, container: &Container) -> Result<Vec<DeviceNode>, VolumeError> {
     let device = |wanted: &VolumeDevice| {
         let volume = prepared.get(&wanted.name);
-        let volume = volume.ok_or_else(|| VolumeError(format!("volume {:?} is not in the pod", wanted.name)))?;
+        let volume = volume.ok_or_else(|| VolumeError::Other(format!("volume {:?} is not in the pod", wanted.name)))?;
         if !fs::metadata(&volume.path).is_ok_and(|found| found.file_type().is_block_device()) {
             let message = format!("volume {:?} is in volumeDevices, but is not a block device", wanted.name);
-            return Err(VolumeError(message));
+            return Err(VolumeError::Other(message));
         }
         let permissions = Some(if volume.access == Access::Write { "rwm" } else { "r" }.to_owned());
         let (path, host_path) = (PathBuf::from(&wanted.device_path), Some(volume.path.clone()));
@@ -428,10 +439,12 @@ fn sub_path(expression: &str, env: &Environment) -> Result<String, VolumeError> 
     // An empty variable would expose the whole volume instead of a subdirectory.
     let path = expand(expression, MAX_SUB_PATH_BYTES, |name| env.get(name).filter(|value| !value.is_empty()));
     let path = path.map_err(|TooLong| {
-        VolumeError(format!("subPathExpr expands to more than {MAX_SUB_PATH_BYTES} bytes: {expression:?}"))
+        VolumeError::Other(format!("subPathExpr expands to more than {MAX_SUB_PATH_BYTES} bytes: {expression:?}"))
     })?;
     if path.contains("$(") {
-        return Err(VolumeError(format!("subPathExpr {expression:?} names a variable that is not set, or empty")));
+        return Err(VolumeError::Other(format!(
+            "subPathExpr {expression:?} names a variable that is not set, or empty"
+        )));
     }
     Ok(path)
 }
@@ -550,7 +563,7 @@ mod tests {
             let pod = json!({"spec": {"containers": [], "securityContext": security}});
             let pod = serde_json::from_value(pod).expect("a pod");
             let found =
-                persistent(&volume, (&home.path().join(name), &NodeView::default()), &pod, access).expect("provided");
+                persistent(&volume, &home.path().join(name), &NodeView::default(), &pod, access).expect("provided");
             assert_eq!(found, disk);
             fs::metadata(disk.join("file")).expect("a file").gid()
         };
@@ -577,8 +590,7 @@ mod tests {
         fs::write(disk.join("file"), "x").expect("written");
         let volume = json!({"spec": {"local": {"path": disk}, "mountOptions": ["noexec,ro", "noatime", "discard"]}});
         let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
-        let provide =
-            || persistent(&volume, (&pod_dir.join("v"), &NodeView::default()), &Pod::default(), Access::Write);
+        let provide = || persistent(&volume, &pod_dir.join("v"), &NodeView::default(), &Pod::default(), Access::Write);
         let flags = |path: &Path| statvfs(path).expect("a file system").flags();
         let found = [provide(), provide()].map(|path| flags(&path.expect("provided").join("file")));
         remove(&pod_dir).expect("removed");

@@ -13,7 +13,7 @@ use super::{
     Access, Auth, Endpoint, Image, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret, Reference, hex,
     inflight::{Counter, Progress},
     manifest::{self, ConfigFile, Descriptor, Layer, MAX_DEPTH, Manifest},
-    registry::{MAX_DOCUMENT_BYTES, Registry},
+    registry::{MAX_DOCUMENT_BYTES, Registry, RegistryError},
     size_limits::Budget,
     store::{TempEntry, run_blocking},
 };
@@ -54,12 +54,13 @@ async fn pull(
     counter: &Counter,
 ) -> Result<Image, ImageError> {
     let endpoints = store.inner.registries.endpoints(reference);
-    let own = reference.registry_host();
+    let registry_host = reference.registry_host();
     let mut failures = Vec::new();
     let mut worst = None;
+    let mut is_denied = false;
     for endpoint in &endpoints {
         // Send a pull secret only to its own registry, never to a mirror.
-        let secret = secret.filter(|_| endpoint.host == own);
+        let secret = secret.filter(|_| endpoint.host == registry_host);
         let auth = secret.map(|secret| &secret.auth).or(endpoint.auth.as_ref());
         let source = Source::new(store, reference, endpoint, auth, counter)?;
         match source.image(Access::pulled_with(secret)).await {
@@ -67,10 +68,19 @@ async fn pull(
             // Report corruption in preference to a later unreachable endpoint.
             Err(e @ (ImageError::Corrupt { .. } | ImageError::Unpack { .. })) => worst = Some(e),
             Err(ImageError::Pull { message, .. }) => failures.push(format!("{}: {message}", endpoint.host)),
+            Err(ImageError::Denied { message, .. }) => {
+                is_denied = true;
+                failures.push(format!("{}: {message}", endpoint.host));
+            }
             Err(other) => return Err(other),
         }
     }
-    Err(worst.unwrap_or_else(|| ImageError::Pull { image: reference.to_string(), message: failures.join("; ") }))
+    let (image, message) = (reference.to_string(), failures.join("; "));
+    Err(match worst {
+        Some(error) => error,
+        None if is_denied => ImageError::Denied { image, message },
+        None => ImageError::Pull { image, message },
+    })
 }
 
 /// A pull of one image from one endpoint.
@@ -174,12 +184,12 @@ impl<'a> Source<'a> {
         Ok((manifest, documents))
     }
 
-    async fn manifest(&self, selector: &str, wanted: Option<&str>) -> Result<(Vec<u8>, String), ImageError> {
-        let bytes = self.registry.manifest(selector).await.map_err(|m| self.failed(m))?;
+    async fn manifest(&self, selector: &str, expected: Option<&str>) -> Result<(Vec<u8>, String), ImageError> {
+        let bytes = self.registry.manifest(selector).await.map_err(|error| self.request_failed(&error, ""))?;
         // Compute the digest instead of trusting the registry's.
         let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
-        match wanted {
-            Some(wanted) if wanted != digest => Err(ImageError::corrupt(&self.name, "manifest", wanted, &digest)),
+        match expected {
+            Some(expected) if expected != digest => Err(ImageError::corrupt(&self.name, "manifest", expected, &digest)),
             _ => Ok((bytes, digest)),
         }
     }
@@ -234,7 +244,7 @@ impl<'a> Source<'a> {
         to: &mut (impl tokio::io::AsyncWrite + Unpin),
         mut count: impl FnMut(u64) -> Result<(), String>,
     ) -> Result<String, ImageError> {
-        let failed = |m: String| self.failed(format!("{digest}: {m}"));
+        let failed = |error: RegistryError| self.request_failed(&error, &format!("{digest}: "));
         let mut blob = self.registry.blob(digest, size).await.map_err(failed)?;
         let (mut hash, mut received) = (Sha256::new(), 0u64);
         while let Some(chunk) = blob.next().await.map_err(failed)? {
@@ -242,7 +252,7 @@ impl<'a> Source<'a> {
             if received > size {
                 return Err(ImageError::corrupt(&self.name, digest, &format!("{size} bytes"), "more"));
             }
-            count(chunk.len() as u64).map_err(failed)?;
+            count(chunk.len() as u64).map_err(|message| self.failed(format!("{digest}: {message}")))?;
             hash.update(&chunk);
             to.write_all(&chunk).await.map_err(ImageError::io("write", digest))?;
         }
@@ -250,6 +260,11 @@ impl<'a> Source<'a> {
             return Err(ImageError::corrupt(&self.name, digest, &format!("{size} bytes"), &received.to_string()));
         }
         Ok(format!("sha256:{}", hex(&hash.finalize())))
+    }
+
+    fn request_failed(&self, error: &RegistryError, prefix: &str) -> ImageError {
+        let message = format!("{prefix}{error}");
+        if error.is_denied() { ImageError::Denied { image: self.name.clone(), message } } else { self.failed(message) }
     }
 
     fn failed(&self, message: String) -> ImageError {

@@ -13,11 +13,7 @@ use reqwest::{Certificate, Identity, Response, StatusCode, Url, redirect};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
-use super::{
-    Auth, Endpoint, ImageError,
-    resolver::RegistryResolver,
-    types::{DENIED, NOT_FOUND},
-};
+use super::{Auth, Endpoint, ImageError, resolver::RegistryResolver};
 
 /// Legitimate manifests and configs are kilobytes.
 pub(super) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
@@ -54,6 +50,28 @@ const TIMEOUTS: Timeouts = Timeouts {
 
 const MEDIA_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
+
+/// Why a request to a registry failed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RegistryError {
+    /// Some registries also report private images as missing.
+    #[error("not found")]
+    NotFound,
+    /// Registries do not distinguish a missing image from a forbidden one.
+    #[error("pull access denied: it does not exist, or it may require credentials")]
+    CredentialsRequired,
+    #[error("pull access denied: it does not exist, or the credentials do not grant access to it")]
+    CredentialsRejected,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl RegistryError {
+    /// Whether other credentials might succeed.
+    pub fn is_denied(&self) -> bool {
+        !matches!(self, RegistryError::Other(_))
+    }
+}
 
 /// A client for one repository at one endpoint.
 pub(super) struct Registry {
@@ -108,12 +126,14 @@ impl Registry {
     }
 
     /// A manifest or an index, by tag or digest.
-    pub async fn manifest(&self, selector: &str) -> Result<Vec<u8>, String> {
+    pub async fn manifest(&self, selector: &str) -> Result<Vec<u8>, RegistryError> {
         let response = self.get(&format!("manifests/{selector}"), Some((ACCEPT, MEDIA_TYPES))).await?;
-        self.read_bounded(response, MAX_DOCUMENT_BYTES).await.map_err(|e| format!("its manifest {e}"))
+        self.read_bounded(response, MAX_DOCUMENT_BYTES)
+            .await
+            .map_err(|e| RegistryError::Other(format!("its manifest {e}")))
     }
 
-    pub async fn blob(&self, digest: &str, size: u64) -> Result<Blob<'_>, String> {
+    pub async fn blob(&self, digest: &str, size: u64) -> Result<Blob<'_>, RegistryError> {
         let path = format!("blobs/{digest}");
         let response = self.get(&path, None).await?;
         let pace = StallDetector::new(self.timeouts.progress, Instant::now());
@@ -121,8 +141,8 @@ impl Registry {
     }
 
     /// Sends a GET, retrying once with credentials if challenged.
-    async fn get(&self, path: &str, header: Option<(HeaderName, &str)>) -> Result<Response, String> {
-        let url = self.base.join(path).map_err(|e| e.to_string())?;
+    async fn get(&self, path: &str, header: Option<(HeaderName, &str)>) -> Result<Response, RegistryError> {
+        let url = self.base.join(path).map_err(|e| RegistryError::Other(e.to_string()))?;
         let mut challenged = false;
         loop {
             let mut request = self.http.get(url.clone());
@@ -133,19 +153,19 @@ impl Registry {
             if let Some(known) = known {
                 request = request.header(AUTHORIZATION, known);
             }
-            let response = self.send(request).await?;
+            let response = self.send(request).await.map_err(RegistryError::Other)?;
             if response.status() == StatusCode::UNAUTHORIZED && !challenged {
                 challenged = true;
                 let token = self.authorize(response.headers()).await?;
                 *lock(&self.authorization) = token;
                 continue;
             }
-            return if response.status().is_success() { Ok(response) } else { Err(self.error_message(response).await) };
+            return if response.status().is_success() { Ok(response) } else { Err(self.error(response).await) };
         }
     }
 
     /// Returns the Authorization header for a challenge, or `None` without suitable credentials.
-    async fn authorize(&self, headers: &HeaderMap) -> Result<Option<String>, String> {
+    async fn authorize(&self, headers: &HeaderMap) -> Result<Option<String>, RegistryError> {
         let all = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|v| v.to_str().ok());
         let basic = match &self.auth {
             Some(Auth::Basic { username, password }) => Some((username, password)),
@@ -157,7 +177,7 @@ impl Registry {
                 format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(plain))
             })),
             Some(Challenge::Bearer { realm, service, scope }) => {
-                let mut url = token_server(&realm, self.plain_http)?;
+                let mut url = token_server(&realm, self.plain_http).map_err(RegistryError::Other)?;
                 let scope = scope.unwrap_or_else(|| format!("repository:{}:pull", self.repository));
                 url.query_pairs_mut().append_pair("scope", &scope);
                 if let Some(service) = service {
@@ -187,14 +207,14 @@ impl Registry {
         self.http.post(server).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(body)
     }
 
-    async fn token(&self, request: reqwest::RequestBuilder, url: &Url) -> Result<String, String> {
+    async fn token(&self, request: reqwest::RequestBuilder, url: &Url) -> Result<String, RegistryError> {
         #[derive(Deserialize)]
         struct Token {
             token: Option<String>,
             access_token: Option<String>,
         }
         let host = url.host_str().unwrap_or_default();
-        let failed = |what: String| format!("the token server {host} {what}");
+        let failed = |what: String| RegistryError::Other(format!("the token server {host} {what}"));
         let response = self.send(request).await.map_err(failed)?;
         match response.status() {
             status if status.is_success() => {}
@@ -234,17 +254,12 @@ impl Registry {
         }
     }
 
-    /// Registries do not distinguish a missing image from a forbidden one.
-    fn denied(&self) -> String {
-        let or = match &self.auth {
-            None => "it may require credentials",
-            Some(_) => "the credentials do not grant access to it",
-        };
-        format!("{DENIED}: it does not exist, or {or}")
+    fn denied(&self) -> RegistryError {
+        if self.auth.is_some() { RegistryError::CredentialsRejected } else { RegistryError::CredentialsRequired }
     }
 
-    /// Converts an error response to an actionable message.
-    async fn error_message(&self, response: Response) -> String {
+    /// Classifies an error response.
+    async fn error(&self, response: Response) -> RegistryError {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Errors {
@@ -257,20 +272,20 @@ impl Registry {
         }
         let status = response.status();
         match status {
-            StatusCode::NOT_FOUND => return NOT_FOUND.to_owned(),
+            StatusCode::NOT_FOUND => return RegistryError::NotFound,
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return self.denied(),
             _ => {}
         }
         let plain = format!("the registry returned {status}");
         // Do not disclose the body of a redirect target.
         if response.url().host_str() != self.base.host_str() {
-            return plain;
+            return RegistryError::Other(plain);
         }
         let text = timeout(self.timeouts.document, head(response, MAX_ERROR_BYTES)).await.unwrap_or_default();
         let faults = super::go_json::from_slice::<Errors>(&text).unwrap_or_default().errors;
         match faults.first().map(|fault| printable(&fault.message)).filter(|m| !m.is_empty()) {
-            Some(message) => format!("{plain}: {message}"),
-            None => plain,
+            Some(message) => RegistryError::Other(format!("{plain}: {message}")),
+            None => RegistryError::Other(plain),
         }
     }
 }
@@ -292,7 +307,7 @@ pub(super) struct Blob<'a> {
 impl Blob<'_> {
     /// Returns the next chunk, or `None` at the end. Resumes after a broken connection that made progress, so large
     /// blobs survive a bad link.
-    pub async fn next(&mut self) -> Result<Option<bytes::Bytes>, String> {
+    pub async fn next(&mut self) -> Result<Option<bytes::Bytes>, RegistryError> {
         loop {
             let so_far = format!("after {} of {} bytes", self.received, self.size);
             let end = match tokio::time::timeout_at(self.stall.deadline(), self.response.chunk()).await {
@@ -317,13 +332,13 @@ impl Blob<'_> {
                 }
             };
             if self.received - self.resumed_at < MIN_PROGRESS_BYTES {
-                return end;
+                return end.map_err(RegistryError::Other);
             }
             self.resume().await?;
         }
     }
 
-    async fn resume(&mut self) -> Result<(), String> {
+    async fn resume(&mut self) -> Result<(), RegistryError> {
         let range = format!("bytes={}-", self.received);
         let mut pause = RESUME_BACKOFF_MIN;
         self.response = loop {

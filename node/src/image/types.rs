@@ -94,7 +94,11 @@ pub enum ImageError {
         "image \"{0}\" is not on this node, or only for pods with other pull secrets, and its pull policy is Never"
     )]
     NeverPull(String),
-    /// No endpoint has the image or grants access to it.
+    /// An endpoint denied access, or reported the image as missing, as some do for private ones. Other credentials might
+    /// succeed.
+    #[error("pull image \"{image}\": {message}")]
+    Denied { image: String, message: String },
+    /// No endpoint delivered a usable image, for reasons other than access.
     #[error("pull image \"{image}\": {message}")]
     Pull { image: String, message: String },
     /// A download that does not match its digest. It is discarded.
@@ -110,11 +114,6 @@ pub enum ImageError {
     Store { operation: &'static str, path: String, message: String },
 }
 
-/// The error for a missing image; some registries also use it for private ones.
-pub(super) const NOT_FOUND: &str = "not found";
-/// The prefix of an error that may mean either missing or private.
-pub(super) const DENIED: &str = "pull access denied";
-
 /// Pod names listed in an in-use error.
 const MAX_LISTED_PODS: usize = 5;
 
@@ -127,12 +126,6 @@ fn some(names: &[String]) -> String {
 }
 
 impl ImageError {
-    /// Whether other credentials might succeed.
-    pub fn is_denied(&self) -> bool {
-        let mentions = |message: &str| [NOT_FOUND, DENIED].iter().any(|marker| message.contains(marker));
-        matches!(self, ImageError::Pull { message, .. } if mentions(message))
-    }
-
     pub(crate) fn io(
         operation: &'static str,
         path: impl AsRef<std::path::Path>,

@@ -23,6 +23,8 @@ use super::{
     references,
     resize::{ContainerResize, PodResize, memory_conflict},
     spec::{self, ContainerInputs, TERMINATION_LOG},
+    state_update::{ObservedContainer, StartFailure},
+    status_sync::WriteResult,
 };
 use crate::{
     context::{Context, SANDBOX_PERMIT_TIMEOUT},
@@ -40,7 +42,7 @@ use crate::{
         keyed_mutex::with_permit,
         pod_object::{containers, is_static},
     },
-    volumes::{self, PreparedVolumes},
+    volumes::{self, PreparedVolumes, VolumeError},
 };
 
 /// The size limit of a termination message.
@@ -56,7 +58,7 @@ const LAUNCH_LANES: usize = 4;
 
 /// How an action ended.
 pub enum Outcome {
-    Volumes(Result<ReadyVolumes, String>),
+    Volumes(Result<ReadyVolumes, VolumeError>),
     Sandbox(Result<Vec<IpAddr>, String>),
     Image {
         container: String,
@@ -86,37 +88,17 @@ pub enum Outcome {
     /// The pod's disk usage, and how long measuring took.
     Measured {
         usage: Usage,
-        took: Duration,
+        elapsed: Duration,
     },
-    /// The pod as the server stored it after a status update; none after a deletion.
-    Written(Result<Option<Box<Pod>>, client::Error>),
+    Written(WriteResult),
 }
 
 /// Prepared volumes, and the API objects behind them and the environments.
+#[derive(Default)]
 pub struct ReadyVolumes {
     pub prepared: PreparedVolumes,
-    pub held: references::CachedCredentials,
+    pub credentials: references::CachedCredentials,
     pub sources: Arc<Sources>,
-}
-
-/// A container's state and termination message.
-pub struct ObservedContainer {
-    pub state: ContainerState,
-    pub message: Option<String>,
-}
-
-#[derive(Debug, PartialEq)]
-pub enum StartFailure {
-    /// Nothing was started; `reason` is what the waiting state shows.
-    Retry { reason: &'static str, message: String },
-    /// The command could not be started: the container counts as ended with code 128.
-    StartError(String),
-    /// It runs, but its post-start hook failed.
-    Hook(String),
-    /// The sandbox is gone.
-    NoSandbox,
-    /// The image is gone.
-    NoImage,
 }
 
 /// Runs blocking work, turning a panic into an error.
@@ -130,25 +112,28 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + 
 pub async fn volumes(
     context: Arc<Context>,
     pod: Arc<Pod>,
-    mut held: references::CachedCredentials,
+    mut credentials: references::CachedCredentials,
     known: Arc<Sources>,
     stops: watch::Receiver<bool>,
 ) -> Outcome {
     let work = async {
         let services = references::services(&context.services, &known).await.unwrap_or_default();
-        let sources = references::sources(&context.client, &pod, services, context.node.clone(), &mut held).await;
-        let sources = Arc::new(sources.map_err(|error| with_causes(&error))?);
-        let dir = context.paths.pod(uid(&pod)).map_err(|error| error.to_string())?;
-        csi::mount_volumes((&context.client, &context.drivers), &pod, &sources, stops.clone()).await?;
+        let sources =
+            references::sources(&context.client, &pod, services, context.node.clone(), &mut credentials).await;
+        let sources = Arc::new(sources.map_err(|error| VolumeError::Other(with_causes(&error)))?);
+        let dir = context.paths.pod(uid(&pod)).map_err(|error| VolumeError::Other(error.to_string()))?;
+        let mounted = csi::mount_volumes((&context.client, &context.drivers), &pod, &sources, stops.clone()).await;
+        // Termination cancels the mounts, which is no failure of the driver.
+        mounted.map_err(if *stops.borrow() { VolumeError::Other } else { VolumeError::Csi })?;
         pull::volumes(&context, &pod, &dir, stops).await?;
         let (from, of) = (Arc::clone(&sources), Arc::clone(&pod));
         let prepared = blocking(move || {
             std::fs::create_dir_all(&dir).map_err(|error| format!("create {}: {error}", dir.display()))?;
-            volumes::prepare(&dir, &of, &from).map_err(|error| error.to_string())
-        })
-        .await?;
+            Ok(volumes::prepare(&dir, &of, &from))
+        });
+        let prepared = prepared.await.map_err(VolumeError::Other)??;
         context.volume_stats.register(&pod, &sources, &prepared);
-        Ok(ReadyVolumes { prepared, held, sources })
+        Ok(ReadyVolumes { prepared, credentials, sources })
     };
     Outcome::Volumes(work.await)
 }
@@ -250,9 +235,9 @@ pub async fn teardown(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
 }
 
 pub async fn pull(context: Arc<Context>, pod: Arc<Pod>, container: Container) -> Outcome {
-    let wanted =
+    let request =
         ImageRequest::new(Some(&container.name), container.image.as_deref(), container.image_pull_policy.as_deref());
-    let result = pull::runnable(&context, &pod, wanted).await;
+    let result = pull::runnable(&context, &pod, request).await;
     Outcome::Image { container: container.name, result }
 }
 
@@ -273,18 +258,19 @@ pub struct Start {
 pub async fn start(context: Arc<Context>, start: Start, started: impl FnOnce() + Send) -> Outcome {
     let (container, attempt) = (start.container.name.clone(), start.attempt);
     let result = launch(&context, &start, started).await;
-    start_outcome(&context, &start.pod, (container, attempt), result)
+    start_outcome(&context, &start.pod, container, attempt, result)
 }
 
 /// Finishes the start of a container that is already running.
 pub async fn post_start(
     context: Arc<Context>,
     pod: Arc<Pod>,
-    (container, ip): (Container, Option<IpAddr>),
+    container: Container,
     id: ContainerId,
+    ip: Option<IpAddr>,
 ) -> Outcome {
     let result = after_start(&context, &container, &id, ip).await;
-    start_outcome(&context, &pod, (container.name, id.attempt), result)
+    start_outcome(&context, &pod, container.name, id.attempt, result)
 }
 
 /// Runs the post-start hook, if there is one.
@@ -304,7 +290,8 @@ async fn after_start(
 fn start_outcome(
     context: &Context,
     pod: &Pod,
-    (container, attempt): (String, u32),
+    container: String,
+    attempt: u32,
     result: Result<(), StartFailure>,
 ) -> Outcome {
     let event = |note| context.events.pod(pod, Some(&container), note);
@@ -378,7 +365,7 @@ fn classify_create_error(error: runtime::Error) -> StartFailure {
 
 /// Environment, mounts and files of a container.
 async fn parts(context: &Context, start: &Start) -> Result<ContainerInputs, String> {
-    let mut held = references::CachedCredentials::default();
+    let mut credentials = references::CachedCredentials::default();
     let (maps, secrets) = env::references(&start.container);
     // A static pod may be what makes the API server reachable, so it starts without Services if it has to.
     let services = references::services(&context.services, &start.known).await;
@@ -394,7 +381,9 @@ async fn parts(context: &Context, start: &Start) -> Result<ContainerInputs, Stri
             spec.init_containers = None;
             spec.containers = vec![start.container.clone()];
         }
-        match references::sources(&context.client, &only, services.clone(), context.node.clone(), &mut held).await {
+        match references::sources(&context.client, &only, services.clone(), context.node.clone(), &mut credentials)
+            .await
+        {
             Ok(sources) => sources,
             Err(error) => {
                 tracing::debug!(pod = uid(&start.pod), %error, "failed to fetch ConfigMaps or Secrets; using the last known ones");
@@ -599,11 +588,11 @@ pub async fn observe(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
 }
 
 /// Measures the pod's disk usage. The duration excludes waiting for a permit.
-pub async fn measure(permits: Arc<Semaphore>, places: StoragePaths) -> Outcome {
+pub async fn measure(permits: Arc<Semaphore>, paths: StoragePaths) -> Outcome {
     let _permit = permits.acquire().await;
-    let begun = tokio::time::Instant::now();
-    let usage = blocking(move || Ok(ephemeral_storage::measure(&places))).await.unwrap_or_default();
-    Outcome::Measured { usage, took: begun.elapsed() }
+    let started = tokio::time::Instant::now();
+    let usage = blocking(move || Ok(ephemeral_storage::measure(&paths))).await.unwrap_or_default();
+    Outcome::Measured { usage, elapsed: started.elapsed() }
 }
 
 async fn termination_message(context: &Context, pod: &Pod, state: &ContainerState, code: i32) -> Option<String> {

@@ -6,7 +6,6 @@
 use std::{cmp::Reverse, collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use api::meta::quantity;
-use jiff::SignedDuration;
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
     apimachinery::pkg::api::resource::Quantity,
@@ -15,12 +14,6 @@ use shared::resources::Resources;
 
 use super::spec::container_limits;
 use crate::{host::shutdown::CRITICAL_PRIORITY, util::fs_tree};
-
-/// The interval between measurements, as in the kubelet.
-pub const PERIOD: SignedDuration = SignedDuration::from_secs(10);
-/// The interval is also at least this multiple of the measuring time, so a pod with many files costs at most 5% of a
-/// core.
-pub const PAUSE_FACTOR: i32 = 20;
 
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 

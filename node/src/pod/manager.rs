@@ -146,8 +146,8 @@ impl Manager {
             }
             let found = Some(RuntimePod { sandbox: alive.get(&uid) == Some(&true), containers });
             orphans.remove(&uid);
-            let origin = WorkerSeed { pod: Arc::new(pod.clone()), ran: Some(pod), found };
-            self.start(uid, origin, None);
+            let seed = WorkerSeed { pod: Arc::new(pod.clone()), ran: Some(pod), found };
+            self.start(uid, seed, None);
         }
         orphans
     }
@@ -171,13 +171,12 @@ impl Manager {
         }
     }
 
-    fn start(&mut self, uid: String, origin: WorkerSeed, crowded: Option<PodRejection>) {
-        let (wanted, receiver) = watch::channel(DesiredPod { pod: Arc::clone(&origin.pod), is_gone: false });
-        let crowded = crowded.map_or_else(OnceLock::new, OnceLock::from);
-        let signals =
-            Arc::new(Signals { rejection: crowded, unconfirmed: AtomicBool::new(!self.synced), ..Signals::default() });
-        let (context, node, own) = (Arc::clone(&self.context), self.node.clone(), Arc::clone(&signals));
-        let before = if origin.ran.is_none() { self.predecessors(&origin.pod) } else { Vec::new() };
+    fn start(&mut self, uid: String, seed: WorkerSeed, rejection: Option<PodRejection>) {
+        let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::clone(&seed.pod), is_gone: false });
+        let rejection = rejection.map_or_else(OnceLock::new, OnceLock::from);
+        let signals = Arc::new(Signals { rejection, unconfirmed: AtomicBool::new(!self.synced), ..Signals::default() });
+        let (context, node, worker_signals) = (Arc::clone(&self.context), self.node.clone(), Arc::clone(&signals));
+        let before = if seed.ran.is_none() { self.predecessors(&seed.pod) } else { Vec::new() };
         let work = async move {
             let ended = async move {
                 for worker in before {
@@ -185,28 +184,33 @@ impl Manager {
                 }
             };
             let _ = tokio::time::timeout(PREDECESSOR_TIMEOUT, ended).await;
-            if origin.ran.is_none()
-                && let Some(rejection) = node.rejection(&context.client, &origin.pod).boxed().await
+            if seed.ran.is_none()
+                && let Some(rejection) = node.rejection(&context.client, &seed.pod).boxed().await
             {
-                let _ = own.rejection.set(rejection);
+                let _ = worker_signals.rejection.set(rejection);
             }
-            worker::run(context, origin, receiver, own).boxed().await;
+            worker::run(context, seed, receiver, worker_signals).boxed().await;
         };
         let task = self.tasks.spawn(work);
         self.uids.insert(task.id(), uid.clone());
-        self.workers.insert(uid, Handle { wanted, signals });
+        self.workers.insert(uid, Handle { desired, signals });
     }
 
     /// Returns the workers of deleted but still running pods that this one replaces, as after a force deletion or
     /// snapshot restore. Each channel closes when its worker ends.
     fn predecessors(&self, pod: &Pod) -> Vec<watch::Sender<DesiredPod>> {
-        let is_one = |wanted: &DesiredPod| wanted.is_gone && replaces(pod, &wanted.pod);
-        self.workers.values().map(|handle| &handle.wanted).filter(|wanted| is_one(&wanted.borrow())).cloned().collect()
+        let is_one = |desired: &DesiredPod| desired.is_gone && replaces(pod, &desired.pod);
+        self.workers
+            .values()
+            .map(|handle| &handle.desired)
+            .filter(|desired| is_one(&desired.borrow()))
+            .cloned()
+            .collect()
     }
 
     /// Sends each worker its desired state, deleted pods first.
     fn reconcile(&mut self) {
-        let desired: HashMap<String, Arc<Pod>> = self
+        let listed: HashMap<String, Arc<Pod>> = self
             .pods
             .list()
             .into_iter()
@@ -214,20 +218,20 @@ impl Manager {
             .collect();
         // A pod whose object no longer decodes still exists and keeps running as last seen.
         let unreadable: BTreeSet<String> = self.pods.undecodable().into_iter().map(|found| found.uid).collect();
-        let gone = |uid: &String| !desired.contains_key(uid) && !unreadable.contains(uid);
+        let gone = |uid: &String| !listed.contains_key(uid) && !unreadable.contains(uid);
         for (uid, handle) in self.workers.iter().filter(|(uid, _)| gone(uid)) {
-            if handle.wanted.send_if_modified(|wanted| !std::mem::replace(&mut wanted.is_gone, true)) {
+            if handle.desired.send_if_modified(|desired| !std::mem::replace(&mut desired.is_gone, true)) {
                 tracing::debug!(uid, "the pod's object is gone");
             }
         }
         let (mut here, mut new) = (Vec::new(), Vec::new());
-        for (uid, pod) in &desired {
+        for (uid, pod) in &listed {
             match self.workers.get(uid) {
                 None => new.push((uid.clone(), Arc::clone(pod))),
                 // A rejected pod uses no resources.
                 Some(handle) if handle.signals.rejection.get().is_some() => handle.update(pod),
                 Some(handle) => {
-                    let DesiredPod { pod: has, is_gone } = &*handle.wanted.borrow();
+                    let DesiredPod { pod: has, is_gone } = &*handle.desired.borrow();
                     if !is_gone {
                         here.push(PodAllocation { desired: Arc::clone(pod), allocated: Arc::clone(has) });
                     }
@@ -275,7 +279,7 @@ impl Manager {
             let ip = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()?.parse::<std::net::IpAddr>().ok());
             ip.is_some_and(|ip| range.iter().any(|range| range.contains(ip)))
         };
-        for handle in self.workers.values().filter(|handle| !within(&handle.wanted.borrow().pod)) {
+        for handle in self.workers.values().filter(|handle| !within(&handle.desired.borrow().pod)) {
             handle.signals.lost.store(true, Ordering::Release);
             handle.signals.wake.notify_one();
         }
@@ -285,7 +289,7 @@ impl Manager {
     fn evict_on_disk_pressure(&self) {
         let missing = Disk::of(&self.context.paths.pods()).ok().and_then(Disk::shortfall);
         let (mut pods, mut leaving) = (Vec::new(), 0u64);
-        for Handle { wanted, signals } in self.workers.values() {
+        for Handle { desired, signals } in self.workers.values() {
             if signals.disk_pressure.swap(missing.is_some(), Ordering::AcqRel) != missing.is_some() {
                 signals.wake.notify_one();
             }
@@ -294,7 +298,7 @@ impl Manager {
                 leaving = leaving.saturating_add(taken);
                 continue;
             }
-            pods.push((Arc::clone(&wanted.borrow().pod), taken));
+            pods.push((Arc::clone(&desired.borrow().pod), taken));
         }
         let missing = missing.map_or(0, |missing| missing.saturating_sub(leaving));
         let Some((pod, taken)) = ephemeral_storage::eviction_candidate(&pods, missing).filter(|_| missing > 0) else {
@@ -326,9 +330,9 @@ impl Manager {
         if let (Err(error), Some(handle)) = (on_worker_exit, handle) {
             tracing::error!(uid, %error, "pod worker crashed; restarting it");
             // Restart even if the object is gone, or nothing would stop its containers.
-            let pod = Arc::clone(&handle.wanted.borrow().pod);
-            let crowded = handle.signals.rejection.get().cloned();
-            self.start(uid, WorkerSeed { ran: Some((*pod).clone()), pod, found: None }, crowded);
+            let pod = Arc::clone(&handle.desired.borrow().pod);
+            let rejection = handle.signals.rejection.get().cloned();
+            self.start(uid, WorkerSeed { ran: Some((*pod).clone()), pod, found: None }, rejection);
         }
         if self.synced {
             self.reconcile();

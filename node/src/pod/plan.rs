@@ -1,12 +1,19 @@
-//! The pod planner: (spec, observed state, now) -> ordered actions. Pure.
+//! The pod planner: (spec, observed state, now) -> ordered actions. Pure, including its submodules.
 //!
 //! It is level-triggered and can run at any time: an action in progress is visible in the state and is not planned
 //! twice.
+//!
+//! - [`termination`]: when a pod starts terminating, and its grace period
+//! - [`disk_usage`]: when its disk usage is measured
+
+pub mod disk_usage;
+pub mod termination;
 
 use client::events::EventNote;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, Probe};
 
+use self::termination::{grace, period};
 use super::{
     admission,
     containers::{PodContainer, Role, pod_containers},
@@ -26,10 +33,6 @@ const MIN_GRACE: SignedDuration = SignedDuration::from_secs(2);
 pub const SHOW_PULL_ERROR: SignedDuration = SignedDuration::from_secs(3);
 /// The status reason of an evicted pod.
 const EVICTED: &str = "Evicted";
-/// Grace period where the spec has none.
-pub const DEFAULT_GRACE_SECONDS: i64 = 30;
-/// A century. The API accepts any number, and larger ones would overflow timestamps.
-const MAX_GRACE_SECONDS: i64 = 100 * 365 * 24 * 3600;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -70,6 +73,11 @@ pub enum Action {
     Finish(Terminal),
     /// Remove sandbox, mounts and network.
     Teardown,
+    /// Like `Teardown`, but keep the pod's files, because it starts again after the node's shutdown.
+    Suspend,
+    /// Set or clear the time of the next `MeasureDiskUsage`.
+    ScheduleMeasurement(Option<Timestamp>),
+    MeasureDiskUsage,
     AnnounceBackoff {
         container: String,
     },
@@ -136,6 +144,10 @@ pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
         Some(at) => plan.wake_at(at),
         None => {}
     }
+    // Other actions may make the pod terminal, so they are marked first.
+    if plan.actions.is_empty() {
+        disk_usage::schedule(pod, state, now, &mut plan);
+    }
     plan
 }
 
@@ -152,7 +164,7 @@ pub struct ActiveProbe<'a> {
 
 /// Returns the probes that should be running.
 pub fn probes<'a>(pod: &'a Pod, state: &PodState) -> Vec<ActiveProbe<'a>> {
-    let stopping = state.desired != Desired::Run || state.terminal.is_some();
+    let stopping = state.is_stopping();
     let mut out = Vec::new();
     for of in pod_containers(pod).into_iter().filter(|m| m.role != Role::Init) {
         let view = state.view(of.name());
@@ -171,16 +183,6 @@ pub fn probes<'a>(pod: &'a Pod, state: &PodState) -> Vec<ActiveProbe<'a>> {
         out.extend(apply.map(|(kind, probe)| ActiveProbe { of, kind, probe, attempt: view.attempt, started_at }));
     }
     out
-}
-
-fn period(seconds: i64) -> SignedDuration {
-    SignedDuration::from_secs(seconds.clamp(0, MAX_GRACE_SECONDS))
-}
-
-/// The pod's own grace period.
-pub fn grace(pod: &Pod) -> SignedDuration {
-    let seconds = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds).unwrap_or(DEFAULT_GRACE_SECONDS);
-    period(seconds)
 }
 
 /// Returns the grace period of a terminal pod. Evicted pods get none, since they keep filling the disk.
@@ -327,8 +329,8 @@ fn advance(
             let changed =
                 view.image_name.is_some() && view.image_name != member.spec.image && member.role != Role::Init;
             if let Some(request) = &view.kill {
-                let own = request.grace_seconds.map_or_else(|| grace(pod), period);
-                stop_one(member, view, now, now + own, &request.message, plan);
+                let grace = request.grace_seconds.map_or_else(|| grace(pod), period);
+                stop_one(member, view, now, now + grace, &request.message, plan);
             } else if changed || view.replacing || resize::restarts(pod, member, view) {
                 let message = if changed { "definition changed, will be restarted" } else { "resize requires restart" };
                 stop_one(member, view, now, now + grace(pod), &format!("Container {} {message}", member.name()), plan);
@@ -474,7 +476,7 @@ fn stop_all(pod: &Pod, state: &PodState, now: Timestamp, deadline: Timestamp, pl
     }
     plan.stopped = true;
     plan.clean = state.teardown == Step::Done;
-    plan.step(&state.teardown, now, Action::Teardown);
+    plan.step(&state.teardown, now, if state.node_shutdown { Action::Suspend } else { Action::Teardown });
 }
 
 #[cfg(test)]

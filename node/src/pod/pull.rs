@@ -12,7 +12,7 @@ use crate::{
     image::{Access, Image, ImageError, Progress, PullPolicy, PullSecret},
     pod::references,
     runtime::ImageMount,
-    volumes,
+    volumes::{self, VolumeError},
 };
 
 /// Backoff bounds for the progress events of a slow pull.
@@ -42,8 +42,8 @@ impl<'a> ImageRequest<'a> {
     }
 }
 
-async fn image(context: &Context, pod: &Pod, wanted: ImageRequest<'_>) -> Result<Image, ImageError> {
-    let ImageRequest { container, image, policy } = wanted;
+async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Result<Image, ImageError> {
+    let ImageRequest { container, image, policy } = request;
     let event = |note| context.events.pod(pod, container, note);
     let found = if policy == PullPolicy::Always { None } else { context.runtime.image(image) };
     let is_open = found.as_ref().is_some_and(|found| found.access == Access::Anybody || has_run(pod, container, found));
@@ -71,11 +71,11 @@ async fn image(context: &Context, pod: &Pod, wanted: ImageRequest<'_>) -> Result
         );
         event(EventNote::warning("FailedToRetrieveImagePullSecret", message));
     }
-    let begun = tokio::time::Instant::now();
-    let result = try_secrets(secrets, |secret| pull_with_progress(context, pod, wanted, secret)).await;
+    let started = tokio::time::Instant::now();
+    let result = try_secrets(secrets, |secret| pull_with_progress(context, pod, request, secret)).await;
     match &result {
         Ok(found) => {
-            let took = seconds(begun.elapsed());
+            let took = seconds(started.elapsed());
             let message = format!(
                 "Successfully pulled image {image:?} in {took} ({took} including waiting). Image size: {} bytes.",
                 found.size
@@ -91,14 +91,14 @@ async fn image(context: &Context, pod: &Pod, wanted: ImageRequest<'_>) -> Result
 }
 
 /// Returns a container's image, rejecting OCI artifacts.
-pub async fn runnable(context: &Context, pod: &Pod, wanted: ImageRequest<'_>) -> Result<Image, ImageError> {
-    let found = image(context, pod, wanted).await?;
+pub async fn runnable(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Result<Image, ImageError> {
+    let found = image(context, pod, request).await?;
     if !found.config.artifact {
         return Ok(found);
     }
     let message = "it is an OCI artifact, not a container image, and can only be mounted as a volume".to_owned();
-    let error = ImageError::Pull { image: wanted.image.to_owned(), message };
-    context.events.pod(pod, wanted.container, EventNote::warning("Failed", format!("Error: {error}")));
+    let error = ImageError::Pull { image: request.image.to_owned(), message };
+    context.events.pod(pod, request.container, EventNote::warning("Failed", format!("Error: {error}")));
     Err(error)
 }
 
@@ -119,7 +119,7 @@ where
     let mut secrets = secrets.into_iter();
     let mut result = attempt(secrets.next()).await;
     for secret in secrets {
-        if !result.as_ref().is_err_and(ImageError::is_denied) {
+        if !matches!(result, Err(ImageError::Denied { .. })) {
             break;
         }
         result = attempt(Some(secret)).await;
@@ -131,18 +131,18 @@ where
 async fn pull_with_progress(
     context: &Context,
     pod: &Pod,
-    wanted: ImageRequest<'_>,
+    request: ImageRequest<'_>,
     secret: Option<PullSecret>,
 ) -> Result<Image, ImageError> {
-    let ImageRequest { container, image, policy } = wanted;
-    let begun = tokio::time::Instant::now();
+    let ImageRequest { container, image, policy } = request;
+    let started = tokio::time::Instant::now();
     let mut pulling = context.runtime.pull(image, secret, policy);
     let mut pause = PROGRESS_INTERVAL_MIN;
     loop {
         match tokio::time::timeout(pause, &mut pulling).await {
             Ok(result) => return result,
             Err(_) => {
-                let message = still_pulling(image, begun.elapsed(), context.runtime.pull_progress(image));
+                let message = still_pulling(image, started.elapsed(), context.runtime.pull_progress(image));
                 context.events.pod(pod, container, EventNote::normal("Pulling", message));
                 pause = (pause * 2).min(PROGRESS_INTERVAL_MAX);
             }
@@ -151,18 +151,23 @@ async fn pull_with_progress(
 }
 
 /// Pulls and mounts image volumes that are not mounted yet. Aborts if the pod is terminating.
-pub async fn volumes(context: &Context, pod: &Pod, dir: &Path, mut stops: watch::Receiver<bool>) -> Result<(), String> {
+pub async fn volumes(
+    context: &Context,
+    pod: &Pod,
+    dir: &Path,
+    mut stops: watch::Receiver<bool>,
+) -> Result<(), VolumeError> {
     let pod_uid = pod.metadata.uid.as_deref().unwrap_or_default();
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         let Some(source) = &volume.image else { continue };
-        let failed = |reason: String| format!("MountVolume.SetUp failed for volume {:?} : {reason}", volume.name);
-        let at = volumes::volume_dir(dir, &volume.name).map_err(|error| error.to_string())?;
+        let failed = |reason: String| VolumeError::set_up(&volume.name, reason);
+        let at = volumes::volume_dir(dir, &volume.name)?;
         if mounts::is_mounted(&at) {
             continue;
         }
-        let wanted = ImageRequest::new(None, source.reference.as_deref(), source.pull_policy.as_deref());
+        let request = ImageRequest::new(None, source.reference.as_deref(), source.pull_policy.as_deref());
         let image = tokio::select! {
-            image = image(context, pod, wanted) => image.map_err(|error| failed(with_causes(&error)))?,
+            image = image(context, pod, request) => image.map_err(|error| failed(with_causes(&error)))?,
             _ = stops.wait_for(|stops| *stops) => return Err(failed("the pod is terminating".to_owned())),
         };
         let by = format!("{}/{}", object::namespace(pod), object::name(pod));
@@ -204,8 +209,8 @@ mod tests {
 
     #[tokio::test]
     async fn tries_next_secret_when_denied() {
-        let failed = |message: &str| Err(ImageError::Pull { image: "x".to_owned(), message: message.to_owned() });
-        let (denied, away) = (failed("ghcr.io: not found"), failed("ghcr.io: cannot be reached"));
+        let denied = Err(ImageError::Denied { image: "x".to_owned(), message: "not found".to_owned() });
+        let away = Err(ImageError::Pull { image: "x".to_owned(), message: "cannot be reached".to_owned() });
         for (secrets, results, attempts) in [
             (0, vec![denied.clone()], 1),
             (2, vec![Ok(())], 1),
@@ -220,7 +225,7 @@ mod tests {
                 seen.borrow_mut().push(secret);
                 std::future::ready(results[seen.borrow().len() - 1].clone())
             });
-            assert_eq!(&result.await, results.last().expect("an answer"));
+            assert_eq!(&result.await, results.last().expect("a result"));
             let seen = seen.into_inner();
             assert_eq!((seen.len(), seen.first()), (attempts, Some(&secrets.first().cloned())));
         }

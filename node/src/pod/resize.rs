@@ -224,15 +224,15 @@ mod tests {
     }
 
     /// Returns a state in which all containers run with their allocated resources.
-    fn world(pod: &Pod) -> PodState {
+    fn pod_state(pod: &Pod) -> PodState {
         let spec = pod.spec.as_ref().expect("a spec");
-        let mut world = PodState { cgroup: Some(spec::pod_cgroup(spec)), ..PodState::default() };
+        let mut pod_state = PodState { cgroup: Some(spec::pod_cgroup(spec)), ..PodState::default() };
         for container in &spec.containers {
-            let view = world.view_mut(&container.name);
+            let view = pod_state.view_mut(&container.name);
             view.now = ContainerNow::Running { id: "i".to_owned(), started_at: jiff::Timestamp::UNIX_EPOCH };
             view.applied = Some(effective(spec, container));
         }
-        world
+        pod_state
     }
 
     fn limits(cpu: &str, memory: &str) -> Value {
@@ -242,10 +242,10 @@ mod tests {
     #[test]
     fn computes_changed_limits() {
         let before = pod(Value::Null, &[("a", limits("1", "1Gi")), ("b", limits("1", "1Gi"))]);
-        let world = world(&before);
-        assert_eq!(change(&before, &world), None);
+        let pod_state = pod_state(&before);
+        assert_eq!(change(&before, &pod_state), None);
         let shown = |after: &Pod| {
-            let change = change(after, &world).expect("a change");
+            let change = change(after, &pod_state).expect("a change");
             let names: Vec<String> = change.containers.into_iter().map(|container| container.container).collect();
             (
                 names.join(" "),
@@ -270,15 +270,15 @@ mod tests {
             assert_eq!(shown(&after), (names.to_owned(), Some(quota), Some(memory), lowered_memory));
         }
         let less = pod(Value::Null, &[("a", limits("500m", "1Gi")), ("b", limits("1", "1Gi"))]);
-        assert_eq!(change(&less, &world), None, "there is nothing to do before it has begun anew");
-        assert!(is_in_progress(&less, &world) && restarts(&less, pod_containers(&less)[0], &world.view("a")));
+        assert_eq!(change(&less, &pod_state), None, "there is nothing to do before it has begun anew");
+        assert!(is_in_progress(&less, &pod_state) && restarts(&less, pod_containers(&less)[0], &pod_state.view("a")));
     }
 
     #[test]
     fn containers_inherit_pod_limit() {
         let before = pod(limits("2", "1Gi"), &[("a", json!({})), ("b", limits("1", "512Mi"))]);
         let after = pod(limits("2", "2Gi"), &[("a", json!({})), ("b", limits("1", "512Mi"))]);
-        let change = change(&after, &world(&before)).expect("a change");
+        let change = change(&after, &pod_state(&before)).expect("a change");
         let names: Vec<&str> = change.containers.iter().map(|container| container.container.as_str()).collect();
         assert_eq!((names, change.pod.memory_limit), (vec!["a"], Some(2 << 30)));
         let spec = after.spec.as_ref().expect("a spec");

@@ -23,7 +23,7 @@ pub struct RuntimePod {
 /// Builds a worker's initial state. `ran` is the spec that the containers were started from, if known.
 pub fn restore_state(pod: &Pod, ran: Option<&Pod>, found: &RuntimePod, now: Timestamp) -> PodState {
     let status = pod.status.clone().unwrap_or_default();
-    let mut world = PodState {
+    let mut pod_state = PodState {
         started_at: status.start_time.as_ref().map(|t| t.0),
         ips: status.pod_ips.iter().flatten().filter_map(|ip| ip.ip.parse().ok()).collect(),
         ..PodState::default()
@@ -33,20 +33,20 @@ pub fn restore_state(pod: &Pod, ran: Option<&Pod>, found: &RuntimePod, now: Time
         Some("Failed") => Some(Phase::Failed),
         _ => None,
     };
-    world.terminal =
+    pod_state.terminal =
         phase.map(|phase| Terminal { phase, reason: status.reason.clone(), message: status.message.clone() });
     let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
     // A sandbox without an IP was never attached to the network, and is re-created.
-    let is_whole = found.sandbox && (host_network || !world.ips.is_empty());
+    let is_whole = found.sandbox && (host_network || !pod_state.ips.is_empty());
     if is_whole {
-        world.sandbox = Step::Done;
-    } else if world.terminal.is_none() {
-        world.ips.clear();
+        pod_state.sandbox = Step::Done;
+    } else if pod_state.terminal.is_none() {
+        pod_state.ips.clear();
     }
     let statuses = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
     let statuses: Vec<&ContainerStatus> = statuses.into_iter().flatten().flatten().collect();
     let had = in_force(pod, &statuses, found);
-    world.cgroup = had.spec.as_ref().filter(|_| is_whole).map(pod_cgroup);
+    pod_state.cgroup = had.spec.as_ref().filter(|_| is_whole).map(pod_cgroup);
     for (member, had_member) in pod_containers(pod).into_iter().zip(pod_containers(&had)) {
         let reported = statuses.iter().find(|s| s.name == member.name()).copied();
         let mut view = view(member, reported, found, now);
@@ -54,7 +54,7 @@ pub fn restore_state(pod: &Pod, ran: Option<&Pod>, found: &RuntimePod, now: Time
         let same = reported.filter(|reported| u32::try_from(reported.restart_count) == Ok(view.attempt));
         view.probe_failed = same.and_then(|reported| reported.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
             == Some(CRASH_LOOP_BACK_OFF);
-        if !is_whole && world.terminal.is_none() {
+        if !is_whole && pod_state.terminal.is_none() {
             view.lose(pod, member, now);
         }
         let before = ran.map_or_else(Vec::new, pod_containers).into_iter().find(|m| m.name() == member.name());
@@ -63,9 +63,9 @@ pub fn restore_state(pod: &Pod, ran: Option<&Pod>, found: &RuntimePod, now: Time
             _ => before.unwrap_or(member).spec.image.clone(),
         };
         view.applied = had.spec.as_ref().map(|spec| effective(spec, had_member.spec));
-        world.containers.insert(member.name().to_owned(), view);
+        pod_state.containers.insert(member.name().to_owned(), view);
     }
-    world
+    pod_state
 }
 
 /// Returns the pod with the resources reported in its status.
@@ -242,13 +242,13 @@ mod tests {
             ],
         };
         let pod = pod(running_status(2), "Running");
-        let world = restore_state(&pod, Some(&pod), &found, second(10));
-        let view = world.view("c");
-        assert_eq!((&world.sandbox, world.ips.len(), world.started_at), (&Step::Done, 1, Some(second(1))));
+        let pod_state = restore_state(&pod, Some(&pod), &found, second(10));
+        let view = pod_state.view("c");
+        assert_eq!((&pod_state.sandbox, pod_state.ips.len(), pod_state.started_at), (&Step::Done, 1, Some(second(1))));
         assert!(view.running() && view.start == Step::Done && view.attempt == 2);
         assert_eq!(view.last.as_ref().map(|e| (e.code, e.reason.as_str())), Some((137, "OOMKilled")));
         assert_eq!((view.probes.readiness, view.image_name.as_deref()), (Some(true), Some("x")));
-        let plan = crate::pod::plan::plan(&pod, &world, second(10));
+        let plan = crate::pod::plan::plan(&pod, &pod_state, second(10));
         let actions = plan.actions;
         assert_eq!(actions, [crate::pod::plan::Action::PrepareVolumes], "nothing that runs is touched");
     }
@@ -295,16 +295,16 @@ mod tests {
             let mut pod = pod(status, "Running");
             let spec = pod.spec.as_mut().expect("a spec");
             spec.containers[0].resources = serde_json::from_value(limits("2")).expect("resources");
-            let world = restore_state(&pod, Some(&pod), &found, second(10));
-            assert_eq!(crate::pod::resize::change(&pod, &world).is_some(), is_changed, "{reported}");
+            let pod_state = restore_state(&pod, Some(&pod), &found, second(10));
+            assert_eq!(crate::pod::resize::change(&pod, &pod_state).is_some(), is_changed, "{reported}");
         }
     }
 
     #[test]
     fn observes_exit_during_downtime() {
         let found = RuntimePod { sandbox: true, containers: vec![state(0, RunState::Exited(exit(3)))] };
-        let world = restore_state(&pod(running_status(0), "Running"), None, &found, second(10));
-        assert_eq!(world.view("c").exit().map(|e| e.code), Some(3));
+        let pod_state = restore_state(&pod(running_status(0), "Running"), None, &found, second(10));
+        assert_eq!(pod_state.view("c").exit().map(|e| e.code), Some(3));
     }
 
     #[test]
@@ -327,20 +327,20 @@ mod tests {
                 let pod = pod(status, "Running");
                 // A failed create leaves nothing in the runtime.
                 let found = RuntimePod { sandbox, containers: Vec::new() };
-                let mut world = restore_state(&pod, Some(&pod), &found, second(10));
-                (world.volumes, world.sandbox) = (Step::Done, Step::Done);
-                world.view_mut("c").image = ImageStep::Present { id: "sha256:1".into(), reference: "x@1".into() };
+                let mut pod_state = restore_state(&pod, Some(&pod), &found, second(10));
+                (pod_state.volumes, pod_state.sandbox) = (Step::Done, Step::Done);
+                pod_state.view_mut("c").image = ImageStep::Present { id: "sha256:1".into(), reference: "x@1".into() };
                 let start = Action::StartContainer { container: "c".to_owned(), attempt: next };
-                assert_eq!(plan(&pod, &world, second(10)).actions, [start], "{state} {sandbox}");
+                assert_eq!(plan(&pod, &pod_state, second(10)).actions, [start], "{state} {sandbox}");
             }
         }
     }
 
     #[test]
     fn reboot_restarts_and_counts() {
-        let world = restore_state(&pod(running_status(4), "Running"), None, &RuntimePod::default(), second(10));
-        let view = world.view("c");
-        assert_eq!((&world.sandbox, world.ips.is_empty(), view.attempt), (&Step::Idle, true, 5));
+        let pod_state = restore_state(&pod(running_status(4), "Running"), None, &RuntimePod::default(), second(10));
+        let view = pod_state.view("c");
+        assert_eq!((&pod_state.sandbox, pod_state.ips.is_empty(), view.attempt), (&Step::Idle, true, 5));
         assert_eq!(view.now, ContainerNow::Absent);
         assert_eq!(view.last.as_ref().map(|e| e.reason.clone()), Some("ContainerStatusUnknown".to_owned()));
     }
@@ -348,8 +348,8 @@ mod tests {
     #[test]
     fn new_pod_has_empty_state() {
         let status = json!({"ready": false, "restartCount": 0, "state": {"waiting": {"reason": "ContainerCreating"}}});
-        let world = restore_state(&pod(status, "Pending"), None, &RuntimePod::default(), second(10));
-        let view = world.view("c");
+        let pod_state = restore_state(&pod(status, "Pending"), None, &RuntimePod::default(), second(10));
+        let view = pod_state.view("c");
         assert_eq!((view.attempt, view.last.clone(), view.now.clone()), (0, None, ContainerNow::Absent));
     }
 
@@ -358,10 +358,10 @@ mod tests {
         let status =
             json!({"ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": 0, "reason": "Completed"}}});
         let pod = pod(status, "Succeeded");
-        let world = restore_state(&pod, None, &RuntimePod::default(), second(10));
-        assert_eq!(world.terminal.as_ref().map(|t| t.phase), Some(Phase::Succeeded));
-        assert_eq!(world.view("c").exit().map(|e| e.code), Some(0));
-        assert!(!crate::pod::plan::plan(&pod, &world, second(10)).actions.iter().any(|a| {
+        let pod_state = restore_state(&pod, None, &RuntimePod::default(), second(10));
+        assert_eq!(pod_state.terminal.as_ref().map(|t| t.phase), Some(Phase::Succeeded));
+        assert_eq!(pod_state.view("c").exit().map(|e| e.code), Some(0));
+        assert!(!crate::pod::plan::plan(&pod, &pod_state, second(10)).actions.iter().any(|a| {
             matches!(a, crate::pod::plan::Action::StartContainer { .. } | crate::pod::plan::Action::CreateSandbox)
         }));
     }

@@ -1,12 +1,13 @@
-//! The observed state of one pod: the input of [`super::plan`] and [`super::status`].
+//! The observed state of one pod: the input of [`super::plan`] and [`super::status`]. Pure.
 //!
-//! A [`PodState`] is a plain value. The worker applies observations to it and marks the actions it starts; nothing here
-//! reads a clock or a disk.
+//! A [`PodState`] is a plain value. The worker marks the actions that it starts, and applies their outcomes through
+//! `state_update`.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use nix::sys::signal::Signal;
 
 use super::{
     admission::PodRejection,
@@ -33,6 +34,9 @@ const STEP_DELAY_MAX: SignedDuration = SignedDuration::from_secs(30);
 
 /// Volumes are refreshed before a container restarts, unless they were this recently.
 const REFRESH_MAX_AGE: SignedDuration = SignedDuration::from_secs(1);
+
+/// The exit code of a process that was killed by SIGKILL.
+const KILLED_EXIT_CODE: i32 = 128 + Signal::SIGKILL as i32;
 
 /// One thing that has to be done before containers can start.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -96,6 +100,11 @@ impl Step {
 
     pub fn begin(&mut self) {
         *self = Step::InProgress { tries: self.tries() };
+    }
+
+    /// Records a failed attempt, and schedules the next.
+    pub fn fail(&mut self, reason: &str, message: String, now: Timestamp) {
+        *self = Step::Failed(Failure::new(reason, message, self.tries(), now));
     }
 
     fn shift(&mut self, by: SignedDuration) {
@@ -278,7 +287,7 @@ impl ContainerView {
             ContainerNow::Running { id, started_at } => Some(Exit {
                 id,
                 attempt: self.attempt,
-                code: 137,
+                code: KILLED_EXIT_CODE,
                 signal: None,
                 reason: "ContainerStatusUnknown".to_owned(),
                 message: Some("The container could not be located when the pod's sandbox was lost".to_owned()),
@@ -299,6 +308,21 @@ impl ContainerView {
             None => {}
         }
         self.reset_attempt();
+    }
+
+    /// Counts a running container as killed.
+    fn assume_killed(&mut self, now: Timestamp) {
+        let ContainerNow::Running { id, started_at } = &self.now else { return };
+        self.now = ContainerNow::Exited(Exit {
+            id: id.clone(),
+            attempt: self.attempt,
+            code: KILLED_EXIT_CODE,
+            signal: Some(Signal::SIGKILL as i32),
+            reason: "Error".to_owned(),
+            message: None,
+            started_at: Some(*started_at),
+            finished_at: now,
+        });
     }
 
     /// Advances to the next attempt after an exit.
@@ -355,6 +379,8 @@ impl Phase {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PodState {
     pub desired: Desired,
+    /// The object no longer exists.
+    pub is_gone: bool,
     /// `status.startTime`
     pub started_at: Option<Timestamp>,
     pub volumes: Step,
@@ -376,6 +402,11 @@ pub struct PodState {
     pub containers: BTreeMap<String, ContainerView>,
     /// The admission rejection, if any.
     pub rejection: Option<PodRejection>,
+    /// The node has disk pressure, so the pod is measured even without limits.
+    pub disk_pressure: bool,
+    /// When to measure disk usage next; `None` while nothing runs or no limit applies.
+    pub measure_at: Option<Timestamp>,
+    pub measuring: bool,
     /// The eviction message, if a storage limit was exceeded.
     pub eviction: Option<String>,
     /// Invariant: once set it stays, and nothing is started any more.
@@ -399,6 +430,16 @@ impl PodState {
         self.containers.values().any(ContainerView::alive)
     }
 
+    /// Whether the pod is terminating or terminal, so that no container starts any more.
+    pub fn is_stopping(&self) -> bool {
+        self.desired != Desired::Run || self.terminal.is_some()
+    }
+
+    /// Whether the sandbox exists and is not being removed.
+    pub fn has_sandbox(&self) -> bool {
+        self.sandbox == Step::Done && self.teardown == Step::Idle
+    }
+
     /// Whether volume contents may be stale.
     pub fn volumes_stale(&self, now: Timestamp) -> bool {
         let fresh = |at: Timestamp| now.duration_since(at) <= REFRESH_MAX_AGE;
@@ -420,7 +461,10 @@ impl PodState {
         for step in [&mut self.volumes, &mut self.sandbox, &mut self.teardown, &mut self.resize] {
             step.shift(by);
         }
-        self.refresh_at.iter_mut().chain(&mut self.refreshed_at).for_each(|at| *at += by);
+        [&mut self.refresh_at, &mut self.refreshed_at, &mut self.measure_at]
+            .into_iter()
+            .flatten()
+            .for_each(|at| *at += by);
         for view in self.containers.values_mut() {
             view.start.shift(by);
             if let ImageStep::Failed(failure) | ImageStep::Pulling { before: Some(failure) } = &mut view.image {
@@ -439,8 +483,12 @@ impl PodState {
         }
     }
 
-    /// The sandbox died under its containers: everything begins again, init containers included.
+    /// The sandbox died under its containers: everything begins again, init containers included. If the pod is
+    /// stopping, its containers count as killed, because no exit will be reported for them.
     pub fn lose_sandbox(&mut self, pod: &Pod, now: Timestamp) {
+        if self.is_stopping() {
+            self.containers.values_mut().for_each(|view| view.assume_killed(now));
+        }
         self.sandbox = Step::Idle;
         self.ips.clear();
         for member in pod_containers(pod).into_iter().filter(|_| self.terminal.is_none()) {
@@ -452,9 +500,8 @@ impl PodState {
 
     /// Whether a container's exit triggers `RestartAllContainers`.
     pub fn restarting_all(&self, pod: &Pod) -> bool {
-        let goes_on = self.desired == Desired::Run && self.terminal.is_none();
         let mut ruled = pod_containers(pod).into_iter().filter(|member| member.spec.restart_policy_rules.is_some());
-        goes_on && ruled.any(|member| restarts_all(member, &self.view(member.name())))
+        !self.is_stopping() && ruled.any(|member| restarts_all(member, &self.view(member.name())))
     }
 
     /// Resets all containers, keeping the sandbox and volumes.
@@ -483,7 +530,9 @@ impl PodState {
                 (self.cgroup, self.resize) = (pod.spec.as_ref().map(spec::pod_cgroup), Step::Idle);
             }
             Action::Resize(_) => self.resize.begin(),
-            Action::Teardown => self.teardown.begin(),
+            Action::Teardown | Action::Suspend => self.teardown.begin(),
+            Action::ScheduleMeasurement(at) => self.measure_at = *at,
+            Action::MeasureDiskUsage => self.measuring = true,
             Action::Finish(terminal) => self.terminal = Some(terminal.clone()),
             Action::Record { .. } => {}
             Action::RestartAll => self.restart_all(pod, now),
@@ -528,10 +577,10 @@ impl PodState {
     }
 
     fn stop(&mut self, container: &str, stage: StopStage, deadline: Timestamp) {
-        let goes_on = self.desired == Desired::Run && self.terminal.is_none();
+        let is_pod_stopping = self.is_stopping();
         let view = self.view_mut(container);
         view.stopping = Some(Stopping { stage, deadline });
-        view.replacing = goes_on && view.kill.is_none();
+        view.replacing = !is_pod_stopping && view.kill.is_none();
     }
 }
 
@@ -581,6 +630,27 @@ mod tests {
             let now = Timestamp::UNIX_EPOCH;
             let made = [Failure::new("x", String::new(), tries, now), Failure::pull("x", String::new(), tries, now)];
             assert_eq!(made.map(wait), [step, pull], "{tries}");
+        }
+    }
+
+    #[test]
+    fn containers_of_a_lost_sandbox_exit_with_137() {
+        let now = Timestamp::UNIX_EPOCH;
+        let terminating = PodState { desired: Desired::Stop { since: now, grace_seconds: 5 }, ..PodState::default() };
+        let failed = Terminal { phase: Phase::Failed, reason: None, message: None };
+        let terminal = PodState { terminal: Some(failed), ..PodState::default() };
+        for (policy, mut state, reason, signal, attempt) in [
+            ("Always", PodState::default(), "ContainerStatusUnknown", None, 1),
+            ("Never", PodState::default(), "ContainerStatusUnknown", None, 0),
+            ("Never", terminating, "Error", Some(9), 0),
+            ("Always", terminal, "Error", Some(9), 0),
+        ] {
+            let spec = serde_json::json!({"spec": {"restartPolicy": policy, "containers": [{"name": "c"}]}});
+            state.view_mut("c").now = ContainerNow::Running { id: "id".to_owned(), started_at: now };
+            state.lose_sandbox(&serde_json::from_value(spec).expect("a pod"), now);
+            let view = state.view("c");
+            let exit = view.exit().or(view.last.as_ref()).expect("an exit");
+            assert_eq!((exit.code, exit.reason.as_str(), exit.signal, view.attempt), (137, reason, signal, attempt));
         }
     }
 

@@ -1,183 +1,97 @@
-//! Applies action outcomes, runtime observations and probe reports to a pod's state.
+//! Applies spec changes, action outcomes, runtime observations and probe reports to a pod's state. Pure.
 
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use client::{events::EventNote, with_causes};
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::{
-    actions::{ObservedContainer, Outcome, ReadyVolumes, StartFailure, uid},
-    ephemeral_storage::{PAUSE_FACTOR, PERIOD, eviction_message},
-    resize::FAILED,
+    containers::pod_containers,
+    ephemeral_storage::{Usage, eviction_message},
+    plan::disk_usage,
+    resize::{self, PodResize},
     restore::exit_from_runtime,
-    state::{ContainerNow, Exit, Failure, ImageStep, KillRequest, Step, StopStage},
-    worker::{Observing, Worker},
+    state::{ContainerNow, Exit, Failure, ImageStep, KillRequest, PodState, Step, StopStage},
+    status::ERR_IMAGE_PULL,
 };
 use crate::{
-    image::ImageError,
+    image::{Image, ImageError},
+    podenv::env::Sources,
     probe::{ProbeKind, Report, state::Verdict},
-    runtime::RunState,
+    runtime::{ContainerId, ContainerState, RunState},
+    volumes::VolumeError,
 };
 
 /// The refresh interval for ConfigMaps, Secrets and tokens in volumes.
 const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
+/// The exit code of a container whose command could not be started, as with containerd.
+const START_ERROR_EXIT_CODE: i32 = 128;
 
-impl Worker {
-    /// Applies an action's outcome.
-    pub(super) fn apply_outcome(&mut self, outcome: Result<Outcome, tokio::task::JoinError>) {
-        let now = Timestamp::now();
-        let outcome = match outcome {
-            Ok(outcome) => outcome,
-            Err(error) => {
-                // The action is unknown, so treat everything in progress as failed.
-                tracing::error!(pod = uid(&self.pod), %error, "a pod action panicked");
-                return self.fail_all(now);
-            }
-        };
-        match outcome {
-            Outcome::Volumes(result) => self.apply_volumes(result, now),
-            Outcome::Sandbox(Ok(ips)) => {
-                self.state.sandbox = Step::Done;
-                self.state.ips = ips;
-                self.save();
-                self.save_inputs();
-            }
-            Outcome::Sandbox(Err(message)) => {
-                let tries = self.state.sandbox.tries();
-                self.state.sandbox = Step::Failed(Failure::new("FailedCreatePodSandBox", message, tries, now));
-            }
-            Outcome::Image { container, result } => self.apply_image(&container, result, now),
-            Outcome::Started { container, attempt, result } => self.apply_start(&container, attempt, result, now),
-            Outcome::PreStopDone { container, attempt } => {
-                let view = self.state.view_mut(&container);
-                if let Some(stopping) = view.stopping.as_mut().filter(|s| s.stage == StopStage::PreStop)
-                    && view.attempt == attempt
-                {
-                    stopping.stage = StopStage::PreStopDone;
-                }
-            }
-            Outcome::Signalled => {}
-            Outcome::Resized { change, result: Ok(()) } => {
-                for resized in change.containers {
-                    let view = self.state.view_mut(&resized.container);
-                    if view.attempt == resized.attempt {
-                        view.applied = Some(resized.resources);
-                    }
-                }
-                (self.state.cgroup, self.state.resize) = (Some(change.pod), Step::Idle);
-            }
-            Outcome::Resized { result: Err(message), .. } => {
-                let tries = self.state.resize.tries();
-                self.state.resize = Step::Failed(Failure::new(FAILED, message, tries, now));
-            }
-            Outcome::Checked { alive } => {
-                if !alive && self.state.sandbox == Step::Done && self.state.teardown == Step::Idle {
-                    self.lose_sandbox(now);
-                }
-            }
-            Outcome::TornDown(Ok(())) => self.state.teardown = Step::Done,
-            Outcome::TornDown(Err(message)) => {
-                tracing::warn!(pod = uid(&self.pod), message, "failed to tear down pod; retrying");
-                let tries = self.state.teardown.tries();
-                self.state.teardown = Step::Failed(Failure::new("FailedKillPod", message, tries, now));
-            }
-            Outcome::Observed(result) => {
-                if std::mem::replace(&mut self.observing, Observing::No) == Observing::Again {
-                    self.observe();
-                }
-                match result {
-                    Ok(seen) => self.apply_observed(seen),
-                    Err(error) => tracing::debug!(pod = uid(&self.pod), %error, "failed to get container status"),
-                }
-            }
-            Outcome::Measured { usage, took } => {
-                self.measuring = false;
-                let pause = SignedDuration::try_from(took).unwrap_or(SignedDuration::ZERO).saturating_mul(PAUSE_FACTOR);
-                self.measure_at = Some(now + pause.max(PERIOD));
-                self.state.eviction = eviction_message(&self.pod, &usage);
-                self.signals.disk_usage.store(usage.total(), Ordering::Release);
-            }
-            Outcome::Written(result) => self.apply_written(result, now),
+/// A container's state and termination message.
+pub struct ObservedContainer {
+    pub state: ContainerState,
+    pub message: Option<String>,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum StartFailure {
+    /// Nothing was started; `reason` is what the waiting state shows.
+    Retry { reason: &'static str, message: String },
+    /// The command could not be started: the container counts as ended with code 128.
+    StartError(String),
+    /// It runs, but its post-start hook failed.
+    Hook(String),
+    /// The sandbox is gone.
+    NoSandbox,
+    /// The image is gone.
+    NoImage,
+}
+
+impl PodState {
+    /// Applies a new version of the pod's object.
+    pub(super) fn apply_object(&mut self, old: &Pod, new: &Pod, now: Timestamp) {
+        // Downward API volumes show labels and annotations.
+        let is_metadata_changed =
+            new.metadata.labels != old.metadata.labels || new.metadata.annotations != old.metadata.annotations;
+        if is_metadata_changed && self.refresh_at.is_some() {
+            self.refresh_at = Some(now);
+        }
+        // A restore can take an ephemeral container out of the spec. It ends with the sandbox, and is not waited for.
+        let containers = pod_containers(new);
+        self.containers.retain(|name, _| containers.iter().any(|container| container.name() == name));
+    }
+
+    /// Ends the back-off of a failed resize, because other resources have been allocated.
+    pub(super) fn apply_reallocation(&mut self) {
+        if matches!(self.resize, Step::Failed(_)) {
+            self.resize = Step::Idle;
         }
     }
 
-    pub(super) fn fail_all(&mut self, now: Timestamp) {
-        let broken = |step: &mut Step| {
-            if matches!(step, Step::InProgress { .. }) {
-                let tries = step.tries();
-                *step = Step::Failed(Failure::new("InternalError", "a pod action panicked".to_owned(), tries, now));
-            }
-        };
-        broken(&mut self.state.volumes);
-        broken(&mut self.state.sandbox);
-        broken(&mut self.state.teardown);
-        broken(&mut self.state.resize);
-        if std::mem::take(&mut self.state.refreshing) {
-            (self.state.refreshed_at, self.state.refresh_at) = (Some(now), Some(now + REFRESH_INTERVAL));
-        }
-        self.state.containers.values_mut().for_each(|view| {
-            broken(&mut view.start);
-            broken(&mut view.recheck);
-            if let ImageStep::Pulling { before } = &view.image {
-                let tries = before.as_ref().map_or(0, |failure| failure.tries);
-                let message = "the pull was aborted by an internal error".to_owned();
-                view.image = ImageStep::Failed(Failure::pull("ErrImagePull", message, tries, now));
-            }
-        });
-        self.observing = Observing::No;
-        self.measuring = false;
-        self.status_sync.writing = None;
-        self.observe();
-    }
-
-    pub(super) fn apply_volumes(&mut self, result: Result<ReadyVolumes, String>, now: Timestamp) {
-        let refreshing = self.state.volumes == Step::Done;
-        (self.state.refreshing, self.state.refreshed_at) = (false, Some(now));
-        match result {
-            Ok(ready) => {
-                self.prepared = ready.prepared;
-                self.held = ready.held;
-                self.sources = ready.sources;
-                self.state.volumes = Step::Done;
-                self.save_inputs();
-                let volumes = self.pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
-                let changing = |v: &k8s_openapi::api::core::v1::Volume| {
-                    v.config_map.is_some()
-                        || v.secret.is_some()
-                        || v.projected.is_some()
-                        || v.downward_api.is_some()
-                        || v.csi.is_some()
-                };
-                // CSI volumes may need expansion or periodic republishing.
-                let mut claimed = self.sources.claimed.values().flatten();
-                let is_driven = claimed.any(|it| shared::storage::csi_source(&it.volume).is_some());
-                if is_driven || volumes.into_iter().any(changing) {
-                    self.state.refresh_at = Some(now + REFRESH_INTERVAL);
-                }
-            }
-            // Containers keep their current volume contents.
-            Err(message) if refreshing => {
-                tracing::debug!(pod = uid(&self.pod), message, "failed to refresh volumes");
-                if message.starts_with(crate::volumes::SET_UP_FAILED) {
-                    self.context.events.pod(&self.pod, None, EventNote::warning("FailedMount", message));
-                }
-                self.state.refresh_at = Some(now + REFRESH_INTERVAL);
-            }
-            Err(message) => {
-                let tries = self.state.volumes.tries();
-                self.context.events.pod(&self.pod, None, EventNote::warning("FailedMount", message.clone()));
-                self.state.volumes = Step::Failed(Failure::new("FailedMount", message, tries, now));
-            }
+    pub(super) fn apply_volumes_ready(&mut self, pod: &Pod, sources: &Sources, now: Timestamp) {
+        (self.volumes, self.refreshing, self.refreshed_at) = (Step::Done, false, Some(now));
+        if needs_refresh(pod, sources) {
+            self.refresh_at = Some(now + REFRESH_INTERVAL);
         }
     }
 
-    pub(super) fn apply_image(
-        &mut self,
-        container: &str,
-        result: Result<crate::image::Image, ImageError>,
-        now: Timestamp,
-    ) {
-        let view = self.state.view_mut(container);
+    /// Returns the event to record. After a failed refresh, containers keep their volume contents, and an unreachable
+    /// API server is not worth an event.
+    pub(super) fn apply_volume_error(&mut self, error: &VolumeError, now: Timestamp) -> Option<EventNote> {
+        (self.refreshing, self.refreshed_at) = (false, Some(now));
+        let is_refresh = self.volumes == Step::Done;
+        if is_refresh {
+            self.refresh_at = Some(now + REFRESH_INTERVAL);
+        } else {
+            self.volumes.fail("FailedMount", error.to_string(), now);
+        }
+        let is_set_up = matches!(error, VolumeError::SetUp { .. } | VolumeError::Csi(_));
+        (is_set_up || !is_refresh).then(|| EventNote::warning("FailedMount", error.to_string()))
+    }
+
+    pub(super) fn apply_image(&mut self, container: &str, result: Result<Image, ImageError>, now: Timestamp) {
+        let view = self.view_mut(container);
         if matches!(view.recheck, Step::InProgress { .. }) {
             view.recheck = Step::Done;
             if result.is_err() {
@@ -187,45 +101,25 @@ impl Worker {
         let tries = view.image.failure().map_or(0, |failure| failure.tries);
         view.image = match result {
             Ok(image) => ImageStep::Present { reference: image.repo_digest(), id: image.id },
-            Err(error) => {
-                let reason = match &error {
-                    ImageError::InvalidName { .. } => "InvalidImageName",
-                    ImageError::NeverPull(_) => "ErrImageNeverPull",
-                    ImageError::Pull { .. }
-                    | ImageError::Corrupt { .. }
-                    | ImageError::Unpack { .. }
-                    | ImageError::InUse { .. }
-                    | ImageError::Store { .. } => "ErrImagePull",
-                };
-                ImageStep::Failed(Failure::pull(reason, with_causes(&error), tries, now))
-            }
+            Err(error) => ImageStep::Failed(Failure::pull(waiting_reason(&error), with_causes(&error), tries, now)),
         };
     }
 
-    pub(super) fn apply_start(
-        &mut self,
-        container: &str,
-        attempt: u32,
-        result: Result<(), StartFailure>,
-        now: Timestamp,
-    ) {
-        let id = self.id(container).hex();
-        let view = self.state.view_mut(container);
-        if view.attempt != attempt {
-            return;
+    /// Applies the result of starting `id`. Returns false if a later attempt has replaced it.
+    pub(super) fn apply_start(&mut self, id: &ContainerId, result: Result<(), StartFailure>, now: Timestamp) -> bool {
+        let view = self.view_mut(&id.name);
+        if view.attempt != id.attempt {
+            return false;
         }
-        let tries = view.start.tries();
         match result {
             Ok(()) => view.start = Step::Done,
-            Err(StartFailure::Retry { reason, message }) => {
-                view.start = Step::Failed(Failure::new(reason, message, tries, now));
-            }
+            Err(StartFailure::Retry { reason, message }) => view.start.fail(reason, message, now),
             Err(StartFailure::StartError(message)) => {
                 view.start = Step::Done;
                 view.now = ContainerNow::Exited(Exit {
-                    id,
-                    attempt,
-                    code: 128,
+                    id: id.hex(),
+                    attempt: id.attempt,
+                    code: START_ERROR_EXIT_CODE,
                     signal: None,
                     reason: "StartError".to_owned(),
                     message: Some(message),
@@ -240,28 +134,47 @@ impl Worker {
                     Some(KillRequest { message: format!("FailedPostStartHook: {message}"), grace_seconds: None });
             }
             // The image was removed after the pull; pull it again according to policy.
-            Err(StartFailure::NoImage) => {
-                view.start = Step::Idle;
-                view.image = ImageStep::Unknown;
-            }
-            Err(StartFailure::NoSandbox) => {
-                view.start = Step::Idle;
-                self.signals.lost.store(true, Ordering::Release);
-            }
+            Err(StartFailure::NoImage) => (view.start, view.image) = (Step::Idle, ImageStep::Unknown),
+            Err(StartFailure::NoSandbox) => view.start = Step::Idle,
         }
-        if matches!(self.state.view(container).now, ContainerNow::Absent)
-            && self.state.view(container).start == Step::Done
-        {
+        if view.now == ContainerNow::Absent && view.start == Step::Done {
             // Assume it runs; the next observation supplies the start time or an exit.
-            self.state.view_mut(container).now =
-                ContainerNow::Running { id: self.id(container).hex(), started_at: now };
+            view.now = ContainerNow::Running { id: id.hex(), started_at: now };
         }
-        self.observe();
+        true
     }
 
-    pub(super) fn apply_observed(&mut self, seen: Vec<ObservedContainer>) {
-        for ObservedContainer { state, message } in seen {
-            let Some(view) = self.state.containers.get_mut(&state.id.name) else { continue };
+    pub(super) fn apply_pre_stop_done(&mut self, container: &str, attempt: u32) {
+        let view = self.view_mut(container);
+        if let Some(stopping) = view.stopping.as_mut().filter(|stopping| stopping.stage == StopStage::PreStop)
+            && view.attempt == attempt
+        {
+            stopping.stage = StopStage::PreStopDone;
+        }
+    }
+
+    pub(super) fn apply_resize(&mut self, change: PodResize, result: Result<(), String>, now: Timestamp) {
+        if let Err(message) = result {
+            return self.resize.fail(resize::FAILED, message, now);
+        }
+        for resized in change.containers {
+            let view = self.view_mut(&resized.container);
+            if view.attempt == resized.attempt {
+                view.applied = Some(resized.resources);
+            }
+        }
+        (self.cgroup, self.resize) = (Some(change.pod), Step::Idle);
+    }
+
+    /// Applies a measurement that took `elapsed`.
+    pub(super) fn apply_disk_usage(&mut self, pod: &Pod, usage: &Usage, elapsed: Duration, now: Timestamp) {
+        (self.measuring, self.measure_at) = (false, Some(now + disk_usage::pause_after(elapsed)));
+        self.eviction = eviction_message(pod, usage);
+    }
+
+    pub(super) fn apply_observed(&mut self, observed: Vec<ObservedContainer>) {
+        for ObservedContainer { state, message } in observed {
+            let Some(view) = self.containers.get_mut(&state.id.name) else { continue };
             // Ignore exited attempts and those not started by this worker.
             if state.id.attempt != view.attempt || view.exit().is_some() {
                 continue;
@@ -275,7 +188,7 @@ impl Worker {
                     view.now = ContainerNow::Exited(exit_from_runtime(&state, exit, message));
                     view.stopping = None;
                     view.kill = None;
-                    if view.start != (Step::InProgress { tries: view.start.tries() }) {
+                    if !matches!(view.start, Step::InProgress { .. }) {
                         view.start = Step::Done;
                     }
                 }
@@ -283,33 +196,156 @@ impl Worker {
         }
     }
 
-    /// Applies a probe report.
-    pub(super) fn apply_probe_report(&mut self, report: Report) {
-        if let Some(message) = report.failure {
-            let note = EventNote::warning("Unhealthy", message);
-            self.context.events.pod(&self.pod, Some(&report.container), note);
-        }
-        let Some(member) = self.member(&report.container) else { return };
-        let own_grace = match report.kind {
-            ProbeKind::Startup => member.spec.startup_probe.as_ref(),
-            ProbeKind::Liveness => member.spec.liveness_probe.as_ref(),
-            ProbeKind::Readiness => None,
-        };
-        let grace_seconds = own_grace.and_then(|p| p.termination_grace_period_seconds);
-        let view = self.state.view_mut(&report.container);
+    pub(super) fn apply_probe_report(&mut self, pod: &Pod, report: &Report) {
+        let Some(container) = pod_containers(pod).into_iter().find(|it| it.name() == report.container) else { return };
+        let view = self.view_mut(&report.container);
         let Some(verdict) = report.verdict.filter(|_| view.attempt == report.attempt && view.running()) else { return };
-        let kill_request = |what: &str| {
-            let message = format!("Container {} failed {what} probe, will be restarted", report.container);
-            Some(KillRequest { message, grace_seconds })
+        let (kind, probe) = match (report.kind, verdict) {
+            (ProbeKind::Readiness, _) => {
+                view.probes.readiness = Some(verdict == Verdict::Passing);
+                return;
+            }
+            (ProbeKind::Startup, Verdict::Passing) => {
+                view.probes.startup = Some(true);
+                return;
+            }
+            (ProbeKind::Liveness, Verdict::Passing) => return,
+            (ProbeKind::Startup, Verdict::Failing) => ("startup", &container.spec.startup_probe),
+            (ProbeKind::Liveness, Verdict::Failing) => ("liveness", &container.spec.liveness_probe),
         };
-        match (report.kind, verdict) {
-            (ProbeKind::Startup, Verdict::Passing) => view.probes.startup = Some(true),
-            (ProbeKind::Startup, Verdict::Failing) => (view.kill, view.probe_failed) = (kill_request("startup"), true),
-            (ProbeKind::Readiness, verdict) => view.probes.readiness = Some(verdict == Verdict::Passing),
-            (ProbeKind::Liveness, Verdict::Passing) => {}
-            (ProbeKind::Liveness, Verdict::Failing) => {
-                (view.kill, view.probe_failed) = (kill_request("liveness"), true)
+        let message = format!("Container {} failed {kind} probe, will be restarted", report.container);
+        let grace_seconds = probe.as_ref().and_then(|probe| probe.termination_grace_period_seconds);
+        (view.kill, view.probe_failed) = (Some(KillRequest { message, grace_seconds }), true);
+    }
+
+    /// Fails every action in progress, because one of them has panicked and it is not known which.
+    pub(super) fn apply_panic(&mut self, now: Timestamp) {
+        let fail = |step: &mut Step| {
+            if matches!(step, Step::InProgress { .. }) {
+                step.fail("InternalError", "a pod action panicked".to_owned(), now);
+            }
+        };
+        [&mut self.volumes, &mut self.sandbox, &mut self.teardown, &mut self.resize].into_iter().for_each(fail);
+        if std::mem::take(&mut self.refreshing) {
+            (self.refreshed_at, self.refresh_at) = (Some(now), Some(now + REFRESH_INTERVAL));
+        }
+        self.measuring = false;
+        for view in self.containers.values_mut() {
+            fail(&mut view.start);
+            fail(&mut view.recheck);
+            if let ImageStep::Pulling { before } = &view.image {
+                let tries = before.as_ref().map_or(0, |failure| failure.tries);
+                let message = "the pull was aborted by an internal error".to_owned();
+                view.image = ImageStep::Failed(Failure::pull(ERR_IMAGE_PULL, message, tries, now));
             }
         }
+    }
+}
+
+/// Whether a volume has content from the API, or a CSI driver that may need to expand or republish it.
+fn needs_refresh(pod: &Pod, sources: &Sources) -> bool {
+    let can_change = |volume: &Volume| {
+        volume.config_map.is_some()
+            || volume.secret.is_some()
+            || volume.projected.is_some()
+            || volume.downward_api.is_some()
+            || volume.csi.is_some()
+    };
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(can_change)
+        || sources.claimed.values().flatten().any(|claim| shared::storage::csi_source(&claim.volume).is_some())
+}
+
+fn waiting_reason(error: &ImageError) -> &'static str {
+    match error {
+        ImageError::InvalidName { .. } => "InvalidImageName",
+        ImageError::NeverPull(_) => "ErrImageNeverPull",
+        ImageError::Denied { .. }
+        | ImageError::Pull { .. }
+        | ImageError::Corrupt { .. }
+        | ImageError::Unpack { .. }
+        | ImageError::InUse { .. }
+        | ImageError::Store { .. } => ERR_IMAGE_PULL,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+    #[test]
+    fn failed_refresh_is_an_event_only_if_set_up_failed() {
+        for (volumes, error, has_event) in [
+            (Step::InProgress { tries: 0 }, VolumeError::Other("connection refused".to_owned()), true),
+            (Step::Done, VolumeError::Other("connection refused".to_owned()), false),
+            (Step::Done, VolumeError::set_up("v", "secret not found"), true),
+            (Step::Done, VolumeError::Csi("the driver timed out".to_owned()), true),
+        ] {
+            let is_refresh = volumes == Step::Done;
+            let mut state = PodState { volumes, refreshing: is_refresh, ..PodState::default() };
+            assert_eq!(state.apply_volume_error(&error, NOW).is_some(), has_event, "{error}");
+            assert_eq!(state.refresh_at, is_refresh.then_some(NOW + REFRESH_INTERVAL));
+            assert_eq!((state.volumes == Step::Done, state.refreshing), (is_refresh, false));
+        }
+    }
+
+    #[test]
+    fn start_result_determines_container_state() {
+        let id = |attempt| ContainerId { pod_uid: "u".to_owned(), name: "c".to_owned(), attempt };
+        let message = || "failed".to_owned();
+        for (attempt, result, expected) in [
+            (0, Ok(()), "running"),
+            (1, Ok(()), "waiting"),
+            (0, Err(StartFailure::Hook(message())), "running, to be killed"),
+            (0, Err(StartFailure::StartError(message())), "StartError 128"),
+            (0, Err(StartFailure::Retry { reason: "CreateContainerError", message: message() }), "backing off"),
+            (0, Err(StartFailure::NoImage), "waiting"),
+            (0, Err(StartFailure::NoSandbox), "waiting"),
+        ] {
+            let mut state = PodState::default();
+            state.view_mut("c").start.begin();
+            assert_eq!(state.apply_start(&id(attempt), result, NOW), attempt == 0);
+            let view = state.view("c");
+            let actual = match &view.now {
+                ContainerNow::Running { .. } if view.kill.is_some() => "running, to be killed",
+                ContainerNow::Running { .. } => "running",
+                ContainerNow::Exited(exit) => &format!("{} {}", exit.reason, exit.code),
+                ContainerNow::Absent if matches!(view.start, Step::Failed(_)) => "backing off",
+                ContainerNow::Absent => "waiting",
+            };
+            assert_eq!(actual, expected);
+        }
+    }
+
+    #[test]
+    fn failed_probe_kills_with_its_own_grace_period() {
+        let container = json!({"name": "c", "startupProbe": {}, "livenessProbe": {"terminationGracePeriodSeconds": 3}});
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [container]}})).expect("a pod");
+        for (kind, verdict, attempt, expected) in [
+            (ProbeKind::Liveness, Verdict::Failing, 0, Some(Some(3))),
+            (ProbeKind::Startup, Verdict::Failing, 0, Some(None)),
+            (ProbeKind::Readiness, Verdict::Failing, 0, None),
+            (ProbeKind::Liveness, Verdict::Passing, 0, None),
+            (ProbeKind::Liveness, Verdict::Failing, 1, None),
+        ] {
+            let mut state = PodState::default();
+            state.view_mut("c").now = ContainerNow::Running { id: "id".to_owned(), started_at: NOW };
+            let report = Report { container: "c".to_owned(), attempt, kind, verdict: Some(verdict), failure: None };
+            state.apply_probe_report(&pod, &report);
+            assert_eq!(state.view("c").kill.map(|kill| kill.grace_seconds), expected, "{report:?}");
+        }
+    }
+
+    #[test]
+    fn panic_fails_only_actions_in_progress() {
+        let mut state = PodState { volumes: Step::Done, measuring: true, ..PodState::default() };
+        state.sandbox.begin();
+        state.view_mut("c").image = ImageStep::Pulling { before: None };
+        state.apply_panic(NOW);
+        assert_eq!((&state.volumes, state.sandbox.tries(), state.measuring), (&Step::Done, 1, false));
+        assert!(matches!(state.view("c").image, ImageStep::Failed(_)));
     }
 }

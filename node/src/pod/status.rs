@@ -23,6 +23,8 @@ use crate::{events::truncated, image::Reference, util::pod_object::is_terminal};
 
 /// Prefix of container and image ids in status.
 pub const ID_SCHEME: &str = "minik8s://";
+/// The waiting reason after a failed pull, until it turns into `ImagePullBackOff`.
+pub const ERR_IMAGE_PULL: &str = "ErrImagePull";
 /// The waiting reason of a container in back-off.
 pub const CRASH_LOOP_BACK_OFF: &str = "CrashLoopBackOff";
 
@@ -31,32 +33,32 @@ pub const CRASH_LOOP_BACK_OFF: &str = "CrashLoopBackOff";
 const MAX_POD_MESSAGE_BYTES: usize = 12 << 10;
 
 /// Computes the kubelet-owned status. `host_ips` are the node's addresses.
-pub fn status(pod: &Pod, world: &PodState, host_ips: &[String], previous: &PodStatus, now: Timestamp) -> PodStatus {
-    if world.node_shutdown && world.terminal.is_none() {
+pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &PodStatus, now: Timestamp) -> PodStatus {
+    if pod_state.node_shutdown && pod_state.terminal.is_none() {
         return shutdown_status(previous, now);
     }
     let members = pod_containers(pod);
-    let phase = phase(pod, world, &members, previous);
+    let phase = phase(pod, pod_state, &members, previous);
     let of_role = |chosen: fn(Role) -> bool| -> Vec<ContainerStatus> {
         let chosen = members.iter().filter(|m| chosen(m.role));
-        chosen.map(|member| container(pod, world, &members, *member, now)).collect()
+        chosen.map(|member| container(pod, pod_state, &members, *member, now)).collect()
     };
     let (inits, ephemeral) = (of_role(Role::is_init), of_role(|role| role == Role::Ephemeral));
     let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
-    let ips: Vec<String> = if host_network && world.started_at.is_some() {
+    let ips: Vec<String> = if host_network && pod_state.started_at.is_some() {
         host_ips.to_vec()
     } else {
-        world.ips.iter().map(ToString::to_string).collect()
+        pod_state.ips.iter().map(ToString::to_string).collect()
     };
-    let ips = if ips.is_empty() && !host_network { kept_ips(world, previous) } else { ips };
+    let ips = if ips.is_empty() && !host_network { kept_ips(pod_state, previous) } else { ips };
     // A rejected pod has no container statuses.
-    let refused = world.terminal.is_some() && members.iter().all(|m| never_started(&world.view(m.name())));
-    let terminal = world.terminal.as_ref().filter(|_| matches!(phase, Phase::Failed | Phase::Succeeded));
+    let refused = pod_state.terminal.is_some() && members.iter().all(|m| never_started(&pod_state.view(m.name())));
+    let terminal = pod_state.terminal.as_ref().filter(|_| matches!(phase, Phase::Failed | Phase::Succeeded));
     let allocated = pod.spec.as_ref().map(allocated).unwrap_or_default();
-    let resources = if is_in_progress(pod, world) { previous.resources.clone() } else { Some(allocated.clone()) };
+    let resources = if is_in_progress(pod, pod_state) { previous.resources.clone() } else { Some(allocated.clone()) };
     PodStatus {
         phase: Some(phase.name().to_owned()),
-        conditions: Some(conditions(pod, world, &members, phase, previous, now)),
+        conditions: Some(conditions(pod, pod_state, &members, phase, previous, now)),
         container_statuses: (!refused).then(|| of_role(|role| role == Role::Main)),
         init_container_statuses: (!refused && !inits.is_empty()).then_some(inits),
         ephemeral_container_statuses: (!refused && !ephemeral.is_empty()).then_some(ephemeral),
@@ -65,7 +67,7 @@ pub fn status(pod: &Pod, world: &PodState, host_ips: &[String], previous: &PodSt
         pod_ip: ips.first().cloned(),
         pod_ips: (!ips.is_empty()).then(|| ips.iter().map(|ip| PodIP { ip: ip.clone() }).collect()),
         qos_class: previous.qos_class.clone(),
-        start_time: world.started_at.map(Time),
+        start_time: pod_state.started_at.map(Time),
         reason: terminal.and_then(|t| t.reason.clone()),
         message: terminal.and_then(|t| t.message.clone()),
         observed_generation: pod.metadata.generation,
@@ -93,29 +95,29 @@ fn never_started(view: &ContainerView) -> bool {
 }
 
 /// A pod that has ended keeps showing the address it had.
-fn kept_ips(world: &PodState, previous: &PodStatus) -> Vec<String> {
-    if world.terminal.is_none() && world.desired == Desired::Run {
+fn kept_ips(pod_state: &PodState, previous: &PodStatus) -> Vec<String> {
+    if pod_state.terminal.is_none() && pod_state.desired == Desired::Run {
         return Vec::new();
     }
     previous.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect()
 }
 
-fn phase(pod: &Pod, world: &PodState, members: &[PodContainer<'_>], previous: &PodStatus) -> Phase {
+fn phase(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], previous: &PodStatus) -> Phase {
     // A terminal phase stays terminal while a restarted agent cleans up.
     let was_over = is_terminal(previous);
-    let exits = || members.iter().filter(|m| m.role == Role::Main).map(|m| world.view(m.name()));
-    if !world.anything_alive() && (was_over || world.is_released(pod)) {
-        if let Some(terminal) = &world.terminal {
+    let exits = || members.iter().filter(|m| m.role == Role::Main).map(|m| pod_state.view(m.name()));
+    if !pod_state.anything_alive() && (was_over || pod_state.is_released(pod)) {
+        if let Some(terminal) = &pod_state.terminal {
             return terminal.phase;
         }
-        if world.desired != Desired::Run {
+        if pod_state.desired != Desired::Run {
             let good = exits().all(|view| view.exit().is_some_and(|exit| exit.code == 0));
             return if good { Phase::Succeeded } else { Phase::Failed };
         }
     }
     let never_ran = |view: &ContainerView| never_started(view) || starting(view);
     let init_pending = members.iter().filter(|m| m.role.is_init()).any(|m| {
-        !init_done(*m, &world.view(m.name())) && (m.role == Role::Init || world.view(m.name()).last.is_none())
+        !init_done(*m, &pod_state.view(m.name())) && (m.role == Role::Init || pod_state.view(m.name()).last.is_none())
     });
     let mains_ran = exits().any(|view| !never_ran(&view));
     if (init_pending && !mains_ran) || exits().any(|view| never_ran(&view)) {
@@ -131,12 +133,12 @@ fn starting(view: &ContainerView) -> bool {
 
 fn container(
     pod: &Pod,
-    world: &PodState,
+    pod_state: &PodState,
     members: &[PodContainer<'_>],
     member: PodContainer<'_>,
     now: Timestamp,
 ) -> ContainerStatus {
-    let mut view = world.view(member.name());
+    let mut view = pod_state.view(member.name());
     if member.role == Role::Ephemeral
         && let Some(exit) = view.last.take()
     {
@@ -154,17 +156,18 @@ fn container(
     let terminated = |exit: &Exit| terminated(exit, MAX_POD_MESSAGE_BYTES / members.len().max(1));
     let mut last = view.last.clone();
     let state = match &view.now {
-        ContainerNow::Running { .. } if starting(&view) => waiting(world, members, &view),
+        ContainerNow::Running { .. } if starting(&view) => waiting(pod_state, members, &view),
         ContainerNow::Running { started_at, .. } => ContainerState {
             running: Some(ContainerStateRunning { started_at: Some(Time(*started_at)) }),
             ..ContainerState::default()
         },
         ContainerNow::Absent => match view.image.failure() {
             Some(failure) => pull_failure(member, failure, now),
-            None => waiting(world, members, &view),
+            None => waiting(pod_state, members, &view),
         },
         ContainerNow::Exited(exit) => {
-            let again = view.restarts(pod, member, exit) && world.desired == Desired::Run && world.terminal.is_none();
+            let again =
+                view.restarts(pod, member, exit) && pod_state.desired == Desired::Run && pod_state.terminal.is_none();
             match view.backoff.until(exit.finished_at).filter(|until| again && *until > now) {
                 Some(_) => {
                     last = Some(exit.clone());
@@ -209,17 +212,17 @@ fn wait(reason: &str, message: Option<String>) -> ContainerState {
     ContainerState { waiting: Some(waiting), ..ContainerState::default() }
 }
 
-fn waiting(world: &PodState, members: &[PodContainer<'_>], view: &ContainerView) -> ContainerState {
+fn waiting(pod_state: &PodState, members: &[PodContainer<'_>], view: &ContainerView) -> ContainerState {
     if let Step::Failed(failure) = &view.start {
         return wait(&failure.reason, Some(failure.message.clone()));
     }
-    let initializing = members.iter().any(|m| m.role.is_init() && !init_done(*m, &world.view(m.name())));
+    let initializing = members.iter().any(|m| m.role.is_init() && !init_done(*m, &pod_state.view(m.name())));
     wait(if initializing { "PodInitializing" } else { "ContainerCreating" }, None)
 }
 
 fn pull_failure(member: PodContainer<'_>, failure: &super::state::Failure, now: Timestamp) -> ContainerState {
     let image = member.spec.image.as_deref().unwrap_or_default();
-    if failure.reason == "ErrImagePull" && now >= failure.at + SHOW_PULL_ERROR {
+    if failure.reason == ERR_IMAGE_PULL && now >= failure.at + SHOW_PULL_ERROR {
         let message = format!("Back-off pulling image {image:?}: ErrImagePull: {}", failure.message);
         return wait("ImagePullBackOff", Some(message));
     }
@@ -251,20 +254,20 @@ struct DraftCondition {
 
 fn conditions(
     pod: &Pod,
-    world: &PodState,
+    pod_state: &PodState,
     members: &[PodContainer<'_>],
     phase: Phase,
     previous: &PodStatus,
     now: Timestamp,
 ) -> Vec<PodCondition> {
-    let drafts = drafts(pod, world, members, phase);
+    let drafts = drafts(pod, pod_state, members, phase);
     let before = previous.conditions.as_deref().unwrap_or_default();
     drafts
         .into_iter()
         .map(|draft| {
             let status = if draft.is_true { "True" } else { "False" };
             let old = before.iter().find(|c| c.type_ == draft.kind && c.status == status);
-            let is_again = draft.kind == RESIZING && matches!(world.resize, Step::InProgress { tries: 1.. });
+            let is_again = draft.kind == RESIZING && matches!(pod_state.resize, Step::InProgress { tries: 1.. });
             if let Some(old) = old.filter(|_| is_again) {
                 // Keep the last error during a retry.
                 return old.clone();
@@ -286,7 +289,7 @@ fn conditions(
         .collect()
 }
 
-fn drafts(pod: &Pod, world: &PodState, members: &[PodContainer<'_>], phase: Phase) -> Vec<DraftCondition> {
+fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: Phase) -> Vec<DraftCondition> {
     let names = |wanted: &dyn Fn(&PodContainer<'_>) -> bool| -> Vec<&str> {
         members.iter().filter(|m| wanted(m)).map(PodContainer::name).collect()
     };
@@ -296,14 +299,13 @@ fn drafts(pod: &Pod, world: &PodState, members: &[PodContainer<'_>], phase: Phas
         Phase::Pending | Phase::Running => None,
     };
     let uninitialized =
-        names(&|m| m.role.is_init() && !init_done(*m, &world.view(m.name())) && ended != Some("PodCompleted"));
+        names(&|m| m.role.is_init() && !init_done(*m, &pod_state.view(m.name())) && ended != Some("PodCompleted"));
     // Once main containers run, a sidecar that restarts does not undo the pod's initialization.
-    let mains_ran = members
-        .iter()
-        .filter(|m| m.role == Role::Main)
-        .any(|m| !matches!(world.view(m.name()).now, ContainerNow::Absent) || world.view(m.name()).last.is_some());
+    let mains_ran = members.iter().filter(|m| m.role == Role::Main).any(|m| {
+        !matches!(pod_state.view(m.name()).now, ContainerNow::Absent) || pod_state.view(m.name()).last.is_some()
+    });
     let initialized = uninitialized.is_empty() || mains_ran;
-    let unready = names(&|m| matches!(m.role, Role::Main | Role::Sidecar) && !ready(*m, &world.view(m.name())));
+    let unready = names(&|m| matches!(m.role, Role::Main | Role::Sidecar) && !ready(*m, &pod_state.view(m.name())));
     let containers_ready = ended.is_none() && unready.is_empty();
     let (unready_reason, unready_message) = match ended {
         Some(reason) => (Some(reason), None),
@@ -335,8 +337,8 @@ fn drafts(pod: &Pod, world: &PodState, members: &[PodContainer<'_>], phase: Phas
         reason: Some(DEFERRED),
         message: waits.message.clone(),
     });
-    let resizing = is_in_progress(pod, world).then(|| {
-        let message = match &world.resize {
+    let resizing = is_in_progress(pod, pod_state).then(|| {
+        let message = match &pod_state.resize {
             Step::Failed(failure) => Some(failure.message.clone()),
             Step::Idle | Step::InProgress { .. } | Step::Done => None,
         };
@@ -344,7 +346,7 @@ fn drafts(pod: &Pod, world: &PodState, members: &[PodContainer<'_>], phase: Phas
     });
     let mut rules = members.iter().flat_map(|member| member.spec.restart_policy_rules.iter().flatten());
     let again = rules.any(|rule| rule.action == RESTART_ALL).then(|| {
-        let is_true = world.restarting_all(pod);
+        let is_true = pod_state.restarting_all(pod);
         let reason = if is_true { Some("RestartAllContainersStarted") } else { ended };
         let message =
             is_true.then(|| "a container exited with a code that matches a RestartAllContainers rule".to_owned());
@@ -354,7 +356,7 @@ fn drafts(pod: &Pod, world: &PodState, members: &[PodContainer<'_>], phase: Phas
     let always = vec![
         DraftCondition {
             kind: "PodReadyToStartContainers",
-            is_true: world.sandbox == Step::Done && world.teardown != Step::Done,
+            is_true: pod_state.sandbox == Step::Done && pod_state.teardown != Step::Done,
             reason: None,
             message: None,
         },

@@ -1,7 +1,8 @@
 //! The pod worker: observes, plans, acts and updates status. Level-triggered: every wake-up plans from the full state.
+//!
+//! It does the I/O and reads the clock. The decisions are in `plan`, `state_update` and `status_sync`.
 
 use std::{
-    collections::HashMap,
     pin::pin,
     sync::{
         Arc, OnceLock,
@@ -10,47 +11,44 @@ use std::{
     time::Duration,
 };
 
+use client::events::EventNote;
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::Pod;
+use nix::sys::signal::Signal;
 use tokio::{
-    sync::{Notify, mpsc, watch},
-    task::{AbortHandle, JoinSet},
+    sync::{Notify, watch},
+    task::{JoinError, JoinSet},
 };
 
 use super::{
-    actions::{self, Leftovers, Outcome, Start, Stop, uid, until},
+    actions::{self, Leftovers, Outcome, ReadyVolumes, Start, Stop, uid, until},
     admission::PodRejection,
     allocation::is_same,
     checkpoint,
     clock::WallClock,
     containers::{PodContainer, pod_containers},
-    ephemeral_storage,
+    ephemeral_storage::{self, StoragePaths},
     inputs::{self, Inputs},
-    plan::{Action, ActiveProbe, Plan, grace, plan, probes},
-    references,
+    plan::{Action, ActiveProbe, Plan, plan, probes, termination},
+    probers::Probers,
     restore::{RuntimePod, restore_state},
     sandbox_check,
     spec::stop_signal,
-    state::{ContainerNow, Desired, Exit, ImageStep, PodState, Step},
-    status_manager::{Saved, StatusSync, Stored},
+    state::{ContainerNow, Desired, ImageStep, PodState, Step},
+    state_update::StartFailure,
+    status_manager,
+    status_sync::StatusSync,
 };
 use crate::{
     context::{Context, STARTUP_PERMIT_TIMEOUT},
-    podenv::env::Sources,
-    probe::{self, ProbeKind, Report},
+    probe::{ProbeSpec, Report},
     runtime::{ContainerId, RunState, SandboxState},
     util::pod_object::is_static,
-    volumes::PreparedVolumes,
 };
 
-/// The capacity of the probe report queue; probers block when it is full.
-const REPORTS: usize = 32;
 /// More consecutive plans than this indicate a planner bug.
 const MAX_CONSECUTIVE_PLANS: usize = 64;
-
-/// The grace period after a force deletion. Short, since a replacement may already be running.
-const FORCED_GRACE_SECONDS: i64 = 2;
 
 /// The delay before restarting a crashed worker, to avoid a hot loop.
 const CRASH_RESTART_DELAY: Duration = Duration::from_secs(2);
@@ -66,20 +64,20 @@ pub struct DesiredPod {
 
 /// The manager's handle on a worker.
 pub struct Handle {
-    pub wanted: watch::Sender<DesiredPod>,
+    pub desired: watch::Sender<DesiredPod>,
     pub signals: Arc<Signals>,
 }
 
 impl Handle {
     /// Sends the worker the latest object.
     pub fn update(&self, pod: &Arc<Pod>) {
-        self.wanted.send_if_modified(|wanted| {
+        self.desired.send_if_modified(|desired| {
             // A pod that was gone does not come back under the same uid.
-            let is_news = !wanted.is_gone && !Arc::ptr_eq(&wanted.pod, pod) && wanted.pod != *pod;
-            if is_news {
-                wanted.pod = Arc::clone(pod);
+            let is_changed = !desired.is_gone && !Arc::ptr_eq(&desired.pod, pod) && desired.pod != *pod;
+            if is_changed {
+                desired.pod = Arc::clone(pod);
             }
-            is_news
+            is_changed
         });
     }
 }
@@ -112,32 +110,23 @@ pub struct WorkerSeed {
     pub found: Option<RuntimePod>,
 }
 
-pub(super) struct Worker {
-    pub(super) context: Arc<Context>,
-    pub(super) pod: Arc<Pod>,
-    pub(super) gone: bool,
-    /// The final deletion has succeeded.
-    pub(super) deleted: bool,
-    pub(super) state: PodState,
-    pub(super) leftovers: Leftovers,
-    pub(super) prepared: PreparedVolumes,
-    pub(super) held: references::CachedCredentials,
-    pub(super) sources: Arc<Sources>,
-    /// When to measure disk usage next; `None` while nothing runs or no limit applies.
-    pub(super) measure_at: Option<Timestamp>,
-    pub(super) measuring: bool,
-    pub(super) tasks: JoinSet<Outcome>,
-    pub(super) observing: Observing,
-    pub(super) probers: HashMap<(String, ProbeKind), (u32, AbortHandle)>,
-    pub(super) probing: JoinSet<()>,
-    pub(super) reports: mpsc::Sender<Report>,
-    pub(super) signals: Arc<Signals>,
-    pub(super) status_sync: StatusSync,
+struct Worker {
+    context: Arc<Context>,
+    signals: Arc<Signals>,
+    pod: Arc<Pod>,
+    state: PodState,
+    status_sync: StatusSync,
+    volumes: ReadyVolumes,
+    leftovers: Leftovers,
+    /// The actions in progress.
+    tasks: JoinSet<Outcome>,
+    observing: Observing,
+    probers: Probers,
     clock: WallClock,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Observing {
+enum Observing {
     No,
     Once,
     /// Something changed meanwhile, so observe again afterwards.
@@ -147,19 +136,19 @@ pub(super) enum Observing {
 /// Runs one pod until it is gone from this node.
 pub async fn run(
     context: Arc<Context>,
-    origin: WorkerSeed,
-    mut wanted: watch::Receiver<DesiredPod>,
+    seed: WorkerSeed,
+    mut desired: watch::Receiver<DesiredPod>,
     signals: Arc<Signals>,
 ) {
-    let (reports, mut inbox) = mpsc::channel(REPORTS);
-    let found = match origin.found.clone() {
+    let (probers, mut reports) = Probers::new();
+    let found = match seed.found.clone() {
         Some(found) => found,
         None => {
             tokio::time::sleep(CRASH_RESTART_DELAY).await;
-            find(&context, &origin.pod).await
+            find(&context, &seed.pod).await
         }
     };
-    let mut worker = Worker::new(Arc::clone(&context), origin, &found, signals, reports);
+    let mut worker = Worker::new(Arc::clone(&context), seed, &found, signals, probers);
     worker.load_inputs();
     // A pod whose sandbox is alive has been running all along, and the node itself is the source of a static pod.
     worker.state.unconfirmed = worker.state.sandbox != Step::Done && !is_static(&worker.pod);
@@ -176,35 +165,36 @@ pub async fn run(
     let mut permit_expiry = pin!(tokio::time::sleep(STARTUP_PERMIT_TIMEOUT));
     loop {
         if let Some(step) = worker.clock.step() {
-            worker.shift(step);
+            worker.state.shift(step);
+            worker.status_sync.shift(step);
         }
         let now = Timestamp::now();
         // Read first: the manager confirms a pod after it has passed on the pod's current object.
         worker.state.unconfirmed &= worker.signals.unconfirmed.load(Ordering::Acquire);
-        let latest = wanted.borrow_and_update().clone();
+        let latest = desired.borrow_and_update().clone();
+        worker.state.node_shutdown |= *shutdown.borrow_and_update();
         worker.apply_desired(latest, now);
-        if *shutdown.borrow_and_update() {
-            worker.stop_for_shutdown(now);
-        }
         let plan = worker.settle();
-        worker.probe();
+        worker.reconcile_probers();
         permit.take_if(|_| plan.clean || !worker.is_starting_up());
-        if plan.clean && worker.gone {
+        if plan.clean && worker.state.is_gone {
             break;
         }
         let wake = worker.sync_status(&plan, Timestamp::now());
-        if plan.clean && worker.state.node_shutdown && worker.status_sync.writing.is_none() {
+        if plan.clean && worker.state.node_shutdown && !worker.status_sync.is_writing() {
             // Dropping the receiver signals that the pod has stopped. The next agent takes over.
             drop(shutdown);
             return std::future::pending().await;
         }
-        let measure = worker.measure(now);
-        let wake = [plan.wake, wake, measure].into_iter().flatten().min();
+        let wake = [plan.wake, wake].into_iter().flatten().min();
         let signals = Arc::clone(&worker.signals);
         tokio::select! {
-            changed = wanted.changed() => if changed.is_err() { return },
-            Some(outcome) = worker.tasks.join_next() => worker.apply_outcome(outcome),
-            Some(report) = inbox.recv() => worker.apply_probe_report(report),
+            changed = desired.changed() => if changed.is_err() { return },
+            Some(joined) = worker.tasks.join_next() => match joined {
+                Ok(outcome) => worker.apply_outcome(outcome, Timestamp::now()),
+                Err(error) => worker.apply_panic(&error, Timestamp::now()),
+            },
+            Some(report) = reports.recv() => worker.apply_probe_report(&report),
             () = signals.wake.notified() => worker.observe(),
             Ok(()) = shutdown.changed() => {}
             () = sleep_until(wake) => {}
@@ -232,50 +222,33 @@ async fn sleep_until(at: Option<Timestamp>) {
 impl Worker {
     fn new(
         context: Arc<Context>,
-        origin: WorkerSeed,
+        seed: WorkerSeed,
         found: &RuntimePod,
         signals: Arc<Signals>,
-        reports: mpsc::Sender<Report>,
+        probers: Probers,
     ) -> Worker {
         let now = Timestamp::now();
-        let mut state = restore_state(&origin.pod, origin.ran.as_ref(), found, now);
+        let mut state = restore_state(&seed.pod, seed.ran.as_ref(), found, now);
         state.started_at.get_or_insert(now);
         state.rejection = signals.rejection.get().cloned();
         state.sysctls.clone_from(&context.sysctls);
-        let something = origin.found.is_none() || found.sandbox || !found.containers.is_empty() || origin.ran.is_some();
-        let status = origin.pod.status.clone().unwrap_or_default();
-        // A checkpoint does not say whether its status has been sent.
-        let sent = if origin.ran.is_some() { PodStatus::default() } else { status.clone() };
-        let stored = origin.ran.is_none().then(|| Stored { status: status.clone(), revision: 0, at: now });
+        let has_leftovers = seed.found.is_none() || found.sandbox || !found.containers.is_empty() || seed.ran.is_some();
+        let status = seed.pod.status.clone().unwrap_or_default();
+        let status_sync = match seed.ran {
+            Some(_) => StatusSync::from_checkpoint(status),
+            None => StatusSync::from_api(status, now),
+        };
         Worker {
             context,
-            pod: origin.pod,
-            gone: false,
-            deleted: false,
+            signals,
+            pod: seed.pod,
             state,
-            leftovers: if something { Leftovers::Possible } else { Leftovers::None },
-            prepared: PreparedVolumes::new(),
-            held: references::CachedCredentials::default(),
-            sources: Arc::default(),
-            measure_at: None,
-            measuring: false,
+            status_sync,
+            volumes: ReadyVolumes::default(),
+            leftovers: if has_leftovers { Leftovers::Possible } else { Leftovers::None },
             tasks: JoinSet::new(),
             observing: Observing::No,
-            probers: HashMap::new(),
-            probing: JoinSet::new(),
-            reports,
-            signals,
-            status_sync: StatusSync {
-                current: status,
-                sent,
-                stored,
-                based_on: 0,
-                since: None,
-                saved: Saved::Never,
-                writing: None,
-                failures: 0,
-                retry_at: None,
-            },
+            probers,
             clock: WallClock::start(),
         }
     }
@@ -283,14 +256,6 @@ impl Worker {
     /// Whether actions are running and no container has started yet.
     fn is_starting_up(&self) -> bool {
         !self.tasks.is_empty() && self.state.containers.values().all(|view| view.now == ContainerNow::Absent)
-    }
-
-    /// Shifts deadlines after a wall clock step.
-    fn shift(&mut self, by: SignedDuration) {
-        self.state.shift(by);
-        let own = [&mut self.measure_at, &mut self.status_sync.since, &mut self.status_sync.retry_at];
-        own.into_iter().flatten().for_each(|at| *at += by);
-        self.status_sync.stored.iter_mut().for_each(|stored| stored.at += by);
     }
 
     /// Removes created but unstarted containers, which would block their own attempt.
@@ -307,67 +272,114 @@ impl Worker {
         }
     }
 
-    /// Applies the desired state.
+    /// Applies the manager's latest version of the pod.
     fn apply_desired(&mut self, DesiredPod { pod, is_gone }: DesiredPod, now: Timestamp) {
         if !is_gone && !Arc::ptr_eq(&pod, &self.pod) {
-            let (new, old) = (&pod.metadata, &self.pod.metadata);
-            let metadata_changed = new.labels != old.labels || new.annotations != old.annotations;
-            if metadata_changed && self.state.refresh_at.is_some() {
-                self.state.refresh_at = Some(now);
-            }
-            // A restore can take an ephemeral container out of the spec. It ends with the sandbox, and is not waited for.
-            let members = pod_containers(&pod);
-            self.state.containers.retain(|name, _| members.iter().any(|member| member.name() == name));
+            self.state.apply_object(&self.pod, &pod, now);
             if !is_same(&pod, &self.pod) {
-                // Resources were reallocated: apply them at once, and checkpoint them for the next agent.
-                self.status_sync.saved = Saved::Never;
-                if matches!(self.state.resize, Step::Failed(_)) {
-                    self.state.resize = Step::Idle;
+                self.state.apply_reallocation();
+                // The next agent must find the newly allocated resources.
+                self.status_sync.invalidate_checkpoint();
+            }
+        }
+        (self.pod, self.state.is_gone) = (pod, is_gone);
+        self.state.desired = termination::desired(&self.pod, &self.state, now);
+        if self.state.desired != Desired::Run {
+            self.signals.stops.send_replace(true);
+        }
+    }
+
+    /// Reads the manager's signals into the state.
+    fn apply_signals(&mut self) {
+        // Losing the shim during teardown is expected; otherwise check with the runtime.
+        if self.signals.lost.swap(false, Ordering::AcqRel) && self.state.has_sandbox() {
+            self.task(sandbox_check::sandbox(Arc::clone(&self.context), Arc::clone(&self.pod), self.state.ips.clone()));
+        }
+        if let Some(message) = self.signals.evicted.get() {
+            self.state.eviction = Some(message.clone());
+        }
+        self.state.disk_pressure = self.signals.disk_pressure.load(Ordering::Acquire);
+    }
+
+    fn apply_outcome(&mut self, outcome: Outcome, now: Timestamp) {
+        match outcome {
+            Outcome::Volumes(Ok(volumes)) => {
+                self.state.apply_volumes_ready(&self.pod, &volumes.sources, now);
+                self.volumes = volumes;
+                self.save_inputs();
+            }
+            Outcome::Volumes(Err(error)) => {
+                tracing::debug!(pod = uid(&self.pod), %error, "failed to prepare or refresh volumes");
+                if let Some(note) = self.state.apply_volume_error(&error, now) {
+                    self.context.events.pod(&self.pod, None, note);
                 }
             }
-        }
-        (self.pod, self.gone) = (pod, is_gone);
-        if !self.gone && self.pod.metadata.deletion_timestamp.is_none() {
-            return;
-        }
-        let requested = self.pod.metadata.deletion_grace_period_seconds;
-        let requested = requested.unwrap_or_else(|| grace(&self.pod).as_secs());
-        self.stop(if self.gone { requested.min(FORCED_GRACE_SECONDS) } else { requested }, now);
-    }
-
-    /// Stops the pod for node shutdown.
-    fn stop_for_shutdown(&mut self, now: Timestamp) {
-        self.state.node_shutdown = true;
-        self.stop(grace(&self.pod).as_secs(), now);
-    }
-
-    fn stop(&mut self, grace_seconds: i64, now: Timestamp) {
-        self.state.desired = match self.state.desired {
-            // Later requests shorten the time, counted from the first.
-            Desired::Stop { since, grace_seconds: before } => {
-                Desired::Stop { since, grace_seconds: before.min(grace_seconds) }
+            Outcome::Sandbox(Ok(ips)) => {
+                (self.state.sandbox, self.state.ips) = (Step::Done, ips);
+                self.save_checkpoint();
+                self.save_inputs();
             }
-            Desired::Run => Desired::Stop { since: now, grace_seconds },
-        };
-        self.signals.stops.send_replace(true);
+            Outcome::Sandbox(Err(message)) => self.state.sandbox.fail("FailedCreatePodSandBox", message, now),
+            Outcome::Image { container, result } => self.state.apply_image(&container, result, now),
+            Outcome::Started { container, attempt, result } => {
+                let is_sandbox_lost = result == Err(StartFailure::NoSandbox);
+                if self.state.apply_start(&ContainerId { attempt, ..self.id(&container) }, result, now) {
+                    self.signals.lost.fetch_or(is_sandbox_lost, Ordering::AcqRel);
+                    self.observe();
+                }
+            }
+            Outcome::PreStopDone { container, attempt } => self.state.apply_pre_stop_done(&container, attempt),
+            Outcome::Resized { change, result } => self.state.apply_resize(change, result, now),
+            Outcome::Checked { alive: false } if self.state.has_sandbox() => {
+                tracing::warn!(pod = uid(&self.pod), "the pod's sandbox is lost");
+                self.leftovers = Leftovers::Possible;
+                self.state.lose_sandbox(&self.pod, now);
+            }
+            Outcome::Checked { .. } | Outcome::Signalled => {}
+            Outcome::TornDown(Ok(())) => self.state.teardown = Step::Done,
+            Outcome::TornDown(Err(message)) => {
+                tracing::warn!(pod = uid(&self.pod), message, "failed to tear down pod; retrying");
+                self.state.teardown.fail("FailedKillPod", message, now);
+            }
+            Outcome::Observed(result) => {
+                if std::mem::replace(&mut self.observing, Observing::No) == Observing::Again {
+                    self.observe();
+                }
+                match result {
+                    Ok(observed) => self.state.apply_observed(observed),
+                    Err(error) => tracing::debug!(pod = uid(&self.pod), %error, "failed to get container status"),
+                }
+            }
+            Outcome::Measured { usage, elapsed } => {
+                self.state.apply_disk_usage(&self.pod, &usage, elapsed, now);
+                self.signals.disk_usage.store(usage.total(), Ordering::Release);
+            }
+            Outcome::Written(result) => self.status_sync.apply_result(result, now),
+        }
+    }
+
+    /// Treats every task as failed, since it is not known which one has panicked.
+    fn apply_panic(&mut self, error: &JoinError, now: Timestamp) {
+        tracing::error!(pod = uid(&self.pod), %error, "a pod action panicked");
+        self.state.apply_panic(now);
+        self.status_sync.abandon_write();
+        self.observing = Observing::No;
+        self.observe();
+    }
+
+    fn apply_probe_report(&mut self, report: &Report) {
+        if let Some(message) = &report.failure {
+            let note = EventNote::warning("Unhealthy", message.clone());
+            self.context.events.pod(&self.pod, Some(&report.container), note);
+        }
+        self.state.apply_probe_report(&self.pod, report);
     }
 
     /// Plans and begins actions until there is nothing to begin.
     fn settle(&mut self) -> Plan {
         for _ in 0..MAX_CONSECUTIVE_PLANS {
             let now = Timestamp::now();
-            // Losing the shim during teardown is expected; otherwise check with the runtime.
-            let lost = self.signals.lost.swap(false, Ordering::AcqRel);
-            if lost && self.state.sandbox == Step::Done && self.state.teardown == Step::Idle {
-                self.task(sandbox_check::sandbox(
-                    Arc::clone(&self.context),
-                    Arc::clone(&self.pod),
-                    self.state.ips.clone(),
-                ));
-            }
-            if let Some(message) = self.signals.evicted.get() {
-                self.state.eviction = Some(message.clone());
-            }
+            self.apply_signals();
             let plan = plan(&self.pod, &self.state, now);
             if plan.clean {
                 self.signals.disk_usage.store(0, Ordering::Release);
@@ -376,69 +388,56 @@ impl Worker {
                 return plan;
             }
             for action in plan.actions {
-                let previous = match &action {
-                    Action::StartContainer { container, .. } => {
-                        let view = self.state.view(container);
-                        view.exit().or(view.last.as_ref()).map(|exit| exit.attempt)
-                    }
-                    _ => None,
-                };
                 self.state.mark(&self.pod, &action, now);
-                self.begin(action, previous, now);
+                self.begin(action, now);
             }
         }
         tracing::error!(pod = uid(&self.pod), "the pod's plan does not converge");
         Plan { wake: Some(Timestamp::now() + SignedDuration::from_secs(1)), ..Plan::default() }
     }
 
-    pub(super) fn lose_sandbox(&mut self, now: Timestamp) {
-        tracing::warn!(pod = uid(&self.pod), "the pod's sandbox is lost");
-        self.leftovers = Leftovers::Possible;
-        let stopping = self.state.desired != Desired::Run || self.state.terminal.is_some();
-        for view in self.state.containers.values_mut().filter(|_| stopping) {
-            if let ContainerNow::Running { id, started_at } = view.now.clone() {
-                view.now = ContainerNow::Exited(Exit {
-                    id,
-                    attempt: view.attempt,
-                    code: 137,
-                    signal: Some(9),
-                    reason: "Error".to_owned(),
-                    message: None,
-                    started_at: Some(started_at),
-                    finished_at: now,
-                });
-            }
+    /// Updates the status and starts the next write, if any. Returns when to call it again.
+    fn sync_status(&mut self, plan: &Plan, now: Timestamp) -> Option<Timestamp> {
+        for note in self.status_sync.update(&self.pod, &self.state, &self.context.node.ips, now) {
+            self.context.events.pod(&self.pod, None, note);
         }
-        self.state.lose_sandbox(&self.pod, now);
+        let next = self.status_sync.next(&self.pod, &self.state, plan, now);
+        if next.save_checkpoint {
+            self.save_checkpoint();
+        }
+        if let Some(write) = next.write {
+            self.task(status_manager::send(Arc::clone(&self.context), Arc::clone(&self.pod), write));
+        }
+        next.wake
     }
 
-    pub(super) fn member(&self, name: &str) -> Option<PodContainer<'_>> {
+    fn member(&self, name: &str) -> Option<PodContainer<'_>> {
         pod_containers(&self.pod).into_iter().find(|m| m.name() == name)
     }
 
-    pub(super) fn id(&self, name: &str) -> ContainerId {
+    fn id(&self, name: &str) -> ContainerId {
         let attempt = self.state.view(name).attempt;
         ContainerId { pod_uid: uid(&self.pod).to_owned(), name: name.to_owned(), attempt }
     }
 
     /// Spawns an action whose outcome the worker awaits.
-    pub(super) fn task(&mut self, task: impl Future<Output = Outcome> + Send + 'static) {
+    fn task(&mut self, task: impl Future<Output = Outcome> + Send + 'static) {
         self.tasks.spawn(task.boxed());
     }
 
-    fn begin(&mut self, action: Action, previous: Option<u32>, now: Timestamp) {
+    fn begin(&mut self, action: Action, now: Timestamp) {
         let (context, pod) = (Arc::clone(&self.context), Arc::clone(&self.pod));
         tracing::debug!(pod = uid(&pod), ?action, "begin");
         match action {
             Action::PrepareVolumes | Action::RefreshVolumes => {
-                let known = Arc::clone(&self.sources);
-                self.task(actions::volumes(context, pod, self.held.clone(), known, self.signals.stops.subscribe()));
+                let (credentials, known) = (self.volumes.credentials.clone(), Arc::clone(&self.volumes.sources));
+                self.task(actions::volumes(context, pod, credentials, known, self.signals.stops.subscribe()));
             }
             Action::CreateSandbox => {
                 let leftovers = std::mem::replace(&mut self.leftovers, Leftovers::Possible);
                 self.task(actions::sandbox(context, pod, leftovers));
             }
-            Action::Teardown if self.state.node_shutdown => self.task(actions::suspend(context, pod)),
+            Action::Suspend => self.task(actions::suspend(context, pod)),
             Action::Teardown => self.task(actions::teardown(context, pod)),
             Action::PullImage { container } => {
                 if let Some(member) = self.member(&container) {
@@ -446,11 +445,11 @@ impl Worker {
                     self.task(actions::pull(context, pod, spec));
                 }
             }
-            Action::StartContainer { container, attempt } => self.begin_start(&container, attempt, previous),
+            Action::StartContainer { container, attempt } => self.begin_start(&container, attempt),
             Action::PostStart { container } => {
                 if let Some(member) = self.member(&container) {
-                    let begun = (member.spec.clone(), self.state.ips.first().copied());
-                    self.task(actions::post_start(context, pod, begun, self.id(&container)));
+                    let (spec, ip) = (member.spec.clone(), self.state.ips.first().copied());
+                    self.task(actions::post_start(context, pod, spec, self.id(&container), ip));
                 }
             }
             Action::PreStop { container, deadline } => {
@@ -471,57 +470,50 @@ impl Worker {
                     ImageStep::Unknown | ImageStep::Pulling { .. } | ImageStep::Failed(_) => None,
                 };
                 let of_image = of_image.as_deref().filter(|s| !s.is_empty());
-                let number = self.member(&container).map_or(15, |m| stop_signal(m.spec, of_image));
+                let number =
+                    self.member(&container).map_or(Signal::SIGTERM as i32, |it| stop_signal(it.spec, of_image));
                 self.task(actions::signal(context, self.id(&container), number));
             }
             Action::Resize(change) => self.task(actions::resize(context, pod, change)),
-            Action::Kill { container } => self.task(actions::signal(context, self.id(&container), 9)),
+            Action::Kill { container } => {
+                self.task(actions::signal(context, self.id(&container), Signal::SIGKILL as i32))
+            }
+            Action::MeasureDiskUsage => {
+                self.task(actions::measure(Arc::clone(&context.permits.disk_scans), self.storage_paths()));
+            }
             Action::Record { container, note } => context.events.pod(&pod, container.as_deref(), note),
             // Cancel pending volume mounts.
             Action::Finish(_) => drop(self.signals.stops.send_replace(true)),
-            // Exited containers are removed when their next attempts start.
-            Action::RestartAll | Action::AnnounceBackoff { .. } => {}
+            // These only change the state. Exited containers are removed when their next attempts start.
+            Action::RestartAll | Action::AnnounceBackoff { .. } | Action::ScheduleMeasurement(_) => {}
         }
     }
 
-    fn begin_start(&mut self, container: &str, attempt: u32, previous: Option<u32>) {
+    fn begin_start(&mut self, container: &str, attempt: u32) {
         let Some(member) = self.member(container) else { return };
-        let ImageStep::Present { id, .. } = self.state.view(container).image else { return };
+        let view = self.state.view(container);
+        let ImageStep::Present { id, .. } = view.image else { return };
         let start = Start {
             container: member.spec.clone(),
             pod: Arc::clone(&self.pod),
             attempt,
             image: id,
-            prepared: self.prepared.clone(),
-            known: Arc::clone(&self.sources),
+            prepared: self.volumes.prepared.clone(),
+            known: Arc::clone(&self.volumes.sources),
             ips: self.state.ips.clone(),
-            previous,
+            previous: view.last.map(|exit| exit.attempt),
         };
         let signals = Arc::clone(&self.signals);
         self.task(actions::start(Arc::clone(&self.context), start, move || signals.wake.notify_one()));
     }
 
-    /// Starts a disk measurement if due. Returns the time of the next one.
-    fn measure(&mut self, now: Timestamp) -> Option<Timestamp> {
-        let running = |name: &str| self.state.view(name).running();
-        // Also while terminating, since the grace period may be long.
-        let wanted = ephemeral_storage::limited(&self.pod) || self.signals.disk_pressure.load(Ordering::Acquire);
-        if !wanted || self.state.terminal.is_some() || !pod_containers(&self.pod).iter().any(|m| running(m.name())) {
-            self.measure_at = None;
-            return None;
-        }
-        let at = *self.measure_at.get_or_insert(now + ephemeral_storage::PERIOD);
-        if self.measuring {
-            return None;
-        }
-        if at > now {
-            return Some(at);
-        }
+    /// Returns the paths that count as the pod's ephemeral storage.
+    fn storage_paths(&self) -> StoragePaths {
         let volumes = ephemeral_storage::counted(&self.pod).filter_map(|name| {
-            let prepared = self.prepared.get(name)?;
+            let prepared = self.volumes.prepared.get(name)?;
             Some((name.to_owned(), prepared.path.clone()))
         });
-        let places = |member: &PodContainer<'_>| {
+        let container_paths = |member: &PodContainer<'_>| {
             let log = self.context.paths.container_log(&self.pod, member.name(), 0).ok();
             let log = log.and_then(|file| Some(file.parent()?.to_owned()));
             let termination_dir = self.context.paths.termination_log(uid(&self.pod), member.name(), 0).ok();
@@ -529,17 +521,14 @@ impl Worker {
             let root = self.context.runtime.writable_layer(&self.id(member.name()));
             (member.name().to_owned(), log.into_iter().chain(termination_dir).chain(root).collect())
         };
-        let containers = pod_containers(&self.pod).iter().map(places).collect();
+        let containers = pod_containers(&self.pod).iter().map(container_paths).collect();
         let dir = self.context.paths.pod(uid(&self.pod));
         let files =
             dir.map_or_else(|_| Vec::new(), |dir| actions::MANAGED_FILES.map(|(name, _)| dir.join(name)).into());
-        let places = ephemeral_storage::StoragePaths { volumes: volumes.collect(), containers, files };
-        self.measuring = true;
-        self.task(actions::measure(Arc::clone(&self.context.permits.disk_scans), places));
-        None
+        StoragePaths { volumes: volumes.collect(), containers, files }
     }
 
-    pub(super) fn observe(&mut self) {
+    fn observe(&mut self) {
         if self.observing != Observing::No {
             self.observing = Observing::Again;
             return;
@@ -548,45 +537,25 @@ impl Worker {
         self.task(actions::observe(Arc::clone(&self.context), Arc::clone(&self.pod)));
     }
 
-    /// Keeps one prober for each probe that applies now, and ends the others.
-    fn probe(&mut self) {
-        let mut wanted = HashMap::new();
-        for ActiveProbe { of, kind, probe, attempt, started_at } in probes(&self.pod, &self.state) {
-            let spec = probe::ProbeSpec {
-                kind,
-                probe: probe.clone(),
-                container: of.spec.clone(),
-                attempt,
-                id: self.id(of.name()),
-                ip: self.state.ips.first().copied(),
-                age: until(Timestamp::now(), started_at),
-            };
-            wanted.insert((of.name().to_owned(), kind), spec);
-        }
-        self.probers.retain(|key, (attempt, task)| {
-            let keep = wanted.get(key).is_some_and(|spec| spec.attempt == *attempt);
-            if !keep {
-                task.abort();
-            }
-            keep
-        });
-        for (key, spec) in wanted {
-            if !self.probers.contains_key(&key) {
-                let attempt = spec.attempt;
-                let runtime = Arc::clone(&self.context.runtime);
-                let task = self.probing.spawn(probe::run(spec, runtime, self.reports.clone()));
-                self.probers.insert(key, (attempt, task));
-            }
-        }
-        while self.probing.try_join_next().is_some() {}
+    fn reconcile_probers(&mut self) {
+        let spec = |ActiveProbe { of, kind, probe, attempt, started_at }| ProbeSpec {
+            kind,
+            probe: probe.clone(),
+            container: of.spec.clone(),
+            attempt,
+            id: self.id(of.name()),
+            ip: self.state.ips.first().copied(),
+            age: until(Timestamp::now(), started_at),
+        };
+        let specs = probes(&self.pod, &self.state).into_iter().map(spec).collect();
+        self.probers.reconcile(specs, &self.context.runtime);
     }
 
-    /// Checkpoints the pod.
-    pub(super) fn save(&mut self) {
-        self.status_sync.saved = Saved::Now;
+    fn save_checkpoint(&mut self) {
+        self.status_sync.mark_checkpoint_saved();
         let Ok(dir) = self.context.paths.pod(uid(&self.pod)) else { return };
         let mut pod = (*self.pod).clone();
-        let mut status = self.status_sync.current.clone();
+        let mut status = self.status_sync.current().clone();
         if !self.state.ips.is_empty() {
             let ips = self.state.ips.iter().map(|ip| k8s_openapi::api::core::v1::PodIP { ip: ip.to_string() });
             status.pod_ips = Some(ips.collect());
@@ -598,13 +567,11 @@ impl Worker {
     }
 
     /// Saves what containers are started from, once there are both volumes and a sandbox.
-    pub(super) fn save_inputs(&self) {
-        let state = &self.state;
-        if state.volumes == Step::Done
-            && state.sandbox == Step::Done
-            && state.teardown == Step::Idle
+    fn save_inputs(&self) {
+        if self.state.volumes == Step::Done
+            && self.state.has_sandbox()
             && let Some(dir) = inputs::directory(&self.context, &self.pod)
-            && let Err(error) = Inputs::new(&self.pod, &self.prepared, &self.sources).save(&dir)
+            && let Err(error) = Inputs::new(&self.pod, &self.volumes.prepared, &self.volumes.sources).save(&dir)
         {
             tracing::warn!(pod = uid(&self.pod), %error, "failed to save the inputs for restarts without an API server");
         }
@@ -617,15 +584,15 @@ impl Worker {
             return;
         };
         if let Some(prepared) = saved.volumes().filter(|_| self.state.sandbox == Step::Done) {
-            self.prepared = prepared;
+            self.volumes.prepared = prepared;
             (self.state.volumes, self.state.refresh_at) = (Step::Done, Some(Timestamp::now()));
         }
-        self.sources = Arc::new(saved.into_sources(self.context.node.clone()));
+        self.volumes.sources = Arc::new(saved.into_sources(self.context.node.clone()));
     }
 
     /// Removes the pod's directory and logs.
     async fn remove_files(&mut self) {
-        self.probing.abort_all();
+        self.probers.abort_all();
         let (Ok(dir), Ok(logs)) = (self.context.paths.pod(uid(&self.pod)), self.context.paths.pod_logs(&self.pod))
         else {
             return;

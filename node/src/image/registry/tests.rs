@@ -84,7 +84,7 @@ async fn bounds_response_sizes() {
         ("long", "its manifest is longer than 4194304 bytes", MAX_DOCUMENT_BYTES),
         ("token", "the token server 127.0.0.1 cannot be reached: ", 0),
     ] {
-        let error = registry.manifest(name).await.unwrap_err();
+        let error = registry.manifest(name).await.unwrap_err().to_string();
         assert!(error.starts_with(expected), "{error}");
         // Allow for data left in socket buffers.
         let sent = sent.recv().await.unwrap() as u64;
@@ -99,7 +99,7 @@ async fn bounds_token_size() {
         (format!("HTTP/1.1 401 No\r\nwww-authenticate: Bearer realm=\"http://{tokens}/t\"\r\ncontent-length: 0\r\n{CLOSE}"), 0)
     })
     .await;
-    let error = registry(&host).manifest("x").await.unwrap_err();
+    let error = registry(&host).manifest("x").await.unwrap_err().to_string();
     assert_eq!(error, "the token server 127.0.0.1 returned a token that is longer than 262144 bytes");
     assert!(sent.recv().await.unwrap() < 16 << 20);
 }
@@ -141,9 +141,10 @@ async fn denial_mentions_credentials() {
     let (host, _) = fake_registry(move |_| (format!("{challenge}{CLOSE}"), 0)).await;
     let auth = Auth::Basic { username: "u".to_owned(), password: "wrong".to_owned() };
     for (auth, expected) in [(None, "it may require credentials"), (Some(auth), "do not grant access to it")] {
-        let message = Registry { auth, ..registry(&host) }.manifest("x").await.unwrap_err();
+        let error = Registry { auth, ..registry(&host) }.manifest("x").await.unwrap_err();
+        let message = error.to_string();
         assert!(message.ends_with(expected), "{message}");
-        assert!(ImageError::Pull { image: "x".to_owned(), message }.is_denied());
+        assert!(error.is_denied());
     }
 }
 
@@ -156,7 +157,7 @@ async fn connect_times_out() {
     let address = full.local_addr().unwrap();
     // Fills the accept queue.
     let _first = tokio::net::TcpStream::connect(address).await.unwrap();
-    let error = registry(&address.to_string()).manifest("x").await.unwrap_err();
+    let error = registry(&address.to_string()).manifest("x").await.unwrap_err().to_string();
     assert!(error.contains("no connection in 5s"), "{error}");
 }
 
@@ -179,7 +180,7 @@ async fn fails_stalled_or_broken_download() {
         let registry = registry(&host);
         let mut blob = registry.blob("sha256:x", 100_000).await.unwrap();
         assert_eq!(blob.next().await.unwrap().unwrap(), "abc");
-        let error = blob.next().await.unwrap_err();
+        let error = blob.next().await.unwrap_err().to_string();
         assert!(error.starts_with(expected), "{error}");
     }
 }
@@ -308,6 +309,6 @@ async fn shows_error_body_only_from_the_registry() {
         ("file", "the registry returned 307 Temporary Redirect"),
         ("elsewhere", "the registry returned 429 Too Many Requests"),
     ] {
-        assert_eq!(registry.manifest(name).await.unwrap_err(), expected);
+        assert_eq!(registry.manifest(name).await.unwrap_err().to_string(), expected);
     }
 }

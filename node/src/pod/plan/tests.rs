@@ -111,6 +111,9 @@ fn show(action: &Action) -> String {
         Action::Kill { container } => format!("kill {container}"),
         Action::Finish(terminal) => format!("finish {}", terminal.phase.name()),
         Action::Teardown => "teardown".into(),
+        Action::Suspend => "suspend".into(),
+        Action::ScheduleMeasurement(_) => "schedule measurement".into(),
+        Action::MeasureDiskUsage => "measure".into(),
         Action::RestartAll => "again".into(),
         Action::AnnounceBackoff { container } => format!("announce {container}"),
         Action::Record { note, .. } => format!("event {}", note.reason),
@@ -125,6 +128,27 @@ fn a_pod_starts_everything_at_once() {
     assert_eq!(sim.ready().plan(), ["start a 0"]);
     assert_eq!(sim.image("b").plan(), ["start b 0"]);
     assert_eq!(sim.runs("a").runs("b").plan(), Vec::<String>::new());
+    assert_eq!(sim.wake(), None);
+}
+
+#[test]
+fn node_shutdown_suspends_instead_of_tearing_down() {
+    for (node_shutdown, expected) in [(false, "teardown"), (true, "suspend")] {
+        let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x"}]}));
+        sim.state.node_shutdown = node_shutdown;
+        assert_eq!(sim.ready().stop(30).plan(), [expected]);
+    }
+}
+
+#[test]
+fn disk_usage_is_measured_once_per_interval() {
+    let resources = json!({"limits": {"ephemeral-storage": "1Mi"}});
+    let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x", "resources": resources}]}));
+    assert_eq!(sim.plan(), ["volumes", "sandbox", "pull a"]);
+    assert_eq!(sim.ready().image("a").plan(), ["start a 0"]);
+    assert_eq!(sim.runs("a").plan(), ["schedule measurement"]);
+    assert_eq!(sim.wake(), Some(10));
+    assert_eq!(sim.at(10).plan(), ["measure"]);
     assert_eq!(sim.wake(), None);
 }
 

@@ -12,7 +12,7 @@ fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({"metadata": meta, "spec": spec})).expect("a pod")
 }
 
-fn world() -> PodState {
+fn pod_state() -> PodState {
     PodState {
         started_at: Some(second(0)),
         sandbox: Step::Done,
@@ -44,9 +44,9 @@ fn exited(code: i32) -> ContainerView {
     ContainerView { now: ContainerNow::Exited(exit), ..running() }
 }
 
-fn status_json(pod: &Pod, world: &PodState, now: i64) -> Value {
+fn status_json(pod: &Pod, pod_state: &PodState, now: i64) -> Value {
     let hosts = ["192.0.2.1".to_owned()];
-    serde_json::to_value(status(pod, world, &hosts, &PodStatus::default(), second(now))).expect("JSON")
+    serde_json::to_value(status(pod, pod_state, &hosts, &PodStatus::default(), second(now))).expect("JSON")
 }
 
 /// `Ready=False:ContainersNotReady` and so on.
@@ -62,9 +62,9 @@ fn conditions(status: &Value) -> Vec<String> {
 #[test]
 fn a_running_pod_is_ready() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
-    let mut world = world();
-    world.containers.insert("c".into(), running());
-    let status = status_json(&pod, &world, 9);
+    let mut pod_state = pod_state();
+    pod_state.containers.insert("c".into(), running());
+    let status = status_json(&pod, &pod_state, 9);
     assert_eq!(status["phase"], "Running");
     assert_eq!((&status["podIP"], &status["hostIP"]), (&json!("10.244.0.2"), &json!("192.0.2.1")));
     assert_eq!(status["observedGeneration"], 3);
@@ -97,9 +97,9 @@ fn reports_all_containers_restarting() {
         (running(), "AllContainersRestarting=False"),
         (exited(42), "AllContainersRestarting=True:RestartAllContainersStarted"),
     ] {
-        let mut world = world();
-        world.containers.insert("c".into(), view);
-        assert_eq!(conditions(&status_json(&pod, &world, 9))[5..], [expected]);
+        let mut pod_state = pod_state();
+        pod_state.containers.insert("c".into(), view);
+        assert_eq!(conditions(&status_json(&pod, &pod_state, 9))[5..], [expected]);
     }
 }
 
@@ -109,8 +109,8 @@ fn reports_applied_resources() {
     let mut pod = pod(json!({"containers": [{"name": "c", "image": "x", "resources": requests("2")}]}));
     let waits = json!({"conditions": [{"type": PENDING, "status": "True", "reason": DEFERRED, "message": "full"}]});
     let given = serde_json::from_value(requests("1")).expect("resources");
-    let mut world = world();
-    world.containers.insert("c".into(), ContainerView { applied: Some(given), ..running() });
+    let mut pod_state = pod_state();
+    pod_state.containers.insert("c".into(), ContainerView { applied: Some(given), ..running() });
     let failure = Failure::new(FAILED, "why".into(), 0, second(0));
     // (the resize step, whether another is pending, the expected conditions)
     let table = [
@@ -119,17 +119,17 @@ fn reports_applied_resources() {
         (Step::Failed(failure), true, vec!["PodResizePending=True:Deferred", "PodResizeInProgress=True:Error"]),
     ];
     for (resize, is_waiting, expected) in table {
-        world.resize = resize;
+        pod_state.resize = resize;
         pod.status = is_waiting.then(|| serde_json::from_value(waits.clone()).expect("a status"));
-        let status = status_json(&pod, &world, 9);
+        let status = status_json(&pod, &pod_state, 9);
         assert_eq!(conditions(&status)[5..], expected);
         let container = &status["containerStatuses"][0];
         assert_eq!((&container["allocatedResources"]["cpu"], &container["resources"]), (&json!("2"), &requests("1")));
         assert_eq!((&status["allocatedResources"]["cpu"], &status["resources"]), (&json!("2"), &Value::Null));
     }
-    world.view_mut("c").applied = serde_json::from_value(requests("2000m")).expect("resources");
+    pod_state.view_mut("c").applied = serde_json::from_value(requests("2000m")).expect("resources");
     pod.status = None;
-    let status = status_json(&pod, &world, 9);
+    let status = status_json(&pod, &pod_state, 9);
     assert_eq!((conditions(&status).len(), &status["resources"]), (5, &requests("2")));
 }
 
@@ -160,9 +160,9 @@ fn reports_waiting_reasons() {
     ];
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
     for (view, now, reason, message) in table {
-        let mut world = world();
-        world.containers.insert("c".into(), view);
-        let status = status_json(&pod, &world, now);
+        let mut pod_state = pod_state();
+        pod_state.containers.insert("c".into(), view);
+        let status = status_json(&pod, &pod_state, now);
         let waiting = &status["containerStatuses"][0]["state"]["waiting"];
         assert_eq!((&waiting["reason"], &waiting["message"]), (&json!(reason), &message));
         let phase = if reason == "CrashLoopBackOff" { "Running" } else { "Pending" };
@@ -175,11 +175,11 @@ fn reports_waiting_reasons() {
 #[test]
 fn crash_loop_reports_last_state() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
-    let mut world = world();
+    let mut pod_state = pod_state();
     let mut view = exited(3);
     view.backoff = Backoff { delay: jiff::SignedDuration::from_secs(10), updated: Some(second(1)), announced: true };
-    world.containers.insert("c".into(), view);
-    let status = status_json(&pod, &world, 6);
+    pod_state.containers.insert("c".into(), view);
+    let status = status_json(&pod, &pod_state, 6);
     assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 3);
 }
 
@@ -188,15 +188,15 @@ fn init_containers_hold_the_pod_pending() {
     let pod = pod(json!({
         "initContainers": [{"name": "i", "image": "x"}], "containers": [{"name": "c", "image": "x"}],
     }));
-    let mut world = world();
-    world.containers.insert("i".into(), running());
-    let status = status_json(&pod, &world, 2);
+    let mut pod_state = pod_state();
+    pod_state.containers.insert("i".into(), running());
+    let status = status_json(&pod, &pod_state, 2);
     assert_eq!(status["phase"], "Pending");
     assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
     assert_eq!(conditions(&status)[1], "Initialized=False:ContainersNotInitialized");
-    world.containers.insert("i".into(), exited(0));
-    world.containers.insert("c".into(), running());
-    let status = status_json(&pod, &world, 2);
+    pod_state.containers.insert("i".into(), exited(0));
+    pod_state.containers.insert("c".into(), running());
+    let status = status_json(&pod, &pod_state, 2);
     assert_eq!((&status["phase"], conditions(&status)[1].as_str()), (&json!("Running"), "Initialized=True"));
     assert_eq!(status["initContainerStatuses"][0]["ready"], true);
 }
@@ -209,13 +209,13 @@ fn probes_and_gates_decide_readiness() {
         "readinessGates": [{"conditionType": "example.org/gate"}],
     });
     let mut pod = pod(spec);
-    let mut world = world();
+    let mut pod_state = pod_state();
     let mut see = |startup: Option<bool>, readiness: Option<bool>, pod: &Pod| {
         let mut view = running();
         view.probes.startup = startup;
         view.probes.readiness = readiness;
-        world.containers.insert("c".into(), view);
-        let status = status_json(pod, &world, 2);
+        pod_state.containers.insert("c".into(), view);
+        let status = status_json(pod, &pod_state, 2);
         let container = &status["containerStatuses"][0];
         (container["started"] == true, container["ready"] == true, conditions(&status)[2].clone())
     };
@@ -246,10 +246,10 @@ fn derives_terminal_phase() {
         (exited(0), exited(0), None, stop, "Succeeded", "PodCompleted"),
     ];
     for (a, b, terminal, desired, phase, reason) in table {
-        let mut world = PodState { terminal, desired, ..world() };
-        world.containers.insert("a".into(), a);
-        world.containers.insert("b".into(), b);
-        let status = status_json(&pod, &world, 6);
+        let mut pod_state = PodState { terminal, desired, ..pod_state() };
+        pod_state.containers.insert("a".into(), a);
+        pod_state.containers.insert("b".into(), b);
+        let status = status_json(&pod, &pod_state, 6);
         assert_eq!(status["phase"], phase);
         assert_eq!(conditions(&status)[2], format!("Ready=False:{reason}"));
     }
@@ -260,27 +260,27 @@ fn terminal_phase_waits_for_claim_release() {
     let claims = json!([{"name": "gpu", "resourceClaimName": "gpu"}]);
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}], "resourceClaims": claims}));
     let terminal = Some(Terminal { phase: Phase::Succeeded, reason: None, message: None });
-    let mut world = PodState { terminal, ..world() };
-    world.containers.insert("c".into(), exited(0));
+    let mut pod_state = PodState { terminal, ..pod_state() };
+    pod_state.containers.insert("c".into(), exited(0));
     for (teardown, before, expected) in [
         (Step::InProgress { tries: 0 }, "Running", "Running"),
         (Step::Done, "Running", "Succeeded"),
         (Step::Idle, "Succeeded", "Succeeded"),
     ] {
-        world.teardown = teardown;
+        pod_state.teardown = teardown;
         let previous = PodStatus { phase: Some(before.to_owned()), ..PodStatus::default() };
-        let next = status(&pod, &world, &[], &previous, second(6));
-        assert_eq!(next.phase.as_deref(), Some(expected), "after {before}: {:?}", world.teardown);
+        let next = status(&pod, &pod_state, &[], &previous, second(6));
+        assert_eq!(next.phase.as_deref(), Some(expected), "after {before}: {:?}", pod_state.teardown);
     }
 }
 
 #[test]
 fn transitions_keep_their_times() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
-    let mut world = world();
-    let first = status(&pod, &world, &[], &PodStatus::default(), second(1));
-    world.containers.insert("c".into(), running());
-    let next = status(&pod, &world, &[], &first, second(2));
+    let mut pod_state = pod_state();
+    let first = status(&pod, &pod_state, &[], &PodStatus::default(), second(1));
+    pod_state.containers.insert("c".into(), running());
+    let next = status(&pod, &pod_state, &[], &first, second(2));
     let times = |status: &PodStatus| -> Vec<i64> {
         let second = |c: &PodCondition| c.last_transition_time.as_ref().map_or(0, |t| t.0.as_second() - 1_767_225_600);
         status.conditions.iter().flatten().map(second).collect()
@@ -293,13 +293,13 @@ fn transitions_keep_their_times() {
 fn termination_messages_share_twelve_kibibytes() {
     let names: Vec<String> = (0..7).map(|n| format!("c{n}")).collect();
     let pod = pod(json!({"containers": names.iter().map(|name| json!({"name": name})).collect::<Vec<_>>()}));
-    let (mut world, mut view) = (world(), exited(1));
+    let (mut pod_state, mut view) = (pod_state(), exited(1));
     if let ContainerNow::Exited(exit) = &mut view.now {
         exit.message = Some("é".repeat(2048));
         view.last = Some(exit.clone());
     }
-    world.containers.extend(names.into_iter().map(|name| (name, view.clone())));
-    let status = status_json(&pod, &world, 9);
+    pod_state.containers.extend(names.into_iter().map(|name| (name, view.clone())));
+    let status = status_json(&pod, &pod_state, 9);
     for state in ["state", "lastState"] {
         let message = status["containerStatuses"][6][state]["terminated"]["message"].as_str();
         assert_eq!(message.map(str::len), Some(1754), "{state}");

@@ -407,7 +407,7 @@ impl Fixture {
         prepare(&mut memory, &api);
         let (runtime, range) = (runtime(memory), watch::Sender::new(None));
         let context = context(&runtime, &api, &range, tmp.path());
-        let (wanted, receiver) = watch::channel(DesiredPod { pod: Arc::new(pod.clone()), is_gone: false });
+        let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::new(pod.clone()), is_gone: false });
         let signals = Arc::new(Signals::default());
         let origin = WorkerSeed { pod: Arc::new(pod.clone()), ran: None, found: Some(RuntimePod::default()) };
         let (mut changes, look) = (runtime.events(), Arc::clone(&signals));
@@ -418,7 +418,7 @@ impl Fixture {
             }
         });
         let task = tokio::spawn(run(Arc::clone(&context), origin, receiver, Arc::clone(&signals)));
-        Fixture { runtime, api, range, context, handle: Handle { wanted, signals }, task, pod, tmp }
+        Fixture { runtime, api, range, context, handle: Handle { desired, signals }, task, pod, tmp }
     }
 
     async fn status(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
@@ -444,7 +444,7 @@ impl Fixture {
         let now = k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(Timestamp::now());
         self.pod.metadata.deletion_timestamp = Some(now);
         self.pod.metadata.deletion_grace_period_seconds = Some(grace);
-        self.handle.wanted.send_replace(DesiredPod { pod: Arc::new(self.pod.clone()), is_gone: false });
+        self.handle.desired.send_replace(DesiredPod { pod: Arc::new(self.pod.clone()), is_gone: false });
     }
 
     async fn deleted(&self) {
@@ -483,7 +483,7 @@ async fn runs_and_deletes_pod() {
         (&last["phase"], &last["containerStatuses"][0]["state"]["terminated"]["exitCode"]),
         (&json!("Failed"), &json!(143))
     );
-    fixture.handle.wanted.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: true });
+    fixture.handle.desired.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: true });
     timeout(DEADLINE, &mut fixture.task).await.expect("an end").expect("no panic");
     assert!(!fixture.tmp.path().join("agent/pods/u").exists());
     assert!(fixture.runtime.memory.lock().expect("unpoisoned").sandboxes.is_empty());
@@ -544,7 +544,7 @@ async fn rewrites_overwritten_status() {
     fixture.pod.status = serde_json::from_value(status).expect("a status");
     let given_up = REVISION * (1 + before) + 1;
     fixture.pod.metadata.resource_version = Some(given_up.to_string());
-    fixture.handle.wanted.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: false });
+    fixture.handle.desired.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: false });
     fixture.ready().await;
     assert_eq!(writes(), before + 1, "one write per overwrite");
 }
@@ -555,7 +555,7 @@ async fn force_deletion_overrides_grace_period() {
     fixture.ready().await;
     fixture.delete(3600);
     fixture.runtime.wait_for("signal c 15", 1).await;
-    fixture.handle.wanted.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: true });
+    fixture.handle.desired.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: true });
     timeout(DEADLINE, &mut fixture.task).await.expect("an end").expect("no panic");
     assert_eq!(fixture.runtime.count("signal c 9"), 1, "what ignores SIGTERM is killed");
     assert!(!fixture.api.0.deleted.load(Ordering::Acquire), "there is nothing to delete");
