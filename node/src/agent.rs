@@ -101,7 +101,7 @@ impl Agent {
         if let Err(error) = node_id::record_address(&paths.identity(), SocketAddr::new(node_ip, config.port)) {
             tracing::warn!(error = with_causes(&error), "failed to record the agent's address for `minik8s check`");
         }
-        let member = JoinedNode::join(&config, &servers, (&config.node_name, node_ip), paths.identity()).await?;
+        let member = JoinedNode::join(&config, &servers, &config.node_name, node_ip, paths.identity()).await?;
         let identity = &member.renewal.identity;
         preflight::check_families(network::families(&identity.cluster)?).await?;
         let maker = node_id::IdInputs { ca: &identity.ca, node_name: &config.node_name, data_dir: &config.data_dir };
@@ -312,8 +312,8 @@ impl Components {
             closing: closing.subscribe(),
         };
         let (mut tasks, mut listeners) = (JoinSet::new(), JoinSet::new());
-        self.spawn_loops(&context, &served.pods, (up.ready.subscribe(), registration.clone()), &mut tasks);
-        listeners.spawn(supervise(&client, ("loop/ingress", ingress::WITHIN), Arc::new(ingress), ingress::run));
+        self.spawn_loops(&context, &served.pods, up.ready.subscribe(), registration.clone(), &mut tasks);
+        listeners.spawn(supervise(&client, "loop/ingress", ingress::WITHIN, Arc::new(ingress), ingress::run));
         tasks.spawn(recording.boxed());
         let certificate = self.member.renewal.server.subscribe();
         tasks.spawn(server::run(listener, self.member.servers.clone(), certificate, served).boxed());
@@ -321,7 +321,7 @@ impl Components {
         let (node_ip, servers) = (member.renewal.node_ip, member.servers.clone());
         let second = settings.cluster_cidr.families().nth(1);
         member.spawn_loops(client.cache(), &mut tasks);
-        tasks.spawn(network::bring_up(settings, Arc::clone(&claim), (client, context.events.clone()), up).boxed());
+        tasks.spawn(network::bring_up(settings, Arc::clone(&claim), client, context.events.clone(), up).boxed());
         Agent {
             runtime,
             network,
@@ -373,7 +373,8 @@ impl Components {
         &self,
         context: &Arc<Context>,
         pods: &Arc<Cache<Pod>>,
-        (network, registration): (watch::Receiver<NetworkState>, watch::Sender<RegistrationState>),
+        network: watch::Receiver<NetworkState>,
+        registration: watch::Sender<RegistrationState>,
         tasks: &mut JoinSet<()>,
     ) {
         let Context { client, paths, drivers, devices, .. } = &**context;
@@ -407,21 +408,23 @@ impl Components {
         let monitors =
             PodResourcesServer { kubelet: paths.kubelet(), pods: Arc::clone(pods), devices: Arc::clone(devices) };
         tasks.spawn(monitors.run().boxed());
-        tasks.spawn(supervise(client, ("loop/static-pods", static_pods::WATCHDOG_TIMEOUT), own, StaticPods::run));
-        tasks.spawn(supervise(client, ("loop/node-status", node_status::WATCHDOG_TIMEOUT), follow, node_status::run));
-        tasks.spawn(supervise(client, ("loop/plugins", watcher::WATCHDOG_TIMEOUT), Arc::new(plugins), Plugins::run));
-        tasks.spawn(supervise(client, ("loop/devices", devices::WATCHDOG_TIMEOUT), Arc::clone(devices), Devices::run));
+        tasks.spawn(supervise(client, "loop/static-pods", static_pods::WATCHDOG_TIMEOUT, own, StaticPods::run));
+        tasks.spawn(supervise(client, "loop/node-status", node_status::WATCHDOG_TIMEOUT, follow, node_status::run));
+        tasks.spawn(supervise(client, "loop/plugins", watcher::WATCHDOG_TIMEOUT, Arc::new(plugins), Plugins::run));
+        tasks.spawn(supervise(client, "loop/devices", devices::WATCHDOG_TIMEOUT, Arc::clone(devices), Devices::run));
         let lease = (client.clone(), name.clone(), nodes);
         tasks.spawn(supervise(
             client,
-            ("link/servers", lease::WATCHDOG_TIMEOUT),
+            "link/servers",
+            lease::WATCHDOG_TIMEOUT,
             lease,
             |(client, node, nodes), heartbeat| lease::run(client, node, nodes, heartbeat),
         ));
         let storage = (client.clone(), name.clone(), paths.clone());
         tasks.spawn(supervise(
             client,
-            ("loop/storage", local_provisioner::WATCHDOG_TIMEOUT),
+            "loop/storage",
+            local_provisioner::WATCHDOG_TIMEOUT,
             storage,
             |(client, node, paths), heartbeat| local_provisioner::run(client, node, paths, heartbeat),
         ));
@@ -434,21 +437,24 @@ impl Components {
         };
         tasks.spawn(supervise(
             client,
-            ("loop/volume-stats", stats::WATCHDOG_TIMEOUT),
+            "loop/volume-stats",
+            stats::WATCHDOG_TIMEOUT,
             Arc::new(measuring),
             VolumeStatsLoop::run,
         ));
         let images = (self.runtime.clone(), Arc::clone(pods));
         tasks.spawn(supervise(
             client,
-            ("loop/images", image_gc::WATCHDOG_TIMEOUT),
+            "loop/images",
+            image_gc::WATCHDOG_TIMEOUT,
             images,
             |(runtime, pods), heartbeat| image_gc::run(runtime, pods, heartbeat),
         ));
         let workers = (Arc::clone(context), Arc::clone(pods), node);
         tasks.spawn(supervise(
             client,
-            ("loop/pods", pod::manager::WATCHDOG_TIMEOUT),
+            "loop/pods",
+            pod::manager::WATCHDOG_TIMEOUT,
             workers,
             |(context, pods, node), heartbeat| Manager::new(context, pods, node).run(heartbeat),
         ));
@@ -458,7 +464,8 @@ impl Components {
 /// Runs a component under a watchdog, restarting it with the same state if it misses its heartbeat.
 pub fn supervise<S: Clone + Send + Sync + 'static, F: Future<Output = ()> + Send + 'static>(
     client: &Client,
-    (name, timeout): (&str, Duration),
+    name: &str,
+    timeout: Duration,
     state: S,
     run: fn(S, Arc<Heartbeat>) -> F,
 ) -> BoxFuture<'static, ()> {

@@ -83,7 +83,7 @@ impl Hollow {
         let lock = dir_lock::lock(&dir)?;
         let servers = bootstrap::servers(&config, &dir)?;
         let node_name = hollow::name(&agent, 0);
-        let member = JoinedNode::join(&config, &servers, (&node_name, UNROUTABLE_IP), dir).await?;
+        let member = JoinedNode::join(&config, &servers, &node_name, UNROUTABLE_IP, dir).await?;
         let client = member.renewal.client.clone();
 
         let mut facts = NodeFacts::gather(&node_name, UNROUTABLE_IP.into(), &labels, taints, config.data_dir);
@@ -100,7 +100,7 @@ impl Hollow {
             facts,
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(supervise(&client, ("loop/hollow", CONTROLLER_STALL_TIMEOUT), nodes, Nodes::run));
+        tasks.spawn(supervise(&client, "loop/hollow", CONTROLLER_STALL_TIMEOUT, nodes, Nodes::run));
         let own = ListParams::fields("metadata.namespace=default,metadata.name=kubernetes");
         member.spawn_loops(client.cache_where(own), &mut tasks);
         Ok(Hollow { _tasks: tasks, _lock: lock })
@@ -208,7 +208,7 @@ impl Nodes {
         if let Some(node) = cached.filter(|node| !is_ready(node)) {
             let before = node.status.clone().unwrap_or_default();
             let now = self.status(&self.facts_of(name), &before);
-            let revision = node_status::push(&self.client, name, (&now, &before)).await?;
+            let revision = node_status::push(&self.client, name, &now, &before).await?;
             // A stale cache would cause a duplicate write.
             let _ = timeout(CACHE_WAIT_TIMEOUT, self.nodes.wait_for(revision)).await;
             self.restore_pod_readiness(name).await?;

@@ -205,7 +205,8 @@ pub struct NetworkPublisher {
 pub async fn bring_up(
     settings: netdata::Config,
     claim: Arc<HeldClaim>,
-    (client, events): (Client, Events),
+    client: Client,
+    events: Events,
     up: NetworkPublisher,
 ) {
     let mut pause = BACKOFF_MIN;

@@ -160,7 +160,8 @@ async fn summary(State(kubelet): State<KubeletState>) -> Response {
     let (machine, used) = kubelet.used().await;
     json_response(&stats::summary(
         kubelet.tokens.node(),
-        (&machine, &used),
+        &machine,
+        &used,
         &mut lock(&kubelet.readings),
         Timestamp::now(),
     ))

@@ -18,7 +18,6 @@ const KILL_DEADLINE: Duration = Duration::from_secs(10);
 const KILL_PAUSE: Duration = Duration::from_millis(2);
 /// Processes stop within this, or are stuck in the kernel.
 const FREEZE_DEADLINE: Duration = Duration::from_secs(5);
-const FROZEN_V1: &str = "FROZEN";
 
 /// The resource usage of a cgroup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,6 +63,17 @@ impl Hierarchy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cgroups {
     hierarchies: Vec<Hierarchy>,
+}
+
+/// The freezer interface of one cgroup, which differs between v1 and v2.
+struct Freezer {
+    /// The file that takes `freeze` or `thaw`.
+    control: PathBuf,
+    freeze: &'static str,
+    thaw: &'static str,
+    /// The file that has the line `frozen` once all processes have stopped.
+    state: PathBuf,
+    frozen: &'static str,
 }
 
 impl Cgroups {
@@ -183,9 +193,9 @@ impl Cgroups {
     /// Freezes the cgroup and waits until it is frozen.
     pub fn freeze(&self, path: &str) -> io::Result<()> {
         let deadline = Instant::now() + FREEZE_DEADLINE;
-        let (switch, state, done) = self.freezer(path)?;
-        fs::write(&switch, if done == FROZEN_V1 { done } else { "1" })?;
-        while !fs::read_to_string(&state)?.lines().any(|line| line == done) {
+        let freezer = self.freezer(path)?;
+        fs::write(&freezer.control, freezer.freeze)?;
+        while !fs::read_to_string(&freezer.state)?.lines().any(|line| line == freezer.frozen) {
             if Instant::now() > deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
@@ -195,21 +205,21 @@ impl Cgroups {
     }
 
     pub fn thaw(&self, path: &str) {
-        let Ok((switch, _, done)) = self.freezer(path) else { return };
-        if let Err(error) = fs::write(&switch, if done == FROZEN_V1 { "THAWED" } else { "0" }) {
-            tracing::error!(path = %switch.display(), %error, "failed to thaw cgroup");
+        let Ok(freezer) = self.freezer(path) else { return };
+        if let Err(error) = fs::write(&freezer.control, freezer.thaw) {
+            tracing::error!(path = %freezer.control.display(), %error, "failed to thaw cgroup");
         }
     }
 
-    /// Returns the freezer's control file, its state file, and the line that means frozen.
-    fn freezer(&self, path: &str) -> io::Result<(PathBuf, PathBuf, &'static str)> {
+    fn freezer(&self, path: &str) -> io::Result<Freezer> {
         if let Some(dir) = self.v1().find(|h| h.has("freezer")).map(|h| h.dir(path)) {
             let state = dir.join("freezer.state");
-            return Ok((state.clone(), state, FROZEN_V1));
+            return Ok(Freezer { control: state.clone(), freeze: "FROZEN", thaw: "THAWED", state, frozen: "FROZEN" });
         }
         let dir = self.hierarchies.iter().find(|h| h.v2()).map(|h| h.dir(path)).filter(|dir| dir.exists());
         let dir = dir.ok_or_else(|| io::Error::other("no cgroup freezer is available"))?;
-        Ok((dir.join("cgroup.freeze"), dir.join("cgroup.events"), "frozen 1"))
+        let (control, state) = (dir.join("cgroup.freeze"), dir.join("cgroup.events"));
+        Ok(Freezer { control, freeze: "1", thaw: "0", state, frozen: "frozen 1" })
     }
 
     /// Processes of the group and all groups below it.

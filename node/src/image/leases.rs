@@ -79,7 +79,8 @@ impl ImageStore {
     /// Mounts an image volume and records its lease.
     pub(crate) fn mount_as_volume(
         &self,
-        (pod_uid, volume): (&str, &str),
+        pod_uid: &str,
+        volume: &str,
         by: String,
         image: &Image,
         at: &Path,

@@ -14,13 +14,15 @@ use super::ImageStore;
 /// Records which images came from which archive.
 const STATE_FILE: &str = "archives.json";
 
+/// Size and mtime (seconds, nanoseconds), to detect a replaced file. Only compared, and stored as a JSON array.
+type FileStamp = (u64, i64, i64);
+
 /// Imported archives by path.
 type Preloaded = BTreeMap<PathBuf, Archive>;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Archive {
-    /// Size and mtime (seconds, nanoseconds), to detect a replaced file.
-    mark: (u64, i64, i64),
+    mark: FileStamp,
     /// The ids of its images.
     images: BTreeSet<String>,
 }
@@ -79,7 +81,7 @@ impl ImageStore {
 }
 
 /// Lists a directory's files, skipping hidden ones, which may still be being copied.
-fn archives(dir: &Path) -> io::Result<BTreeMap<PathBuf, (u64, i64, i64)>> {
+fn archives(dir: &Path) -> io::Result<BTreeMap<PathBuf, FileStamp>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         entries => entries?,

@@ -114,18 +114,18 @@ impl Registries {
         if let Some(mirror) = self.mirrors.get(&image.registry).or_else(|| self.mirrors.get(WILDCARD)) {
             let repository = mirror.rewritten(&image.repository);
             for endpoint in &mirror.endpoint {
-                let Ok((plain_http, host, path)) = split_endpoint(endpoint) else { continue };
+                let Ok(MirrorUrl { plain_http, host, path }) = split_endpoint(endpoint) else { continue };
                 let repository = if path.is_empty() { repository.clone() } else { format!("{path}/{repository}") };
                 // `*` settings apply only to configured mirrors, not to arbitrary registries.
-                let mut endpoint = self.endpoint((host, plain_http), repository, &[&image.registry, WILDCARD]);
+                let mut endpoint = self.endpoint(host, plain_http, repository, &[&image.registry, WILDCARD]);
                 endpoint.auth = endpoint.auth.or_else(|| self.auth(WILDCARD));
                 out.push(endpoint);
             }
         }
-        let own = image.registry_host();
-        if !out.iter().any(|e| e.host == own && e.repository == image.repository) {
-            let place = (own.to_owned(), is_loopback(own));
-            let mut endpoint = self.endpoint(place, image.repository.clone(), &[&image.registry]);
+        let host = image.registry_host();
+        if !out.iter().any(|e| e.host == host && e.repository == image.repository) {
+            let mut endpoint =
+                self.endpoint(host.to_owned(), is_loopback(host), image.repository.clone(), &[&image.registry]);
             endpoint.auth = endpoint.auth.or_else(|| self.auth(&image.registry));
             out.push(endpoint);
         }
@@ -133,7 +133,7 @@ impl Registries {
     }
 
     /// Builds an endpoint with the TLS settings of its host, or else of the first of `others` that has any.
-    fn endpoint(&self, (host, plain_http): (String, bool), repository: String, others: &[&str]) -> Endpoint {
+    fn endpoint(&self, host: String, plain_http: bool, repository: String, others: &[&str]) -> Endpoint {
         let mut names = std::iter::once(host.as_str()).chain(others.iter().copied());
         let tls = names.find_map(|name| Some(self.configs.get(name)?.tls.clone())).unwrap_or_default();
         Endpoint { plain_http, repository, auth: self.auth(&host), tls, host }
@@ -184,9 +184,16 @@ fn is_loopback(host: &str) -> bool {
     name == "localhost" || name.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback())
 }
 
-/// `http://host:port/path` into (plain HTTP, host:port, path); a trailing `/v2` is what k3s users often write.
-fn split_endpoint(endpoint: &str) -> Result<(bool, String, String), &'static str> {
-    let (plain, rest) = match endpoint.split_once("://") {
+struct MirrorUrl {
+    plain_http: bool,
+    /// With the port, if any.
+    host: String,
+    path: String,
+}
+
+/// Parses `http://host:port/path`; a trailing `/v2` is what k3s users often write.
+fn split_endpoint(endpoint: &str) -> Result<MirrorUrl, &'static str> {
+    let (plain_http, rest) = match endpoint.split_once("://") {
         Some(("http", rest)) => (true, rest),
         Some(("https", rest)) => (false, rest),
         Some(_) => return Err("the scheme is neither http nor https"),
@@ -198,7 +205,7 @@ fn split_endpoint(endpoint: &str) -> Result<(bool, String, String), &'static str
     }
     let path = path.trim_matches('/');
     let path = path.strip_prefix("v2").filter(|p| p.is_empty() || p.starts_with('/')).unwrap_or(path);
-    Ok((plain, host.to_owned(), path.trim_matches('/').to_owned()))
+    Ok(MirrorUrl { plain_http, host: host.to_owned(), path: path.trim_matches('/').to_owned() })
 }
 
 #[cfg(test)]

@@ -65,27 +65,38 @@ pub fn remove_dangling(paths: &Paths) {
 pub fn extra_mounts(paths: &Paths, mounts: &[Mount]) -> Vec<Mount> {
     let kubelet = paths.kubelet();
     let mut out = Vec::new();
-    for (mount, known, container_path) in mount_targets(mounts) {
+    for MountTarget { parent, known, container_path } in mount_targets(mounts) {
         // Create the mount point. If the host directory is read-only, the pod gets only the mount it requested.
         if fs::create_dir_all(known).and_then(|()| kubelet.share(known)).is_ok() {
             out.push(Mount {
                 host_path: kubelet.resolve(known),
                 container_path,
                 access: Access::Read,
-                ..mount.clone()
+                ..parent.clone()
             });
         }
     }
     out
 }
 
-/// Returns each extra mount's parent mount, well-known path and container path.
-fn mount_targets(mounts: &[Mount]) -> Vec<(&Mount, &'static Path, PathBuf)> {
-    let around = mounts.iter().filter(|mount| mount.host_path == Path::new(ALL_LOGS));
-    let both = around.flat_map(|mount| [POD_LOGS, LOG_LINKS].map(|known| (mount, Path::new(known))));
-    let placed = both
-        .map(|(mount, known)| (mount, known, mount.container_path.join(known.strip_prefix(ALL_LOGS).unwrap_or(known))));
-    placed.filter(|(_, _, at)| !mounts.iter().any(|other| other.container_path == *at)).collect()
+/// Where an extra mount goes.
+struct MountTarget<'a> {
+    /// The container's mount of `/var/log`.
+    parent: &'a Mount,
+    /// The well-known host path, such as `/var/log/pods`.
+    known: &'static Path,
+    container_path: PathBuf,
+}
+
+fn mount_targets(mounts: &[Mount]) -> Vec<MountTarget<'_>> {
+    let parents = mounts.iter().filter(|mount| mount.host_path == Path::new(ALL_LOGS));
+    let targets = parents.flat_map(|parent| {
+        [POD_LOGS, LOG_LINKS].map(Path::new).map(|known| {
+            let container_path = parent.container_path.join(known.strip_prefix(ALL_LOGS).unwrap_or(known));
+            MountTarget { parent, known, container_path }
+        })
+    });
+    targets.filter(|target| !mounts.iter().any(|other| other.container_path == target.container_path)).collect()
 }
 
 #[cfg(test)]
@@ -139,7 +150,7 @@ mod tests {
         };
         let shown = |mounts: &[Mount]| -> Vec<String> {
             let found = mount_targets(mounts).into_iter();
-            found.map(|(_, known, at)| format!("{} at {}", known.display(), at.display())).collect()
+            found.map(|it| format!("{} at {}", it.known.display(), it.container_path.display())).collect()
         };
         let both = [mount("/var/log", "/host/log"), mount("/x", "/host/log/containers")];
         assert_eq!(shown(&both), ["/var/log/pods at /host/log/pods"]);

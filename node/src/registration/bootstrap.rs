@@ -223,7 +223,7 @@ pub async fn identity(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
         }));
     };
     let secret = secret(&join_params.dir)?;
-    let (identity, servers) = join(join_params, &token, (ours.as_ref(), &secret)).await?;
+    let (identity, servers) = join(join_params, &token, ours.as_ref(), &secret).await?;
     let identity = keep_cluster_settings(ours, identity);
     save(&join_params.dir, &identity)?;
     server_list::save(&join_params.dir, &servers)?;
@@ -308,11 +308,7 @@ fn join_request(node_name: &str, node_ip: IpAddr, secret: &str) -> Result<JoinRe
 }
 
 /// Requests a new certificate, authenticating with the current one.
-pub async fn renew(
-    client: &client::Client,
-    (node_name, node_ip): (&str, IpAddr),
-    dir: &Path,
-) -> Result<Identity, Error> {
+pub async fn renew(client: &client::Client, node_name: &str, node_ip: IpAddr, dir: &Path) -> Result<Identity, Error> {
     let JoinRequest { key, body } = join_request(node_name, node_ip, &secret(dir)?)?;
     let content = client::RequestContent::json(&body).map_err(Error::Client)?;
     let response = client.call(http::Method::POST, JOIN.to_owned(), Some(content)).await.map_err(Error::Renewal)?;
@@ -336,7 +332,8 @@ fn is_for_node(kept: &Identity, node: &str) -> bool {
 async fn join(
     join_params: &JoinParams<'_>,
     token: &Token,
-    (ours, secret): (Option<&Identity>, &str),
+    ours: Option<&Identity>,
+    secret: &str,
 ) -> Result<(Identity, Vec<String>), Error> {
     let JoinRequest { key, body } = join_request(join_params.node_name, join_params.node_ip, secret)?;
     let mut pause = BACKOFF_MIN;
@@ -344,7 +341,7 @@ async fn join(
     loop {
         let (mut errors, mut foreign) = (Vec::new(), 0);
         for server in join_params.servers {
-            match certificate(server.trim_end_matches('/'), token, (ours, &body)).await {
+            match certificate(server.trim_end_matches('/'), token, ours, &body).await {
                 Ok(response) => return Ok(split_response(response, &key)),
                 Err(JoinFailure::Fatal(error)) => return Err(error),
                 Err(JoinFailure::NameInUse(reason)) if ours.is_none() => return Err(Error::Refused(reason)),
@@ -374,13 +371,14 @@ async fn join(
 async fn certificate(
     server: &str,
     token: &Token,
-    (ours, request): (Option<&Identity>, &serde_json::Value),
+    ours: Option<&Identity>,
+    request: &serde_json::Value,
 ) -> Result<JoinResponse, JoinFailure> {
-    let mut response = post_with_token(server, token, (JOIN, request)).await;
+    let mut response = post_verified(None, server, token, JOIN, request).await;
     // A node that joined before machine secrets existed authenticates with its certificate. That is only a fallback,
     // since an expired one fails the handshake.
     if let (Err(JoinFailure::Fatal(_)), Some(ours)) = (&response, ours) {
-        match post_verified(Some(ours), server, token, (JOIN, request)).await {
+        match post_verified(Some(ours), server, token, JOIN, request).await {
             Err(JoinFailure::Retryable(_)) => {}
             better => response = better,
         }
@@ -397,7 +395,8 @@ pub async fn post_with_token(
     token: &Token,
     request: (&str, &serde_json::Value),
 ) -> Result<String, JoinFailure> {
-    post_verified(None, server, token, request).await
+    let (path, body) = request;
+    post_verified(None, server, token, path, body).await
 }
 
 /// Like [`post_with_token`], optionally with a client certificate.
@@ -405,7 +404,8 @@ async fn post_verified(
     client_identity: Option<&Identity>,
     server: &str,
     token: &Token,
-    (path, request): (&str, &serde_json::Value),
+    path: &str,
+    request: &serde_json::Value,
 ) -> Result<String, JoinFailure> {
     let later = |error: reqwest::Error| {
         JoinFailure::Retryable(format!("{server} ({}{})", default_port_hint(server), client::failover::reason(&error)))

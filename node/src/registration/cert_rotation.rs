@@ -65,7 +65,7 @@ impl Renewal {
     }
 
     async fn renew(&mut self) -> Result<(), Error> {
-        let response = bootstrap::renew(&self.client, (&self.node_name, self.node_ip), &self.dir).await?;
+        let response = bootstrap::renew(&self.client, &self.node_name, self.node_ip, &self.dir).await?;
         // Keep the CA that the token pinned, and the network settings that the node's pod CIDRs came from.
         let Identity { ca, cluster, .. } = self.identity.clone();
         let next = Identity { ca, cluster, ..response };

@@ -27,7 +27,8 @@ impl JoinedNode {
     pub async fn join(
         config: &Config,
         servers: &[String],
-        (node_name, node_ip): (&str, IpAddr),
+        node_name: &str,
+        node_ip: IpAddr,
         dir: PathBuf,
     ) -> Result<JoinedNode, Error> {
         let application = bootstrap::JoinParams {

@@ -435,7 +435,7 @@ pub async fn run(follow: StatusLoop, heartbeat: Arc<Heartbeat>) {
                     register(&client, &facts, &current).await?;
                     save_flags(&mut facts);
                 }
-                push(&client, &facts.name, (&current, &shown_status)).await
+                push(&client, &facts.name, &current, &shown_status).await
             };
             match work.await {
                 Ok(revision) => {
@@ -475,11 +475,7 @@ pub async fn run(follow: StatusLoop, heartbeat: Arc<Heartbeat>) {
 }
 
 /// Patches the status and returns the new revision.
-pub async fn push(
-    client: &Client,
-    name: &str,
-    (status, shown): (&NodeStatus, &NodeStatus),
-) -> Result<u64, client::Error> {
+pub async fn push(client: &Client, name: &str, status: &NodeStatus, shown: &NodeStatus) -> Result<u64, client::Error> {
     let patch = Patch::Strategic(serde_json::json!({"status": change(status, shown)}));
     let written = client.patch_status::<Node>("", name, &patch).await?;
     Ok(client::object::revision(&written))

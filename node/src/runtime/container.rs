@@ -112,7 +112,7 @@ impl Runtime {
         let (uid, volume, at) = (pod_uid.to_owned(), volume.to_owned(), at.to_owned());
         let work = move || {
             let mount = |layers: &[PathBuf]| rootfs::mount_files(layers, &at);
-            Ok(runtime.inner.images.mount_as_volume((&uid, &volume), by, &image, &at, mount)?)
+            Ok(runtime.inner.images.mount_as_volume(&uid, &volume, by, &image, &at, mount)?)
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::io("mount", "image")(io::Error::other(e)))?
     }

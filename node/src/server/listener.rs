@@ -90,7 +90,7 @@ pub async fn serve(
             newest.pop_front();
         }
         let acceptor = TlsAcceptor::from(Arc::clone(&config.borrow()));
-        connections.spawn(serve_connection(stream, acceptor, evicted, (slots.clone(), limits), router.clone()));
+        connections.spawn(serve_connection(stream, acceptor, evicted, slots.clone(), limits, router.clone()));
     }
 }
 
@@ -98,7 +98,8 @@ async fn serve_connection(
     stream: Box<dyn Io>,
     acceptor: TlsAcceptor,
     evicted: oneshot::Receiver<()>,
-    (slots, limits): (Arc<[Semaphore; 2]>, ConnectionLimits),
+    slots: Arc<[Semaphore; 2]>,
+    limits: ConnectionLimits,
     router: Router,
 ) {
     let handshake = tokio::select! {

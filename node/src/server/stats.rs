@@ -213,7 +213,7 @@ impl Readings {
 
 impl Reading {
     /// Returns the mean rate since this reading; `None` for a new or restarted container.
-    fn nanocores(&self, (uid, name): (&str, &str), cpu: Duration, now: Timestamp) -> Option<u64> {
+    fn nanocores(&self, uid: &str, name: &str, cpu: Duration, now: Timestamp) -> Option<u64> {
         let spent = cpu.checked_sub(*self.cpu.get(&(uid.to_owned(), name.to_owned()))?)?;
         let span = now.duration_since(self.at);
         span.is_positive().then(|| (spent.as_nanos() as f64 / span.as_secs_f64()) as u64)
@@ -221,17 +221,12 @@ impl Reading {
 }
 
 /// Renders the Summary API. Readings are taken only on request, so the first has no `usageNanoCores`.
-pub fn summary(
-    node: &str,
-    (machine, used): (&HostStats, &[PodStats]),
-    readings: &mut Readings,
-    at: Timestamp,
-) -> Value {
+pub fn summary(node: &str, machine: &HostStats, used: &[PodStats], readings: &mut Readings, at: Timestamp) -> Value {
     let (before, now) = (readings.add(at, machine, used), &*at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
-    let stats = |whose: (&str, &str), usage: &Usage| {
+    let stats = |uid: &str, container: &str, usage: &Usage| {
         let mut stats = json!({"cpu": {"time": now, "usageCoreNanoSeconds": usage.cpu.as_nanos() as u64},
             "memory": {"time": now, "workingSetBytes": usage.memory, "usageBytes": usage.charged, "rssBytes": usage.rss}});
-        if let Some(nanocores) = before.nanocores(whose, usage.cpu, at) {
+        if let Some(nanocores) = before.nanocores(uid, container, usage.cpu, at) {
             stats["cpu"]["usageNanoCores"] = nanocores.into();
         }
         stats
@@ -251,9 +246,9 @@ pub fn summary(
     };
     let pod = |used: &PodStats| {
         let (pod, uid) = (&*used.pod, object::uid(&*used.pod));
-        let mut all = stats((uid, ""), &used.sum());
+        let mut all = stats(uid, "", &used.sum());
         all["podRef"] = json!({"name": object::name(pod), "namespace": object::namespace(pod), "uid": uid});
-        let container = |(name, usage): &(String, Usage)| with(stats((uid, name), usage), "name", &**name);
+        let container = |(name, usage): &(String, Usage)| with(stats(uid, name, usage), "name", &**name);
         all["containers"] = used.containers.iter().map(container).collect();
         if let Some(usual) = used.interfaces.iter().find(|it| it.name == "eth0").or(used.interfaces.first()) {
             let each: Value = used.interfaces.iter().map(interface).collect();
@@ -264,7 +259,7 @@ pub fn summary(
         }
         all
     };
-    let mut of_node = with(stats(("", ""), &machine.usage), "nodeName", node);
+    let mut of_node = with(stats("", "", &machine.usage), "nodeName", node);
     of_node["memory"]["availableBytes"] = machine.memory.saturating_sub(machine.usage.memory).into();
     if let Some(disk) = &machine.disk {
         of_node["fs"] = file_system(disk);
@@ -321,7 +316,7 @@ mod tests {
     #[test]
     fn a_summary_adds_containers_up() {
         let (machine, used) = example();
-        let summary = summary("x", (&machine, &used), &mut Readings::default(), Timestamp::UNIX_EPOCH);
+        let summary = summary("x", &machine, &used, &mut Readings::default(), Timestamp::UNIX_EPOCH);
         let (node, pod) = (&summary["node"], &summary["pods"][0]);
         assert_eq!((&node["nodeName"], &node["memory"]["availableBytes"]), (&json!("x"), &json!(10)));
         assert_eq!(pod["cpu"], json!({"time": "1970-01-01T00:00:00Z", "usageCoreNanoSeconds": 3_000_000_000_u64}));
@@ -336,7 +331,7 @@ mod tests {
             [(0, 1, None), (2, 2, Some(500)), (10, 3, Some(200)), (16, 5, Some(250)), (20, 7, Some(400)), (21, 0, None)]
         {
             used[0].containers[0].1.cpu = Duration::from_secs(cpu);
-            let summary = summary("x", (&machine, &used), &mut readings, Timestamp::constant(at, 0));
+            let summary = summary("x", &machine, &used, &mut readings, Timestamp::constant(at, 0));
             let reported = summary["pods"][0]["containers"][0]["cpu"]["usageNanoCores"].as_u64();
             assert_eq!(reported, expected.map(|thousandths| thousandths * 1_000_000), "at {at} s");
         }

@@ -152,7 +152,7 @@ impl Container {
             self.use_terminal(master)?;
             built
         } else {
-            let builder = self.with_pipes(builder, (uid, gid)).map_err(|e| format!("make pipes: {e}"))?;
+            let builder = self.with_pipes(builder, uid, gid).map_err(|e| format!("make pipes: {e}"))?;
             builder.as_init(bundle).with_systemd(false).build().map_err(|e| describe(&e))?
         };
         Ok(built.pid().map(|p| Pid::from_raw(p.as_raw())))
@@ -173,15 +173,15 @@ impl Container {
         SpawnError::parse(&String::from_utf8_lossy(&buffer[..length]))
     }
 
-    fn with_pipes(&mut self, builder: ContainerBuilder, user: (u32, u32)) -> io::Result<ContainerBuilder> {
+    fn with_pipes(&mut self, builder: ContainerBuilder, uid: u32, gid: u32) -> io::Result<ContainerBuilder> {
         let (stdout, stdout_end) = pipe()?;
         let (stderr, stderr_end) = pipe()?;
-        exec::chown_pipe(&stdout_end, user.0, user.1)?;
-        exec::chown_pipe(&stderr_end, user.0, user.1)?;
+        exec::chown_pipe(&stdout_end, uid, gid)?;
+        exec::chown_pipe(&stderr_end, uid, gid)?;
         let mut builder = builder.with_stdout(stdout_end).with_stderr(stderr_end);
         if self.spec.stdin {
             let (stdin_end, stdin) = pipe()?;
-            exec::chown_pipe(&stdin_end, user.0, user.1)?;
+            exec::chown_pipe(&stdin_end, uid, gid)?;
             set_nonblocking(&stdin)?;
             self.input = Some(stdin);
             builder = builder.with_stdin(stdin_end);
