@@ -1,7 +1,7 @@
 //! The global allocator: jemalloc for servers and agents, the C library's for shims.
 //!
-//! With jemalloc, requests cost 10% less CPU and memory returns to the kernel after a peak. But it adds about 0.27 MB to
-//! an idle process, and a node runs one shim per pod.
+//! With jemalloc, requests cost 10% less CPU and memory returns to the kernel after a peak. But it adds about 0.27 MB
+//! to an idle process, and a node runs one shim per pod.
 //!
 //! Both kinds of process are the same binary. `main` cannot make the choice, because reading its arguments already
 //! allocates, so the first allocation reads them from `/proc/self/cmdline`.

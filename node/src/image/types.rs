@@ -94,8 +94,8 @@ pub enum ImageError {
         "image \"{0}\" is not on this node, or only for pods with other pull secrets, and its pull policy is Never"
     )]
     NeverPull(String),
-    /// An endpoint denied access, or reported the image as missing, as some do for private ones. Other credentials might
-    /// succeed.
+    /// An endpoint denied access, or reported the image as missing, as some do for private ones. Other credentials
+    /// might succeed.
     #[error("pull image \"{image}\": {message}")]
     Denied { image: String, message: String },
     /// No endpoint delivered a usable image, for reasons other than access.

@@ -287,7 +287,8 @@ fn differs(shown: &PodStatus, stored: &PodStatus, sent: &PodStatus) -> bool {
     let kinds = kinds.filter(|kind| *kind != PENDING).chain([RESIZING]);
     let mut conditions = kinds.map(|kind| (condition(shown, kind), condition(stored, kind)));
     if is_terminal(shown) && !is_terminal(stored) {
-        // A client has marked the pod as ended, and its controller is about to replace it: the phase alone is not undone.
+        // A client has marked the pod as ended, and its controller is about to replace it: the phase alone is not
+        // undone.
         return conditions.any(|(shown, stored)| shown.map(|it| &it.status) != stored.map(|it| &it.status));
     }
     fields(shown) != fields(stored) || conditions.any(|(shown, stored)| shown != stored)
