@@ -17,6 +17,7 @@ use crate::request::{info::RequestInfo, options::DryRun, user::Identity};
 
 pub mod config;
 pub mod dispatcher;
+mod lookup;
 mod mutating_policy;
 pub mod plugins;
 pub mod policy;

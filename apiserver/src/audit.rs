@@ -175,15 +175,17 @@ impl Audit {
         }
     }
 
-    /// Starts an audit record if the policy selects the request. Takes the authenticated and the impersonated user.
+    /// Starts an audit record if the policy selects the request. The two users differ if it impersonates.
     pub async fn begin(
         &self,
-        (head, id): (&Parts, &Id),
-        users: [&Identity; 2],
+        head: &Parts,
+        id: &Id,
+        user: &Identity,
+        effective_user: &Identity,
         attributes: &Attributes<'_>,
     ) -> Option<Record> {
-        let (backends, [own, other]) = (self.backends.as_ref()?, users);
-        let decision = self.policy.current().evaluate(own, attributes)?;
+        let backends = self.backends.as_ref()?;
+        let decision = self.policy.current().evaluate(user, attributes)?;
         let _ = NOTES.try_with(|notes| notes.replace(Some(Notes::default())));
         let address = head.extensions.get::<ClientAddress>().map_or(IpAddr::from([127, 0, 0, 1]), |it| it.0);
         let mut event = json!({
@@ -192,17 +194,17 @@ impl Audit {
             "level": decision.level,
             "auditID": id.get(),
             "requestURI": head.uri.path_and_query().map_or("/", |path| path.as_str()),
-            "user": own.info(),
+            "user": user.info(),
             "sourceIPs": [address],
             "userAgent": header_text(&head.headers, header::USER_AGENT),
             "requestReceivedTimestamp": time::rfc3339_micro(clock::micros()),
         });
         event["verb"] = attributes.verb().into();
-        if let Some(object) = attributes.object(["apiGroup", "apiVersion"]) {
+        if let Some(object) = attributes.object("apiGroup", "apiVersion") {
             event["objectRef"] = object.into();
         }
-        if own != other {
-            event["impersonatedUser"] = other.info();
+        if user != effective_user {
+            event["impersonatedUser"] = effective_user.info();
         }
         let is_secret = matches!(*attributes, Attributes::Resource { group, resource, .. } if SECRETS == (GroupResource { group, resource }));
         let record =

@@ -96,9 +96,9 @@ pub async fn authenticate_token(
     token: &str,
     audiences: &[&str],
 ) -> Result<Option<(Identity, Vec<String>)>, Status> {
-    if let Some(own) = Jwt::read(token).filter(|token| token.claims["iss"] == ISSUER) {
-        let keys = app.signing.ring_with_key(str_field(&own.header, "kid")).await?;
-        if let Some(account) = service_account(own, audiences, (&keys, &app.store), clock::seconds())? {
+    if let Some(jwt) = Jwt::read(token).filter(|token| token.claims["iss"] == ISSUER) {
+        let keys = app.signing.ring_with_key(str_field(&jwt.header, "kid")).await?;
+        if let Some(account) = service_account(jwt, audiences, &keys, &app.store, clock::seconds())? {
             return Ok(Some(account));
         }
     }
@@ -158,7 +158,8 @@ fn verify(token: Jwt<'_>, audiences: &[&str], keys: &Ring, now: i64) -> Option<C
 fn service_account(
     token: Jwt<'_>,
     audiences: &[&str],
-    (keys, store): (&Ring, &EncryptedStore),
+    keys: &Ring,
+    store: &EncryptedStore,
     now: i64,
 ) -> Result<Option<(Identity, Vec<String>)>, Status> {
     let Some(Claims { bound, jti, aud, .. }) = verify(token, audiences, keys, now) else { return Ok(None) };

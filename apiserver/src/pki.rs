@@ -48,8 +48,8 @@ use derived::{Derived, DerivedCa};
 /// The ALPN protocol of Raft connections, which routes them straight to the Raft thread.
 pub const RAFT_ALPN: &[u8] = b"minik8s-wire";
 
-/// The user name of servers towards kubelets and peers.
-pub const SERVER: &str = "minik8s-apiserver";
+/// The user in a server's client certificate, which it shows to kubelets and peers.
+pub const SERVER_CLIENT_USER: &str = "minik8s-apiserver";
 /// The common name of the serving certificate.
 const SERVING: &str = "kube-apiserver";
 
@@ -200,7 +200,7 @@ impl Pki {
 
         let server = leaf(&tls, "server", &ca, inputs.now, &Profile::server(inputs.sans.clone()))?;
         let admin = leaf(&tls, "admin", &ca, inputs.now, &Profile::client("minik8s-admin"))?;
-        let node_client = leaf(&tls, "apiserver-node-client", &ca, inputs.now, &Profile::client(SERVER))?;
+        let node_client = leaf(&tls, "apiserver-node-client", &ca, inputs.now, &Profile::client(SERVER_CLIENT_USER))?;
         // Only written for `etcdctl`.
         leaf(&tls, "etcd-client", &ca, inputs.now, &Profile::client("minik8s-etcd-client"))?;
         let service_accounts = Arc::new(token_key(&tls)?);

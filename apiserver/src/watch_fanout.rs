@@ -99,7 +99,7 @@ struct Member {
 
 impl Members {
     /// Sends the chunk for revisions `first..=last`, which follow those already delivered.
-    fn deliver(&mut self, (first, last): (Revision, Revision), chunk: &Bytes) {
+    fn deliver(&mut self, first: Revision, last: Revision, chunk: &Bytes) {
         debug_assert!(self.delivered < first && first <= last);
         if !chunk.is_empty() {
             for member in self.parked.values_mut().filter(|member| member.asleep.is_some() && member.after < last) {
@@ -182,7 +182,7 @@ impl Parked<'_> {
         while let Ok(batch) = self.watcher.next().await
             && let Some((last, chunk)) = self.coalesce(&batch, &mut encode)
         {
-            lock(&self.group.members).deliver((batch.revision, last), &chunk);
+            lock(&self.group.members).deliver(batch.revision, last, &chunk);
             coop::consume_budget().await;
         }
         let Members { parked, delivered } = &mut *lock(&self.group.members);

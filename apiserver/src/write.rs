@@ -7,16 +7,13 @@
 use std::{mem, time::Duration};
 
 use api::{
-    catalog::core,
     kind::{Context, Kind, SubresourceAction, UpdateScope},
     meta::{
         self,
         cause::Cause,
-        group_resource::{POD_CERTIFICATE_REQUESTS, PODS},
         status::{Reason, Status},
     },
     schema,
-    validation::field::str_field,
 };
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -27,8 +24,9 @@ use crate::{
     admission::{
         dispatcher,
         plugins::{
-            certificates, crd_terminating, default_class, event_rate_limit, field_authorization, limit_ranger,
-            namespace_lifecycle, node_restriction, pod_resize, pod_security, rbac_escalation, resource_quota,
+            self, certificates, crd_terminating, default_class, dra_admin_access, event_rate_limit,
+            field_authorization, limit_ranger, namespace_lifecycle, node_restriction, pod_resize, pod_security,
+            pod_topology_labels, pvc_resize, rbac_escalation, resource_quota, runtime_class,
         },
     },
     app::App,
@@ -74,11 +72,14 @@ const STAGES: &[Stage] = &[
     // Fields that admission adds to a new object have no manager.
     Stage { name: "managed fields", run: Run::Sync(field_manager::on_create) },
     Stage { name: "CRD terminating", run: Run::Sync(crd_terminating::run) },
-    Stage { name: "NamespaceLifecycle", run: Run::Sync(namespace_lifecycle::check_namespace) },
-    Stage { name: "mutating plugins", run: Run::Async(namespace_lifecycle::applies, namespace_lifecycle::run) },
-    Stage { name: "default class", run: Run::Sync(default_class::run) },
+    Stage { name: "NamespaceLifecycle", run: Run::Sync(namespace_lifecycle::run) },
+    Stage {
+        name: "ServiceAccount, Priority, RuntimeClass",
+        run: Run::Async(plugins::is_new_pod, plugins::admit_new_pod),
+    },
+    Stage { name: "DefaultStorageClass, DefaultIngressClass", run: Run::Sync(default_class::run) },
     Stage { name: "LimitRanger defaults", run: Run::Sync(limit_ranger::apply_defaults) },
-    Stage { name: "PodTopologyLabels", run: Run::Sync(namespace_lifecycle::add_topology_labels) },
+    Stage { name: "PodTopologyLabels", run: Run::Sync(pod_topology_labels::run) },
     Stage { name: "mutating admission", run: Run::Async(dispatcher::applies, dispatcher::mutate) },
     Stage { name: "prepare", run: Run::Sync(prepare_object) },
     Stage { name: "managed fields", run: Run::Sync(field_manager::on_update) },
@@ -89,8 +90,11 @@ const STAGES: &[Stage] = &[
     // Before validation, so that an allocation failure is the only error reported.
     Stage { name: "allocate", run: Run::Sync(allocations::run) },
     Stage { name: "validate", run: Run::Sync(validate) },
-    Stage { name: "default class check", run: Run::Sync(default_class::check) },
+    Stage { name: "NodeRestriction", run: Run::Sync(node_restriction::run) },
+    Stage { name: "RuntimeClass overhead", run: Run::Sync(runtime_class::check_overhead) },
+    Stage { name: "PersistentVolumeClaimResize", run: Run::Sync(pvc_resize::run) },
     Stage { name: "PodSecurity", run: Run::Sync(pod_security::run) },
+    Stage { name: "DRA admin access", run: Run::Sync(dra_admin_access::run) },
     Stage { name: "field authorization", run: Run::Async(field_authorization::applies, field_authorization::run) },
     Stage { name: "certificate admission", run: Run::Async(certificates::applies, certificates::run) },
     Stage { name: "RBAC escalation", run: Run::Async(rbac_escalation::applies, rbac_escalation::run) },
@@ -302,12 +306,9 @@ fn prepare_object(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
 /// Serde reads at most 127 levels, and lists and watch events add two.
 const MAX_DEPTH: usize = 120;
 
-/// Validates the object, applies NodeRestriction, and collects warnings.
-fn validate(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    // These subresources make changes that clients may not, and check them themselves.
-    let is_self_checked =
-        matches!(change.write.target.action(), Some(SubresourceAction::Bind | SubresourceAction::Finalize));
-    if is_self_checked || matches!(change.write.op, WriteOp::Delete(_)) {
+/// Validates the object and collects warnings.
+fn validate(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+    if !change.is_validated() {
         return Ok(());
     }
     let (kind, new, part) = (change.kind, &change.new, change.write.update_scope());
@@ -320,30 +321,6 @@ fn validate(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let causes = validation_errors(kind, new, old, part);
     if !causes.is_empty() {
         return Err(Status::invalid(kind, meta::name(new), causes));
-    }
-    if let Some(node) = change.write.identity.node() {
-        match old {
-            None if kind.is(POD_CERTIFICATE_REQUESTS) => {
-                let (spec, namespace) = (&new["spec"], meta::namespace(new));
-                let own = app.find(core("nodes"), "", node)?.unwrap_or_default();
-                let pod = app.find(core("pods"), namespace, str_field(spec, "podName"))?.unwrap_or_default();
-                let account = app.find(core("serviceaccounts"), namespace, str_field(spec, "serviceAccountName"))?;
-                node_restriction::check_pod_certificate_request(
-                    node,
-                    kind,
-                    new,
-                    [&own, &pod, &account.unwrap_or_default()],
-                )?;
-            }
-            None if kind.is(PODS) => node_restriction::check_mirror_pod(
-                node,
-                kind,
-                new,
-                &app.find(core("nodes"), "", node)?.unwrap_or_default(),
-            )?,
-            None => node_restriction::create(node, kind, new)?,
-            Some(old) => node_restriction::update(node, kind, old, new)?,
-        }
     }
     if part == UpdateScope::Main {
         change.warnings.extend(kind.warnings(new, old));
@@ -373,6 +350,7 @@ fn validation_errors(kind: &Kind, new: &Value, old: Option<&Value>, part: Update
 
 #[cfg(test)]
 mod tests {
+    use api::catalog::core;
     use serde_json::json;
 
     use super::*;

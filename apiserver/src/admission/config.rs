@@ -55,7 +55,7 @@ impl ConfigFile for Plugins {
     fn read_in(text: &str, dir: &Path) -> Result<Self, String> {
         let document = reloadable_file::document(text)?;
         let config: AdmissionConfiguration =
-            reloadable_file::parse_node(&document, (reloadable_file::GROUP, &["v1"], "AdmissionConfiguration"))?;
+            reloadable_file::parse_node(&document, reloadable_file::GROUP, &["v1"], "AdmissionConfiguration")?;
         let entries = document.get("plugins").and_then(Node::as_list).unwrap_or_default();
         let (mut all, mut named) = (Plugins::default(), Vec::new());
         for (nth, (plugin, entry)) in config.plugins.into_iter().zip(entries).enumerate() {
@@ -96,14 +96,15 @@ impl Plugins {
         match (plugin, configuration) {
             (EVENTS, None) => return Err("either configuration or path is required".to_owned()),
             (EVENTS, Some(configuration)) => {
-                let what = ("eventratelimit.admission.k8s.io", &["v1alpha1"][..], "Configuration");
-                self.events = Limits::new(reloadable_file::parse_node(configuration, what)?)?;
+                let group = "eventratelimit.admission.k8s.io";
+                self.events =
+                    Limits::new(reloadable_file::parse_node(configuration, group, &["v1alpha1"], "Configuration")?)?;
             }
             (_, None) => {}
             (_, Some(configuration)) => {
-                let versions = &["v1", "v1beta1", "v1alpha1"][..];
-                let what = ("pod-security.admission.config.k8s.io", versions, "PodSecurityConfiguration");
-                self.pods = PodSecuritySettings::new(reloadable_file::parse_node(configuration, what)?)?;
+                let (group, versions) = ("pod-security.admission.config.k8s.io", &["v1", "v1beta1", "v1alpha1"]);
+                let parsed = reloadable_file::parse_node(configuration, group, versions, "PodSecurityConfiguration")?;
+                self.pods = PodSecuritySettings::new(parsed)?;
             }
         }
         Ok(())

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use crate::{
     admission::{
         AdmissionRequest, Phase,
-        plugins::{limit_ranger, namespace_lifecycle},
+        plugins::{self, limit_ranger},
         policy::{BoundPolicy, Finding, PolicyDenial},
         webhook::{AdmissionWebhook, WebhookVerdict},
     },
@@ -44,10 +44,10 @@ mod policies;
 pub fn applies(change: &Change<'_>) -> bool {
     !change.write.skips_admission
         && !matches!(change.write.target.action(), Some(SubresourceAction::Evict))
-        && request(change.write, false, ("", &Value::Null)).is_interceptable()
+        && request(change.write, false, "", &Value::Null).is_interceptable()
 }
 
-fn request<'a>(write: &'a Write, is_new: bool, (name, options): (&'a str, &'a Value)) -> AdmissionRequest<'a> {
+fn request<'a>(write: &'a Write, is_new: bool, name: &'a str, options: &'a Value) -> AdmissionRequest<'a> {
     let operation = match (&write.op, write.target.action()) {
         (WriteOp::Delete(_), _) => "DELETE",
         (_, Some(SubresourceAction::Bind)) => "CREATE",
@@ -91,31 +91,32 @@ impl AdmissionObjects {
     /// For a subresource, mutating admission sees the request body and validating admission the view of the merged
     /// object.
     fn new(app: &App, phase: Phase, change: &Change<'_>) -> Result<AdmissionObjects, Status> {
-        let (target, does) = (&change.write.target, change.write.target.action());
-        let own = |object: &Value| {
+        let (target, action) = (&change.write.target, change.write.target.action());
+        let in_request_version = |object: &Value| {
             let mut object = object.clone();
             target.kind.from_stored(&mut object);
             object
         };
         let mut object = match change.write.op {
             WriteOp::Delete(_) => Value::Null,
-            _ if subresource::has_object_body(does) => own(&change.new),
+            _ if subresource::has_object_body(action) => in_request_version(&change.new),
             _ if phase == Phase::Mutating => change.new.clone(),
-            _ if matches!(does, Some(SubresourceAction::Bind)) => binding(&change.new),
-            _ => subresource::view(&target.kind, does, &change.new),
+            _ if matches!(action, Some(SubresourceAction::Bind)) => binding(&change.new),
+            _ => subresource::view(&target.kind, action, &change.new),
         };
         if object.is_object() && target.kind.namespaced() && meta::namespace(&object).is_empty() {
             meta::set_namespace(&mut object, &target.namespace);
         }
         // Webhook patches assume the empty `status` that kube-apiserver always serializes.
         let status = target.kind.schema.field("status").filter(|field| field.presence != Presence::Optional);
-        if let Some(status) = status.and_then(|field| field.ty.message()).filter(|_| subresource::has_object_body(does))
+        if let Some(status) =
+            status.and_then(|field| field.ty.message()).filter(|_| subresource::has_object_body(action))
             && let Some(fields) = object.as_object_mut()
         {
             fields.entry("status").or_insert_with(|| schema::blank(status));
         }
-        let is_create = change.old.is_null() || matches!(does, Some(SubresourceAction::Bind));
-        let old = if is_create { Value::Null } else { subresource::view(&target.kind, does, &change.old) };
+        let is_create = change.old.is_null() || matches!(action, Some(SubresourceAction::Bind));
+        let old = if is_create { Value::Null } else { subresource::view(&target.kind, action, &change.old) };
         let namespace = match target.kind.group_resource() {
             NAMESPACES => Some(if object.is_null() { old.clone() } else { object.clone() }),
             _ => namespace(app, target)?,
@@ -125,13 +126,13 @@ impl AdmissionObjects {
 
     /// Converts both objects to another version.
     async fn as_kind(&self, app: &App, request: &AdmissionRequest<'_>, kind: &Arc<Kind>) -> Result<[Value; 2], Status> {
-        let own = &request.target.kind;
-        if Arc::ptr_eq(own, kind) || !subresource::has_object_body(request.target.action()) {
+        let requested = &request.target.kind;
+        if Arc::ptr_eq(requested, kind) || !subresource::has_object_body(request.target.action()) {
             return Ok([self.object.clone(), self.old.clone()]);
         }
         let mut both = [Value::Null, Value::Null];
         for (out, object) in both.iter_mut().zip([&self.object, &self.old]).filter(|(_, object)| object.is_object()) {
-            *out = convert(app, own, kind, object.clone()).await?;
+            *out = convert(app, requested, kind, object.clone()).await?;
         }
         Ok(both)
     }
@@ -161,17 +162,17 @@ impl AdmissionObjects {
     }
 
     /// Converts a mutated object back to the request's version.
-    async fn own_kind(
+    async fn in_request_kind(
         &self,
         app: &App,
         request: &AdmissionRequest<'_>,
         kind: &Kind,
         object: Value,
     ) -> Result<Value, Status> {
-        let own = &request.target.kind;
-        let is_other = (&own.group, &own.version) != (&kind.group, &kind.version)
+        let requested = &request.target.kind;
+        let is_other = (&requested.group, &requested.version) != (&kind.group, &kind.version)
             && subresource::has_object_body(request.target.action());
-        if is_other { convert(app, kind, own, object).await } else { Ok(object) }
+        if is_other { convert(app, kind, requested, object).await } else { Ok(object) }
     }
 }
 
@@ -211,14 +212,14 @@ enum Mutator {
 impl Mutator {
     fn reinvokes(&self) -> bool {
         match self {
-            Mutator::Policy(held) => held.reinvokes(),
+            Mutator::Policy(policy) => policy.reinvokes(),
             Mutator::Hook(hook, _) => hook.reinvokes,
         }
     }
 
     fn name(&self) -> String {
         match self {
-            Mutator::Policy(held) => held.display_name(),
+            Mutator::Policy(policy) => policy.display_name(),
             Mutator::Hook(hook, _) => format!("admission webhook {:?}", hook.name),
         }
     }
@@ -226,8 +227,7 @@ impl Mutator {
 
 /// Finds matching webhooks and policies. Most writes match none, so the request options are built later.
 async fn find_matches(app: &App, phase: Phase, change: &Change<'_>) -> Result<Matched, Status> {
-    let about = (name_of(change), &Value::Null);
-    Matched::of(app, phase, &request(change.write, change.is_new(), about)).await
+    Matched::of(app, phase, &request(change.write, change.is_new(), name_of(change), &Value::Null)).await
 }
 
 /// Runs mutating admission.
@@ -241,8 +241,8 @@ pub fn mutate<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Res
 async fn run_mutating(app: &App, change: &mut Change<'_>, matched: Matched) -> Result<(), Status> {
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
-    let request = request(change.write, change.is_new(), (&name, &options));
-    if namespace_lifecycle::applies(change) {
+    let request = request(change.write, change.is_new(), &name, &options);
+    if plugins::is_new_pod(change) {
         pod::admit(&mut change.new);
     }
     let mut objects = AdmissionObjects::new(app, matched.phase, change)?;
@@ -258,8 +258,8 @@ async fn run_mutating(app: &App, change: &mut Change<'_>, matched: Matched) -> R
     change.write.target.kind.to_stored(&mut change.new);
     change.kind.default(&mut change.new);
     // Injected containers need the same defaults as the others.
-    if namespace_lifecycle::applies(change) {
-        namespace_lifecycle::run(app, change).await?;
+    if plugins::is_new_pod(change) {
+        plugins::admit_new_pod(app, change).await?;
     }
     limit_ranger::apply_defaults(app, change)
 }
@@ -275,7 +275,7 @@ pub fn validate<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, R
 async fn run_validating(app: &App, change: &mut Change<'_>, matched: Matched) -> Result<(), Status> {
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
-    let request = request(change.write, change.is_new(), (&name, &options));
+    let request = request(change.write, change.is_new(), &name, &options);
     let objects = AdmissionObjects::new(app, matched.phase, change)?;
     change.warnings.extend(matched.run_validators(app, &request, &objects).await?);
     Ok(())
@@ -286,7 +286,8 @@ pub async fn connect(
     app: &App,
     user: &Identity,
     target: &RequestInfo,
-    (query, path): (&Query, &str),
+    query: &Query,
+    path: &str,
 ) -> Result<(), Status> {
     let (name, options) = (&target.name, Value::Null);
     let request = AdmissionRequest { operation: "CONNECT", target, name, user, dry_run: DryRun::No, options: &options };
@@ -340,8 +341,9 @@ async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut V
     if first.is_empty() && last.is_empty() {
         return Ok(Vec::new());
     }
-    let own = (&*target.kind.group, &*target.kind.version, &*target.kind.kind);
-    let (group, version, kind) = target.subresource_spec.as_ref().map_or(own, |face| face.body_gvk(&target.kind));
+    let requested = (&*target.kind.group, &*target.kind.version, &*target.kind.kind);
+    let (group, version, kind) =
+        target.subresource_spec.as_ref().map_or(requested, |subresource| subresource.body_gvk(&target.kind));
     body["kind"] = kind.into();
     body["apiVersion"] = api_version(group, version).into();
     let mut objects = AdmissionObjects { object: body.take(), old: Value::Null, namespace: namespace(app, target)? };
@@ -387,26 +389,26 @@ impl Matched {
         // The mutation count at each mutator's last invocation.
         let (mut changes, mut known) = (0, vec![0; mutators.len()]);
         for is_again in [false, true] {
-            for (index, (asked, known)) in mutators.iter().zip(&mut known).enumerate() {
-                if is_again && (!asked.reinvokes() || *known == changes) {
+            for (index, (mutator, known)) in mutators.iter().zip(&mut known).enumerate() {
+                if is_again && (!mutator.reinvokes() || *known == changes) {
                     continue;
                 }
-                let (patched, warnings) = match asked {
-                    Mutator::Policy(held) => match policies::mutate(app, held, request, objects).await? {
+                let (patched, warnings) = match mutator {
+                    Mutator::Policy(policy) => match policies::mutate(app, policy, request, objects).await? {
                         Ok(patched) => (patched, Vec::new()),
                         Err(PolicyDenial { reason, message }) => {
                             return Err(denied(&request.target.kind, request.name, reason, message));
                         }
                     },
-                    Mutator::Hook(hook, kind) => invoke_webhook(app, phase, (hook, kind), request, objects).await?,
+                    Mutator::Hook(hook, kind) => invoke_webhook(app, phase, hook, kind, request, objects).await?,
                 };
                 all.extend(warnings);
                 if let Some(mut patched) = patched.filter(|patched| *patched != objects.object) {
                     let checked = objects.check(request, &mut patched);
                     checked.map_err(|detail| {
-                        Status::internal(format!("{} made an invalid mutation: {detail}", asked.name()))
+                        Status::internal(format!("{} made an invalid mutation: {detail}", mutator.name()))
                     })?;
-                    if let Mutator::Hook(hook, _) = asked {
+                    if let Mutator::Hook(hook, _) = mutator {
                         let key =
                             || format!("mutation.webhook.admission.k8s.io/round_{}_index_{index}", u8::from(is_again));
                         audit::annotate(|| Some((key(), json!({"webhook": hook.name, "mutated": true}).to_string())));
@@ -429,8 +431,8 @@ impl Matched {
     ) -> Result<Vec<String>, Status> {
         let (mut all, mut failures, mut denial) = (Vec::new(), Vec::new(), None);
         // Evaluate every policy even after a denial, for the audit annotations.
-        for held in &self.policies {
-            for finding in policies::findings(app, held, request, objects).await? {
+        for policy in &self.policies {
+            for finding in policies::findings(app, policy, request, objects).await? {
                 match finding {
                     Finding::Denial(fault) => denial = denial.or(Some(fault)),
                     Finding::Warning(warning) => all.push(warning),
@@ -446,9 +448,8 @@ impl Matched {
         if let Some(PolicyDenial { reason, message }) = denial {
             return Err(denied(&request.target.kind, request.name, reason, message));
         }
-        let asked =
-            self.hooks.iter().map(|(hook, kind)| invoke_webhook(app, self.phase, (hook, kind), request, objects));
-        for (_, warnings) in try_join_all(asked).await? {
+        let calls = self.hooks.iter().map(|(hook, kind)| invoke_webhook(app, self.phase, hook, kind, request, objects));
+        for (_, warnings) in try_join_all(calls).await? {
             all.extend(warnings);
         }
         Ok(all)
@@ -471,7 +472,8 @@ fn denied(kind: &Kind, name: &str, reason: Reason, message: String) -> Status {
 async fn invoke_webhook(
     app: &App,
     phase: Phase,
-    (hook, kind): (&AdmissionWebhook, &Arc<Kind>),
+    hook: &AdmissionWebhook,
+    kind: &Arc<Kind>,
     request: &AdmissionRequest<'_>,
     objects: &AdmissionObjects,
 ) -> Result<(Option<Value>, Vec<String>), Status> {
@@ -498,7 +500,7 @@ async fn invoke_webhook(
         hook.check_dry_run()?;
     }
     (review_request["object"], review_request["oldObject"]) = (object.clone(), old);
-    let outcome = call(app, (phase, hook), request, (review_request, &uid)).await;
+    let outcome = call(app, phase, hook, request, review_request, &uid).await;
     let (patch, warnings) = match outcome {
         Ok(WebhookVerdict::Allowed(Some(patch), warnings)) => (patch, warnings),
         Ok(WebhookVerdict::Allowed(None, warnings)) => return Ok((None, warnings)),
@@ -515,15 +517,17 @@ async fn invoke_webhook(
     let patched = patched.map_err(|error| {
         Status::internal(format!("failed to apply the patch from webhook {:?}: {error}", hook.name))
     })?;
-    Ok((Some(objects.own_kind(app, request, kind, patched).await?), warnings))
+    Ok((Some(objects.in_request_kind(app, request, kind, patched).await?), warnings))
 }
 
 /// Sends an AdmissionReview and records metrics and audit annotations.
 async fn call(
     app: &App,
-    (phase, hook): (Phase, &AdmissionWebhook),
+    phase: Phase,
+    hook: &AdmissionWebhook,
     request: &AdmissionRequest<'_>,
-    (review_request, uid): (Value, &str),
+    review_request: Value,
+    uid: &str,
 ) -> Result<WebhookVerdict, String> {
     let started = clock::instant();
     let response = webhook::call(app, &hook.client, &hook.review(review_request), hook.timeout).await;

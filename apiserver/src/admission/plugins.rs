@@ -1,8 +1,14 @@
 //! The built-in admission plugins, named as in kube-apiserver.
 
+use api::meta::{self, group_resource::PODS, status::Status};
+use futures_util::future::BoxFuture;
+
+use crate::{app::App, registry::change::Change};
+
 pub mod certificates;
 pub mod crd_terminating;
 pub mod default_class;
+pub mod dra_admin_access;
 pub mod event_rate_limit;
 pub mod field_authorization;
 pub mod limit_ranger;
@@ -10,6 +16,30 @@ pub mod namespace_lifecycle;
 pub mod node_restriction;
 pub mod pod_resize;
 pub mod pod_security;
+pub mod pod_topology_labels;
+mod priority;
+pub mod pvc_resize;
 pub mod rbac_escalation;
 pub mod resource_quota;
-pub mod service_account;
+pub mod runtime_class;
+mod service_account;
+
+pub fn is_new_pod(change: &Change<'_>) -> bool {
+    change.is_new() && change.kind.is(PODS)
+}
+
+/// Runs the plugins that resolve a new pod's references. They share one stage, because they run again together after a
+/// webhook or policy has changed the pod.
+pub fn admit_new_pod<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+    Box::pin(async move {
+        service_account::admit(app, change).await?;
+        priority::admit(app, change).await?;
+        runtime_class::admit(app, change).await
+    })
+}
+
+/// Builds the denial of a pod that may have only a `generateName` so far.
+fn reject_pod(change: &Change<'_>, message: &str) -> Status {
+    let name = Some(meta::name(&change.new)).filter(|name| !name.is_empty());
+    Status::forbidden(change.kind, name.unwrap_or(meta::generate_name_base(&change.new)), message)
+}

@@ -77,7 +77,7 @@ impl ConfigFile for Policy {
     const FLAG: &'static str = "audit-policy-file";
 
     fn read(text: &str) -> Result<Self, String> {
-        let policy: Policy = reloadable_file::parse(text, ("audit.k8s.io", &["v1"], "Policy"))?;
+        let policy: Policy = reloadable_file::parse(text, "audit.k8s.io", &["v1"], "Policy")?;
         for (nth, rule) in policy.rules.iter().enumerate() {
             let is_about_objects = !rule.resources.is_empty() || !rule.namespaces.is_empty();
             if is_about_objects && !rule.urls.is_empty() {

@@ -90,7 +90,9 @@ impl ConfigFile for Issuers {
     fn read(text: &str) -> Result<Self, String> {
         let config: AuthenticationConfiguration = reloadable_file::parse(
             text,
-            (reloadable_file::GROUP, reloadable_file::VERSIONS, "AuthenticationConfiguration"),
+            reloadable_file::GROUP,
+            reloadable_file::VERSIONS,
+            "AuthenticationConfiguration",
         )?;
         if config.anonymous.as_ref().is_some_and(|it| !it.enabled && !it.conditions.is_empty()) {
             return Err("anonymous.conditions: requires anonymous.enabled to be true".to_owned());

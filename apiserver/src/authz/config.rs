@@ -112,7 +112,9 @@ impl ConfigFile for Authorizers {
     fn read(text: &str) -> Result<Self, String> {
         let config: AuthorizationConfiguration = reloadable_file::parse(
             text,
-            (reloadable_file::GROUP, reloadable_file::VERSIONS, "AuthorizationConfiguration"),
+            reloadable_file::GROUP,
+            reloadable_file::VERSIONS,
+            "AuthorizationConfiguration",
         )?;
         let read = |(nth, config): (usize, &AuthorizerConfig)| {
             let invalid = |reason: String| format!("authorizers[{nth}].{reason}");
@@ -259,7 +261,7 @@ fn spec(identity: &Identity, access: &Attributes<'_>) -> Value {
     spec.as_object_mut().map(|spec| spec.remove("username"));
     match *access {
         Attributes::Resource { verb, .. } => {
-            let mut attributes = access.object(["group", "version"]).unwrap_or_default();
+            let mut attributes = access.object("group", "version").unwrap_or_default();
             attributes.insert("verb".to_owned(), verb.into());
             spec["resourceAttributes"] = attributes.into();
         }

@@ -18,9 +18,7 @@ const EXTRA: &str = "impersonate-extra-";
 /// Authorizes the `Impersonate-*` headers and returns the effective user.
 pub async fn impersonate(app: &App, identity: Arc<Identity>, headers: &HeaderMap) -> Result<Arc<Identity>, Status> {
     let Some(target) = parse_headers(headers)? else { return Ok(identity) };
-    for (group, resource, subresource, namespace, name) in required_permissions(&target) {
-        let attributes =
-            Attributes::Resource { verb: "impersonate", group, version: "", resource, subresource, namespace, name };
+    for attributes in required_permissions(&target) {
         if !is_allowed(app, &identity, &attributes).await? {
             return Err(forbidden(&identity, &attributes, ""));
         }
@@ -62,19 +60,29 @@ fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     }
 }
 
-/// Lists what must be authorized for `impersonate`: group, resource, subresource, namespace, name.
-fn required_permissions(target: &Identity) -> Vec<(&str, &str, &str, &str, &str)> {
+/// Lists what the caller must be authorized for to impersonate `target`.
+fn required_permissions(target: &Identity) -> Vec<Attributes<'_>> {
     let user = match account(&target.user) {
-        Some((namespace, name)) => ("", "serviceaccounts", "", namespace, name),
-        None => ("", "users", "", "", target.user.as_str()),
+        Some((namespace, name)) => permission("", "serviceaccounts", "", namespace, name),
+        None => permission("", "users", "", "", &target.user),
     };
-    let groups = target.groups.iter().map(|group| ("", "groups", "", "", group.as_str()));
-    let uid = Some(target.uid.as_str()).filter(|uid| !uid.is_empty());
-    let uid = uid.map(|uid| (AUTHENTICATION, "uids", "", "", uid));
-    let extra = target.extra.iter().flat_map(|(key, values)| {
-        values.iter().map(|value| (AUTHENTICATION, "userextras", key.as_str(), "", value.as_str()))
-    });
+    let groups = target.groups.iter().map(|group| permission("", "groups", "", "", group));
+    let uid = (!target.uid.is_empty()).then(|| permission(AUTHENTICATION, "uids", "", "", &target.uid));
+    let extra = target
+        .extra
+        .iter()
+        .flat_map(|(key, values)| values.iter().map(|value| permission(AUTHENTICATION, "userextras", key, "", value)));
     [user].into_iter().chain(groups).chain(uid).chain(extra).collect()
+}
+
+fn permission<'a>(
+    group: &'a str,
+    resource: &'a str,
+    subresource: &'a str,
+    namespace: &'a str,
+    name: &'a str,
+) -> Attributes<'a> {
+    Attributes::Resource { verb: "impersonate", group, version: "", resource, subresource, namespace, name }
 }
 
 /// Adds the groups that such a user always has.
@@ -108,17 +116,17 @@ mod tests {
         headers.insert("impersonate-uid", "7".parse().unwrap());
         headers.insert("impersonate-extra-acme.com%2fproject", "x".parse().unwrap());
         let target = parse_headers(&headers).unwrap().unwrap();
-        let wanted = [
-            ("", "users", "", "", "eve"),
-            ("", "groups", "", "", "g"),
-            (AUTHENTICATION, "uids", "", "", "7"),
-            (AUTHENTICATION, "userextras", "acme.com/project", "", "x"),
+        let expected = [
+            permission("", "users", "", "", "eve"),
+            permission("", "groups", "", "", "g"),
+            permission(AUTHENTICATION, "uids", "", "", "7"),
+            permission(AUTHENTICATION, "userextras", "acme.com/project", "", "x"),
         ];
-        assert_eq!(required_permissions(&target), wanted);
+        assert_eq!(required_permissions(&target), expected);
         assert_eq!(with_implicit_groups(target).groups, ["g", AUTHENTICATED]);
         assert_eq!(account("system:serviceaccount:A_:b"), None);
         let robot = Identity { user: "system:serviceaccount:n:a".into(), ..Identity::default() };
-        assert_eq!(required_permissions(&robot), [("", "serviceaccounts", "", "n", "a")]);
+        assert_eq!(required_permissions(&robot), [permission("", "serviceaccounts", "", "n", "a")]);
         assert_eq!(with_implicit_groups(robot).groups, [SERVICE_ACCOUNTS, "system:serviceaccounts:n", AUTHENTICATED]);
     }
 }

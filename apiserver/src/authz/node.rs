@@ -1,7 +1,10 @@
 //! The Node authorizer, and the fixed rules for built-in routes. Pure.
 //!
-//! Nodes get the kubelet's permissions, plus what the service proxy, DNS and the pod network need. The caller resolves
-//! conditional verdicts. NodeRestriction admission limits what a write may change.
+//! Nodes get the kubelet's permissions, plus what the service proxy, DNS and the pod network need. [`relations`]
+//! resolves conditional verdicts. NodeRestriction admission limits what a write may change.
+
+mod ingress;
+pub mod relations;
 
 use std::borrow::Cow;
 
@@ -17,7 +20,7 @@ use api::{
 
 use crate::{
     authz::{node_graph::ReferenceKind, rbac::Attributes},
-    pki::SERVER,
+    pki::SERVER_CLIENT_USER,
     request::{
         info::{RequestInfo, Route, Verb},
         query::Query,
@@ -78,7 +81,7 @@ pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
     match route {
         // Only servers may speak Raft; even an administrator could corrupt it.
-        Route::Raft | Route::RaftSnapshot if identity.user == SERVER && identity.in_group(MASTERS) => {
+        Route::Raft | Route::RaftSnapshot if identity.user == SERVER_CLIENT_USER && identity.in_group(MASTERS) => {
             return Verdict::Allow;
         }
         Route::Raft | Route::RaftSnapshot => return Verdict::deny(),

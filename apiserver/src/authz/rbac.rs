@@ -23,7 +23,7 @@ pub const GROUP: &str = "rbac.authorization.k8s.io";
 const ALL: &str = "*";
 
 /// The attributes of a request, for authorization.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attributes<'a> {
     Resource {
         verb: &'a str,
@@ -73,13 +73,13 @@ impl<'a> Attributes<'a> {
 
     /// Returns the resource attributes as JSON, with the given keys for group and version. `None` for a non-resource
     /// URL.
-    pub fn object(&self, [of_group, of_version]: [&str; 2]) -> Option<Map<String, Value>> {
+    pub fn object(&self, group_key: &str, version_key: &str) -> Option<Map<String, Value>> {
         let Attributes::Resource { group, version, resource, subresource, namespace, name, .. } = *self else {
             return None;
         };
         let all = [
-            (of_group, group),
-            (of_version, version),
+            (group_key, group),
+            (version_key, version),
             ("resource", resource),
             ("subresource", subresource),
             ("namespace", namespace),

@@ -143,8 +143,8 @@ async fn ensure_optional(app: &App, advertised: Advertised) -> Result<(), Error>
     let addresses = addresses(app, advertised);
     let mut slice = endpoint_slice(&addresses, advertised.port);
     api::meta::set_annotation(&mut slice, SERVERS_ANNOTATION, &servers(app).join(","));
-    replace(app, "", ("endpoints", "default"), endpoints(&addresses, advertised.port)).await?;
-    replace(app, "discovery.k8s.io", ("endpointslices", "default"), slice).await
+    replace(app, "", "endpoints", "default", endpoints(&addresses, advertised.port)).await?;
+    replace(app, "discovery.k8s.io", "endpointslices", "default", slice).await
 }
 
 const SERVICE_CIDRS: (&str, &str) = ("networking.k8s.io", "servicecidrs");
@@ -157,7 +157,7 @@ async fn ensure_service_cidr(app: &App) -> Result<(), Error> {
     if networks.len() == 1 {
         return ensure(app, group, plural, "", range).await;
     }
-    replace(app, group, (plural, ""), range).await
+    replace(app, group, plural, "", range).await
 }
 
 /// Returns the URLs of all members, reachable or not, for agents.
@@ -328,7 +328,7 @@ async fn ensure(app: &App, group: &str, plural: &str, namespace: &str, value: Va
 }
 
 /// Like [`ensure`], and brings an existing object up to date.
-async fn replace(app: &App, group: &str, (plural, namespace): (&str, &str), value: Value) -> Result<(), Error> {
+async fn replace(app: &App, group: &str, plural: &str, namespace: &str, value: Value) -> Result<(), Error> {
     ensure(app, group, plural, namespace, value.clone()).await?;
     let kind = kind_of(group, plural);
     let written = app.write(&write(kind, Verb::Update, namespace, value.clone())).await;

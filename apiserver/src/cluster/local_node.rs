@@ -53,14 +53,14 @@ impl LocalNode {
     /// Records the Lease's revision and returns the node's liveness.
     pub fn observe(&self, name: &str, revision: Revision, now: Instant) -> Liveness {
         let mut observation = self.observation.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = advance(observation.take(), (name, revision), now);
+        let next = advance(observation.take(), name, revision, now);
         let state = liveness(&next, self.grace);
         *observation = Some(next);
         state
     }
 }
 
-fn advance(before: Option<Observation>, (name, revision): (&str, Revision), now: Instant) -> Observation {
+fn advance(before: Option<Observation>, name: &str, revision: Revision, now: Instant) -> Observation {
     let new = Observation { name: name.to_owned(), revision, since: now, last_checked: now, renewed: false };
     match before.filter(|before| before.name == name && now - before.last_checked < MAX_OBSERVATION_GAP) {
         Some(before) if before.revision == revision => Observation { last_checked: now, ..before },

@@ -152,7 +152,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     }
     let bytes = body::read(request.into_body()).await?;
     let join_request = read(&bytes)?;
-    if let Some(forwarded) = forward_to_leader(app, (Method::POST, paths::SERVERS), bytes).await? {
+    if let Some(forwarded) = forward_to_leader(app, Method::POST, paths::SERVERS, bytes).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     check_networks(app, &join_request)?;
@@ -170,7 +170,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
 pub async fn update_address(app: &App, which: &str, request: Request<Body>) -> Result<Response<Body>, Status> {
     let bytes = body::read(request.into_body()).await?;
     let path = paths::server(which);
-    if let Some(forwarded) = forward_to_leader(app, (Method::PUT, &path), bytes.clone()).await? {
+    if let Some(forwarded) = forward_to_leader(app, Method::PUT, &path, bytes.clone()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     let ServerJoinRequest { name, url, .. } = read(&bytes)?;
@@ -197,7 +197,7 @@ pub async fn report_address(app: &App) -> Result<Option<String>, Error> {
     let path = paths::server(&format!("{:016x}", app.store.raw().status().member_id));
     let mut last_error = None;
     for server in &app.join {
-        match raft_transport::post(app, server, (Method::PUT, &path), body.clone()).await {
+        match raft_transport::post(app, server, Method::PUT, &path, body.clone()).await {
             Ok(_) => return Ok(None),
             Err(status) if matches!(status.reason, Reason::Gone | Reason::BadRequest) => {
                 return Err(Error::AddressRejected { server: server.clone(), what: status.message });
@@ -287,7 +287,7 @@ pub async fn remove(app: &App, which: &str) -> Result<Response<Body>, Status> {
 
 async fn try_remove(app: &App, which: &str) -> Result<Response<Body>, Status> {
     let path = paths::server(which);
-    if let Some(forwarded) = forward_to_leader(app, (Method::DELETE, &path), Bytes::new()).await? {
+    if let Some(forwarded) = forward_to_leader(app, Method::DELETE, &path, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     catch_up(app).await?;
@@ -320,7 +320,7 @@ async fn try_remove(app: &App, which: &str) -> Result<Response<Body>, Status> {
 /// Promotes a learner by ID.
 pub async fn promote(app: &App, which: &str) -> Result<Response<Body>, Status> {
     let path = paths::server(which);
-    if let Some(forwarded) = forward_to_leader(app, (Method::POST, &path), Bytes::new()).await? {
+    if let Some(forwarded) = forward_to_leader(app, Method::POST, &path, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     let id = parse_member_id(which)?;
@@ -396,7 +396,7 @@ async fn active_members(app: &App, headers: &HeaderMap) -> Option<BTreeSet<Strin
     if is_from_peer(headers) {
         return None;
     }
-    let pending = forward_to_leader(app, (Method::GET, paths::STATUS), Bytes::new());
+    let pending = forward_to_leader(app, Method::GET, paths::STATUS, Bytes::new());
     let forwarded = tokio::time::timeout(STATUS_TIMEOUT, pending).await.ok()?.ok()??;
     let status: Value = serde_json::from_slice(&forwarded).ok()?;
     // The response has no liveness if that server has lost leadership.
@@ -409,14 +409,14 @@ async fn active_members(app: &App, headers: &HeaderMap) -> Option<BTreeSet<Strin
 }
 
 /// Forwards a request to the leader. Returns `None` if this server leads.
-pub async fn forward_to_leader(app: &App, request: (Method, &str), body: Bytes) -> Result<Option<Bytes>, Status> {
+pub async fn forward_to_leader(app: &App, method: Method, path: &str, body: Bytes) -> Result<Option<Bytes>, Status> {
     let group = app.store.raw().membership().borrow().clone();
     if group.is_leader() {
         return Ok(None);
     }
     let addresses = app.peers.addresses(&app.store.raw().snapshot().members());
     let leader = addresses.get(&group.leader_id).ok_or_else(no_leader)?;
-    raft_transport::post(app, leader, request, body).await.map(Some)
+    raft_transport::post(app, leader, method, path, body).await.map(Some)
 }
 
 pub fn no_leader() -> Status {

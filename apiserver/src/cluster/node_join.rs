@@ -173,7 +173,7 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
                 is_unreachable = true;
                 continue;
             }
-            (decided, _) => decided.map_err(|rejection| rejection_status(app, (nodes, name), rejection))?,
+            (decided, _) => decided.map_err(|rejection| rejection_status(app, nodes, name, rejection))?,
         };
         let Some(record) = decided else { return Ok(()) };
         let value = serde_json::to_vec(&record).map_err(Status::internal)?;
@@ -210,7 +210,7 @@ async fn live_node_at(app: &App, nodes: &Arc<Kind>, name: &str, address: IpAddr)
     Ok(None)
 }
 
-fn rejection_status(app: &App, (nodes, name): (&Arc<Kind>, &str), rejection: NameRejection) -> Status {
+fn rejection_status(app: &App, nodes: &Arc<Kind>, name: &str, rejection: NameRejection) -> Status {
     match rejection {
         NameRejection::NoSecret => {
             Status::bad_request("the agent sent no valid node secret: run the server's version of minik8s")

@@ -122,7 +122,7 @@ fn ready<'a>(
 pub async fn connect(app: &App, target: &DialTarget) -> Result<Box<dyn Stream>, Status> {
     let (host, port) = match target {
         DialTarget::Node { node, address, port } => {
-            return Ok(Box::new(node::dial_through(app, node, (*address, *port)).await?));
+            return Ok(Box::new(node::dial_through(app, node, *address, *port).await?));
         }
         DialTarget::Host(host, port) => (host, *port),
     };

@@ -101,7 +101,7 @@ pub async fn log(mut call: RequestContext) -> Result<Response<Body>, Status> {
         return Ok(response::text(""));
     }
     let location = location(&call.app, node_of(&pod)?)?;
-    let request = request(&call, &location, ("containerLogs", &pod), LOG_PARAMETERS)?;
+    let request = request(&call, &location, "containerLogs", &pod, LOG_PARAMETERS)?;
     let response = send(&call.app, &location, request).await?;
     if response.status() != StatusCode::OK {
         return Err(error_status(&location, response).await);
@@ -127,7 +127,7 @@ pub async fn tunnel(mut call: RequestContext) -> Result<Response<Body>, Status> 
     };
     // Counted as open until the tunnel ends.
     let counted = call.parts.extensions.remove::<Arc<client_limits::Request>>();
-    let mut request = request(&call, &location, (call.target.subresource(), &pod), EXEC_PARAMETERS)?;
+    let mut request = request(&call, &location, call.target.subresource(), &pod, EXEC_PARAMETERS)?;
     copy_handshake(&call.parts.headers, request.headers_mut());
     let mut response = send(&call.app, &location, request).await?;
     // Close both sides unless the upgrade succeeded: a half-open tunnel would give raw access to the kubelet.
@@ -197,7 +197,7 @@ fn location(app: &App, name: &str) -> Result<Location, Status> {
 }
 
 /// Opens a TCP tunnel through a kubelet to an address on its node or in its pods.
-pub async fn dial_through(app: &App, node: &str, (address, port): (IpAddr, u16)) -> Result<TokioIo<Upgraded>, Status> {
+pub async fn dial_through(app: &App, node: &str, address: IpAddr, port: u16) -> Result<TokioIo<Upgraded>, Status> {
     let location = location(app, node)?;
     let mut request = build_request(&location, &format!("/connect/{address}/{port}"));
     reverse_tunnel::upgrade_to_tcp(request.headers_mut());
@@ -234,7 +234,7 @@ fn address(node: &Value) -> Option<(IpAddr, u16)> {
 }
 
 /// Selects the named container, the annotated default, or the only one.
-fn container(pod: &Value, wanted: Option<&str>) -> Result<String, Status> {
+fn container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
     let names = |field: &str| -> Vec<&str> {
         let list = pod["spec"][field].as_array().into_iter().flatten();
         list.filter_map(|c| c["name"].as_str()).collect()
@@ -242,7 +242,7 @@ fn container(pod: &Value, wanted: Option<&str>) -> Result<String, Status> {
     let (containers, init) = (names("containers"), names("initContainers"));
     let ephemeral = names("ephemeralContainers");
     let known = |name: &str| [&containers, &init, &ephemeral].iter().any(|list| list.contains(&name));
-    match (wanted, meta::annotation(pod, "kubectl.kubernetes.io/default-container"), &containers[..]) {
+    match (requested, meta::annotation(pod, "kubectl.kubernetes.io/default-container"), &containers[..]) {
         (Some(name), _, _) if known(name) => Ok(name.to_owned()),
         (Some(name), _, _) => {
             Err(Status::bad_request(format!("container {name} is not valid for pod {}", meta::name(pod))))
@@ -266,7 +266,8 @@ fn container(pod: &Value, wanted: Option<&str>) -> Result<String, Status> {
 fn request(
     call: &RequestContext,
     location: &Location,
-    (action, pod): (&str, &Value),
+    action: &str,
+    pod: &Value,
     parameters: &[&str],
 ) -> Result<Request<Empty<bytes::Bytes>>, Status> {
     let encode = query::encode;
@@ -305,7 +306,7 @@ pub async fn is_reachable(app: &App, name: &str, node: &Value) -> bool {
     let Some((address, port)) = address(node).filter(|(at, _)| app.network.node_address_error(*at).is_none()) else {
         return false;
     };
-    let connecting = async { handshake(app, (name, address), dial(address, port).await?).await };
+    let connecting = async { handshake(app, name, address, dial(address, port).await?).await };
     timeout(PROBE_TIMEOUT, connecting).await.is_ok_and(|connected| connected.is_ok())
 }
 
@@ -316,7 +317,7 @@ async fn connect(app: &App, location: &Location) -> Result<KubeletStream, String
     let mut dialled = pin!(async {
         let stream = dial(*address, *port).await?;
         is_accepted.store(true, Ordering::Relaxed);
-        handshake(app, (node, *address), stream).await
+        handshake(app, node, *address, stream).await
     });
     let mut head_start = pin!(async {
         // Always dial too: if that works again, it is faster and is remembered.
@@ -328,7 +329,7 @@ async fn connect(app: &App, location: &Location) -> Result<KubeletStream, String
         }
     });
     let mut deadline = pin!(sleep(CONNECT_TIMEOUT));
-    let mut called = pin!(async { handshake(app, (node, *address), app.tunnels.call(node).await?).await });
+    let mut called = pin!(async { handshake(app, node, *address, app.tunnels.call(node).await?).await });
     let (mut dial_error, mut callback_error, mut is_calling) = (None, None, false);
     // Wait for a node without a control stream only while the dial may still succeed.
     while dial_error.is_none() || callback_error.is_none() && app.tunnels.has_control_stream(node) {
@@ -365,7 +366,7 @@ async fn dial(address: IpAddr, port: u16) -> io::Result<Box<dyn Stream>> {
 }
 
 /// Performs the TLS handshake and verifies the node's name and address.
-async fn handshake(app: &App, (node, address): (&str, IpAddr), stream: Box<dyn Stream>) -> io::Result<KubeletStream> {
+async fn handshake(app: &App, node: &str, address: IpAddr, stream: Box<dyn Stream>) -> io::Result<KubeletStream> {
     let config = app.tls.borrow().nodes.clone();
     let stream = TlsConnector::from(config).connect(ServerName::IpAddress(address.into()), stream).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{
-    meta::status::Status,
+    meta::{group_resource::SERVICES, status::Status},
     validation::field::{items, str_field},
 };
 use axum::body::Body;
@@ -80,8 +80,8 @@ pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
     if !kind.namespaced() {
         return node::get(&call.app, named.name, &path).await;
     }
-    let backend = match &*kind.plural {
-        "services" => dialer::pod_of_service(&call.app, &call.target.namespace, named.name, named.port)?,
+    let backend = match kind.group_resource() {
+        SERVICES => dialer::pod_of_service(&call.app, &call.target.namespace, named.name, named.port)?,
         _ => pod(&call.app, &call, &named)?,
     };
     let stream = dialer::connect(&call.app, &backend).await?;

@@ -124,17 +124,18 @@ async fn post(app: &App, target: &Target, client: &Value, review: &Value) -> Res
         if sender.ready().await.is_ok()
             && let Ok(response) = sender.send_request(target.request(&review)).await
         {
-            return read(app, (pool_key, sender), response, review.len()).await;
+            return read(app, pool_key, sender, response, review.len()).await;
         }
     }
     let mut sender = target.dial(app, client).await?;
     let response = sender.send_request(target.request(&review)).await.map_err(|error| error.to_string())?;
-    read(app, (pool_key, sender), response, review.len()).await
+    read(app, pool_key, sender, response, review.len()).await
 }
 
 async fn read(
     app: &App,
-    (pool_key, sender): (String, Sender),
+    pool_key: String,
+    sender: Sender,
     response: Response<Incoming>,
     request_len: usize,
 ) -> Result<Value, String> {

@@ -246,14 +246,14 @@ async fn admit(app: &Arc<App>, peer: &Peer, head: &Parts, state: &mut RequestSta
     let identity = match identity {
         Ok(identity) => identity,
         Err(status) => {
-            state.record = app.audit.begin((head, &state.id), [&Identity::default(); 2], &attributes).await;
+            state.record =
+                app.audit.begin(head, &state.id, &Identity::default(), &Identity::default(), &attributes).await;
             return Err(status);
         }
     };
     let is_anonymous = identity.in_group(UNAUTHENTICATED);
     let acting = impersonation::impersonate(app, identity.clone(), &head.headers).await;
-    state.record =
-        app.audit.begin((head, &state.id), [&identity, acting.as_ref().unwrap_or(&identity)], &attributes).await;
+    state.record = app.audit.begin(head, &state.id, &identity, acting.as_ref().unwrap_or(&identity), &attributes).await;
     let is_of_the_cluster = route.as_ref().is_ok_and(Route::is_cluster_internal);
     if is_anonymous && !is_of_the_cluster && !app.issuers.current().allows_anonymous(path) {
         return Err(Status::unauthorized());
@@ -269,7 +269,7 @@ async fn admit(app: &Arc<App>, peer: &Peer, head: &Parts, state: &mut RequestSta
     let acting = acting?;
     let rejection = match is_for_members && !Arc::ptr_eq(&identity, &acting) {
         true => Some("impersonation is not allowed on this path".to_owned()),
-        false => denial_reason(app, &acting, (found, &query), &attributes).await?,
+        false => denial_reason(app, &acting, found, &query, &attributes).await?,
     };
     let identity = acting;
     if let Some(record) = &state.record {

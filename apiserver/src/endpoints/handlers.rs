@@ -91,7 +91,7 @@ pub async fn handle(
         Route::VersionDiscovery { group, version } => discovery::version(&app.catalog(), &group, &version, form),
         Route::Review(target) => {
             let form = negotiation::response(header_text(headers, header::ACCEPT), indent, ProtobufSupport::Available)?;
-            access_review::respond(&app, &identity, (&target, form), request).await
+            access_review::respond(&app, &identity, &target, form, request).await
         }
         Route::Remote(info) if info.remote.spec.is_null() => resource_api::respond(&app, &info, &query).await,
         Route::Remote(info) => aggregator::forward(&app, &identity, &info, request).await,
@@ -123,8 +123,8 @@ async fn resource(call: RequestContext) -> Result<Response<Body>, Status> {
 }
 
 async fn dispatch(call: RequestContext) -> Result<Response<Body>, Status> {
-    let RequestInfo { kind, verb, subresource_spec: face, .. } = &call.target;
-    let verbs = face.as_ref().map_or(kind.verbs, |face| face.verbs);
+    let RequestInfo { kind, verb, subresource_spec: subresource, .. } = &call.target;
+    let verbs = subresource.as_ref().map_or(kind.verbs, |subresource| subresource.verbs);
     if !verbs.contains(&verb.as_str()) {
         return Err(Status::method_not_allowed(kind, verb.as_str()));
     }
@@ -145,7 +145,7 @@ async fn dispatch(call: RequestContext) -> Result<Response<Body>, Status> {
             if !is_http && *verb == Verb::Get {
                 authz::require_create(app, identity, target).await?;
             }
-            crate::write::connect(app, identity, target, (query, &proxy::path(target, &parts.uri))).await?;
+            crate::write::connect(app, identity, target, query, &proxy::path(target, &parts.uri)).await?;
             if is_http { proxy::proxy(call).await } else { egress::node::tunnel(call).await }
         }
         (_, Verb::Get | Verb::List) if kind.is_computed => component_status::respond(&call),

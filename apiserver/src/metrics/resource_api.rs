@@ -12,6 +12,7 @@ use api::{
     kind::Kind,
     meta::{
         self,
+        group_resource::PODS,
         selector::{FieldSelector, Selector},
         status::Status,
         time,
@@ -74,7 +75,7 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
         return Err(Status::method_not_allowed(kind, info.verb.as_str()));
     }
     let selected = selected(app, kind, info, query)?;
-    let is_pod = kind.plural == "pods";
+    let is_pod = kind.is(PODS);
     let node_of =
         |object: &Value| if is_pod { str_field(&object["spec"], "nodeName") } else { meta::name(object) }.to_owned();
     let nodes: BTreeSet<String> =

@@ -56,7 +56,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
             }
             let taken = |key: &[u8]| state.contains(key);
             let new = (!gone).then_some(&mut change.new);
-            service_allocator::allocate((change.kind, &pool), old, new, &taken, util::random::number())?
+            service_allocator::allocate(change.kind, &pool, old, new, &taken, util::random::number())?
         }
         Claim::NodeName if gone => release_node_name(change.state, &change.old)?,
         Claim::NodeName => Claims::default(),

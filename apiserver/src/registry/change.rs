@@ -19,7 +19,7 @@ use crate::{
         info::{RequestInfo, Verb},
         negotiation::BodyFormat,
         options::{DryRun, FieldValidation},
-        user::{Identity, SERVER},
+        user::{Identity, LOOPBACK_USER},
     },
     storage::{self, encryption::PlainSnapshot, keys},
 };
@@ -109,7 +109,7 @@ pub enum WriteOutcome {
 impl Write {
     /// Builds an internal write to a whole object.
     pub fn internal(target: RequestInfo, op: WriteOp) -> Write {
-        let identity = Arc::new(Identity::master(SERVER));
+        let identity = Arc::new(Identity::master(LOOPBACK_USER));
         let manager = manager("minik8s", Operation::Update, &target);
         Write {
             identity,
@@ -228,5 +228,11 @@ impl<'a> Change<'a> {
             }
             WriteOp::Patch(..) | WriteOp::Delete(_) => false,
         }
+    }
+
+    /// False for a delete, and for the subresources that make changes which clients may not, and check them themselves.
+    pub fn is_validated(&self) -> bool {
+        !matches!(self.write.op, WriteOp::Delete(_))
+            && !matches!(self.write.target.action(), Some(SubresourceAction::Bind | SubresourceAction::Finalize))
     }
 }

@@ -59,7 +59,8 @@ struct Allocated {
 /// Allocates for `new` (`None` on delete) and returns what to claim and release. Reports only the first failure, as
 /// Kubernetes does.
 pub fn allocate(
-    (kind, pool): (&Kind, &Pool),
+    kind: &Kind,
+    pool: &Pool,
     old: Option<&Value>,
     new: Option<&mut Value>,
     taken: &dyn Fn(&[u8]) -> bool,
@@ -69,7 +70,7 @@ pub fn allocate(
     let Some(new) = new else { return Ok(claims(&had, &Allocated::default(), "")) };
     // Validation rejects changes to existing addresses.
     let kept = old.map_or(0, |old| items(&old["spec"], "clusterIPs").len());
-    let requested = cluster_ips((pool, kept), new, taken, random)
+    let requested = cluster_ips(pool, kept, new, taken, random)
         .and_then(|()| node_ports(&had, new, taken, random))
         .and_then(|()| health_check_port(&had, new, taken, random));
     requested.map_err(|cause| Status::invalid(kind, meta::name(new), vec![cause]))?;
@@ -133,7 +134,8 @@ fn needs_health_check(service: &Value) -> bool {
 
 /// Allocates an address for each IP family that lacks one.
 fn cluster_ips(
-    (pool, kept): (&Pool, usize),
+    pool: &Pool,
+    kept: usize,
     new: &mut Value,
     taken: &dyn Fn(&[u8]) -> bool,
     random: u64,
@@ -221,7 +223,7 @@ fn node_ports(had: &Allocated, new: &mut Value, taken: &dyn Fn(&[u8]) -> bool, r
             continue;
         }
         let is_duplicate = requested != 0 && !seen_ports.insert((requested, str_field(port, "protocol").to_owned()));
-        let found = node_port(requested, (had, &mine), taken, random.wrapping_add(i as u64));
+        let found = node_port(requested, had, &mine, taken, random.wrapping_add(i as u64));
         let found = if is_duplicate { Err(ALREADY_ALLOCATED) } else { found };
         let found = found.map_err(|reason| invalid_port(requested, reason, format!("spec.ports[{i}].nodePort")))?;
         mine.insert(found);
@@ -241,7 +243,7 @@ fn health_check_port(
     }
     let (requested, mine) = (int(&new["spec"], HEALTH_CHECK).unwrap_or_default(), allocated(new).ports);
     // Offset the search past the Service's own node ports.
-    let found = node_port(requested, (had, &mine), taken, random.wrapping_add(mine.len() as u64));
+    let found = node_port(requested, had, &mine, taken, random.wrapping_add(mine.len() as u64));
     new["spec"][HEALTH_CHECK] =
         found.map_err(|reason| invalid_port(requested, reason, format!("spec.{HEALTH_CHECK}")))?.into();
     Ok(())
@@ -256,7 +258,8 @@ const ALREADY_ALLOCATED: &str = "provided port is already allocated";
 /// Returns the requested port, or a free one for 0.
 fn node_port(
     requested: i64,
-    (had, mine): (&Allocated, &BTreeSet<u16>),
+    had: &Allocated,
+    mine: &BTreeSet<u16>,
     taken: &dyn Fn(&[u8]) -> bool,
     random: u64,
 ) -> Result<u16, &'static str> {
@@ -291,7 +294,7 @@ mod tests {
             let context = Context { now: 0, user: "", uid: "", groups: &[], extra: &[] };
             kind.strategy.prepare_update(new, old, UpdateScope::Main, &context);
         }
-        allocate((kind, &pool()), old, new, &|key| taken.iter().any(|t| t.as_bytes() == key), 5)
+        allocate(kind, &pool(), old, new, &|key| taken.iter().any(|t| t.as_bytes() == key), 5)
     }
 
     fn service(kind: &str, ip: &str, ports: Value) -> Value {
@@ -426,7 +429,7 @@ mod tests {
         let first: Cidr = "10.96.0.0/24".parse().unwrap();
         let taken = |key: &[u8]| (0..256).any(|n| keys::cluster_ip(first.nth(n).unwrap()) == key);
         let mut s = service("ClusterIP", "", json!([]));
-        allocate((api::catalog::core("services"), &pool()), None, Some(&mut s), &taken, 0).unwrap();
+        allocate(api::catalog::core("services"), &pool(), None, Some(&mut s), &taken, 0).unwrap();
         assert!(s["spec"]["clusterIP"].as_str().unwrap().starts_with("10.97.0."), "{s}");
     }
 
@@ -437,7 +440,7 @@ mod tests {
             pool.networks.insert(0, small.parse().unwrap());
             let mut both = service("ClusterIP", "", json!([]));
             both["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
-            allocate((api::catalog::core("services"), &pool), None, Some(&mut both), &|_| false, random).unwrap();
+            allocate(api::catalog::core("services"), &pool, None, Some(&mut both), &|_| false, random).unwrap();
             let requested = both["spec"]["clusterIPs"].to_string();
             assert!(requested.contains("10.96.0.") && requested.contains("fd00:96::"), "{small} {requested}");
         }
@@ -448,8 +451,8 @@ mod tests {
         let all = |key: &[u8]| key != b"/allocations/clusterip/10.96.0.10";
         let kind = api::catalog::core("services");
         let mut s = service("ClusterIP", "", json!([]));
-        assert_eq!(allocate((kind, &pool()), None, Some(&mut s), &all, 0).unwrap_err().code, 422);
+        assert_eq!(allocate(kind, &pool(), None, Some(&mut s), &all, 0).unwrap_err().code, 422);
         let mut dns = service("ClusterIP", "10.96.0.10", json!([]));
-        assert!(allocate((kind, &pool()), None, Some(&mut dns), &all, 0).is_ok());
+        assert!(allocate(kind, &pool(), None, Some(&mut dns), &all, 0).is_ok());
     }
 }

@@ -245,8 +245,8 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
             Route::Remote(remote_info(remote, method, rest, query)?)
         }
         ["apis", group, version] => Route::VersionDiscovery { group: group.into(), version: version.into() },
-        ["api", version, ref rest @ ..] => resource(catalog, method, ("", version), rest, query)?,
-        ["apis", group, version, ref rest @ ..] => resource(catalog, method, (group, version), rest, query)?,
+        ["api", version, ref rest @ ..] => resource(catalog, method, "", version, rest, query)?,
+        ["apis", group, version, ref rest @ ..] => resource(catalog, method, group, version, rest, query)?,
         _ => return Err(Status::no_such_resource()),
     };
     let allowed: &[Method] = match route {
@@ -337,7 +337,8 @@ enum Prefix {
 fn resource(
     catalog: &Catalog,
     method: &Method,
-    (group, version): (&str, &str),
+    group: &str,
+    version: &str,
     rest: &[&str],
     query: &Query,
 ) -> Result<Route, Status> {

@@ -8,8 +8,8 @@ use crate::util::hex;
 /// The issuer and the default audience of service-account tokens.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 pub const MASTERS: &str = "system:masters";
-/// The user for bootstrap objects.
-pub const SERVER: &str = "system:apiserver";
+/// The user of the API server's own in-process writes, such as bootstrap objects.
+pub const LOOPBACK_USER: &str = "system:apiserver";
 pub const NODES: &str = "system:nodes";
 pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";

@@ -76,10 +76,10 @@ fn local_addresses(network: &Network) -> Vec<String> {
 
 /// Renews certificates until the server is dropped.
 pub async fn renew(config: Config, network: Network, tls: watch::Sender<Tls>) {
-    let mut last_check = (clock::seconds(), local_addresses(&network));
+    let mut last_check = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
     loop {
         tokio::time::sleep(CHANGE_CHECK).await;
-        let now = (clock::seconds(), local_addresses(&network));
+        let now = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
         if !is_due(&last_check, &now) {
             continue;
         }
@@ -93,10 +93,17 @@ pub async fn renew(config: Config, network: Network, tls: watch::Sender<Tls>) {
     }
 }
 
-/// Whether to check the certificates, given the time and addresses at the last check and now.
-fn is_due((last_check, known): &(i64, Vec<String>), (now, addresses): &(i64, Vec<String>)) -> bool {
-    let has_new = addresses.iter().any(|address| !known.contains(address));
-    has_new || !(*last_check..last_check + RENEWAL_CHECK).contains(now)
+/// The wall-clock time and this machine's addresses.
+#[derive(Debug)]
+struct Observation {
+    time: i64,
+    addresses: Vec<String>,
+}
+
+/// Whether to check the certificates again.
+fn is_due(last_check: &Observation, now: &Observation) -> bool {
+    let has_new = now.addresses.iter().any(|address| !last_check.addresses.contains(address));
+    has_new || !(last_check.time..last_check.time + RENEWAL_CHECK).contains(&now.time)
 }
 
 #[cfg(test)]
@@ -125,7 +132,10 @@ mod tests {
 
     #[test]
     fn check_is_due_after_interval_or_new_address() {
-        let at = |time, addresses: &[&str]| (time, addresses.iter().map(|ip| (*ip).to_owned()).collect::<Vec<_>>());
+        let at = |time, addresses: &[&str]| Observation {
+            time,
+            addresses: addresses.iter().map(|ip| (*ip).to_owned()).collect(),
+        };
         let last_check = at(1000, &["10.0.0.1", "10.0.0.2"]);
         for (now, due) in [
             (at(1060, &["10.0.0.1", "10.0.0.2"]), false),

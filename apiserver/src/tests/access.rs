@@ -141,7 +141,7 @@ async fn no_user_name_skips_admission() {
     let token = ("/api/v1/namespaces/default/serviceaccounts/default/token", json!({"spec": {}}));
     let mut codes = Vec::new();
     for (uri, body) in [(MAPS, config_map("a", "1")), token] {
-        let identity = Identity::master(request::user::SERVER);
+        let identity = Identity::master(request::user::LOOPBACK_USER);
         codes.push(cluster.call_as(identity, "POST", uri, "application/json", body.to_string()).await.code);
     }
     assert_eq!(codes, [422, 422]);
@@ -171,7 +171,7 @@ async fn manifests_pass_admission_and_bootstrap_objects_do_not() {
 async fn cluster_routes_reject_impersonation() {
     let cluster = Cluster::start().await;
     let server: [(&str, &[u8]); 2] =
-        [("impersonate-user", pki::SERVER.as_bytes()), ("impersonate-group", MASTERS.as_bytes())];
+        [("impersonate-user", pki::SERVER_CLIENT_USER.as_bytes()), ("impersonate-group", MASTERS.as_bytes())];
     let node: [(&str, &[u8]); 2] = [("impersonate-user", b"system:node:a"), ("impersonate-group", NODES.as_bytes())];
     let mut codes = Vec::new();
     for request in [request("POST", "/minik8s/v1/raft", &server), request("POST", "/minik8s/v1/join", &node)] {
@@ -201,7 +201,7 @@ async fn code_for_token(cluster: &Cluster, method: &str, uri: &str, user: Value)
 async fn cluster_routes_reject_tokens() {
     let (mut running, files) = (JoinSet::new(), tempfile::tempdir().unwrap());
     let cluster = with_token_webhook(&mut running, &files).await;
-    let server = json!({"username": pki::SERVER, "groups": [MASTERS]});
+    let server = json!({"username": pki::SERVER_CLIENT_USER, "groups": [MASTERS]});
     assert_eq!(code_for_token(&cluster, "GET", PODS, server.clone()).await, 200);
     assert_eq!(code_for_token(&cluster, "POST", "/minik8s/v1/raft", server).await, 401);
 }

@@ -232,7 +232,7 @@ async fn rapid_reset_closes_connection() {
     let cluster = Cluster::start().await;
     let reset = |stream| [frame(1, 5, stream, GET_PODS), frame(3, 0, stream, &8_u32.to_be_bytes())];
     assert!(send_frames(&cluster, (1..2000).step_by(2).flat_map(reset)).await.contains("too_many_resets"));
-    until("nothing of it is left", || cluster.server.app.client_limiter.requests(pki::SERVER) == 0).await;
+    until("nothing of it is left", || cluster.server.app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
 }
 
 #[tokio::test]
@@ -266,11 +266,11 @@ async fn unread_large_watches_are_bounded_and_disconnected() {
     }
     let app = &cluster.server.app;
     let fit = client_limits::DEFAULT_LIMITS.bytes.0 / (1000 << 10);
-    until("the others break off", || app.client_limiter.requests(pki::SERVER) == fit).await;
+    until("the others break off", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == fit).await;
     assert_eq!(app.slow_readers.disconnect_stalled(clock::instant()), 0);
     assert_eq!(app.slow_readers.disconnect_stalled(clock::instant() + Duration::from_secs(60)), fit);
     until("the connection ends", || flood.is_closed()).await;
-    until("nothing is left of it", || app.client_limiter.requests(pki::SERVER) == 0).await;
+    until("nothing is left of it", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
 }
 
 #[tokio::test]
@@ -290,7 +290,7 @@ async fn unread_small_responses_are_bounded() {
     assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].to_str().unwrap()), (429, "1"));
     assert!(http_body::Body::is_end_stream(refused.body()), "it leaves nothing to be read");
     drop(open);
-    until("there is room", || cluster.server.app.client_limiter.requests(pki::SERVER) == 0).await;
+    until("there is room", || cluster.server.app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
     assert_eq!(more.send_request(get()).await.unwrap().status(), 200);
 }
 
@@ -319,7 +319,7 @@ async fn shutdown_waits_only_for_complete_requests() {
         others.push((stream, expected));
     }
     let mut silent = tokio::net::TcpStream::connect(cluster.server.address()).await.unwrap();
-    until("two have asked for something", || app.client_limiter.requests(pki::SERVER) == 2).await;
+    until("two have asked for something", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 2).await;
     let gone = async {
         for (mut stream, expected) in others {
             let mut reply = Vec::new();

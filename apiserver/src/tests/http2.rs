@@ -46,9 +46,9 @@ async fn cancelled_request_is_released() {
     let _guard = app.document_lock.lock().await;
     tokio::select! {
         _ = send_h2(&mut client, "GET", "/openapi/v3/apis/batch/v1", Body::empty()) => panic!("it has to wait"),
-        () = until("both requests are in flight", || app.client_limiter.requests(pki::SERVER) == 2) => drop(watch),
+        () = until("both requests are in flight", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 2) => drop(watch),
     }
-    until("both requests are released", || app.client_limiter.requests(pki::SERVER) == 0).await;
+    until("both requests are released", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
     assert_eq!(send_h2(&mut client, "GET", "/version", Body::empty()).await.status(), 200);
 }
 
@@ -58,12 +58,12 @@ async fn interrupted_body_writes_nothing() {
     let (app, mut client) = (cluster.server.app.clone(), connect(&cluster, 1_000).await);
     let whole = futures_util::stream::iter([Ok(config_map("a", "1").to_string())]);
     let broken = futures_util::stream::once(async move {
-        until("it is under way", || app.client_limiter.requests(pki::SERVER) == 1).await;
+        until("it is under way", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 1).await;
         Err("the client has lost it")
     });
     let request = Request::post(format!("https://h{MAPS}")).header("content-type", "application/json");
     assert!(client.send_request(request.body(Body::from_stream(whole.chain(broken))).unwrap()).await.is_err());
-    until("the request is released", || cluster.server.app.client_limiter.requests(pki::SERVER) == 0).await;
+    until("the request is released", || cluster.server.app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
     assert_eq!(cluster.get(&format!("{MAPS}/a"), "").await.code, 404);
 }
 

@@ -287,14 +287,14 @@ const SECRETS: [&str; 2] = ["0123456789abcdef0123456789abcdef", "f123456789abcde
 
 impl Cluster {
     /// Joins with a token and a node secret.
-    async fn join(&self, token: &str, (name, ip): (&str, &str), secret: &str) -> TestResponse {
+    async fn join(&self, token: &str, name: &str, ip: &str, secret: &str) -> TestResponse {
         let body = json!({"nodeName": name, "nodeIP": ip, "csr": csr(), "secret": secret}).to_string();
         let request = Request::post(paths::JOIN).header("authorization", format!("Bearer {token}"));
         read(self.send(Identity::anonymous(), request.body(Body::from(body)).unwrap()).await).await
     }
 
     /// Renews with a node's certificate, from a source address.
-    async fn renew(&self, requester: &str, (name, ip): (&str, &str), from: &str) -> TestResponse {
+    async fn renew(&self, requester: &str, name: &str, ip: &str, from: &str) -> TestResponse {
         let body = json!({"nodeName": name, "nodeIP": ip, "csr": csr(), "secret": SECRETS[1]}).to_string();
         let mut request = Request::post(paths::JOIN).body(Body::from(body)).unwrap();
         request.extensions_mut().insert(connection_limits::ClientAddress(from.parse().unwrap()));
@@ -312,42 +312,42 @@ async fn join_token_cannot_take_live_node_name() {
     let cluster = Cluster::start().await;
     let token = cluster.server.join_token();
     let [ours, other] = SECRETS;
-    let victim = ("victim", "10.0.0.2");
-    assert_eq!(cluster.join(&token, victim, ours).await.code, 200);
-    assert_eq!(cluster.join(&token, victim, other).await.code, 503, "it has not made its Node yet");
+    let (victim, ip) = ("victim", "10.0.0.2");
+    assert_eq!(cluster.join(&token, victim, ip, ours).await.code, 200);
+    assert_eq!(cluster.join(&token, victim, ip, other).await.code, 503, "it has not made its Node yet");
     assert_eq!(
         cluster.as_node("victim", "POST", "/api/v1/nodes", json!({"metadata": {"name": "victim"}})).await.code,
         201
     );
     for at in ["10.0.0.2", "10.0.0.9"] {
-        let rejected = cluster.join(&token, ("victim", at), other).await;
+        let rejected = cluster.join(&token, "victim", at, other).await;
         let message = rejected.body["message"].as_str().unwrap_or_default();
         assert_eq!(rejected.code, 403, "{message}");
         assert!(message.contains("`kubectl delete node victim`"), "{message}");
         assert!(rejected.body.get("certificate").is_none());
     }
-    assert_eq!(cluster.join(&token, victim, ours).await.code, 200, "the machine itself");
-    assert_eq!(cluster.join(&token, victim, "").await.code, 400, "an agent that has no secret");
+    assert_eq!(cluster.join(&token, victim, ip, ours).await.code, 200, "the machine itself");
+    assert_eq!(cluster.join(&token, victim, ip, "").await.code, 400, "an agent that has no secret");
     for (hollow, code) in [("hollow-0.a", 200), ("hollow-1.a", 400)] {
-        assert_eq!(cluster.join(&token, (hollow, "10.0.0.5"), ours).await.code, code, "{hollow}");
+        assert_eq!(cluster.join(&token, hollow, "10.0.0.5", ours).await.code, code, "{hollow}");
     }
 
     // A running node re-creates its deleted Node and keeps its name.
     let node = json!({"metadata": {"name": "victim"}});
     assert_eq!(cluster.call("DELETE", "/api/v1/nodes/victim", json!({})).await.code, 200);
     assert_eq!(cluster.as_node("victim", "POST", "/api/v1/nodes", node).await.code, 201);
-    assert_eq!(cluster.join(&token, victim, other).await.code, 403);
-    assert_eq!(cluster.join(&token, victim, ours).await.code, 200);
+    assert_eq!(cluster.join(&token, victim, ip, other).await.code, 403);
+    assert_eq!(cluster.join(&token, victim, ip, ours).await.code, 200);
 
     assert_eq!(cluster.call("DELETE", "/api/v1/nodes/victim", json!({})).await.code, 200);
-    assert_eq!(cluster.join(&token, victim, other).await.code, 200, "deleting the Node frees the name");
-    assert_eq!(cluster.join(&token, victim, ours).await.code, 503);
+    assert_eq!(cluster.join(&token, victim, ip, other).await.code, 200, "deleting the Node frees the name");
+    assert_eq!(cluster.join(&token, victim, ip, ours).await.code, 503);
 
     // A node from before node secrets is identified by its certificate.
     cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "old"}})).await;
-    assert_eq!(cluster.join(&token, ("old", "10.0.0.4"), ours).await.code, 403);
-    assert_eq!(cluster.renew("old", ("old", "10.0.0.4"), "10.0.0.4").await.code, 200);
-    assert_eq!(cluster.join(&token, ("old", "10.0.0.4"), SECRETS[1]).await.code, 200, "from then on by its secret");
+    assert_eq!(cluster.join(&token, "old", "10.0.0.4", ours).await.code, 403);
+    assert_eq!(cluster.renew("old", "old", "10.0.0.4", "10.0.0.4").await.code, 200);
+    assert_eq!(cluster.join(&token, "old", "10.0.0.4", SECRETS[1]).await.code, 200, "from then on by its secret");
 }
 
 #[tokio::test]
@@ -356,25 +356,25 @@ async fn embedded_node_takes_over_dead_node_name() {
     for (grace, is_gone) in [(controllers::NODE_MONITOR_GRACE, false), (Duration::ZERO, true)] {
         let cluster = Cluster::start_with(|config| config.node_monitor_grace = grace).await;
         let (token, own) = (cluster.server.join_token(), cluster.server.local_node_token());
-        let name = ("a", "10.0.0.2");
-        assert_eq!(cluster.join(&token, name, before).await.code, 200);
+        let (name, ip) = ("a", "10.0.0.2");
+        assert_eq!(cluster.join(&token, name, ip, before).await.code, 200);
         let as_before = async |method, uri, body| cluster.as_node("a", method, uri, body).await.code;
         assert_eq!(as_before("POST", "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await, 201);
         let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
         assert_eq!(as_before("POST", leases, json!({"metadata": {"name": "a"}})).await, 201);
 
-        let joined = cluster.join(&own, name, ours).await;
+        let joined = cluster.join(&own, name, ip, ours).await;
         if is_gone {
             assert_eq!(joined.code, 200, "{}", joined.body);
-            assert_eq!(cluster.join(&token, name, ours).await.code, 200, "from then on it is this machine's");
-            assert_eq!(cluster.join(&token, name, before).await.code, 403);
+            assert_eq!(cluster.join(&token, name, ip, ours).await.code, 200, "from then on it is this machine's");
+            assert_eq!(cluster.join(&token, name, ip, before).await.code, 403);
             continue;
         }
         let message = joined.body["message"].as_str().unwrap_or_default();
         assert!(joined.code == 503 && message.contains("not renewed its lease for 40 s"), "{message}");
         let renewed = json!({"spec": {"holderIdentity": "a"}});
         assert_eq!(as_before("PATCH", &format!("{leases}/a"), renewed).await, 200);
-        let rejected = cluster.join(&own, name, ours).await;
+        let rejected = cluster.join(&own, name, ip, ours).await;
         let message = rejected.body["message"].as_str().unwrap_or_default();
         assert!(rejected.code == 403 && message.contains("`kubectl delete node a`"), "{message}");
     }
@@ -425,11 +425,11 @@ async fn join_rejects_invalid_names_and_addresses() {
         ("zz", "169.254.169.254"),
         ("zz", "10.244.1.2"),
     ] {
-        let response = cluster.join(&token, (name, ip), SECRETS[0]).await;
+        let response = cluster.join(&token, name, ip, SECRETS[0]).await;
         assert_eq!(response.code, 400, "{name} {ip}: {}", response.body);
     }
     for token in ["", "wrong", &cluster.server.server_token(), &format!("{token}0")] {
-        assert_eq!(cluster.join(token, ("zz", "10.0.0.2"), SECRETS[0]).await.code, 401, "{token}");
+        assert_eq!(cluster.join(token, "zz", "10.0.0.2", SECRETS[0]).await.code, 401, "{token}");
     }
     // Join at an address that another node has left but where it is still Ready.
     let alive = json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.2"}],
@@ -437,13 +437,13 @@ async fn join_rejects_invalid_names_and_addresses() {
     cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await;
     assert_eq!(cluster.patch("/api/v1/nodes/a/status", "merge-patch", alive).await.code, 200);
     assert_eq!(
-        cluster.join(&token, ("zz", "10.0.0.2"), SECRETS[0]).await.code,
+        cluster.join(&token, "zz", "10.0.0.2", SECRETS[0]).await.code,
         200,
         "it has left: nothing responds there"
     );
 
     // A certificate renews only for the joined or the source address.
-    assert_eq!(cluster.join(&token, ("n", "10.0.0.3"), SECRETS[0]).await.code, 200);
+    assert_eq!(cluster.join(&token, "n", "10.0.0.3", SECRETS[0]).await.code, 200);
     for (requester, name, ip, from, code) in [
         ("n", "n", "10.0.0.3", "10.0.0.3", 200),
         ("n", "n", "10.1.2.3", "10.0.0.3", 403),
@@ -451,7 +451,7 @@ async fn join_rejects_invalid_names_and_addresses() {
         ("n", "n", "10.0.0.5", "10.0.0.5", 200),
         ("n", "n", "127.0.0.1", "127.0.0.1", 400),
     ] {
-        let response = cluster.renew(requester, (name, ip), from).await;
+        let response = cluster.renew(requester, name, ip, from).await;
         assert_eq!(response.code, code, "{requester} {name} {ip} from {from}: {}", response.body);
     }
 }
@@ -478,7 +478,7 @@ async fn server_connects_only_to_valid_node_addresses() {
     assert!(accepted.is_none(), "no connection was made");
 
     // Nor does the server connect to an address that the node did not join with.
-    assert_eq!(cluster.renew("n", ("n", "10.0.0.3"), "10.0.0.3").await.code, 200);
+    assert_eq!(cluster.renew("n", "n", "10.0.0.3", "10.0.0.3").await.code, 200);
     let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.4"}]}});
     cluster.as_node("n", "PATCH", "/api/v1/nodes/n/status", status).await;
     let log = cluster.get(&format!("{PODS}/p/log"), "").await;
@@ -494,7 +494,7 @@ async fn kubelet_certificate_must_match_node() {
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let sign = |name: &str| pki.sign_node(&csr, name, "127.0.0.1".parse().unwrap(), clock::seconds()).unwrap();
     let leaf = |certificate: String| pki::Leaf { certificate, key: key.serialize_pem() };
-    let rejoin = async || cluster.join(&token, ("n", "127.0.0.1"), SECRETS[0]).await.code;
+    let rejoin = async || cluster.join(&token, "n", "127.0.0.1", SECRETS[0]).await.code;
     assert_eq!(rejoin().await, 200);
     cluster.as_node("n", "POST", "/api/v1/nodes", json!({"metadata": {"name": "n"}})).await;
     let mut on_it = pod("p");
@@ -513,8 +513,8 @@ async fn kubelet_certificate_must_match_node() {
         let log = cluster.get(&format!("{PODS}/p/log"), "").await;
         assert_eq!(log.code, code, "{what}: {}", log.body);
         // While the node responds, its address and name are taken; otherwise both are free at once.
-        let other = cluster.join(&token, ("zz", "127.0.0.1"), SECRETS[0]).await.code;
-        let moved = cluster.join(&token, ("n", "127.0.0.2"), SECRETS[0]).await.code;
+        let other = cluster.join(&token, "zz", "127.0.0.1", SECRETS[0]).await.code;
+        let moved = cluster.join(&token, "n", "127.0.0.2", SECRETS[0]).await.code;
         assert_eq!((other, moved), if code == 200 { (503, 409) } else { (200, 200) }, "{what}");
         assert_eq!(rejoin().await, 200);
         // Likewise, a joining server's embedded node cannot take its name.
@@ -532,14 +532,14 @@ async fn only_the_running_agent_gets_the_settings_of_its_deleted_node_back() {
     for (name, names_uid, joins_again, is_kept) in
         [("running", true, false, true), ("restarted", false, false, false), ("reinstalled", true, true, false)]
     {
-        assert_eq!(cluster.join(&token, (name, "10.0.0.2"), SECRETS[0]).await.code, 200);
+        assert_eq!(cluster.join(&token, name, "10.0.0.2", SECRETS[0]).await.code, 200);
         let taints = [taint("dedicated"), taint(api::validation::names::UNREACHABLE)];
         let first = json!({"metadata": {"name": name, "labels": {ROLE: ""}, "annotations": {"a": "b"}},
             "spec": {"unschedulable": true, "taints": taints}});
         let first = cluster.call("POST", NODES, first).await.body;
         assert_eq!(cluster.call("DELETE", &format!("{NODES}/{name}"), json!({})).await.code, 200);
         if joins_again {
-            assert_eq!(cluster.join(&token, (name, "10.0.0.2"), SECRETS[1]).await.code, 200);
+            assert_eq!(cluster.join(&token, name, "10.0.0.2", SECRETS[1]).await.code, 200);
         }
         let mut next = json!({"metadata": {"name": name}, "spec": {"taints": [taint("flag")]}});
         if names_uid {

@@ -58,7 +58,7 @@ async fn role_applies_while_bound() {
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
 /// Builds a CertificateSigningRequest.
-fn request(signer: &str, (name, organization): (&str, &str), sans: &[&str], usages: &[&str]) -> Value {
+fn request(signer: &str, name: &str, organization: &str, sans: &[&str], usages: &[&str]) -> Value {
     let key = rcgen::KeyPair::generate().unwrap();
     let (mails, others): (Vec<&str>, Vec<&str>) = sans.iter().copied().partition(|san| san.contains('@'));
     let others: Vec<String> = others.into_iter().map(str::to_owned).collect();
@@ -85,7 +85,7 @@ fn certificate(response: &TestResponse) -> Option<Vec<u8>> {
 #[tokio::test]
 async fn approved_csr_authenticates_user() {
     let cluster = Cluster::start().await;
-    let request = |name, organization| request("kube-apiserver-client", (name, organization), &[], &["client auth"]);
+    let request = |name, organization| request("kube-apiserver-client", name, organization, &[], &["client auth"]);
     let refused = cluster.call("POST", REQUESTS, request("root", "system:masters")).await;
     assert_eq!(refused.code, 403, "{}", refused.body);
     let csr = cluster.call("POST", REQUESTS, request("eve", "dev")).await.body;
@@ -100,7 +100,7 @@ async fn approved_csr_authenticates_user() {
 async fn csr_keeps_multiple_groups_and_p384_key() {
     let cluster = Cluster::start().await;
     // By openssl: `/O=g1+O=g2/O=g3/CN=bob`, P-384 with SHA-256.
-    let mut csr = request("kube-apiserver-client", ("", ""), &[], &["client auth"]);
+    let mut csr = request("kube-apiserver-client", "", "", &[], &["client auth"]);
     csr["spec"]["request"] = BASE64_STANDARD.encode(include_str!("../../testdata/groups.csr")).into();
     let (approval, csr) = approved(cluster.call("POST", REQUESTS, csr).await.body);
     let der = certificate(&cluster.call("PUT", &approval, csr).await).expect("a certificate");
@@ -118,7 +118,7 @@ async fn signers_enforce_their_rules() {
     let (users, nodes, servers) = ("kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving");
     let (node, client) = (("system:node:a", "system:nodes"), &["digital signature", "client auth"][..]);
     let server = &["digital signature", "key encipherment", "server auth"][..];
-    for (signer, subject, sans, usages, issuer) in [
+    for (signer, (name, organization), sans, usages, issuer) in [
         (users, ("eve", "dev"), &["a@b.c"][..], client, Some("CN=minik8s-ca")),
         (users, ("eve", "dev"), &[], server, None),
         (users, ("eve", "dev"), &[], &["digital signature"], None),
@@ -133,12 +133,17 @@ async fn signers_enforce_their_rules() {
         (servers, node, &["a", "a@b.c"], server, None),
         (servers, node, &[], server, None),
     ] {
-        let csr = cluster.call("POST", REQUESTS, request(signer, subject, sans, usages)).await.body;
+        let csr = cluster.call("POST", REQUESTS, request(signer, name, organization, sans, usages)).await.body;
         let (approval, csr) = approved(csr);
         let response = cluster.call("PUT", &approval, csr).await;
         let der = certificate(&response);
         let found = der.as_ref().map(|der| x509_parser::parse_x509_certificate(der).unwrap().1.issuer().to_string());
-        assert_eq!(found.as_deref(), issuer, "{signer} {subject:?} {sans:?} {usages:?}: {}", response.body);
+        assert_eq!(
+            found.as_deref(),
+            issuer,
+            "{signer} {name:?} {organization:?} {sans:?} {usages:?}: {}",
+            response.body
+        );
         let reason = response.body.pointer("/status/conditions/1/reason").and_then(Value::as_str);
         assert_eq!(reason, issuer.is_none().then_some("SignerValidationFailure"), "{}", response.body);
     }

@@ -21,7 +21,7 @@ async fn removed_server_is_disconnected() {
         .header("minik8s-url", "https://10.1.2.7:6443")
         .body(endless())
         .unwrap();
-    let response = tokio::spawn(cluster.server.service(Identity::master(pki::SERVER)).oneshot(request));
+    let response = tokio::spawn(cluster.server.service(Identity::master(pki::SERVER_CLIENT_USER)).oneshot(request));
     let listened = async {
         while !app.peers.addresses(&BTreeMap::new()).contains_key(&7) {
             tokio::task::yield_now().await;
@@ -61,7 +61,8 @@ async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
             .header("minik8s-generation", generation)
             .body(Body::empty())
             .unwrap();
-        let response = cluster.server.service(Identity::master(pki::SERVER)).oneshot(request).await.unwrap();
+        let response =
+            cluster.server.service(Identity::master(pki::SERVER_CLIENT_USER)).oneshot(request).await.unwrap();
         assert_eq!(response.status(), expected, "member {member} of generation {generation} addresses {to}");
     }
 }

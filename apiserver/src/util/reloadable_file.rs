@@ -40,8 +40,8 @@ pub const GROUP: &str = "apiserver.config.k8s.io";
 pub const VERSIONS: &[&str] = &["v1", "v1beta1"];
 
 /// Parses a Kubernetes configuration file after checking its group, version and kind.
-pub fn parse<T: DeserializeOwned>(text: &str, what: (&str, &[&str], &str)) -> Result<T, String> {
-    parse_node(&document(text)?, what)
+pub fn parse<T: DeserializeOwned>(text: &str, group: &str, versions: &[&str], kind: &str) -> Result<T, String> {
+    parse_node(&document(text)?, group, versions, kind)
 }
 
 pub fn document(text: &str) -> Result<Node, String> {
@@ -49,10 +49,7 @@ pub fn document(text: &str) -> Result<Node, String> {
 }
 
 /// Like [`parse`], for an embedded document.
-pub fn parse_node<T: DeserializeOwned>(
-    whole: &Node,
-    (group, versions, kind): (&str, &[&str], &str),
-) -> Result<T, String> {
+pub fn parse_node<T: DeserializeOwned>(whole: &Node, group: &str, versions: &[&str], kind: &str) -> Result<T, String> {
     let expected = format!("expected apiVersion {group}/{} and kind {kind}", versions[0]);
     if whole.is_null() {
         return Err(format!("the file is empty; {expected}"));

@@ -35,7 +35,7 @@ pub async fn findings(
     let request_json = request.to_json("", &bound.kind);
     let findings = |rights: &CelAuthorizer, resource: &Value| {
         let facts =
-            |params| activation(objects, [&object, &old, &request_json, params]).with_authorizer(rights, resource);
+            |params| activation(objects, &object, &old, &request_json, params).with_authorizer(rights, resource);
         params.iter().flat_map(|params| bound.findings(facts(params))).collect()
     };
     cel_authorizer::evaluate(app, request, findings).await
@@ -61,7 +61,7 @@ pub async fn mutate(
     for params in &params {
         let changed = |rights: &CelAuthorizer, resource: &Value| {
             bound.mutate(&object, |object| {
-                activation(objects, [object, &old, &request_json, params]).with_authorizer(rights, resource)
+                activation(objects, object, &old, &request_json, params).with_authorizer(rights, resource)
             })
         };
         object = match cel_authorizer::evaluate(app, request, changed).await? {
@@ -69,10 +69,10 @@ pub async fn mutate(
             Err(fault) => return Ok(Err(fault)),
         };
     }
-    Ok(Ok(Some(objects.own_kind(app, request, &bound.kind, object).await?)))
+    Ok(Ok(Some(objects.in_request_kind(app, request, &bound.kind, object).await?)))
 }
 
-fn activation(objects: &AdmissionObjects, [object, old, request, params]: [&Value; 4]) -> Activation {
+fn activation(objects: &AdmissionObjects, object: &Value, old: &Value, request: &Value, params: &Value) -> Activation {
     let namespace = objects.namespace.as_ref().unwrap_or(&Value::Null);
     let about = [("object", object), ("oldObject", old), ("request", request), ("params", params)];
     Activation::new(about.into_iter().chain([("namespaceObject", namespace)]))

@@ -1,17 +1,15 @@
-//! The DefaultStorageClass, DefaultIngressClass and PersistentVolumeClaimResize plugins, and the RuntimeClass overhead
-//! check.
+//! The DefaultStorageClass and DefaultIngressClass admission plugins, which differ only in their kinds.
 
 use std::cmp::Reverse;
 
 use api::{
     catalog::built_in,
-    kinds::{networking::ingress_class, node::runtime_class, storage::storage_class},
-    meta::{self, group_resource::PERSISTENT_VOLUME_CLAIMS, quantity::Quantity, status::Status},
-    validation::field::{is_true, str_field},
+    kinds::{networking::ingress_class, storage::storage_class},
+    meta::{self, status::Status},
 };
 use serde_json::Value;
 
-use crate::{admission::plugins::service_account, app::App, registry::change::Change};
+use crate::{app::App, registry::change::Change};
 
 /// A kind whose objects have a class.
 struct Classed {
@@ -59,37 +57,6 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
         spec.insert(classed.field.to_owned(), meta::name(&class).into());
     }
     Ok(())
-}
-
-/// Rejects pod overhead or a volume expansion that the class does not support.
-pub fn check(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    if change.is_new() && service_account::applies_to(change.kind) && change.new["spec"]["overhead"].is_object() {
-        let classes = built_in().by_plural("node.k8s.io", "v1", "runtimeclasses").expect("classes are built in");
-        let (classes, name) = (change.list_related(classes)?, str_field(&change.new["spec"], "runtimeClassName"));
-        let class = classes.iter().find(|class| meta::name(class) == name);
-        if runtime_class::has_unexpected_overhead(&change.new, class) {
-            let message = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
-            return Err(Status::forbidden(change.kind, meta::name(&change.new), message));
-        }
-    }
-    if change.is_new() || !change.kind.is(PERSISTENT_VOLUME_CLAIMS) {
-        return Ok(());
-    }
-    let requested = |claim: &Value| {
-        let size = claim.pointer("/spec/resources/requests/storage")?;
-        Some(Quantity::from_value(size).ok()?.units())
-    };
-    if requested(&change.new) <= requested(&change.old) {
-        return Ok(());
-    }
-    let classes = built_in().by_plural("storage.k8s.io", "v1", "storageclasses").expect("classes are built in");
-    let class = str_field(&change.new["spec"], "storageClassName");
-    if change.list_related(classes)?.iter().any(|it| meta::name(it) == class && is_true(it, "allowVolumeExpansion")) {
-        return Ok(());
-    }
-    let message = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support \
-               resize";
-    Err(Status::forbidden(change.kind, meta::name(&change.new), message))
 }
 
 fn newest_default(classes: Vec<Value>, is_default: &str) -> Option<Value> {

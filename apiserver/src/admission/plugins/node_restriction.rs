@@ -1,15 +1,17 @@
-//! The NodeRestriction admission plugin. Pure.
+//! The NodeRestriction admission plugin.
 //!
 //! A compromised node must not attract pods, capture traffic through pod labels, or cause or block deletions through
 //! owner references and finalizers.
 
 use api::{
+    catalog::core,
     kind::Kind,
     kinds::storage::storage_class::{DIRECTORY, DIRECTORY_CREATED},
     meta::{
         self,
         group_resource::{
-            CSI_NODES, LEASES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, RESOURCE_SLICES,
+            CSI_NODES, LEASES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, POD_CERTIFICATE_REQUESTS, PODS,
+            RESOURCE_SLICES,
         },
         status::Status,
     },
@@ -21,7 +23,7 @@ use api::{
 };
 use serde_json::Value;
 
-use crate::authz::node_graph::references;
+use crate::{app::App, authz::node_graph::references, registry::change::Change};
 
 /// Node fields that the control plane assigns.
 const ASSIGNED_FIELDS: &[&str] = &["podCIDR", "podCIDRs"];
@@ -36,8 +38,29 @@ const PROTECTED_PVC_FIELDS: &[&str] = &[
     "/status/phase",
 ];
 
+/// Checks a node's create or update, once the object is known to be valid.
+pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+    let Some(node) = change.write.identity.node().filter(|_| change.is_validated()) else { return Ok(()) };
+    let (kind, new) = (change.kind, &change.new);
+    if !change.is_new() {
+        return update(node, kind, &change.old, new);
+    }
+    let find = |plural, namespace, name| app.find(core(plural), namespace, name).map(Option::unwrap_or_default);
+    match kind.group_resource() {
+        POD_CERTIFICATE_REQUESTS => {
+            let (spec, namespace) = (&new["spec"], meta::namespace(new));
+            let node_object = find("nodes", "", node)?;
+            let pod = find("pods", namespace, str_field(spec, "podName"))?;
+            let account = find("serviceaccounts", namespace, str_field(spec, "serviceAccountName"))?;
+            check_pod_certificate_request(node, kind, new, &node_object, &pod, &account)
+        }
+        PODS => check_mirror_pod(node, kind, new, &find("nodes", "", node)?),
+        _ => create(node, kind, new),
+    }
+}
+
 /// Checks an object that a node creates.
-pub fn create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
+fn create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
     let reject = |reason: String| Err(Status::forbidden(kind, meta::name(object), &reason));
     match kind.group_resource() {
         LEASES if !may_act_for(node, meta::name(object)) => {
@@ -58,11 +81,11 @@ pub fn create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
 }
 
 /// Admits only mirror pods owned by the node. They must not reference other objects, which would become readable to it.
-pub fn check_mirror_pod(node: &str, kind: &Kind, pod: &Value, own: &Value) -> Result<(), Status> {
+fn check_mirror_pod(node: &str, kind: &Kind, pod: &Value, node_object: &Value) -> Result<(), Status> {
     let (spec, owners) = (&pod["spec"], items(&pod["metadata"], "ownerReferences"));
     let is_own = |owner: &Value| {
         let named = ["apiVersion", "kind", "name", "uid"].map(|field| str_field(owner, field));
-        named == ["v1", "Node", node, meta::uid(own)] && !is_true(owner, "blockOwnerDeletion")
+        named == ["v1", "Node", node, meta::uid(node_object)] && !is_true(owner, "blockOwnerDeletion")
     };
     let reason = if meta::annotation(pod, names::MIRROR).is_none() {
         format!("pod does not have {:?} annotation, node {node:?} can only create mirror pods", names::MIRROR)
@@ -79,11 +102,13 @@ pub fn check_mirror_pod(node: &str, kind: &Kind, pod: &Value, own: &Value) -> Re
 }
 
 /// Checks that a PodCertificateRequest matches the Node, its pod and the ServiceAccount (each null if missing).
-pub fn check_pod_certificate_request(
+fn check_pod_certificate_request(
     node: &str,
     kind: &Kind,
     request: &Value,
-    [own, pod, account]: [&Value; 3],
+    node_object: &Value,
+    pod: &Value,
+    account: &Value,
 ) -> Result<(), Status> {
     let (spec, of_pod) = (&request["spec"], &pod["spec"]);
     let is_meant =
@@ -91,13 +116,15 @@ pub fn check_pod_certificate_request(
     let is_own = str_field(spec, "nodeName") == node
         && str_field(of_pod, "nodeName") == node
         && non_empty_str(of_pod, "serviceAccountName") == Some(str_field(spec, "serviceAccountName"))
-        && [("nodeUID", own), ("podUID", pod), ("serviceAccountUID", account)].iter().all(|(it, of)| is_meant(it, of));
+        && [("nodeUID", node_object), ("podUID", pod), ("serviceAccountUID", account)]
+            .iter()
+            .all(|(it, of)| is_meant(it, of));
     let reason = format!("node {node:?} can only request certificates for its own pods");
     if is_own { Ok(()) } else { Err(Status::forbidden(kind, meta::name(request), &reason)) }
 }
 
 /// Checks an update by a node.
-pub fn update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(), Status> {
+fn update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(), Status> {
     let reason = match kind.group_resource() {
         NODES => changes_to_node(node, old, new),
         PODS if differ(old, new, "/metadata/labels") => {
@@ -214,12 +241,12 @@ mod tests {
     #[test]
     fn node_requests_certificates_only_for_own_pods() {
         let requests = kind("certificates.k8s.io", "podcertificaterequests");
-        let request = |node: &str, [own, pod, account]: [&str; 3]| {
-            json!({"metadata": {"name": "r"}, "spec": {"nodeName": node, "nodeUID": own, "podUID": pod,
+        let request = |node: &str, [node_object, pod, account]: [&str; 3]| {
+            json!({"metadata": {"name": "r"}, "spec": {"nodeName": node, "nodeUID": node_object, "podUID": pod,
                 "serviceAccountName": "default", "serviceAccountUID": account}})
         };
         let object = |uid: &str, node: &str| json!({"metadata": {"uid": uid}, "spec": {"nodeName": node, "serviceAccountName": "default"}});
-        let (own, account) = (object("n", ""), object("s", ""));
+        let (node_object, account) = (object("n", ""), object("s", ""));
         for (request, pod, is_fine) in [
             (request("a", ["n", "p", "s"]), object("p", "a"), true),
             (request("a", ["n", "p", "s"]), object("p", "b"), false),
@@ -229,14 +256,14 @@ mod tests {
             (request("a", ["m", "p", "s"]), object("p", "a"), false),
             (request("a", ["n", "", "s"]), Value::Null, false),
         ] {
-            let outcome = check_pod_certificate_request("a", requests, &request, [&own, &pod, &account]);
+            let outcome = check_pod_certificate_request("a", requests, &request, &node_object, &pod, &account);
             assert_eq!(outcome.is_ok(), is_fine, "{request} {pod:?}");
         }
     }
 
     #[test]
     fn node_creates_only_mirror_pods() {
-        let own = json!({"metadata": {"name": "a", "uid": "n"}});
+        let node_object = json!({"metadata": {"name": "a", "uid": "n"}});
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "n", "controller": true});
         let good = json!({"metadata": {"name": "p-a", "annotations": {names::MIRROR: "x"}, "ownerReferences": [owner]},
             "spec": {"nodeName": "a", "containers": [{"name": "c"}], "volumes": [{"name": "h", "hostPath": {"path": "/"}}]}});
@@ -259,7 +286,7 @@ mod tests {
             let mut pod = good.clone();
             let (parent, key) = pointer.rsplit_once('/').unwrap();
             pod.pointer_mut(parent).unwrap()[key] = value;
-            let message = outcome(check_mirror_pod("a", kind("", "pods"), &pod, &own));
+            let message = outcome(check_mirror_pod("a", kind("", "pods"), &pod, &node_object));
             assert!(message.contains(part), "{pointer}: {message}");
         }
     }

@@ -1,6 +1,4 @@
-//! The PodSecurity admission plugin, and the namespace check for DRA admin access.
-
-use std::sync::Arc;
+//! The PodSecurity admission plugin.
 
 use api::{
     catalog::core,
@@ -11,12 +9,12 @@ use api::{
         status::Status,
     },
     policy::pod_security::{Mode, Standard, Violation, check_labels},
-    validation::field::{Errors, Path, is_true, items},
+    validation::field::{Errors, is_true},
 };
 use serde_json::Value;
 
 use crate::{
-    admission::plugins::service_account,
+    admission::{lookup, plugins::dra_admin_access},
     app::App,
     audit,
     registry::change::{Change, WriteOp},
@@ -39,11 +37,8 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if change.kind.is(NAMESPACES) {
         return check_namespace(app, change);
     }
-    if change.kind.scope != Scope::Namespaced {
+    if change.kind.scope != Scope::Namespaced || change.kind.group == dra_admin_access::GROUP {
         return Ok(());
-    }
-    if change.kind.group == "resource.k8s.io" {
-        return check_admin_access(app, change);
     }
     let is_pod = change.kind.is(PODS);
     let template =
@@ -60,7 +55,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if is_exempt || exemptions.exempts_runtime_class(pod) {
         return Ok(());
     }
-    let namespace = load_namespace(app, change)?;
+    let namespace = lookup::namespace(app, change)?;
     let found = |mode, word: &str| {
         let standard = Standard::of(&namespace, mode, &settings.pods.defaults);
         let found: Vec<String> = standard.violations(pod).iter().map(Violation::to_string).collect();
@@ -76,42 +71,6 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let warning = found(Mode::Warn, "would violate");
     change.warnings.extend(warning);
     Ok(())
-}
-
-fn load_namespace(app: &App, change: &Change<'_>) -> Result<Arc<Value>, Status> {
-    if let Some(home) = &change.namespace_kv {
-        return service_account::parsed(app, home);
-    }
-    let key = keys::object(core("namespaces"), "", &change.write.target.namespace);
-    Ok(service_account::get_cached(app, change.state, &key)?.unwrap_or_default())
-}
-
-/// Admin access exposes devices that others use, so the namespace must opt in.
-fn check_admin_access(app: &App, change: &Change<'_>) -> Result<(), Status> {
-    const LABEL: &str = "resource.kubernetes.io/admin-access";
-    let (root, whole) = (Path::root("spec"), &change.new["spec"]);
-    let template = root.child("spec");
-    let (at, spec) = match whole.get("spec") {
-        Some(spec) => (&template, spec),
-        None => (&root, whole),
-    };
-    let (list, mut errors) = (at.child("devices"), Errors::new());
-    let list = list.child("requests");
-    for (index, request) in items(&spec["devices"], "requests").iter().enumerate() {
-        if is_true(&request["exactly"], "adminAccess") {
-            let message =
-                format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
-            errors.forbidden(&list.index(index).child("exactly").child("adminAccess"), &message);
-        }
-    }
-    if errors.0.is_empty() || !change.is_new() {
-        return Ok(());
-    }
-    let namespace = load_namespace(app, change)?;
-    match meta::label(&namespace, LABEL) {
-        Some("true") => Ok(()),
-        _ => Err(Status::invalid(change.kind, meta::name(&change.new), errors.0)),
-    }
 }
 
 fn is_unchanged(new: &Value, old: &Value) -> bool {

@@ -1,4 +1,4 @@
-//! The ServiceAccount, Priority and RuntimeClass admission plugins. Messages match kube-apiserver's.
+//! The ServiceAccount admission plugin. Messages match kube-apiserver's.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -6,25 +6,25 @@ use std::{
 };
 
 use api::{
-    catalog::{built_in, core},
-    kind::Kind,
-    kinds::{node::runtime_class, scheduling::priority_class},
-    meta::{self, group_resource, status::Status},
+    catalog::core,
+    meta::{self, status::Status},
     validation::{
-        field::{copy_field, is_true, items, items_mut, non_empty_str, object_mut, push, str_field},
+        field::{items, items_mut, object_mut, push, str_field},
         names,
     },
 };
-use bytes::Bytes;
 use serde_json::{Value, json};
-use store::KeyValue;
 use tokio::time::timeout;
 
 use crate::{
+    admission::{
+        lookup::{get_cached, get_latest},
+        plugins::reject_pod,
+    },
     app::App,
     error::store_failure,
-    request::options::ReadConsistency,
-    storage::{encryption::PlainSnapshot, keys},
+    registry::change::Change,
+    storage::keys,
     util,
 };
 
@@ -32,48 +32,19 @@ use crate::{
 const DEFAULT: &str = "default";
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 
-pub fn applies_to(kind: &Kind) -> bool {
-    kind.is(group_resource::PODS)
-}
-
-/// Applies the pod's ServiceAccount, PriorityClass and RuntimeClass. Fails if one is missing.
-pub async fn resolve(app: &App, kind: &Kind, namespace: &str, pod: &mut Value) -> Result<(), Status> {
-    let reject = |pod: &Value, message: String| {
-        let name = Some(meta::name(pod)).filter(|name| !name.is_empty());
-        Err(Status::forbidden(kind, name.unwrap_or(meta::generate_name_base(pod)), &message))
-    };
-    let is_mirror = meta::annotation(pod, names::MIRROR).is_some();
-    let name = account_of(pod);
-    let account = if is_mirror { None } else { account(app, namespace, name).await? };
-    if account.is_none() && !is_mirror {
+/// Gives a new pod its ServiceAccount's token and pull secrets. Fails if the account is missing.
+pub async fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+    if meta::annotation(&change.new, names::MIRROR).is_some() {
+        return Ok(());
+    }
+    let (namespace, name) = (&change.write.target.namespace, account_of(&change.new));
+    let Some(account) = account(app, namespace, name).await? else {
         let message =
             format!("error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found");
-        return reject(pod, message);
-    }
-    let class = match non_empty_str(&pod["spec"], "priorityClassName") {
-        None => default_priority_class(app)?,
-        Some(name) => match get_latest(app, &class_key(name)).await? {
-            None => return reject(pod, format!("no PriorityClass with name {name} was found")),
-            found => found,
-        },
+        return Err(reject_pod(change, &message));
     };
-    if let Err(message) = prioritize(pod, class.as_deref()) {
-        return reject(pod, message);
-    }
-    let runtime = match non_empty_str(&pod["spec"], "runtimeClassName") {
-        None => None,
-        Some(name) => match get_latest(app, &keys::object(runtime_classes(), "", name)).await? {
-            None => return reject(pod, format!("pod rejected: RuntimeClass {name:?} not found")),
-            found => found,
-        },
-    };
-    if let Err(message) = runtime_class::apply_to_pod(pod, runtime.as_deref()) {
-        return reject(pod, format!("pod rejected: {message}"));
-    }
-    if let Some(account) = account {
-        add_pull_secrets(pod, &account);
-        mount_token(pod, &account, &util::random::bytes::<5>());
-    }
+    add_pull_secrets(&mut change.new, &account);
+    mount_token(&mut change.new, &account, &util::random::bytes::<5>());
     Ok(())
 }
 
@@ -95,8 +66,8 @@ static TOKEN_VOLUME: LazyLock<Value> = LazyLock::new(|| {
 /// Mounts the token into every container, unless `automountServiceAccountToken` is false.
 fn mount_token(pod: &mut Value, account: &Value, random: &[u8]) {
     const KEY: &str = "automountServiceAccountToken";
-    let is_wanted = pod["spec"].get(KEY).or(account.get(KEY)).and_then(Value::as_bool).unwrap_or(true);
-    if !is_wanted {
+    let is_enabled = pod["spec"].get(KEY).or(account.get(KEY)).and_then(Value::as_bool).unwrap_or(true);
+    if !is_enabled {
         return;
     }
     let spec = object_mut(pod, "spec");
@@ -125,61 +96,6 @@ fn account_of(pod: &Value) -> &str {
     explicit.find(|name| !name.is_empty()).unwrap_or(DEFAULT)
 }
 
-fn class_key(name: &str) -> Bytes {
-    keys::object(&PRIORITY_CLASSES, "", name)
-}
-
-static PRIORITY_CLASSES: LazyLock<Arc<Kind>> = LazyLock::new(|| {
-    built_in().by_plural("scheduling.k8s.io", "v1", "priorityclasses").expect("priority classes are built in").clone()
-});
-
-fn runtime_classes() -> &'static Arc<Kind> {
-    built_in().by_plural("node.k8s.io", "v1", "runtimeclasses").expect("runtime classes are built in")
-}
-
-/// Returns the `globalDefault` PriorityClass, the lowest if there are several. System classes never are.
-fn default_priority_class(app: &App) -> Result<Option<Arc<Value>>, Status> {
-    static ALL: LazyLock<keys::Range> = LazyLock::new(|| keys::collection(&PRIORITY_CLASSES, ""));
-    let mut found: Option<Arc<Value>> = None;
-    for kv in app.store.snapshot().range(&ALL.start, &ALL.end) {
-        let kv = kv?;
-        let name = &kv.key[ALL.start.len()..];
-        if priority_class::SYSTEM.iter().any(|(own, ..)| own.as_bytes() == name) {
-            continue;
-        }
-        let class = app.parsed.of(&kv);
-        let value = |class: &Value| class["value"].as_i64();
-        if is_true(&class, "globalDefault") && found.as_ref().is_none_or(|least| value(&class) < value(least)) {
-            found = Some(class);
-        }
-    }
-    Ok(found)
-}
-
-/// Sets the pod's priority from its class. Fails if the pod contradicts it.
-fn prioritize(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
-    let spec = object_mut(pod, "spec");
-    let computed = class.map_or(0, |class| class["value"].as_i64().unwrap_or_default());
-    let policy = class.and_then(|class| non_empty_str(class, "preemptionPolicy")).unwrap_or("PreemptLowerPriority");
-    if let Some(explicit) = spec["priority"].as_i64().filter(|explicit| *explicit != computed) {
-        return Err(format!(
-            "the integer value of priority ({explicit}) must not be provided in pod spec; priority admission controller computed \
-             {computed} from the given PriorityClass name"
-        ));
-    }
-    if let Some(explicit) = non_empty_str(spec, "preemptionPolicy").filter(|explicit| *explicit != policy) {
-        return Err(format!(
-            "the string value of PreemptionPolicy ({explicit}) must not be provided in pod spec; priority admission controller \
-             computed {policy} from the given PriorityClass name"
-        ));
-    }
-    let Some(class) = class else { return Ok(()) };
-    spec["priorityClassName"] = meta::name(class).into();
-    spec["priority"] = computed.into();
-    copy_field(spec, class, "preemptionPolicy");
-    Ok(())
-}
-
 /// Copies the account's `imagePullSecrets` to a pod that has none.
 fn add_pull_secrets(pod: &mut Value, account: &Value) {
     let names = |list: &Value| {
@@ -187,29 +103,11 @@ fn add_pull_secrets(pod: &mut Value, account: &Value) {
         names.map(|name| serde_json::json!({"name": name})).collect::<Vec<_>>()
     };
     let secrets = names(&account["imagePullSecrets"]);
-    if secrets.is_empty() || pod["spec"]["imagePullSecrets"].as_array().is_some_and(|own| !own.is_empty()) {
+    if secrets.is_empty() || pod["spec"]["imagePullSecrets"].as_array().is_some_and(|existing| !existing.is_empty()) {
         return;
     }
     if let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) {
         spec.insert("imagePullSecrets".into(), secrets.into());
-    }
-}
-
-pub fn get_cached(app: &App, snapshot: &PlainSnapshot<'_>, key: &[u8]) -> Result<Option<Arc<Value>>, Status> {
-    snapshot.get(key)?.map(|kv| parsed(app, &kv)).transpose()
-}
-
-/// Parses a referenced object through the cache, since many pods share it.
-pub fn parsed(app: &App, kv: &KeyValue) -> Result<Arc<Value>, Status> {
-    let found = Some(app.parsed.of(kv)).filter(|found| !found.is_null());
-    found.ok_or_else(|| Status::internal("failed to decode an object that the pod references"))
-}
-
-/// Gets an object, retrying with a consistent read in case the local replica lags.
-async fn get_latest(app: &App, key: &[u8]) -> Result<Option<Arc<Value>>, Status> {
-    match get_cached(app, &app.store.snapshot(), key)? {
-        Some(found) => Ok(Some(found)),
-        None => get_cached(app, &app.snapshot(ReadConsistency::Latest).await?, key),
     }
 }
 
@@ -241,32 +139,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_priority_and_rejects_conflicts() {
-        let urgent = json!({"metadata": {"name": "urgent"}, "value": 7, "preemptionPolicy": "Never"});
-        let by_class = json!({"priorityClassName": "urgent", "priority": 7, "preemptionPolicy": "Never"});
-        for (spec, class, want) in [
-            (json!({}), None, Ok(json!({}))),
-            (json!({"priority": 0}), None, Ok(json!({"priority": 0}))),
-            (json!({"priority": 7}), None, Err("the integer value of priority (7) must not be provided in pod spec")),
-            (json!({}), Some(&urgent), Ok(by_class.clone())),
-            (by_class.clone(), Some(&urgent), Ok(by_class)),
-            (json!({"priority": 1}), Some(&urgent), Err("the integer value of priority (1) must not")),
-            (
-                json!({"preemptionPolicy": "PreemptLowerPriority"}),
-                Some(&urgent),
-                Err("the string value of PreemptionPolicy (PreemptLowerPriority) must not"),
-            ),
-        ] {
-            let mut pod = json!({"spec": spec});
-            match (prioritize(&mut pod, class), want) {
-                (Ok(()), Ok(want)) => assert_eq!(pod["spec"], want),
-                (Err(message), Err(want)) => assert!(message.starts_with(want), "{message}"),
-                (got, want) => panic!("{spec}: {got:?}, not {want:?}"),
-            }
-        }
-    }
-
-    #[test]
     fn mounts_service_account_token() {
         let mounted = |pod: Value, account: Value| {
             let mut pod = json!({"spec": pod});
@@ -290,8 +162,10 @@ mod tests {
     #[test]
     fn copies_pull_secrets_to_pods_without_any() {
         let account = json!({"imagePullSecrets": [{"name": "ps"}]});
-        for (own, want) in [(json!(null), json!([{"name": "ps"}])), (json!([{"name": "x"}]), json!([{"name": "x"}]))] {
-            let mut pod = json!({"spec": {"imagePullSecrets": own}});
+        for (existing, want) in
+            [(json!(null), json!([{"name": "ps"}])), (json!([{"name": "x"}]), json!([{"name": "x"}]))]
+        {
+            let mut pod = json!({"spec": {"imagePullSecrets": existing}});
             add_pull_secrets(&mut pod, &account);
             assert_eq!(pod["spec"]["imagePullSecrets"], want);
         }

@@ -60,7 +60,7 @@ async fn add(app: &App, peer_urls: Vec<String>) -> Result<u64, ClusterError> {
     let join_request =
         ServerJoinRequest { name: String::new(), url: url.clone(), ..ServerJoinRequest::of_cluster(app) };
     let body = serde_json::to_vec(&join_request).unwrap_or_default();
-    match forward_to_leader(app, (Method::POST, paths::SERVERS), body.into()).await.map_err(failure)? {
+    match forward_to_leader(app, Method::POST, paths::SERVERS, body.into()).await.map_err(failure)? {
         Some(response) => {
             let JoinedMember { member } =
                 serde_json::from_slice(&response).map_err(|e| ClusterError::Other(e.to_string()))?;
@@ -74,7 +74,7 @@ async fn add(app: &App, peer_urls: Vec<String>) -> Result<u64, ClusterError> {
 async fn remove(app: &App, id: u64) -> Result<u64, ClusterError> {
     known(latest_members(app).await?, id)?;
     let path = paths::server(&format!("{id:016x}"));
-    if forward_to_leader(app, (Method::DELETE, &path), Bytes::new()).await.map_err(failure)?.is_none() {
+    if forward_to_leader(app, Method::DELETE, &path, Bytes::new()).await.map_err(failure)?.is_none() {
         let _one = app.membership_lock.lock().await;
         remove_member(app, id).await.map_err(failure)?;
     }
@@ -106,7 +106,7 @@ async fn promote(app: &App, id: u64) -> Result<u64, ClusterError> {
         return Err(ClusterError::NotLearner);
     }
     let path = paths::server(&format!("{id:016x}"));
-    let promoted = match forward_to_leader(app, (Method::POST, &path), Bytes::new()).await {
+    let promoted = match forward_to_leader(app, Method::POST, &path, Bytes::new()).await {
         Ok(Some(_)) => Ok(()),
         Ok(None) => promote_one(app, id).await,
         Err(status) => Err(status),

@@ -122,7 +122,7 @@ where
     }
 
     /// Sends the request with this server's identity headers.
-    async fn send(mut self, app: &App, (method, path): (Method, &str), body: B) -> io::Result<Response<Incoming>> {
+    async fn send(mut self, app: &App, method: Method, path: &str, body: B) -> io::Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -143,7 +143,7 @@ where
 }
 
 /// Sends a unary request to a peer and returns the response body.
-pub async fn post(app: &App, url: &str, (method, path): (Method, &str), body: Bytes) -> Result<Bytes, Status> {
+pub async fn post(app: &App, url: &str, method: Method, path: &str, body: Bytes) -> Result<Bytes, Status> {
     let fail = |error: io::Error| Status::service_unavailable(format!("the server at {url}: {error}")).retry_after(1);
     let connection = connect(app, url).await.map_err(fail)?;
     // From here on the peer may execute the request even if the response is lost.
@@ -151,7 +151,7 @@ pub async fn post(app: &App, url: &str, (method, path): (Method, &str), body: By
         Status::new(Reason::Timeout, format!("the server at {url}: {error}; the request may still have been executed"))
     };
     let timed_out = |_| fail(io::Error::new(io::ErrorKind::TimedOut, "request timed out"));
-    let response = timeout(RESPONSE_TIMEOUT, connection.send(app, (method, path), Full::new(body)));
+    let response = timeout(RESPONSE_TIMEOUT, connection.send(app, method, path, Full::new(body)));
     let response = response.await.map_err(timed_out)?.map_err(fail)?;
     let code = response.status();
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
@@ -237,7 +237,7 @@ pub async fn messages(app: Arc<App>, id: u64, mut urls: watch::Receiver<String>,
         outbox.lock().await.discard();
         let began = clock::instant();
         let ended = tokio::select! {
-            ended = stream_messages(&app, (id, &url), &outbox) => ended,
+            ended = stream_messages(&app, id, &url, &outbox) => ended,
             moved = urls.changed() => if moved.is_ok() { continue } else { return },
         };
         // Only an established connection lasts this long.
@@ -277,13 +277,13 @@ enum Ended {
     Broken(String),
 }
 
-async fn stream_messages(app: &App, (id, url): (u64, &str), outbox: &Arc<Mutex<Outbox>>) -> Result<(), Ended> {
+async fn stream_messages(app: &App, id: u64, url: &str, outbox: &Arc<Mutex<Outbox>>) -> Result<(), Ended> {
     let broken = |error: io::Error| Ended::Broken(error.to_string());
     let mut config = ClientConfig::clone(&app.tls.borrow().client);
     config.alpn_protocols.insert(0, pki::RAFT_ALPN.to_vec());
     let connection = connect_with(Arc::new(config), url).await.map_err(broken)?;
     let body = Stream { outbox: outbox.clone() };
-    let response = connection.to(id).send(app, (Method::POST, paths::RAFT), body).await.map_err(broken)?;
+    let response = connection.to(id).send(app, Method::POST, paths::RAFT, body).await.map_err(broken)?;
     let code = response.status();
     if code.is_success() {
         return Ok(());
@@ -323,7 +323,7 @@ async fn send_snapshot(app: &App, id: u64, url: &str, snapshot: OutgoingSnapshot
     });
     let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "request timed out");
     let response =
-        timeout(SNAPSHOT_TIMEOUT, connection.send(app, (Method::POST, paths::RAFT_SNAPSHOT), ChunkBody(body))).await;
+        timeout(SNAPSHOT_TIMEOUT, connection.send(app, Method::POST, paths::RAFT_SNAPSHOT, ChunkBody(body))).await;
     let response = response.map_err(timed_out).flatten();
     let (snapshot, whole) = encoding.await.map_err(io::Error::other)?;
     let code = response?.status();

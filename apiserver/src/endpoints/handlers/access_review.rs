@@ -38,7 +38,8 @@ use crate::{
 pub async fn respond(
     app: &App,
     identity: &Identity,
-    (target, form): (&RequestInfo, Form),
+    target: &RequestInfo,
+    form: Form,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     if identity.in_group(UNAUTHENTICATED) {
@@ -132,7 +133,7 @@ async fn access(app: &App, identity: &Identity, kind: &Kind, spec: &Value) -> Re
         }
     };
     let denial = match &route {
-        Some(route) => denial_reason(app, identity, (route, &Query::default()), &access_request).await?,
+        Some(route) => denial_reason(app, identity, route, &Query::default(), &access_request).await?,
         // Non-resource URLs, unknown resources and wildcards have no route, so the Node authorizer does not apply.
         None => (!is_allowed(app, identity, &access_request).await?).then(String::new),
     };

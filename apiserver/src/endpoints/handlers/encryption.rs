@@ -14,7 +14,7 @@ use crate::{
 
 /// Reports the leader's view, since it does the re-encryption.
 pub async fn status(app: &App) -> Result<Response<Body>, Status> {
-    if let Some(forwarded) = forward_to_leader(app, (Method::GET, paths::ENCRYPTION), Bytes::new()).await? {
+    if let Some(forwarded) = forward_to_leader(app, Method::GET, paths::ENCRYPTION, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     app.read_barrier().await?;
@@ -23,7 +23,7 @@ pub async fn status(app: &App) -> Result<Response<Body>, Status> {
 
 /// Returns once the new key is active; re-encryption continues in the background.
 pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
-    if let Some(forwarded) = forward_to_leader(app, (Method::POST, paths::ROTATE), Bytes::new()).await? {
+    if let Some(forwarded) = forward_to_leader(app, Method::POST, paths::ROTATE, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     app.read_barrier().await?;

@@ -45,7 +45,7 @@ pub async fn list(call: RequestContext) -> Result<Response<Body>, Status> {
         Err(status) if status.reason == Reason::Expired => return Ok(expired(&status, &list_options)),
         Err(status) => return Err(status),
     };
-    let (items, list_meta) = read_page(&call.app, &view, (&filter, &list_options), &snapshot).await?;
+    let (items, list_meta) = read_page(&call.app, &view, &filter, &list_options, &snapshot).await?;
     Ok(response::list(&view, items, &list_meta, &call.app.lists))
 }
 
@@ -53,7 +53,8 @@ pub async fn list(call: RequestContext) -> Result<Response<Body>, Status> {
 pub async fn read_page(
     app: &App,
     view: &View,
-    (filter, list_options): (&Filter, &ListOptions),
+    filter: &Filter,
+    list_options: &ListOptions,
     snapshot: &PlainSnapshot<'_>,
 ) -> Result<(Vec<Arc<KeyValue>>, ListMeta), Status> {
     if !conversion_webhook::is_needed(view) {

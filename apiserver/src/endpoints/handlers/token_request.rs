@@ -6,6 +6,7 @@ use api::{
     meta::{
         self,
         cause::{Cause, CauseReason},
+        group_resource::{NODES, SECRETS},
         status::Status,
         time,
     },
@@ -165,9 +166,9 @@ fn bind(call: &RequestContext, reference: &Value, bound: &mut Bound) -> Result<O
         return Err(Status::conflict_because(kind, name, &reason));
     }
     let found = Some(Reference { name: name.into(), uid: uid.into() });
-    match plural {
-        "secrets" => bound.secret = found,
-        "nodes" => bound.node = found,
+    match kind.group_resource() {
+        SECRETS => bound.secret = found,
+        NODES => bound.node = found,
         _ => {
             if object["spec"]["serviceAccountName"].as_str() != Some(account.as_str()) {
                 return Err(Status::bad_request(format!(

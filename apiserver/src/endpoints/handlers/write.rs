@@ -112,7 +112,7 @@ async fn parse_write(call: &mut RequestContext) -> Result<(Write, Vec<String>), 
             WriteOp::Apply(config, if call.query.flag("force") { Force::Yes } else { Force::No })
         }
         (Verb::Patch, _) => {
-            let (kind, patch, duplicates) = read_patch(&content_type, &bytes, validation)?;
+            let ParsedPatch { kind, patch, duplicates } = read_patch(&content_type, &bytes, validation)?;
             // Custom resources have no patch strategies.
             if kind == PatchKind::Strategic && call.target.kind.schema.crd_schema.is_some() {
                 return Err(Status::unsupported_media_type(&PATCHES[..3]));
@@ -157,12 +157,15 @@ const PATCHES: &[&str] =
     &["application/json-patch+json", "application/merge-patch+json", APPLY, "application/strategic-merge-patch+json"];
 const APPLY: &str = "application/apply-patch+yaml";
 
-/// Returns the patch type, the patch, and its duplicate fields.
-fn read_patch(
-    content_type: &str,
-    bytes: &[u8],
-    validation: FieldValidation,
-) -> Result<(PatchKind, Value, Vec<String>), Status> {
+#[derive(Debug)]
+struct ParsedPatch {
+    kind: PatchKind,
+    patch: Value,
+    /// Duplicate fields, for field validation.
+    duplicates: Vec<String>,
+}
+
+fn read_patch(content_type: &str, bytes: &[u8], validation: FieldValidation) -> Result<ParsedPatch, Status> {
     let kind = match negotiation::media_type(content_type) {
         "application/json-patch+json" => PatchKind::Json,
         "application/merge-patch+json" => PatchKind::Merge,
@@ -173,7 +176,7 @@ fn read_patch(
     if kind == PatchKind::Json {
         duplicates.iter_mut().for_each(|duplicate| duplicate.insert_str(0, "json patch "));
     }
-    Ok((kind, patch, duplicates))
+    Ok(ParsedPatch { kind, patch, duplicates })
 }
 
 const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
@@ -234,7 +237,7 @@ pub async fn delete_collection(mut call: RequestContext) -> Result<Response<Body
     let agent = header_text(&call.parts.headers, header::USER_AGENT);
     let manager = options::field_manager(&call.query, agent, Operation::Update)?;
     let manager = write::manager(&manager, Operation::Update, &call.target);
-    let (items, list_meta) = get::read_page(&call.app, &view, (&filter, &page), &snapshot).await?;
+    let (items, list_meta) = get::read_page(&call.app, &view, &filter, &page, &snapshot).await?;
     for some in items.chunks(DELETE_CONCURRENCY) {
         let delete = |kv: &Arc<KeyValue>| {
             let (namespace, name) = keys::names(&call.target.kind, &kv.key);
@@ -305,7 +308,7 @@ mod tests {
             ("application/json", None),
         ] {
             let read = read_patch(content_type, b"{}", FieldValidation::Warn);
-            assert_eq!(read.as_ref().ok().map(|(kind, ..)| *kind), want, "{content_type}");
+            assert_eq!(read.as_ref().ok().map(|parsed| parsed.kind), want, "{content_type}");
             assert!(read.is_ok() || read.unwrap_err().code == 415);
         }
     }

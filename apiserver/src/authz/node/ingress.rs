@@ -1,0 +1,77 @@
+//! The Secrets and ConfigMaps that every node may read, because its built-in Ingress and Gateway proxy needs them.
+
+use std::sync::Arc;
+
+use api::{
+    catalog::built_in,
+    kind::Kind,
+    kinds::networking::ingress_class,
+    meta::{self, status::Status},
+    net::gateway::{self, GatewayGraph, Listener, Objects, Reference},
+    validation::field::{items, non_empty_str, str_field},
+};
+use serde_json::Value;
+
+use crate::{
+    app::App,
+    authz::node_graph::{PodReference, ReferenceKind},
+    storage::keys,
+};
+
+/// Whether an Ingress of the built-in controller uses the Secret for TLS. Every node then needs it.
+pub fn is_ingress_secret(app: &App, secret: &PodReference) -> Result<bool, Status> {
+    let kind = |plural| built_in().by_plural("networking.k8s.io", "v1", plural).expect("both kinds are built in");
+    let classes = list_stored(app, kind("ingressclasses"), "")?;
+    let is_built_in = |name: &str| {
+        let class = classes.iter().find(|class| meta::name(class) == name);
+        class.is_some_and(|class| str_field(&class["spec"], "controller") == ingress_class::CONTROLLER)
+    };
+    let (range, state) = (keys::collection(kind("ingresses"), &secret.namespace), app.store.snapshot());
+    for kv in state.range(&range.start, &range.end) {
+        let kv = kv?;
+        let (ingress, named) = (app.parsed.of(&kv), |tls: &Value| str_field(tls, "secretName") == secret.name);
+        let spec = &ingress["spec"];
+        let class = (
+            non_empty_str(spec, "ingressClassName"),
+            meta::annotation(&ingress, ingress_class::LEGACY_CLASS_ANNOTATION),
+        );
+        if items(spec, "tls").iter().any(named) && ingress_class::is_built_in_class(class.0, class.1, is_built_in) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a built-in Gateway uses the Secret (across namespaces only with a ReferenceGrant), or a BackendTLSPolicy the
+/// ConfigMap.
+pub fn is_gateway_reference(app: &App, object: &PodReference) -> Result<bool, Status> {
+    match object.kind {
+        ReferenceKind::Secret => {
+            let mut objects = Objects::new();
+            for plural in ["gatewayclasses", "gateways", "referencegrants"] {
+                let all = list_stored(app, gateway::kind(plural), "")?.into_iter();
+                let named =
+                    |item: Arc<Value>| ((meta::namespace(&item).to_owned(), meta::name(&item).to_owned()), item);
+                objects.insert(plural.to_owned(), all.map(named).collect());
+            }
+            let graph = GatewayGraph { objects: &objects, namespaces: &[] };
+            let is_secret = |to: &Reference<'_>| (to.namespace, to.name) == (&*object.namespace, &*object.name);
+            let uses_secret =
+                |listener: &Listener<'_>| graph.certificates(listener).is_ok_and(|all| all.iter().any(is_secret));
+            Ok(graph.gateways().into_iter().any(|gateway| gateway::listeners(gateway).iter().any(uses_secret)))
+        }
+        ReferenceKind::ConfigMap => {
+            let policies = list_stored(app, gateway::kind("backendtlspolicies"), &object.namespace)?;
+            let trusts =
+                |policy: &Arc<Value>| gateway::ca_config_maps(policy).is_ok_and(|all| all.contains(&&*object.name));
+            Ok(policies.iter().any(trusts))
+        }
+        ReferenceKind::ServiceAccount | ReferenceKind::Claim | ReferenceKind::DeviceClaim => Ok(false),
+    }
+}
+
+/// Lists a kind in one namespace, or in all if it is empty.
+fn list_stored(app: &App, kind: &Arc<Kind>, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
+    let (range, state) = (keys::collection(kind, namespace), app.store.snapshot());
+    state.range(&range.start, &range.end).map(|kv| kv.map(|kv| app.parsed.of(&kv))).collect()
+}

@@ -1,0 +1,127 @@
+//! Resolves the Node authorizer's conditional verdicts against the store.
+
+use api::{
+    catalog::core,
+    kinds::storage::storage_class::NODE,
+    meta::{self, status::Status},
+    util::hollow,
+    validation::{field::str_field, names::CUSTOM_DNS},
+};
+use serde_json::Value;
+
+use crate::{
+    admission::plugins::node_restriction,
+    app::App,
+    authz::{
+        node::{
+            Verdict, authorize,
+            ingress::{is_gateway_reference, is_ingress_secret},
+        },
+        node_graph::{PodReference, ReferenceKind},
+    },
+    request::{
+        info::{Route, Verb},
+        query::Query,
+        user::Identity,
+    },
+    storage::keys,
+};
+
+/// Runs the built-in rules and the Node authorizer, without RBAC. Returns the reason for a denial.
+pub async fn denial_reason(
+    app: &App,
+    identity: &Identity,
+    route: &Route,
+    query: &Query,
+) -> Result<Option<String>, Status> {
+    let (node, related) = match (authorize(identity, route, query), route) {
+        (Verdict::Allow, _) => return Ok(None),
+        (Verdict::Deny(reason), _) => return Ok(Some(reason)),
+        (Verdict::IfPodOnNode(node), Route::Resource(target)) => {
+            let key = keys::object(&target.kind, &target.namespace, &target.name);
+            let snapshot = app.store.snapshot();
+            // An absent pod is the handler's 404: agents ask about pods that are already gone.
+            let pod = snapshot.get(&key)?.map(|kv| app.parsed.outline(&kv.value, kv.mod_revision));
+            let related = pod.is_none_or(|pod| hollow::may_act_for(&node, str_field(&pod["spec"], "nodeName")));
+            (node, related)
+        }
+        (Verdict::IfAttached(node), Route::Resource(target)) => {
+            let attachment = app.find(&target.kind, "", &target.name)?;
+            let is_on_node = attachment.is_none_or(|attachment| str_field(&attachment["spec"], "nodeName") == node);
+            (node, is_on_node)
+        }
+        (Verdict::IfVolumeReleased(node), Route::Resource(target)) => {
+            let is_allowed = match app.find(&target.kind, "", &target.name)? {
+                None => true,
+                Some(volume) if meta::label(&volume, NODE) != Some(&node) => false,
+                // NodeRestriction limits what a patch may change.
+                Some(volume) => target.verb == Verb::Patch || is_reclaimable(app, &volume)?,
+            };
+            (node, is_allowed)
+        }
+        (Verdict::IfVolumeUsed(node), Route::Resource(target)) => {
+            let claim = app.find(&target.kind, "", &target.name)?.map(|volume| claim_of(&volume));
+            let is_used = match claim {
+                Some(claim) => app.node_graph.check(&app.store, |relations| relations.has(&node, &claim)).await?,
+                None => true,
+            };
+            (node, is_used)
+        }
+        (Verdict::IfReferenced { node, kind: relative, name }, Route::Resource(target)) => {
+            let object = PodReference { kind: relative, namespace: target.namespace.clone(), name };
+            let related = app.node_graph.check(&app.store, |relations| relations.has(&node, &object)).await?
+                || relative == ReferenceKind::Secret
+                    && (is_ingress_secret(app, &object)? || is_volume_secret(app, &node, &object).await?)
+                || is_gateway_reference(app, &object)?
+                || relative == ReferenceKind::ConfigMap && (&*object.namespace, &*object.name) == CUSTOM_DNS;
+            (node, related)
+        }
+        (
+            Verdict::IfPodOnNode(node)
+            | Verdict::IfAttached(node)
+            | Verdict::IfVolumeReleased(node)
+            | Verdict::IfVolumeUsed(node)
+            | Verdict::IfReferenced { node, .. },
+            _,
+        ) => (node, false),
+    };
+    Ok((!related).then(|| format!("no relationship found between node '{node}' and this object")))
+}
+
+fn claim_of(volume: &Value) -> PodReference {
+    let holder = &volume["spec"]["claimRef"];
+    let (namespace, name) = (str_field(holder, "namespace").to_owned(), str_field(holder, "name").to_owned());
+    PodReference { kind: ReferenceKind::Claim, namespace, name }
+}
+
+/// Whether a node may delete a volume and its data. The phase alone does not show that: it lags behind the `claimRef`.
+fn is_reclaimable(app: &App, volume: &Value) -> Result<bool, Status> {
+    let (claim, uid) = (claim_of(volume), str_field(&volume["spec"]["claimRef"], "uid"));
+    if !node_restriction::is_released_for_deletion(volume) || uid.is_empty() {
+        return Ok(false);
+    }
+    let claim = app.find(core("persistentvolumeclaims"), &claim.namespace, &claim.name)?;
+    Ok(claim.is_none_or(|claim| meta::uid(&claim) != uid))
+}
+
+/// Whether a CSI volume used by one of the node's pods references the Secret.
+async fn is_volume_secret(app: &App, node: &str, secret: &PodReference) -> Result<bool, Status> {
+    const REFERENCES: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
+    let (range, state) = (keys::collection(core("persistentvolumes"), ""), app.store.snapshot());
+    let mut claims = Vec::new();
+    for kv in state.range(&range.start, &range.end) {
+        let kv = kv?;
+        let volume = app.parsed.of(&kv);
+        let is_secret = |reference: &&str| {
+            let named = &volume["spec"]["csi"][*reference];
+            (str_field(named, "namespace"), str_field(named, "name")) == (&*secret.namespace, &*secret.name)
+        };
+        if REFERENCES.iter().any(is_secret) {
+            claims.push(claim_of(&volume));
+        }
+    }
+    if claims.is_empty() {
+        return Ok(false);
+    }
+    app.node_graph.check(&app.store, |relations| claims.iter().any(|claim| relations.has(node, claim))).await
+}
