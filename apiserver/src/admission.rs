@@ -13,7 +13,14 @@ use api::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::request::{info::RequestInfo, options::DryRun, user::Identity};
+use crate::{
+    admission::{config::Plugins, policy::Policies, webhook::AdmissionWebhooks},
+    config::Access,
+    error::Error,
+    request::{info::RequestInfo, options::DryRun, user::Identity},
+    storage::index::WatchedIndex,
+    util::reloadable_file::Reloadable,
+};
 
 pub mod config;
 pub mod dispatcher;
@@ -25,6 +32,25 @@ pub mod webhook;
 
 /// The API group of admission configuration, which is itself exempt from dynamic admission.
 const GROUP: &str = "admissionregistration.k8s.io";
+
+/// The configuration of admission control.
+pub struct Admission {
+    /// The `AdmissionConfiguration` file.
+    pub plugin_config: Reloadable<Plugins>,
+    webhooks: WatchedIndex<AdmissionWebhooks>,
+    policies: WatchedIndex<Policies>,
+}
+
+impl Admission {
+    pub fn load(access: &Access) -> Result<Admission, Error> {
+        let plugin_config = Reloadable::load(access.admission.clone())?;
+        Ok(Admission { plugin_config, webhooks: WatchedIndex::default(), policies: WatchedIndex::default() })
+    }
+
+    pub async fn watch_config(&self) {
+        self.plugin_config.watch_for_changes().await;
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
@@ -57,15 +83,16 @@ impl AdmissionRequest<'_> {
         let AdmissionRequest { target, user, .. } = self;
         let described = |kind: &Kind| {
             let (group, version, name) = match &target.subresource_spec {
-                Some(face) => face.body_gvk(kind),
+                Some(subresource) => subresource.body_gvk(kind),
                 None => (&*kind.group, &*kind.version, &*kind.kind),
             };
             let resource = json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
             (json!({"group": group, "version": version, "kind": name}), resource)
         };
-        let ((own, resource), (request_kind, request_resource)) = (described(kind), described(&target.kind));
+        let ((matched_kind, resource), (request_kind, request_resource)) = (described(kind), described(&target.kind));
         let mut request = json!({
-            "uid": uid, "kind": own, "resource": resource, "requestKind": request_kind, "requestResource": request_resource,
+            "uid": uid, "kind": matched_kind, "resource": resource,
+            "requestKind": request_kind, "requestResource": request_resource,
             "name": self.name, "operation": self.operation, "dryRun": self.dry_run == DryRun::All,
             "userInfo": user.info(), "options": self.options});
         // A Namespace reports its own name as the namespace.
@@ -106,7 +133,7 @@ struct Rule {
 
 impl Rule {
     fn matches(&self, request: &AdmissionRequest<'_>, kind: &Kind) -> bool {
-        let has = |list: &[String], wanted: &str| list.iter().any(|it| it == "*" || it == wanted);
+        let has = |list: &[String], value: &str| list.iter().any(|it| it == "*" || it == value);
         let part = request.target.subresource();
         let is_meant = |resource: &String| {
             let (whole, of) = resource.split_once('/').unwrap_or((resource, ""));
@@ -141,15 +168,16 @@ impl MatchResources {
 
     /// Returns the matching version of the request's kind, if any.
     pub fn kind(&self, catalog: &Catalog, request: &AdmissionRequest<'_>) -> Option<Arc<Kind>> {
-        let own = &request.target.kind;
+        let requested = &request.target.kind;
         let is_about = |kind: &Kind| {
             let any = |rules: &[Rule]| rules.iter().any(|rule| rule.matches(request, kind));
             any(&self.rules) && !any(&self.except)
         };
-        if is_about(own) {
-            return Some(own.clone());
+        if is_about(requested) {
+            return Some(requested.clone());
         }
-        let is_same = |kind: &&Arc<Kind>| kind.is(own.group_resource()) || kind.is_event() && own.is_event();
+        let is_same =
+            |kind: &&Arc<Kind>| kind.is(requested.group_resource()) || kind.is_event() && requested.is_event();
         let mut others = catalog.iter().filter(is_same);
         others.find(|kind| !self.is_exact && is_about(kind)).cloned()
     }
@@ -206,14 +234,14 @@ mod tests {
     use super::*;
     use crate::request::info::Verb;
 
-    fn target(kind: &Arc<Kind>, face: &str) -> RequestInfo {
-        let face = kind.subresource(face).cloned();
+    fn target(kind: &Arc<Kind>, subresource: &str) -> RequestInfo {
+        let subresource = kind.subresource(subresource).cloned();
         RequestInfo {
             kind: kind.clone(),
             verb: Verb::Create,
             namespace: "n".into(),
             name: String::new(),
-            subresource_spec: face,
+            subresource_spec: subresource,
         }
     }
 

@@ -27,17 +27,19 @@ use tokio_rustls::TlsConnector;
 
 use crate::{
     app::App,
+    crd_watch::ServedKinds,
     egress::{
         dialer,
         proxy::{self, ProxyRequest},
     },
     metrics::resource_api,
+    pki::Pki,
     request::{
         info::{RemoteInfo, RequestInfo, Verb},
         query,
         user::Identity,
     },
-    storage::keys,
+    storage::{Storage, keys},
     util::{self, clock, io::Stream},
     write::{Payload, Write, WriteOp},
 };
@@ -56,26 +58,26 @@ fn kind() -> &'static Arc<Kind> {
 
 /// Keeps the catalog in sync with APIServices until shutdown.
 pub async fn run(app: Arc<App>) {
-    let (mut catalogs, mut group) = (app.catalog.subscribe(), app.store.raw().membership());
+    let (mut catalogs, mut group) = (app.kinds.catalog.subscribe(), app.storage.store.raw().membership());
     loop {
         catalogs.mark_unchanged();
         group.mark_unchanged();
         let range = keys::collection(kind(), "");
-        let Ok(mut watcher) = app.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
+        let Ok(mut watcher) = app.storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
         let all: Vec<Value> = {
-            let state = app.store.snapshot();
+            let state = app.storage.store.snapshot();
             let found = state.range(&range.start, &range.end).flatten();
-            found.map(|kv| (*app.parsed.of(&kv)).clone()).collect()
+            found.map(|kv| (*app.storage.parse_cache.of(&kv)).clone()).collect()
         };
         autoregister::reconcile(&app, &all).await;
         let served: Vec<&Value> = all.iter().filter(|object| object["spec"]["service"].is_object()).collect();
-        register_pending(&app, &served);
+        register_pending(&app.kinds, &served);
         // Poll concurrently, so that a slow server does not delay the others.
         let listed = join_all(served.iter().map(|object| discover(&app, &object["spec"]))).await;
         let mut remotes = Vec::new();
         for (object, listed) in served.iter().zip(listed) {
             update_availability(&app, object, listed.as_ref().err()).await;
-            let remote = listed.unwrap_or_else(|_| unavailable_remote(&app, &object["spec"]));
+            let remote = listed.unwrap_or_else(|_| unavailable_remote(&app.kinds, &object["spec"]));
             remotes.push(Arc::new(remote));
         }
         let period = if remotes.iter().all(|remote| remote.available) { DISCOVERY_INTERVAL } else { RETRY_INTERVAL };
@@ -90,36 +92,36 @@ pub async fn run(app: Arc<App>) {
         if !all.iter().any(is_taken) {
             remotes.push(Arc::new(own));
         }
-        if app.catalog.borrow().remotes() != remotes.as_slice() {
-            app.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_remotes(remotes)));
+        if app.kinds.catalog.borrow().remotes() != remotes.as_slice() {
+            app.kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_remotes(remotes)));
         }
         tokio::select! {
             changed = catalogs.changed() => if changed.is_err() { return },
             // Only the leader writes, so react to leadership changes.
             changed = group.changed() => if changed.is_err() { return },
-            is_open = wait_for_change(&app, &mut watcher) => if !is_open { return },
+            is_open = wait_for_change(&app.storage, &mut watcher) => if !is_open { return },
             () = tokio::time::sleep(period), if !served.is_empty() => {}
         }
     }
 }
 
 /// Registers new APIServices as unavailable before their first poll, so that requests get 503 instead of 404.
-fn register_pending(app: &App, served: &[&Value]) {
-    let mut remotes = app.catalog.borrow().remotes().to_vec();
+fn register_pending(kinds: &ServedKinds, served: &[&Value]) {
+    let mut remotes = kinds.catalog.borrow().remotes().to_vec();
     let known = remotes.len();
     for spec in served.iter().map(|object| &object["spec"]) {
         if !remotes.iter().any(|it| it.group == str_field(spec, "group") && it.version == str_field(spec, "version")) {
-            remotes.push(Arc::new(unavailable_remote(app, spec)));
+            remotes.push(Arc::new(unavailable_remote(kinds, spec)));
         }
     }
     if remotes.len() > known {
-        app.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_remotes(remotes)));
+        kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_remotes(remotes)));
     }
 }
 
 /// Waits for an APIService to be added, deleted or change its spec. Ignores status, which this server writes. Returns
 /// false once the store is closed.
-async fn wait_for_change(app: &App, watcher: &mut Watcher) -> bool {
+async fn wait_for_change(storage: &Storage, watcher: &mut Watcher) -> bool {
     loop {
         let batch = match watcher.next().await {
             Ok(batch) => batch,
@@ -127,8 +129,8 @@ async fn wait_for_change(app: &App, watcher: &mut Watcher) -> bool {
             Err(_) => return true,
         };
         let spec = |kv: &Arc<KeyValue>| {
-            let kv = app.store.decrypt_cached(kv).ok()?;
-            Some(app.parsed.of(&kv)["spec"].clone())
+            let kv = storage.store.decrypt_cached(kv).ok()?;
+            Some(storage.parse_cache.of(&kv)["spec"].clone())
         };
         let is_same = |event: &Event| event.previous.as_ref().is_some_and(|old| spec(old) == spec(&event.kv));
         let is_change = |event: &Event| event.kind != EventKind::Put || !is_same(event);
@@ -139,9 +141,9 @@ async fn wait_for_change(app: &App, watcher: &mut Watcher) -> bool {
 }
 
 /// Marks a server unavailable but keeps its resources, so that clients do not treat them as removed.
-fn unavailable_remote(app: &App, spec: &Value) -> AggregatedApi {
+fn unavailable_remote(kinds: &ServedKinds, spec: &Value) -> AggregatedApi {
     let (group, version) = (str_field(spec, "group").to_owned(), str_field(spec, "version").to_owned());
-    let catalog = app.catalog.borrow();
+    let catalog = kinds.catalog.borrow();
     let known = catalog.remotes().iter().find(|it| it.group == group && it.version == version);
     let resources = known.map(|it| it.resources.clone()).unwrap_or_default();
     AggregatedApi { group, version, spec: spec.clone(), resources, available: false }
@@ -158,7 +160,7 @@ async fn discover(app: &App, spec: &Value) -> Result<AggregatedApi, String> {
         *request.uri_mut() = path.parse().map_err(|error| format!("{path}: {error}"))?;
         set_identity_headers(request.headers_mut(), &Identity::master("system:kube-aggregator"))
             .map_err(|status| status.message)?;
-        let passed = ProxyRequest { request, upgrade: None, counted: None };
+        let passed = ProxyRequest { request, upgrade: None, usage: None };
         let response = proxy::forward(passed, stream, &service_address(spec)).await.map_err(|status| status.message)?;
         let code = response.status();
         let body = Limited::new(response.into_body(), MAX_DISCOVERY_BYTES)
@@ -190,7 +192,7 @@ async fn connect(app: &App, remote: &AggregatedApi) -> Result<Box<dyn Stream>, S
     let service = &remote.spec["service"];
     let (name, namespace) = (str_field(service, "name"), str_field(service, "namespace"));
     let port = service["port"].as_u64().unwrap_or(443).to_string();
-    let stream = dialer::connect(app, &dialer::service(app, namespace, name, &port)?).await?;
+    let stream = dialer::connect(&app.egress, &dialer::service(&app.storage, namespace, name, &port)?).await?;
     let fail = |detail: &dyn std::fmt::Display| {
         Status::service_unavailable(format!("{}: {detail}", service_address(&remote.spec)))
     };
@@ -241,7 +243,7 @@ pub async fn forward(
 ) -> Result<Response<Body>, Status> {
     let remote = &*info.remote;
     if !remote.available {
-        return Err(unavailable(app, remote)?);
+        return Err(unavailable(&app.storage, remote)?);
     }
     let mut passed = ProxyRequest::new(request);
     let headers = passed.request.headers_mut();
@@ -272,9 +274,9 @@ pub async fn forward(
 }
 
 /// Builds a 503 from the APIService's `Available` condition.
-fn unavailable(app: &App, remote: &AggregatedApi) -> Result<Status, Status> {
+fn unavailable(storage: &Storage, remote: &AggregatedApi) -> Result<Status, Status> {
     let name = format!("{}.{}", remote.version, remote.group);
-    let object = app.find(kind(), "", &name)?.unwrap_or_default();
+    let object = storage.find(kind(), "", &name)?.unwrap_or_default();
     let condition = items(&object["status"], "conditions").iter().find(|it| str_field(it, "type") == "Available");
     let detail = condition.map_or("its server has not responded yet", |it| str_field(it, "message"));
     Ok(Status::service_unavailable(format!("the APIService {name:?} is not available: {detail}")))
@@ -293,7 +295,7 @@ async fn update_availability(app: &App, object: &Value, failure: Option<&String>
             .iter()
             .all(|(key, now)| str_field(it, key) == *now)
     });
-    if is_current || !app.store.raw().membership().borrow().is_leader() {
+    if is_current || !app.storage.store.raw().membership().borrow().is_leader() {
         return;
     }
     let mut new = object.clone();
@@ -316,10 +318,10 @@ async fn update_availability(app: &App, object: &Value, failure: Option<&String>
 }
 
 /// Builds the ConfigMap that extension servers use to authenticate proxied requests.
-pub fn authentication(app: &App) -> Value {
+pub fn authentication(pki: &Pki) -> Value {
     json!({"metadata": {"name": "extension-apiserver-authentication"}, "data": {
-        "client-ca-file": app.pki.ca_pem,
-        "requestheader-client-ca-file": app.pki.front_ca_pem(),
+        "client-ca-file": pki.ca_pem,
+        "requestheader-client-ca-file": pki.front_ca_pem(),
         "requestheader-allowed-names": json!([crate::pki::FRONT_PROXY_CLIENT]).to_string(),
         "requestheader-username-headers": r#"["X-Remote-User"]"#,
         "requestheader-uid-headers": r#"["X-Remote-Uid"]"#,

@@ -25,7 +25,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     authz::rbac::Attributes,
     error::Error,
-    flowcontrol::{client_limits, connection_limits::ClientAddress},
+    flowcontrol::{RequestUsage, connection_limits::ClientAddress},
     request::{
         body,
         negotiation::{self, BodyFormat, header_text},
@@ -299,10 +299,10 @@ impl Record {
     }
 
     /// Attaches the record to an upgraded connection. The final event is written when that closes.
-    pub async fn hand_over(self, with: &client_limits::Request) {
+    pub async fn hand_over(self, usage: &RequestUsage) {
         self.set("responseStatus", json!({"metadata": {}, "code": StatusCode::SWITCHING_PROTOCOLS.as_u16()}));
         self.write(Stage::ResponseStarted).await;
-        with.keep(self);
+        usage.keep(self);
     }
 
     /// Records the response. A streaming response gets its final event when the body is dropped.

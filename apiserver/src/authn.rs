@@ -19,18 +19,48 @@ use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use self::{bootstrap_token::BootstrapToken, jwt::Jwt, signing_keys::Ring};
+use self::{
+    bootstrap_token::BootstrapToken,
+    jwt::Jwt,
+    oidc::{Issuers, TokenWebhook},
+    signing_keys::{Ring, SigningKeys},
+};
 use crate::{
-    app::App,
+    config::Access,
     endpoints::websocket,
-    pki::TokenKey,
+    error::Error,
+    pki::{Pki, TokenKey},
     request::user::{AUTHENTICATED, CREDENTIAL, Extra, ISSUER, Identity, SERVICE_ACCOUNTS},
-    storage::{encryption::EncryptedStore, keys::REGISTRY},
-    util::clock,
+    storage::{Storage, encryption::EncryptedStore, keys::REGISTRY},
+    util::{clock, reloadable_file::Reloadable},
 };
 
 /// How long a token stays valid past its bound object's `deletionTimestamp`, as in Kubernetes.
 const DELETION_LEEWAY_SECONDS: i64 = 60;
+
+/// The token authenticators. Client certificates are verified by TLS.
+pub struct Authentication {
+    storage: Arc<Storage>,
+    /// For service account tokens.
+    pub signing_keys: Arc<SigningKeys>,
+    pub oidc_issuers: Reloadable<Issuers>,
+    pub token_webhook: Reloadable<TokenWebhook>,
+}
+
+impl Authentication {
+    pub fn load(access: &Access, storage: Arc<Storage>, pki: &Pki) -> Result<Authentication, Error> {
+        Ok(Authentication {
+            signing_keys: Arc::new(SigningKeys::new(storage.store.clone(), pki.service_accounts.clone())),
+            storage,
+            oidc_issuers: Reloadable::load(access.authentication.clone())?,
+            token_webhook: Reloadable::load(access.token_webhook.clone())?,
+        })
+    }
+
+    pub async fn watch_config(&self) {
+        tokio::join!(self.oidc_issuers.watch_for_changes(), self.token_webhook.watch_for_changes());
+    }
+}
 
 /// How a request reached us.
 #[derive(Clone)]
@@ -77,12 +107,12 @@ pub struct Reference {
 
 /// Authenticates a request. No credentials yield [`Identity::anonymous`]; invalid credentials fail even on public
 /// paths.
-pub async fn authenticate(app: &App, peer: &Peer, headers: &HeaderMap) -> Result<Arc<Identity>, Status> {
+pub async fn authenticate(authn: &Authentication, peer: &Peer, headers: &HeaderMap) -> Result<Arc<Identity>, Status> {
     Ok(match peer {
         Peer::InProcess(identity) | Peer::Tls(Some(identity)) => identity.clone(),
         Peer::Tls(None) => match bearer(headers) {
             Some(token) => {
-                Arc::new(authenticate_token(app, token, &[ISSUER]).await?.ok_or_else(Status::unauthorized)?.0)
+                Arc::new(authenticate_token(authn, token, &[ISSUER]).await?.ok_or_else(Status::unauthorized)?.0)
             }
             None if has_undecodable_token(headers) => return Err(Status::unauthorized()),
             None => Arc::new(Identity::anonymous()),
@@ -92,13 +122,13 @@ pub async fn authenticate(app: &App, peer: &Peer, headers: &HeaderMap) -> Result
 
 /// Authenticates a token. Returns the user and the subset of `audiences` that it is valid for.
 pub async fn authenticate_token(
-    app: &App,
+    authn: &Authentication,
     token: &str,
     audiences: &[&str],
 ) -> Result<Option<(Identity, Vec<String>)>, Status> {
     if let Some(jwt) = Jwt::read(token).filter(|token| token.claims["iss"] == ISSUER) {
-        let keys = app.signing.ring_with_key(str_field(&jwt.header, "kid")).await?;
-        if let Some(account) = service_account(jwt, audiences, &keys, &app.store, clock::seconds())? {
+        let keys = authn.signing_keys.ring_with_key(str_field(&jwt.header, "kid")).await?;
+        if let Some(account) = service_account(jwt, audiences, &keys, &authn.storage.store, clock::seconds())? {
             return Ok(Some(account));
         }
     }
@@ -107,13 +137,13 @@ pub async fn authenticate_token(
         return Ok(None);
     }
     if let Some(token) = BootstrapToken::read(token)
-        && let Some(secret) = app.find(core("secrets"), bootstrap_token::NAMESPACE, &token.secret_name())?
+        && let Some(secret) = authn.storage.find(core("secrets"), bootstrap_token::NAMESPACE, &token.secret_name())?
     {
         return Ok(token.identity(&secret, clock::seconds()).map(|user| (user, vec![ISSUER.to_owned()])));
     }
-    let user = match app.issuers.current().authenticate(token).await {
+    let user = match authn.oidc_issuers.current().authenticate(token).await {
         Some(user) => Some(user),
-        None => app.token_webhook.current().authenticate(token).await,
+        None => authn.token_webhook.current().authenticate(token).await,
     };
     Ok(user.map(|user| (user, vec![ISSUER.to_owned()])))
 }
@@ -216,7 +246,7 @@ mod tests {
     use std::{collections::BTreeSet, path::Path};
 
     use super::*;
-    use crate::pki::{Pki, PkiInputs};
+    use crate::pki::PkiInputs;
 
     fn keys(dir: &Path) -> Ring {
         let subject = PkiInputs {

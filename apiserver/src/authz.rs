@@ -6,25 +6,50 @@ pub mod node;
 pub mod node_graph;
 pub mod rbac;
 
+use std::sync::Arc;
+
 use api::meta::status::Status;
 
 use self::{
-    config::{Authorizer, Decision},
+    config::{Authorizer, Authorizers, Decision},
     node::forbidden,
-    rbac::Attributes,
+    node_graph::NodeGraph,
+    rbac::{Attributes, RbacIndex},
 };
 use crate::{
-    app::App,
+    config::Access,
+    error::Error,
     request::{
         info::{RequestInfo, Route, Verb},
         query::Query,
         user::{Identity, MASTERS},
     },
+    storage::{Storage, index::WatchedIndex},
+    util::reloadable_file::Reloadable,
 };
+
+/// The configured authorizers, and the indexes that they consult.
+pub struct Authorization {
+    pub storage: Arc<Storage>,
+    authorizers: Reloadable<Authorizers>,
+    pub rbac: WatchedIndex<RbacIndex>,
+    node_graph: WatchedIndex<NodeGraph>,
+}
+
+impl Authorization {
+    pub fn load(access: &Access, storage: Arc<Storage>) -> Result<Authorization, Error> {
+        let authorizers = Reloadable::load(access.authorization.clone())?;
+        Ok(Authorization { storage, authorizers, rbac: WatchedIndex::default(), node_graph: WatchedIndex::default() })
+    }
+
+    pub async fn watch_config(&self) {
+        self.authorizers.watch_for_changes().await;
+    }
+}
 
 /// Authorizes a request. Returns the reason for a denial, or `None` if it is allowed.
 pub async fn denial_reason(
-    app: &App,
+    authz: &Authorization,
     identity: &Identity,
     route: &Route,
     query: &Query,
@@ -34,23 +59,27 @@ pub async fn denial_reason(
     // Cluster-internal and health routes skip RBAC and webhooks: no role may make a user a server, and no webhook may
     // lock out a node or fail a health probe.
     match route.is_cluster_internal() || is_health_probe {
-        true => node::relations::denial_reason(app, identity, route, query).await,
-        false => run_authorizers(app, identity, Some((route, query)), attributes).await,
+        true => node::relations::denial_reason(authz, identity, route, query).await,
+        false => run_authorizers(authz, identity, Some((route, query)), attributes).await,
     }
 }
 
 /// Checks a permission that has no route of its own, using RBAC and webhooks.
-pub async fn is_allowed(app: &App, identity: &Identity, attributes: &Attributes<'_>) -> Result<bool, Status> {
-    Ok(run_authorizers(app, identity, None, attributes).await?.is_none())
+pub async fn is_allowed(
+    authz: &Authorization,
+    identity: &Identity,
+    attributes: &Attributes<'_>,
+) -> Result<bool, Status> {
+    Ok(run_authorizers(authz, identity, None, attributes).await?.is_none())
 }
 
 /// Requires `create` for a request that turns out to create something: an update or apply of a missing object, or a
 /// WebSocket GET into a pod.
-pub async fn require_create(app: &App, identity: &Identity, target: &RequestInfo) -> Result<(), Status> {
+pub async fn require_create(authz: &Authorization, identity: &Identity, target: &RequestInfo) -> Result<(), Status> {
     let target = RequestInfo { verb: Verb::Create, ..target.clone() };
     let route = Route::Resource(target.clone());
     let attributes = Attributes::of(&target, &target.name);
-    match denial_reason(app, identity, &route, &Query::parse(None), &attributes).await? {
+    match denial_reason(authz, identity, &route, &Query::parse(None), &attributes).await? {
         None => Ok(()),
         Some(reason) => Err(forbidden(identity, &attributes, &reason)),
     }
@@ -58,7 +87,7 @@ pub async fn require_create(app: &App, identity: &Identity, target: &RequestInfo
 
 /// Runs the authorizers until one allows or denies.
 async fn run_authorizers(
-    app: &App,
+    authz: &Authorization,
     identity: &Identity,
     request: Option<(&Route, &Query)>,
     attributes: &Attributes<'_>,
@@ -67,17 +96,17 @@ async fn run_authorizers(
         return Ok(None);
     }
     let mut reasons = Vec::new();
-    for authorizer in &app.authorizers.current().0 {
+    for authorizer in &authz.authorizers.current().0 {
         match (authorizer, request) {
             (Authorizer::Node, None) => {}
             (Authorizer::Node, Some((route, query))) => {
-                match node::relations::denial_reason(app, identity, route, query).await? {
+                match node::relations::denial_reason(authz, identity, route, query).await? {
                     Some(reason) => reasons.push(reason),
                     None => return Ok(None),
                 }
             }
             (Authorizer::Rbac, _) => {
-                if app.rbac.check(&app.store, |rights| rights.allow(identity, attributes)).await? {
+                if authz.rbac.check(&authz.storage.store, |rights| rights.allow(identity, attributes)).await? {
                     return Ok(None);
                 }
             }

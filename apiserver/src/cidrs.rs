@@ -1,6 +1,6 @@
 //! The cluster's service and pod CIDRs, and this server's advertised address. Pure.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use api::net::{cidr::Cidr, ip_family::Dual};
 
@@ -32,6 +32,11 @@ pub struct Advertised {
 }
 
 impl Advertised {
+    /// Returns `HOST:PORT`.
+    pub fn authority(&self) -> String {
+        SocketAddr::new(self.address, self.port).to_string()
+    }
+
     /// Whether the address is reachable from pods or other machines.
     pub fn is_routable(&self) -> bool {
         !self.address.is_loopback() && !self.address.is_unspecified()

@@ -9,3 +9,73 @@ pub mod node_join;
 pub mod peers;
 pub mod raft_transport;
 pub mod snapshot;
+
+use std::{path::PathBuf, sync::Arc};
+
+use store::StoreThread;
+use tokio::sync::{Mutex, watch};
+
+use crate::{
+    cidrs::Network,
+    cluster::{local_node::LocalNode, peers::Peers},
+    config::{self, Config},
+    pki::Pki,
+    server::cert_rotation::TlsConfigs,
+    storage::encryption::EncryptedStore,
+};
+
+/// This server as a member of the cluster.
+pub struct ClusterState {
+    store: Arc<EncryptedStore>,
+    data_dir: PathBuf,
+    member_name: String,
+    pub network: Network,
+    load_balancer_pool: String,
+    pub etcd_urls: Vec<String>,
+    /// The `--join` flags.
+    join_urls: Vec<String>,
+    pub tls: watch::Receiver<TlsConfigs>,
+    pub peers: Arc<Peers>,
+    /// The thread that runs Raft transport connections.
+    pub raft_thread: StoreThread,
+    pub local_node: LocalNode,
+    /// Serializes membership changes.
+    membership_lock: Mutex<()>,
+    /// The address of a newer cluster generation that this server is not part of.
+    pub superseded: watch::Sender<Option<String>>,
+    /// True once this server has seen no leader for a while. Watches end then, because it may be partitioned and stale.
+    pub partitioned: watch::Sender<bool>,
+}
+
+impl ClusterState {
+    pub fn new(
+        config: &Config,
+        network: Network,
+        store: Arc<EncryptedStore>,
+        pki: &Pki,
+        tls: watch::Receiver<TlsConfigs>,
+        raft_thread: StoreThread,
+    ) -> ClusterState {
+        ClusterState {
+            store,
+            data_dir: config.data_dir.clone(),
+            member_name: config::name(config),
+            network,
+            load_balancer_pool: config.load_balancer_pool.clone(),
+            etcd_urls: config.etcd_urls.clone(),
+            join_urls: config.join.clone(),
+            tls,
+            peers: config.peers.clone(),
+            raft_thread,
+            local_node: LocalNode::new(&pki.join_token.ca_hash, config.node_monitor_grace),
+            membership_lock: Mutex::default(),
+            superseded: watch::Sender::new(None),
+            partitioned: watch::Sender::new(false),
+        }
+    }
+
+    /// The URL at which peers reach this server.
+    pub fn url(&self) -> String {
+        format!("https://{}", self.network.advertised.authority())
+    }
+}

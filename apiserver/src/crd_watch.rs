@@ -3,23 +3,46 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
-    catalog::built_in,
+    catalog::{Catalog, built_in},
     kind::Kind,
     meta::status::Status,
     schema::crd::{ServedCrd, version_priority},
 };
 use bytes::Bytes;
 use store::{Batch, EventKind, KeyValue, Revision, WatchError, Watcher};
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 
-use crate::{app::App, error::store_failure, storage::keys};
+use crate::{
+    error::store_failure,
+    storage::{encryption::EncryptedStore, keys},
+};
 
 /// How long a request waits for the catalog to catch up with a stored CRD. Normally only a thread handoff.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The built-in and custom kinds that this server serves.
+pub struct ServedKinds {
+    pub catalog: watch::Sender<Arc<Catalog>>,
+    /// The revision up to which the catalog reflects CRDs.
+    pub crd_revision: watch::Sender<Revision>,
+}
+
+impl Default for ServedKinds {
+    fn default() -> Self {
+        ServedKinds { catalog: watch::Sender::new(built_in().clone()), crd_revision: watch::Sender::default() }
+    }
+}
+
+impl ServedKinds {
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.catalog.borrow().clone()
+    }
+}
+
 /// The CRDs as of the watch's progress.
 pub struct CrdWatcher {
-    app: Arc<App>,
+    store: Arc<EncryptedStore>,
+    kinds: Arc<ServedKinds>,
     defined: BTreeMap<Bytes, ServedCrd>,
     watcher: Watcher,
 }
@@ -34,10 +57,10 @@ fn range() -> keys::Range {
 }
 
 /// Loads all CRDs into the catalog and starts watching them.
-pub fn start(app: Arc<App>) -> Result<CrdWatcher, Status> {
-    let (range, snapshot) = (range(), app.store.snapshot());
+pub fn start(store: Arc<EncryptedStore>, kinds: Arc<ServedKinds>) -> Result<CrdWatcher, Status> {
+    let (range, snapshot) = (range(), store.snapshot());
     let revision = snapshot.revision();
-    let watcher = app.store.watch(range.start.clone(), range.end.clone(), revision + 1).map_err(store_failure)?;
+    let watcher = store.watch(range.start.clone(), range.end.clone(), revision + 1).map_err(store_failure)?;
     let mut defined = BTreeMap::new();
     for kv in snapshot.range(&range.start, &range.end) {
         match kv {
@@ -46,11 +69,11 @@ pub fn start(app: Arc<App>) -> Result<CrdWatcher, Status> {
         }
     }
     drop(snapshot);
-    let crd_watcher = CrdWatcher { app, defined, watcher };
+    let crd_watcher = CrdWatcher { store, kinds, defined, watcher };
     if !crd_watcher.defined.is_empty() {
         crd_watcher.publish();
     }
-    crd_watcher.app.crd_revision.send_replace(revision);
+    crd_watcher.kinds.crd_revision.send_replace(revision);
     Ok(crd_watcher)
 }
 
@@ -63,7 +86,7 @@ impl CrdWatcher {
                 Err(WatchError::Closed) => return,
                 Err(error @ (WatchError::Slow { .. } | WatchError::Compacted { .. })) => {
                     tracing::debug!(%error, "relisting CRDs");
-                    match start(self.app.clone()) {
+                    match start(self.store.clone(), self.kinds.clone()) {
                         Ok(restarted) => self = restarted,
                         Err(status) => {
                             return tracing::error!(%status, "failed to restart the CRD watch; new CRDs will not be served");
@@ -97,11 +120,11 @@ impl CrdWatcher {
         if is_new {
             self.publish();
         }
-        self.app.crd_revision.send_replace(batch.revision);
+        self.kinds.crd_revision.send_replace(batch.revision);
     }
 
     fn read(&self, kv: &Arc<KeyValue>) -> Result<ServedCrd, Status> {
-        Ok(ServedCrd::read(&self.app.store.decrypt_cached(kv)?.value))
+        Ok(ServedCrd::read(&self.store.decrypt_cached(kv)?.value))
     }
 
     /// Replaces the catalog's custom kinds.
@@ -110,17 +133,17 @@ impl CrdWatcher {
         // Clients take a group's first version as the preferred one.
         kinds.sort_by_key(|kind| (&kind.group, Reverse(version_priority(&kind.version)), &kind.plural));
         let kinds = kinds.into_iter().cloned();
-        self.app.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with(kinds)));
+        self.kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with(kinds)));
     }
 }
 
 /// Waits until the catalog reflects the stored CRDs. Returns false if it already did, or on timeout.
-pub async fn catch_up(app: &App) -> bool {
+pub async fn catch_up(store: &EncryptedStore, kinds: &ServedKinds) -> bool {
     let range = range();
-    let snapshot = app.store.raw().snapshot();
+    let snapshot = store.raw().snapshot();
     let newest: Revision =
         snapshot.range(&range.start[..]..&range.end[..]).map(|kv| kv.mod_revision).max().unwrap_or_default();
-    let mut seen = app.crd_revision.subscribe();
+    let mut seen = kinds.crd_revision.subscribe();
     let is_behind = *seen.borrow_and_update() < newest;
     is_behind && timeout(CATCH_UP_TIMEOUT, seen.wait_for(|seen| *seen >= newest)).await.is_ok()
 }

@@ -6,3 +6,34 @@ pub mod node;
 pub mod proxy;
 pub mod reverse_tunnel;
 pub mod webhook;
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::{
+    cidrs::Network, egress::reverse_tunnel::ReverseTunnels, server::cert_rotation::TlsConfigs, storage::Storage,
+    util::connection_pool::ConnectionPool,
+};
+
+/// What the API server needs to find and reach a backend.
+pub struct Egress {
+    storage: Arc<Storage>,
+    network: Network,
+    tls: watch::Receiver<TlsConfigs>,
+    pub tunnels: ReverseTunnels,
+    /// Idle connections to admission and conversion webhooks.
+    webhook_connections: ConnectionPool,
+}
+
+impl Egress {
+    pub fn new(storage: Arc<Storage>, network: Network, tls: watch::Receiver<TlsConfigs>) -> Egress {
+        Egress {
+            storage,
+            network,
+            tls,
+            tunnels: ReverseTunnels::default(),
+            webhook_connections: ConnectionPool::default(),
+        }
+    }
+}

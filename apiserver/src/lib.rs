@@ -6,7 +6,7 @@
 //! - `endpoints`: the filter chain and the handlers, generic over all kinds
 //! - `request`: request info, options, content negotiation and bodies
 //! - `authn`, `authz`, `audit`: authentication, authorization (Node, RBAC, webhooks) and audit logging
-//! - `flowcontrol`: API Priority and Fairness, and per-client limits
+//! - `flowcontrol`: API Priority and Fairness, and the limits on connections and clients
 //! - `write`, `admission`, `registry`: the stages of a write, admission control, and per-kind storage logic
 //! - `storage`: keys, encoding, reads, indexes and encryption at rest
 //! - `response`, `watch_fanout`: encoding of responses, and fan-out to identical watches
@@ -25,21 +25,18 @@
 //! - Only `storage::encryption` reads raw values from the store.
 //! - A stored value has no `resourceVersion`; reads splice it in without parsing.
 //! - State that another server would need is in the store.
-//! - The types that `App` holds do not depend on `App`, nor on requests.
+//! - Each subsystem defines its own state, and none of it refers back to `App`, which only composes them.
 
 use std::{
     convert::Infallible,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     pin::Pin,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     task::{Context, Poll},
 };
 
-use api::catalog::{Catalog, built_in};
+use api::catalog::Catalog;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -82,7 +79,6 @@ mod write;
 mod tests;
 
 pub use crate::storage::leader_fence::Term;
-pub use app::ComponentProbes;
 pub use audit::AuditOptions;
 pub use cluster::join_tokens::derive_for_one_day as derive_one_day_token;
 pub use cluster::members::{ServerJoinRequest, ServerJoinResponse, save_join_response};
@@ -90,6 +86,7 @@ pub use cluster::peers::Peers;
 pub use cluster::snapshot::{Snapshot, SnapshotArchive, Snapshots};
 pub use config::{Access, Config, advertise_address, outgoing_address};
 pub use error::Error;
+pub use metrics::ComponentProbes;
 pub use request::user::Identity;
 pub use util::data_dir::{create_dir as create_private_dir, write_private};
 // For the controller tests' model, so that it uses the same logic.
@@ -99,17 +96,18 @@ pub use registry::eviction::consume_budget;
 use app::App;
 
 use crate::{
-    authn::signing_keys,
-    cluster::{bootstrap, join_tokens, local_node, manifests, members, raft_transport},
-    egress::reverse_tunnel,
-    endpoints::{discovery_cache, filters},
-    flowcontrol::client_limits,
-    metrics::{requests, resource_usage},
-    registry::conflict_queue,
-    response::encode_cache,
-    server::cert_rotation,
-    storage::encryption,
-    util::{connection_pool, reloadable_file},
+    admission::Admission,
+    audit::Audit,
+    authn::{Authentication, signing_keys},
+    authz::Authorization,
+    cluster::{ClusterState, bootstrap, join_tokens, manifests, members, raft_transport},
+    egress::Egress,
+    endpoints::filters,
+    flowcontrol::FlowControl,
+    metrics::Metrics,
+    response::caches::ResponseCaches,
+    server::{cert_rotation, lifecycle::Lifecycle},
+    storage::{Storage, encryption},
 };
 use cidrs::{Advertised, Network};
 use storage::encryption::EncryptedStore;
@@ -142,60 +140,24 @@ impl Server {
         let (raft_guard, raft_stop) = oneshot::channel::<Infallible>();
         let raft_thread = StoreThread::start(&store, "store-wire", async { drop(raft_stop.await) });
         let raft_thread = raft_thread.map_err(|source| Error::Thread { source })?;
-        let Access { authentication, token_webhook, authorization, admission, audit } = config.access.clone();
         let store = Arc::new(EncryptedStore::new(store, &config.data_dir, &config.encrypt)?);
-        let signing = Arc::new(signing_keys::SigningKeys::new(store.clone(), pki.service_accounts.clone()));
+        let storage = Arc::new(Storage::new(store.clone()));
         let (tls_sender, tls) = watch::channel(tls);
         let (stop_sender, stop) = watch::channel(false);
-        let beside = local_node::LocalNode::new(&pki.join_token.ca_hash, config.node_monitor_grace);
         let app = Arc::new(App {
-            local_node: beside,
-            data_dir: config.data_dir.clone(),
-            store,
+            kinds: Arc::default(),
+            cluster: ClusterState::new(&config, network, store.clone(), &pki, tls.clone(), raft_thread),
+            audit: Audit::start(config.access.audit.clone())?,
+            authn: Authentication::load(&config.access, storage.clone(), &pki)?,
+            authz: Authorization::load(&config.access, storage.clone())?,
+            admission: Admission::load(&config.access)?,
+            flow_control: FlowControl::new(store, stop.clone()),
+            egress: Egress::new(storage.clone(), network, tls.clone()),
+            metrics: Metrics::default(),
+            caches: ResponseCaches::default(),
+            lifecycle: Lifecycle::new(stop.clone()),
+            storage,
             pki,
-            signing,
-            tls: tls.clone(),
-            network,
-            load_balancer_pool: config.load_balancer_pool.clone(),
-            name: config::name(&config),
-            etcd_urls: config.etcd_urls.clone(),
-            peers: config.peers.clone(),
-            raft_thread,
-            join: config.join.clone(),
-            superseded: watch::Sender::new(None),
-            membership_lock: tokio::sync::Mutex::default(),
-            client_limiter: client_limits::ClientLimiter::new(client_limits::DEFAULT_LIMITS),
-            slow_readers: Arc::default(),
-            requests: requests::RequestMetrics::default(),
-            calls: requests::WebhookMetrics::default(),
-            failures: std::sync::Mutex::default(),
-            conflict_queue: conflict_queue::ConflictQueue::default(),
-            components: OnceLock::new(),
-            parsed: storage::codec::ParseCache::default(),
-            node_graph: storage::index::WatchedIndex::default(),
-            rbac: storage::index::WatchedIndex::default(),
-            audit: audit::Audit::start(audit)?,
-            issuers: reloadable_file::Reloadable::load(authentication)?,
-            token_webhook: reloadable_file::Reloadable::load(token_webhook)?,
-            authorizers: reloadable_file::Reloadable::load(authorization)?,
-            plugins: reloadable_file::Reloadable::load(admission)?,
-            flow_schemas: storage::index::WatchedIndex::default(),
-            hooks: storage::index::WatchedIndex::default(),
-            policies: storage::index::WatchedIndex::default(),
-            encode_cache: encode_cache::FrameCache::default(),
-            watch_groups: watch_fanout::WatchGroups::default(),
-            lists: encode_cache::ListCache::default(),
-            tunnels: reverse_tunnel::ReverseTunnels::default(),
-            webhooks: connection_pool::ConnectionPool::default(),
-            readings: resource_usage::Readings::default(),
-            documents: discovery_cache::Documents::default(),
-            document_lock: tokio::sync::Mutex::default(),
-            leases: tokio::sync::Mutex::default(),
-            catalog: watch::Sender::new(built_in().clone()),
-            crd_revision: watch::Sender::default(),
-            stop: stop.clone(),
-            partitioned: watch::Sender::new(false),
-            ready: AtomicBool::new(false),
         });
         let accepting = server::start(listener, tls, app.clone(), stop);
         let renewing = tokio::spawn(cert_rotation::renew(config, network, tls_sender).boxed());
@@ -207,25 +169,24 @@ impl Server {
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(
             members::reconcile::watch_for_leader_loss(
-                server.app.store.raw().membership(),
-                server.app.partitioned.clone(),
+                server.app.storage.store.raw().membership(),
+                server.app.cluster.partitioned.clone(),
             )
             .boxed(),
         );
-        server.tasks.spawn(server.app.slow_readers.clone().run().boxed());
+        let app = server.app.clone();
+        server.tasks.spawn(async move { app.flow_control.run().await });
         let app = server.app.clone();
         server.tasks.spawn(async move {
-            let (who, what) = (app.issuers.watch_for_changes(), app.authorizers.watch_for_changes());
             tokio::join!(
-                who,
-                app.token_webhook.watch_for_changes(),
-                what,
-                app.plugins.watch_for_changes(),
+                app.authn.watch_config(),
+                app.authz.watch_config(),
+                app.admission.watch_config(),
                 app.audit.watch_config()
             );
         });
         tokio::select! {
-            begun = bootstrap::initialize(&server.app, advertised) => begun?,
+            result = bootstrap::initialize(&server.app, advertised) => result?,
             url = superseded(server.app.clone()) => return Err(Error::Superseded { url }),
         }
         if !advertised.is_routable() {
@@ -236,12 +197,13 @@ impl Server {
         }
         let failed =
             |status: api::meta::status::Status| Error::Bootstrap { object: "definitions".into(), what: status.message };
-        let definitions = crd_watch::start(server.app.clone()).map_err(failed)?;
+        let definitions =
+            crd_watch::start(server.app.storage.store.clone(), server.app.kinds.clone()).map_err(failed)?;
         server.tasks.spawn(definitions.run().boxed());
         server.tasks.spawn(aggregator::run(server.app.clone()).boxed());
         server.tasks.spawn(manifests::run(server.app.clone()).boxed());
-        server.tasks.spawn(encryption::rotate::run(server.app.store.clone()).boxed());
-        server.tasks.spawn(signing_keys::run(server.app.signing.clone()).boxed());
+        server.tasks.spawn(encryption::rotate::run(server.app.storage.store.clone()).boxed());
+        server.tasks.spawn(signing_keys::run(server.app.authn.signing_keys.clone()).boxed());
         server.tasks.spawn(members::reconcile::run(server.app.clone()).boxed());
         server.tasks.spawn(join_tokens::sync_token_file(server.app.clone()).boxed());
         server.tasks.spawn(bootstrap::reconcile_forever(server.app.clone(), advertised).boxed());
@@ -249,13 +211,13 @@ impl Server {
         if bootstrap::roles::attempt(&server.app).await.is_err() {
             server.tasks.spawn(bootstrap::roles::reconcile_until_done(server.app.clone()).boxed());
         }
-        server.app.ready.store(true, Ordering::Release);
+        server.app.lifecycle.mark_ready();
         Ok(server)
     }
 
     /// Registers other components for readiness and metrics. Only the first call has an effect.
-    pub fn register_components(&self, parts: ComponentProbes) {
-        let _ = self.app.components.set(parts);
+    pub fn register_components(&self, probes: ComponentProbes) {
+        let _ = self.app.metrics.components.set(probes);
     }
 
     /// Returns the etcd Cluster API implementation.
@@ -265,12 +227,12 @@ impl Server {
 
     /// Returns the thread that receives Raft messages.
     pub fn raft_thread(&self) -> StoreThread {
-        self.app.raft_thread.clone()
+        self.app.cluster.raft_thread.clone()
     }
 
     /// Returns a getter for the etcd API's current TLS configuration.
     pub fn etcd_tls(&self) -> impl Fn() -> store::etcd::Tls + use<> {
-        let tls = self.app.tls.clone();
+        let tls = self.app.cluster.tls.clone();
         move || tls.borrow().etcd.clone()
     }
 
@@ -285,7 +247,7 @@ impl Server {
     }
 
     pub fn advertised_address(&self) -> IpAddr {
-        self.app.network.advertised.address
+        self.app.cluster.network.advertised.address
     }
 
     /// Resolves with a server to rejoin once the cluster has started a new generation without this one.
@@ -301,12 +263,14 @@ impl Server {
     /// The permanent agent token: `m8s1.<sha256 of the CA>.<secret>`. Users are shown a [one-day
     /// token](derive_one_day_token).
     pub fn join_token(&self) -> String {
-        join_tokens::permanent_token(&self.app).unwrap_or_else(|_| self.app.pki.join_token.clone()).to_string()
+        join_tokens::permanent_token(&self.app.storage.store, &self.app.pki)
+            .unwrap_or_else(|_| self.app.pki.join_token.clone())
+            .to_string()
     }
 
     /// The embedded node's join token, which may take over a dead node's name.
     pub fn local_node_token(&self) -> String {
-        self.app.local_node.token.to_string()
+        self.app.cluster.local_node.token.to_string()
     }
 
     /// Keeps the embedded node labelled as control plane while polled. Call only after it has joined and owns the name.
@@ -326,7 +290,7 @@ impl Server {
 
     /// Returns a snapshot handle, valid while the store is open.
     pub fn snapshots(&self) -> Snapshots {
-        self.app.snapshots()
+        self.app.cluster.snapshots()
     }
 
     /// Ends watches, lets other requests finish, and closes the listener.
@@ -343,14 +307,14 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.stop.send_replace(true);
         self.tasks.abort_all();
-        self.app.peers.disconnect_all();
+        self.app.cluster.peers.disconnect_all();
         self.renewing.abort();
         self.accepting.abort();
     }
 }
 
 async fn superseded(app: Arc<App>) -> String {
-    let mut superseded = app.superseded.subscribe();
+    let mut superseded = app.cluster.superseded.subscribe();
     match superseded.wait_for(Option::is_some).await {
         Ok(url) => url.clone().unwrap_or_default(),
         // The sender lives as long as the server.
@@ -368,12 +332,12 @@ pub struct Service {
 impl Service {
     /// Subscribes to the served kinds.
     pub fn catalog(&self) -> watch::Receiver<Arc<Catalog>> {
-        self.app.catalog.subscribe()
+        self.app.kinds.catalog.subscribe()
     }
 
     /// Starts a controller term, fencing off the previous leader's controllers. Retries while polled.
     pub async fn begin_term(&self) -> Term {
-        Term::begin(&self.app.store).await
+        Term::begin(&self.app.storage.store).await
     }
 
     /// Returns the same client, with writes fenced to `term`.

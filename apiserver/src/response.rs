@@ -1,5 +1,6 @@
 //! Encodes responses: objects, lists and errors, in the negotiated format.
 
+pub mod caches;
 pub mod encode_cache;
 pub mod protobuf;
 pub mod stream_sender;

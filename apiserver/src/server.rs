@@ -2,6 +2,7 @@
 
 pub mod cert_rotation;
 pub mod http2;
+pub mod lifecycle;
 pub mod preflight;
 
 use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
@@ -25,13 +26,14 @@ use tokio::{
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, server::TlsStream};
 
 use crate::{
-    app::{App, Tls},
+    app::App,
     authn::Peer,
     endpoints::filters,
     error::Error,
     flowcontrol::{
+        FlowControl,
         client_limits::SEND_BUFFER,
-        connection_limits::{self, ClientAddress, ConnectionLimiter, ConnectionSlot},
+        connection_limits::{ClientAddress, ConnectionSlot},
     },
     pki,
     request::{
@@ -39,6 +41,7 @@ use crate::{
         user::{Identity, MASTERS},
     },
     response,
+    server::cert_rotation::TlsConfigs,
     util::{clock, write_coalescing::CoalescingStream},
 };
 
@@ -52,7 +55,7 @@ const KEEP_ALIVE_INTERVAL: u32 = 10;
 const KEEP_ALIVE_COUNT: u32 = 3;
 /// `TCP_USER_TIMEOUT` in milliseconds, for clients that stop reading. Tunnels are exempt.
 const SEND_TIMEOUT: u32 = 60_000;
-/// The wanted open file limit, for clients, kubelets and the store. The hard limit may be lower.
+/// The desired open file limit, for clients, kubelets and the store. The hard limit may be lower.
 const MAX_OPEN_FILES: u64 = 32_768;
 /// How long shutdown waits for running requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,26 +73,25 @@ pub async fn listen(address: SocketAddr) -> Result<TcpListener, Error> {
 /// Not `async`: the code would be generated in the calling crate, which is optimized for size rather than speed.
 pub fn start(
     listener: TcpListener,
-    tls: watch::Receiver<Tls>,
+    tls: watch::Receiver<TlsConfigs>,
     app: Arc<App>,
     stop: watch::Receiver<bool>,
 ) -> JoinHandle<()> {
     tokio::spawn(run(listener, tls, app, stop))
 }
 
-async fn run(listener: TcpListener, tls: watch::Receiver<Tls>, app: Arc<App>, mut stop: watch::Receiver<bool>) {
+async fn run(listener: TcpListener, tls: watch::Receiver<TlsConfigs>, app: Arc<App>, mut stop: watch::Receiver<bool>) {
     raise_file_limit();
-    let limiter = ConnectionLimiter::new(connection_limits::DEFAULT_LIMITS);
     let open_connections = watch::Sender::new(());
     loop {
         let accepted = tokio::select! {
-            accepted = accept(&listener, &limiter) => accepted,
+            accepted = accept(&listener, &app.flow_control) => accepted,
             () = stopped(&mut stop) => break,
         };
         let Some((stream, address)) = accepted else { continue };
         // A rejected connection is simply closed.
-        let Some(slot) = limiter.admit(address.ip()) else { continue };
-        let (tls, stop) = (tls.borrow().server.clone(), stop.clone());
+        let Some(slot) = app.flow_control.admit_connection(address.ip()) else { continue };
+        let (tls, stop) = (tls.borrow().serving.clone(), stop.clone());
         let incoming = Accepted { address, tls, _counted: open_connections.subscribe(), stop, slot };
         tokio::spawn(incoming.connect(stream, app.clone()));
     }
@@ -118,13 +120,13 @@ async fn idle_at_shutdown(slot: &Arc<ConnectionSlot>, stop: &mut watch::Receiver
     }
 }
 
-async fn accept(listener: &TcpListener, limiter: &ConnectionLimiter) -> Option<(TcpStream, SocketAddr)> {
+async fn accept(listener: &TcpListener, flow_control: &FlowControl) -> Option<(TcpStream, SocketAddr)> {
     match listener.accept().await {
         // A dual-stack listener reports IPv4 peers as IPv4-mapped addresses.
         Ok((stream, from)) => Some((stream, SocketAddr::new(from.ip().to_canonical(), from.port()))),
         Err(error) => {
             tracing::warn!(%error, "failed to accept a connection");
-            limiter.evict_one();
+            flow_control.evict_connection();
             tokio::time::sleep(ACCEPT_PAUSE).await;
             None
         }
@@ -176,7 +178,7 @@ impl Accepted {
         // A socket is bound to its runtime, so re-register it with the Raft thread's.
         let StartHandshake { accepted, io, .. } = hello;
         let moved = io.into_std();
-        app.raft_thread.runtime.clone().spawn(async move {
+        app.cluster.raft_thread.runtime.clone().spawn(async move {
             match moved.and_then(TcpStream::from_std) {
                 Ok(stream) => self.serve(StartHandshake::from_parts(accepted, stream), deadline, app).await,
                 Err(error) => tracing::warn!(%address, %error, "failed to move a peer connection to the Raft thread"),

@@ -7,3 +7,29 @@ pub mod keys;
 pub mod leader_fence;
 pub mod predicate;
 pub mod read;
+
+use std::sync::Arc;
+
+use crate::{
+    registry::conflict_queue::ConflictQueue,
+    storage::{codec::ParseCache, encryption::EncryptedStore, read::SharedLeases},
+};
+
+/// The store, with the state that reads and writes of objects share. Its methods are in [`read`].
+pub struct Storage {
+    pub store: Arc<EncryptedStore>,
+    pub parse_cache: ParseCache,
+    pub conflict_queue: ConflictQueue,
+    leases: SharedLeases,
+}
+
+impl Storage {
+    pub fn new(store: Arc<EncryptedStore>) -> Storage {
+        Storage {
+            store,
+            parse_cache: ParseCache::default(),
+            conflict_queue: ConflictQueue::default(),
+            leases: SharedLeases::default(),
+        }
+    }
+}

@@ -86,7 +86,7 @@ impl Cluster {
     /// Restarts the server on the same data directory.
     async fn restart(self, change: impl FnOnce(&mut Config, &mut store::Config)) -> Self {
         let Self { mut server, dir } = self;
-        let store = server.app.store.raw().clone();
+        let store = server.app.storage.store.raw().clone();
         server.shutdown().await;
         store.shutdown().await.unwrap();
         drop((server, store));
@@ -304,7 +304,7 @@ async fn expired_continue_token_returns_a_new_one() {
     }
     let first = cluster.get(&format!("{MAPS}?limit=1"), "").await.body;
     cluster.call("POST", MAPS, config_map("d", "1")).await;
-    let store = cluster.server.app.store.raw();
+    let store = cluster.server.app.storage.store.raw();
     store.compact(store.snapshot().revision()).await.unwrap();
     let token = first["metadata"]["continue"].as_str().unwrap();
     let expired = cluster.get(&format!("{MAPS}?limit=5&continue={token}"), "").await;
@@ -496,7 +496,7 @@ async fn token_is_invalid_after_account_deletion() {
     let mut headers = HeaderMap::new();
     headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
     let app = &cluster.server.app;
-    let who = async || authn::authenticate(app, &authn::Peer::Tls(None), &headers).await;
+    let who = async || authn::authenticate(&app.authn, &authn::Peer::Tls(None), &headers).await;
     assert_eq!(who().await.unwrap().user, "system:serviceaccount:default:a");
     cluster.call("DELETE", &format!("{accounts}/a"), json!({})).await;
     assert_eq!(who().await.unwrap_err().code, 401, "the account is gone");
@@ -610,7 +610,7 @@ async fn rejects_wrong_methods() {
 #[tokio::test]
 async fn deleted_bootstrap_objects_are_recreated() {
     let cluster = Cluster::start().await;
-    let since = cluster.server.app.store.snapshot().revision();
+    let since = cluster.server.app.storage.store.snapshot().revision();
     let name = "fieldSelector=metadata.name%3Dkubernetes";
     let mut watch = cluster.watch(&format!("{SERVICES}?watch=true&resourceVersion={since}&{name}")).await;
     assert_eq!(cluster.call("DELETE", &format!("{SERVICES}/kubernetes"), json!({})).await.code, 200);

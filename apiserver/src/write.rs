@@ -40,7 +40,7 @@ use crate::{
         token_secret, write_priority,
     },
     request::{info::Verb, options::DryRun, user::Identity},
-    storage::{self, keys, leader_fence},
+    storage::{self, Storage, keys, leader_fence},
     subresource,
     util::{self, clock},
 };
@@ -115,7 +115,7 @@ impl App {
         if let WriteOp::Delete(_) = write.op {
             delete::reject_protected(&write.target)?;
         }
-        let mut attempts = Attempts::new(self, &write.target.namespace);
+        let mut attempts = Attempts::new(&self.storage, &write.target.namespace);
         let deadline = clock::instant() + WRITE_TIMEOUT;
         while attempts.next().await {
             let attempt = attempt(self, write, deadline).await;
@@ -128,10 +128,10 @@ impl App {
 }
 
 async fn attempt(app: &App, write: &Write, deadline: Instant) -> Result<Step<WriteResult>, AttemptError> {
-    let state = app.store.snapshot();
+    let state = app.storage.store.snapshot();
     let mut change = match Change::load(write, &state) {
         Ok(change) => change,
-        Err(unreadable) => return delete_corrupt::run(app, write, &state, unreadable).await,
+        Err(unreadable) => return delete_corrupt::run(&app.storage, write, &state, unreadable).await,
     };
     for stage in STAGES {
         let passed = match stage.run {
@@ -149,7 +149,7 @@ async fn attempt(app: &App, write: &Write, deadline: Instant) -> Result<Step<Wri
         }
     }
     change.audit_name();
-    change.commit(app).await
+    change.commit(&app.storage).await
 }
 
 /// Whether an update or apply turns out to create the object.
@@ -159,7 +159,7 @@ fn creates_implicitly(change: &Change<'_>) -> bool {
 }
 
 fn authorize_create<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
-    Box::pin(authz::require_create(app, &change.write.identity, &change.write.target))
+    Box::pin(authz::require_create(&app.authz, &change.write.identity, &change.write.target))
 }
 
 /// Nothing has been written at this point.
@@ -175,7 +175,7 @@ impl Change<'_> {
         }
     }
 
-    async fn commit(mut self, app: &App) -> Result<Step<WriteResult>, AttemptError> {
+    async fn commit(mut self, storage: &Storage) -> Result<Step<WriteResult>, AttemptError> {
         let is_new = self.is_new();
         if is_new {
             self.key = keys::object(self.kind, meta::namespace(&self.new), meta::name(&self.new));
@@ -217,19 +217,19 @@ impl Change<'_> {
         let mut txn = Txn::default();
         txn.compare.push(Compare::ModRevision { key: self.key.clone(), equals: read });
         txn.compare.extend(self.claims.compare);
-        txn.compare.extend(leader_fence::fence(&app.store, &self.write.identity)?);
+        txn.compare.extend(leader_fence::fence(&storage.store, &self.write.identity)?);
         match self.outcome {
             WriteOutcome::Present => {
                 let sealed = self.state.seal(&self.key, &value)?;
                 txn.compare.extend(sealed.guard);
-                let lease = app.lease(ttl).await?;
+                let lease = storage.lease(ttl).await?;
                 txn.then.push(Op::Put { key: self.key, value: sealed.value, lease });
             }
             WriteOutcome::Deleted => txn.then.push(Op::Delete { start: self.key, end: None }),
         }
         txn.then.extend(self.claims.ops);
-        let result = app.store.txn_with_priority(txn, priority).await;
-        let result = result.map_err(|error| AttemptError::Final(app.failure(error)))?;
+        let result = storage.store.txn_with_priority(txn, priority).await;
+        let result = result.map_err(|error| AttemptError::Final(storage.failure(error)))?;
         if !result.succeeded {
             return Ok(Step::Conflict);
         }

@@ -30,10 +30,11 @@ use crate::{
     },
     app::App,
     audit,
-    egress::{conversion_webhook, webhook},
-    metrics::requests::WebhookLabels,
+    egress::{Egress, conversion_webhook, webhook},
+    metrics::{Metrics, requests::WebhookLabels},
     registry::change::{Change, Write, WriteOp},
     request::{info::RequestInfo, options::DryRun, query::Query, user::Identity},
+    storage::Storage,
     subresource,
     util::{self, clock},
 };
@@ -90,7 +91,7 @@ struct AdmissionObjects {
 impl AdmissionObjects {
     /// For a subresource, mutating admission sees the request body and validating admission the view of the merged
     /// object.
-    fn new(app: &App, phase: Phase, change: &Change<'_>) -> Result<AdmissionObjects, Status> {
+    fn new(storage: &Storage, phase: Phase, change: &Change<'_>) -> Result<AdmissionObjects, Status> {
         let (target, action) = (&change.write.target, change.write.target.action());
         let in_request_version = |object: &Value| {
             let mut object = object.clone();
@@ -119,20 +120,25 @@ impl AdmissionObjects {
         let old = if is_create { Value::Null } else { subresource::view(&target.kind, action, &change.old) };
         let namespace = match target.kind.group_resource() {
             NAMESPACES => Some(if object.is_null() { old.clone() } else { object.clone() }),
-            _ => namespace(app, target)?,
+            _ => namespace(storage, target)?,
         };
         Ok(AdmissionObjects { object, old, namespace })
     }
 
     /// Converts both objects to another version.
-    async fn as_kind(&self, app: &App, request: &AdmissionRequest<'_>, kind: &Arc<Kind>) -> Result<[Value; 2], Status> {
+    async fn as_kind(
+        &self,
+        egress: &Egress,
+        request: &AdmissionRequest<'_>,
+        kind: &Arc<Kind>,
+    ) -> Result<[Value; 2], Status> {
         let requested = &request.target.kind;
         if Arc::ptr_eq(requested, kind) || !subresource::has_object_body(request.target.action()) {
             return Ok([self.object.clone(), self.old.clone()]);
         }
         let mut both = [Value::Null, Value::Null];
         for (out, object) in both.iter_mut().zip([&self.object, &self.old]).filter(|(_, object)| object.is_object()) {
-            *out = convert(app, requested, kind, object.clone()).await?;
+            *out = convert(egress, requested, kind, object.clone()).await?;
         }
         Ok(both)
     }
@@ -164,7 +170,7 @@ impl AdmissionObjects {
     /// Converts a mutated object back to the request's version.
     async fn in_request_kind(
         &self,
-        app: &App,
+        egress: &Egress,
         request: &AdmissionRequest<'_>,
         kind: &Kind,
         object: Value,
@@ -172,7 +178,7 @@ impl AdmissionObjects {
         let requested = &request.target.kind;
         let is_other = (&requested.group, &requested.version) != (&kind.group, &kind.version)
             && subresource::has_object_body(request.target.action());
-        if is_other { convert(app, kind, requested, object).await } else { Ok(object) }
+        if is_other { convert(egress, kind, requested, object).await } else { Ok(object) }
     }
 }
 
@@ -183,8 +189,8 @@ fn text_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn namespace(app: &App, target: &RequestInfo) -> Result<Option<Value>, Status> {
-    if target.namespace.is_empty() { Ok(None) } else { app.find(core("namespaces"), "", &target.namespace) }
+fn namespace(storage: &Storage, target: &RequestInfo) -> Result<Option<Value>, Status> {
+    if target.namespace.is_empty() { Ok(None) } else { storage.find(core("namespaces"), "", &target.namespace) }
 }
 
 /// Reconstructs the Binding of a bound pod.
@@ -194,9 +200,9 @@ fn binding(pod: &Value) -> Value {
         "target": {"kind": "Node", "name": str_field(&pod["spec"], "nodeName")}})
 }
 
-async fn convert(app: &App, from: &Kind, to: &Kind, mut object: Value) -> Result<Value, Status> {
+async fn convert(egress: &Egress, from: &Kind, to: &Kind, mut object: Value) -> Result<Value, Status> {
     if from.converter.is_some() {
-        let mut converted = conversion_webhook::convert_objects(app, from, &to.api_version(), vec![object]).await?;
+        let mut converted = conversion_webhook::convert_objects(egress, from, &to.api_version(), vec![object]).await?;
         return Ok(converted.pop().unwrap_or_default());
     }
     from.to_stored(&mut object);
@@ -245,7 +251,7 @@ async fn run_mutating(app: &App, change: &mut Change<'_>, matched: Matched) -> R
     if plugins::is_new_pod(change) {
         pod::admit(&mut change.new);
     }
-    let mut objects = AdmissionObjects::new(app, matched.phase, change)?;
+    let mut objects = AdmissionObjects::new(&app.storage, matched.phase, change)?;
     let (changes, warnings) = matched.run_mutators(app, &request, &mut objects).await?;
     change.warnings.extend(warnings);
     if changes == 0 {
@@ -276,7 +282,7 @@ async fn run_validating(app: &App, change: &mut Change<'_>, matched: Matched) ->
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), &name, &options);
-    let objects = AdmissionObjects::new(app, matched.phase, change)?;
+    let objects = AdmissionObjects::new(&app.storage, matched.phase, change)?;
     change.warnings.extend(matched.run_validators(app, &request, &objects).await?);
     Ok(())
 }
@@ -346,7 +352,8 @@ async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut V
         target.subresource_spec.as_ref().map_or(requested, |subresource| subresource.body_gvk(&target.kind));
     body["kind"] = kind.into();
     body["apiVersion"] = api_version(group, version).into();
-    let mut objects = AdmissionObjects { object: body.take(), old: Value::Null, namespace: namespace(app, target)? };
+    let mut objects =
+        AdmissionObjects { object: body.take(), old: Value::Null, namespace: namespace(&app.storage, target)? };
     // Mutations do not affect a CONNECT, so validate the unmodified options.
     let original = (request.operation == "CONNECT").then(|| objects.object.clone());
     let (_, mut warnings) = first.run_mutators(app, request, &mut objects).await?;
@@ -365,9 +372,15 @@ struct Matched {
 
 impl Matched {
     async fn of(app: &App, phase: Phase, request: &AdmissionRequest<'_>) -> Result<Matched, Status> {
-        let catalog = app.catalog();
-        let policies = app.policies.query(&app.store, |policies| policies.matching(phase, &catalog, request)).await?.0;
-        let hooks = app.hooks.query(&app.store, |hooks| hooks.matching(phase, &catalog, request)).await?.0;
+        let catalog = app.kinds.catalog();
+        let policies = app
+            .admission
+            .policies
+            .query(&app.storage.store, |policies| policies.matching(phase, &catalog, request))
+            .await?
+            .0;
+        let hooks =
+            app.admission.webhooks.query(&app.storage.store, |hooks| hooks.matching(phase, &catalog, request)).await?.0;
         Ok(Matched { phase, policies, hooks })
     }
 
@@ -481,14 +494,14 @@ async fn invoke_webhook(
     if !hook.match_resources.selects(objects.namespace.as_ref(), [&objects.object, &objects.old]) {
         return nothing();
     }
-    let (uid, [object, old]) = (util::random::uid(), objects.as_kind(app, request, kind).await?);
+    let (uid, [object, old]) = (util::random::uid(), objects.as_kind(&app.egress, request, kind).await?);
     let mut review_request = request.to_json(&uid, kind);
     if !hook.conditions.is_empty() {
         let holds = |rights: &CelAuthorizer, resource: &Value| {
             let facts = Activation::new([("object", &object), ("oldObject", &old), ("request", &review_request)]);
             hook.conditions.evaluate(&facts.with_authorizer(rights, resource))
         };
-        match cel_authorizer::evaluate(app, request, holds).await? {
+        match cel_authorizer::evaluate(&app.authz, request, holds).await? {
             Ok(true) => {}
             Err(detail) if hook.fail_closed => {
                 return Err(Status::forbidden(kind, request.name, &format!("webhook {:?}: {detail}", hook.name)));
@@ -500,7 +513,7 @@ async fn invoke_webhook(
         hook.check_dry_run()?;
     }
     (review_request["object"], review_request["oldObject"]) = (object.clone(), old);
-    let outcome = call(app, phase, hook, request, review_request, &uid).await;
+    let outcome = call(&app.egress, &app.metrics, phase, hook, request, review_request, &uid).await;
     let (patch, warnings) = match outcome {
         Ok(WebhookVerdict::Allowed(Some(patch), warnings)) => (patch, warnings),
         Ok(WebhookVerdict::Allowed(None, warnings)) => return Ok((None, warnings)),
@@ -517,12 +530,13 @@ async fn invoke_webhook(
     let patched = patched.map_err(|error| {
         Status::internal(format!("failed to apply the patch from webhook {:?}: {error}", hook.name))
     })?;
-    Ok((Some(objects.in_request_kind(app, request, kind, patched).await?), warnings))
+    Ok((Some(objects.in_request_kind(&app.egress, request, kind, patched).await?), warnings))
 }
 
 /// Sends an AdmissionReview and records metrics and audit annotations.
 async fn call(
-    app: &App,
+    egress: &Egress,
+    metrics: &Metrics,
     phase: Phase,
     hook: &AdmissionWebhook,
     request: &AdmissionRequest<'_>,
@@ -530,7 +544,7 @@ async fn call(
     uid: &str,
 ) -> Result<WebhookVerdict, String> {
     let started = clock::instant();
-    let response = webhook::call(app, &hook.client, &hook.review(review_request), hook.timeout).await;
+    let response = webhook::call(egress, &hook.client, &hook.review(review_request), hook.timeout).await;
     let outcome = response.map_err(|detail| format!("failed to call webhook: {detail}")).and_then(|response| {
         let body = hook.parse_response(phase, &response, uid);
         let body = body.map_err(|detail| format!("received invalid webhook response: {detail}"))?;
@@ -543,6 +557,6 @@ async fn call(
         operation: request.operation.to_owned(),
         is_rejected: outcome.as_ref().map_or(hook.fail_closed, |body| matches!(body, WebhookVerdict::Denied(_))),
     };
-    app.calls.count(call, clock::instant() - started);
+    metrics.webhooks.count(call, clock::instant() - started);
     outcome
 }

@@ -7,34 +7,33 @@ use serde_json::Value;
 use store::KeyValue;
 
 use crate::{
-    app::App,
     registry::change::Change,
     request::options::ReadConsistency,
-    storage::{encryption::PlainSnapshot, keys},
+    storage::{Storage, encryption::PlainSnapshot, keys},
 };
 
 /// Returns the namespace of the object being written; null if it is missing.
-pub fn namespace(app: &App, change: &Change<'_>) -> Result<Arc<Value>, Status> {
+pub fn namespace(storage: &Storage, change: &Change<'_>) -> Result<Arc<Value>, Status> {
     if let Some(kv) = &change.namespace_kv {
-        return parsed(app, kv);
+        return parsed(storage, kv);
     }
     let key = keys::object(core("namespaces"), "", &change.write.target.namespace);
-    Ok(get_cached(app, change.state, &key)?.unwrap_or_default())
+    Ok(get_cached(storage, change.state, &key)?.unwrap_or_default())
 }
 
-pub fn get_cached(app: &App, snapshot: &PlainSnapshot<'_>, key: &[u8]) -> Result<Option<Arc<Value>>, Status> {
-    snapshot.get(key)?.map(|kv| parsed(app, &kv)).transpose()
+pub fn get_cached(storage: &Storage, snapshot: &PlainSnapshot<'_>, key: &[u8]) -> Result<Option<Arc<Value>>, Status> {
+    snapshot.get(key)?.map(|kv| parsed(storage, &kv)).transpose()
 }
 
-fn parsed(app: &App, kv: &KeyValue) -> Result<Arc<Value>, Status> {
-    let found = Some(app.parsed.of(kv)).filter(|found| !found.is_null());
+fn parsed(storage: &Storage, kv: &KeyValue) -> Result<Arc<Value>, Status> {
+    let found = Some(storage.parse_cache.of(kv)).filter(|found| !found.is_null());
     found.ok_or_else(|| Status::internal("failed to decode an object that the pod references"))
 }
 
 /// Gets an object, retrying with a consistent read in case the local replica lags.
-pub async fn get_latest(app: &App, key: &[u8]) -> Result<Option<Arc<Value>>, Status> {
-    match get_cached(app, &app.store.snapshot(), key)? {
+pub async fn get_latest(storage: &Storage, key: &[u8]) -> Result<Option<Arc<Value>>, Status> {
+    match get_cached(storage, &storage.store.snapshot(), key)? {
         Some(found) => Ok(Some(found)),
-        None => get_cached(app, &app.snapshot(ReadConsistency::Latest).await?, key),
+        None => get_cached(storage, &storage.snapshot(ReadConsistency::Latest).await?, key),
     }
 }

@@ -32,9 +32,9 @@ pub fn is_new_pod(change: &Change<'_>) -> bool {
 /// webhook or policy has changed the pod.
 pub fn admit_new_pod<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        service_account::admit(app, change).await?;
-        priority::admit(app, change).await?;
-        runtime_class::admit(app, change).await
+        service_account::admit(&app.storage, change).await?;
+        priority::admit(&app.storage, change).await?;
+        runtime_class::admit(&app.storage, change).await
     })
 }
 

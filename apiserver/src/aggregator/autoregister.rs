@@ -23,10 +23,10 @@ enum Change {
 
 /// Creates and deletes local APIServices. Only the leader writes.
 pub async fn reconcile(app: &App, all: &[Value]) {
-    if !app.store.raw().membership().borrow().is_leader() {
+    if !app.storage.store.raw().membership().borrow().is_leader() {
         return;
     }
-    let catalog = Arc::clone(&app.catalog.borrow());
+    let catalog = Arc::clone(&app.kinds.catalog.borrow());
     for change in changes(&catalog, all) {
         let (verb, name, op) = match change {
             Change::Add(object) => {

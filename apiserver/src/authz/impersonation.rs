@@ -7,8 +7,7 @@ use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 
 use crate::{
-    app::App,
-    authz::{is_allowed, node::forbidden, rbac::Attributes},
+    authz::{Authorization, is_allowed, node::forbidden, rbac::Attributes},
     request::user::{AUTHENTICATED, Identity, SERVICE_ACCOUNTS, UNAUTHENTICATED},
 };
 
@@ -16,10 +15,14 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 const EXTRA: &str = "impersonate-extra-";
 
 /// Authorizes the `Impersonate-*` headers and returns the effective user.
-pub async fn impersonate(app: &App, identity: Arc<Identity>, headers: &HeaderMap) -> Result<Arc<Identity>, Status> {
+pub async fn impersonate(
+    authz: &Authorization,
+    identity: Arc<Identity>,
+    headers: &HeaderMap,
+) -> Result<Arc<Identity>, Status> {
     let Some(target) = parse_headers(headers)? else { return Ok(identity) };
     for attributes in required_permissions(&target) {
-        if !is_allowed(app, &identity, &attributes).await? {
+        if !is_allowed(authz, &identity, &attributes).await? {
             return Err(forbidden(&identity, &attributes, ""));
         }
     }

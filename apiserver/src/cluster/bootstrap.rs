@@ -29,12 +29,12 @@ use store::{MEMBERS, prefix_end};
 use crate::{
     aggregator,
     app::App,
-    cidrs::Advertised,
-    cluster::members,
+    cidrs::{Advertised, Network},
+    cluster::{ClusterState, members},
     error::Error,
     flowcontrol,
     request::info::{RequestInfo, Verb},
-    storage::keys,
+    storage::{Storage, encryption::EncryptedStore, keys},
     util::clock::{self, LogThrottle},
     write::{Payload, Write, WriteOp},
 };
@@ -52,23 +52,27 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
     let mut reminder = LogThrottle::default();
     loop {
         let ended = |what: store::Error| Error::Bootstrap { object: "store".into(), what: what.to_string() };
-        let result = match app.store.read_barrier().await {
+        let result = match app.storage.store.read_barrier().await {
             Ok(()) => attempt(app, advertised).await,
             Err(fatal @ (store::Error::Fatal { .. } | store::Error::Closed)) => return Err(ended(fatal)),
             Err(error) => Err(ended(error)),
         };
         match result {
             // A single server has no peers to wait for.
-            Err(Error::Bootstrap { what, .. }) if app.store.raw().membership().borrow().ids().count() != 1 => {
-                let error_detail = if was_contacted(app) { None } else { members::report_address(app).await? };
+            Err(Error::Bootstrap { what, .. }) if app.storage.store.raw().membership().borrow().ids().count() != 1 => {
+                let error_detail = if was_contacted(&app.storage.store) {
+                    None
+                } else {
+                    members::report_address(&app.cluster).await?
+                };
                 if reminder.is_due(LOG_INTERVAL) {
-                    match (was_contacted(app), error_detail) {
+                    match (was_contacted(&app.storage.store), error_detail) {
                         (true, _) => tracing::warn!(what, "waiting for a majority of the cluster's servers"),
                         (false, error_detail) => tracing::warn!(
                             error_detail,
                             "no peer has contacted this server at {}: if that address is unreachable, start \
                              it again with --join, and with the right --advertise-address and --bind",
-                            app.url()
+                            app.cluster.url()
                         ),
                     }
                 }
@@ -80,14 +84,14 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
 }
 
 async fn attempt(app: &App, advertised: Advertised) -> Result<(), Error> {
-    let announced = members::announce(app).await;
+    let announced = members::announce(&app.cluster).await;
     announced.map_err(|status| Error::Bootstrap { object: "this server".into(), what: status.message })?;
-    app.store.initialize(&app.data_dir).await?;
+    app.storage.store.initialize(&app.cluster.data_dir).await?;
     // Fails if the store is full; the key rotation loop retries.
-    let _ = app.signing.initialize(clock::seconds()).await;
+    let _ = app.authn.signing_keys.initialize(clock::seconds()).await;
     ensure_required(app, advertised).await?;
     // Checked only at startup, so that a running server survives a peer adding a second IP family.
-    check_service_cidr(app)?;
+    check_service_cidr(&app.storage, &app.cluster.network)?;
     // Failures must not block serving: clients have to free a full store, and a controller has to finish a terminating
     // namespace. [`reconcile_forever`] retries and logs.
     let _ = ensure_optional(app, advertised).await;
@@ -95,8 +99,8 @@ async fn attempt(app: &App, advertised: Advertised) -> Result<(), Error> {
 }
 
 /// Whether any peer has ever reached this server.
-fn was_contacted(app: &App) -> bool {
-    app.store.raw().membership().borrow().leader_id != 0 || !app.store.raw().snapshot().members().is_empty()
+fn was_contacted(store: &EncryptedStore) -> bool {
+    store.raw().membership().borrow().leader_id != 0 || !store.raw().snapshot().members().is_empty()
 }
 
 pub async fn run(app: &App, advertised: Advertised) -> Result<(), Error> {
@@ -110,7 +114,7 @@ async fn ensure_required(app: &App, advertised: Advertised) -> Result<(), Error>
     let namespaces = core("namespaces").protected.iter();
     let namespaces = namespaces.map(|name| ensure(app, "", "namespaces", "", json!({"metadata": {"name": name}})));
     try_join_all(namespaces).await?;
-    ensure(app, "", "services", "default", service(app, advertised)).await
+    ensure(app, "", "services", "default", service(&app.cluster.network, advertised)).await
 }
 
 async fn ensure_optional(app: &App, advertised: Advertised) -> Result<(), Error> {
@@ -122,7 +126,7 @@ async fn ensure_optional(app: &App, advertised: Advertised) -> Result<(), Error>
         let class = json!({"metadata": {"name": name}, "value": value, "description": description});
         ensure(app, "scheduling.k8s.io", "priorityclasses", "", class)
     });
-    ensure(app, "", "configmaps", "kube-system", aggregator::authentication(app)).await?;
+    ensure(app, "", "configmaps", "kube-system", aggregator::authentication(&app.pki)).await?;
     ensure(app, "networking.k8s.io", "ingressclasses", "", ingress_class::built_in_class()).await?;
     ensure(app, "storage.k8s.io", "storageclasses", "", storage_class::local()).await?;
     try_join3(try_join_all(accounts), try_join_all(classes), ensure_service_cidr(app)).await?;
@@ -137,12 +141,12 @@ async fn ensure_optional(app: &App, advertised: Advertised) -> Result<(), Error>
         return Ok(());
     }
     // Only the leader knows which peers are active.
-    if !app.store.raw().membership().borrow().is_leader() {
+    if !app.storage.store.raw().membership().borrow().is_leader() {
         return Ok(());
     }
-    let addresses = addresses(app, advertised);
+    let addresses = addresses(&app.cluster, advertised);
     let mut slice = endpoint_slice(&addresses, advertised.port);
-    api::meta::set_annotation(&mut slice, SERVERS_ANNOTATION, &servers(app).join(","));
+    api::meta::set_annotation(&mut slice, SERVERS_ANNOTATION, &servers(&app.cluster).join(","));
     replace(app, "", "endpoints", "default", endpoints(&addresses, advertised.port)).await?;
     replace(app, "discovery.k8s.io", "endpointslices", "default", slice).await
 }
@@ -151,7 +155,7 @@ const SERVICE_CIDRS: (&str, &str) = ("networking.k8s.io", "servicecidrs");
 
 /// Creates the default ServiceCIDR, and adds a second IP family to it.
 async fn ensure_service_cidr(app: &App) -> Result<(), Error> {
-    let ((group, plural), services) = (SERVICE_CIDRS, app.network.ranges.services);
+    let ((group, plural), services) = (SERVICE_CIDRS, app.cluster.network.ranges.services);
     let networks: Vec<String> = services.iter().map(|network| network.to_string()).collect();
     let range = json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": networks}});
     if networks.len() == 1 {
@@ -161,23 +165,23 @@ async fn ensure_service_cidr(app: &App) -> Result<(), Error> {
 }
 
 /// Returns the URLs of all members, reachable or not, for agents.
-pub fn servers(app: &App) -> Vec<String> {
-    let group = app.store.raw().membership().borrow().clone();
-    let known = app.peers.addresses(&app.store.raw().snapshot().members());
+pub fn servers(cluster: &ClusterState) -> Vec<String> {
+    let group = cluster.store.raw().membership().borrow().clone();
+    let known = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
     let mut all: BTreeSet<String> =
         known.into_iter().filter(|(id, _)| group.contains(*id)).map(|(_, url)| url).collect();
     // A loopback address is useless to other machines.
-    if app.network.advertised.is_routable() {
-        all.insert(app.url());
+    if cluster.network.advertised.is_routable() {
+        all.insert(cluster.url());
     }
     all.into_iter().collect()
 }
 
 /// Returns the addresses of active servers. A Service's endpoints share one port, so servers on other ports are left
 /// out.
-fn addresses(app: &App, advertised: Advertised) -> Vec<IpAddr> {
-    let group = app.store.raw().membership().borrow().clone();
-    let known = app.peers.addresses(&app.store.raw().snapshot().members());
+fn addresses(cluster: &ClusterState, advertised: Advertised) -> Vec<IpAddr> {
+    let group = cluster.store.raw().membership().borrow().clone();
+    let known = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
     let active = known.iter().filter(|(id, _)| group.active.contains(id));
     let address = |(_, url): (_, &String)| url.strip_prefix("https://")?.parse::<SocketAddr>().ok();
     let others = active.filter_map(address).filter(|address| address.port() == advertised.port);
@@ -188,15 +192,15 @@ fn addresses(app: &App, advertised: Advertised) -> Vec<IpAddr> {
 }
 
 /// Rejects a changed `--service-cidr`: addresses have been allocated from the stored one.
-fn check_service_cidr(app: &App) -> Result<(), Error> {
+fn check_service_cidr(storage: &Storage, network: &Network) -> Result<(), Error> {
     let find = |kind: &Arc<Kind>, namespace: &str| {
         let failed = |status: Status| Error::Bootstrap {
             object: format!("{} kubernetes", kind.resource()),
             what: status.message,
         };
-        app.find(kind, namespace, "kubernetes").map_err(failed)
+        storage.find(kind, namespace, "kubernetes").map_err(failed)
     };
-    let ranges = app.network.ranges;
+    let ranges = network.ranges;
     // The Service reveals the primary range even before the ServiceCIDR exists.
     let service = find(core("services"), "default")?;
     let address: Option<IpAddr> =
@@ -219,12 +223,13 @@ fn is_compatible(stored: &[Cidr], requested: Dual<Cidr>) -> bool {
 
 /// Restores deleted or changed bootstrap objects until shutdown.
 pub async fn reconcile_forever(app: Arc<App>, advertised: Advertised) {
-    let (mut group, mut reminder, ranges) = (app.store.raw().membership(), LogThrottle::default(), watched_keys());
+    let (mut group, mut reminder, ranges) =
+        (app.storage.store.raw().membership(), LogThrottle::default(), watched_keys());
     loop {
         group.mark_unchanged();
-        let watch = |range: &keys::Range| app.store.watch(range.start.clone(), range.end.clone(), 0);
+        let watch = |range: &keys::Range| app.storage.store.watch(range.start.clone(), range.end.clone(), 0);
         // Also react when a member's address changes.
-        let Ok(mut members) = app.store.raw().watch(Bytes::from_static(MEMBERS), prefix_end(MEMBERS), 0) else {
+        let Ok(mut members) = app.storage.store.raw().watch(Bytes::from_static(MEMBERS), prefix_end(MEMBERS), 0) else {
             return;
         };
         // Watch before reading, so that no change is missed.
@@ -261,12 +266,12 @@ fn watched_keys() -> Vec<keys::Range> {
     namespaces.chain(rest.map(|(group, plural)| key(group, plural, "default", "kubernetes"))).chain(flows).collect()
 }
 
-fn service(app: &App, advertised: Advertised) -> Value {
+fn service(network: &Network, advertised: Advertised) -> Value {
     json!({
         "metadata": {"name": "kubernetes", "labels": {"component": "apiserver", "provider": "kubernetes"}},
         "spec": {
             "type": "ClusterIP",
-            "clusterIP": app.network.ranges.api_server().to_string(),
+            "clusterIP": network.ranges.api_server().to_string(),
             "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": advertised.port}],
             "sessionAffinity": "None",
         },
@@ -312,7 +317,7 @@ fn fail(kind: &Kind, object: &Value, status: Status) -> Error {
 
 async fn ensure(app: &App, group: &str, plural: &str, namespace: &str, value: Value) -> Result<(), Error> {
     let kind = kind_of(group, plural);
-    let found = app.find(kind, namespace, api::meta::name(&value));
+    let found = app.storage.find(kind, namespace, api::meta::name(&value));
     if found.map_err(|status| fail(kind, &value, status))?.is_some() {
         return Ok(());
     }
@@ -320,7 +325,7 @@ async fn ensure(app: &App, group: &str, plural: &str, namespace: &str, value: Va
         Ok(_) => Ok(()),
         // A peer created it first. For a Service, that can also surface as an already allocated IP.
         Err(status) if status.reason == Reason::AlreadyExists => Ok(()),
-        Err(status) => match app.find(kind, namespace, api::meta::name(&value)) {
+        Err(status) => match app.storage.find(kind, namespace, api::meta::name(&value)) {
             Ok(Some(_)) => Ok(()),
             _ => Err(fail(kind, &value, status)),
         },

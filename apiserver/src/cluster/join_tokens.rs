@@ -20,10 +20,10 @@ use store::{Compare, Op, Txn, WatchError};
 
 use crate::{
     app::App,
-    pki::{self, JoinToken, same_secret},
+    pki::{self, JoinToken, Pki, same_secret},
     request::{body, negotiation::Form},
     response,
-    storage::keys,
+    storage::{Storage, encryption::EncryptedStore, keys},
     util::{self, clock, hex},
 };
 
@@ -50,13 +50,13 @@ struct Record {
 }
 
 /// Returns the current permanent token.
-pub fn permanent_token(app: &App) -> Result<JoinToken, Status> {
-    if app.pki.token_from_flag {
-        return Ok(app.pki.join_token.clone());
+pub fn permanent_token(store: &EncryptedStore, pki: &Pki) -> Result<JoinToken, Status> {
+    if pki.token_from_flag {
+        return Ok(pki.join_token.clone());
     }
-    match app.store.snapshot().get(keys::ROTATION.as_bytes())? {
-        Some(kv) => Ok(app.pki.rotated(&String::from_utf8_lossy(&kv.value))),
-        None => Ok(app.pki.join_token.clone()),
+    match store.snapshot().get(keys::ROTATION.as_bytes())? {
+        Some(kv) => Ok(pki.rotated(&String::from_utf8_lossy(&kv.value))),
+        None => Ok(pki.join_token.clone()),
     }
 }
 
@@ -75,10 +75,10 @@ fn derive_expiring(permanent: &str, end: i64) -> String {
 }
 
 /// Checks an agent's join token.
-pub async fn authenticate(app: &App, presented: &str) -> Result<(), Status> {
+pub async fn authenticate(storage: &Storage, pki: &Pki, presented: &str) -> Result<(), Status> {
     // See revocations made through other servers.
-    app.read_barrier().await?;
-    let (permanent, now) = (permanent_token(app)?, clock::seconds());
+    storage.read_barrier().await?;
+    let (permanent, now) = (permanent_token(&storage.store, pki)?, clock::seconds());
     if same_secret(presented, &permanent.to_string()) {
         return Ok(());
     }
@@ -88,7 +88,7 @@ pub async fn authenticate(app: &App, presented: &str) -> Result<(), Status> {
     {
         return if now < end { Ok(()) } else { Err(expired()) };
     }
-    let snapshot = app.store.snapshot();
+    let snapshot = storage.store.snapshot();
     let Some(kv) = snapshot.get(&keys::token(id))? else { return Err(invalid_token()) };
     let record: Record = serde_json::from_slice(&kv.value).map_err(Status::internal)?;
     if !same_secret(&digest(secret), &record.secret) {
@@ -133,9 +133,9 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
     if note.len() > MAX_NOTE || note.chars().any(char::is_control) {
         return Err(Status::bad_request(format!("the token's note must be a single line of at most {MAX_NOTE} bytes")));
     }
-    app.read_barrier().await?;
+    app.storage.read_barrier().await?;
     let now = clock::seconds();
-    let known = all(app)?;
+    let known = all(&app.storage.store)?;
     let mut txn = Txn::default();
     for (id, _) in known.iter().filter(|(_, record)| record.expires + EXPIRED_RETENTION_SECONDS <= now) {
         txn.then.push(Op::Delete { start: keys::token(id), end: None });
@@ -150,20 +150,20 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
     txn.compare.push(Compare::ModRevision { key: key.clone(), equals: 0 });
     let value = serde_json::to_vec(&record).map_err(Status::internal)?;
     txn.then.push(Op::Put { key, value: value.into(), lease: None });
-    if !app.store.txn(txn).await.map_err(|error| app.failure(error))?.succeeded {
+    if !app.storage.store.txn(txn).await.map_err(|error| app.storage.failure(error))?.succeeded {
         return Err(Status::too_many_requests("the generated token ID is already in use, please try again", 1));
     }
     tracing::info!(token = id, "created a join token");
     let token = format!("m8s1.{}.{id}.{secret}", app.pki.join_token.ca_hash);
     let mut body = describe(&id, &record, now);
     body["token"] = token.into();
-    body["server"] = app.url().into();
+    body["server"] = app.cluster.url().into();
     Ok(response::value(StatusCode::CREATED, Form::JSON, &body))
 }
 
-fn all(app: &App) -> Result<Vec<(String, Record)>, Status> {
+fn all(store: &EncryptedStore) -> Result<Vec<(String, Record)>, Status> {
     let range = keys::Range::prefix(keys::TOKENS.to_owned());
-    let snapshot = app.store.snapshot();
+    let snapshot = store.snapshot();
     let tokens = snapshot.range(&range.start, &range.end).map(|kv| {
         let kv = kv?;
         let id = String::from_utf8_lossy(&kv.key[range.start.len()..]).into_owned();
@@ -183,25 +183,25 @@ fn describe(id: &str, record: &Record, now: i64) -> Value {
 }
 
 /// Lists expiring tokens without their secrets.
-pub async fn list(app: &App) -> Result<Response<Body>, Status> {
-    app.read_barrier().await?;
+pub async fn list(storage: &Storage) -> Result<Response<Body>, Status> {
+    storage.read_barrier().await?;
     let now = clock::seconds();
-    let tokens: Vec<Value> = all(app)?.iter().map(|(id, record)| describe(id, record, now)).collect();
+    let tokens: Vec<Value> = all(&storage.store)?.iter().map(|(id, record)| describe(id, record, now)).collect();
     Ok(response::value(StatusCode::OK, Form::JSON, &json!({"tokens": tokens})))
 }
 
 /// Revokes a token. Joined nodes are unaffected.
-pub async fn remove(app: &App, id: &str) -> Result<Response<Body>, Status> {
+pub async fn remove(storage: &Storage, id: &str) -> Result<Response<Body>, Status> {
     let key = keys::token(id);
-    app.read_barrier().await?;
-    if app.store.snapshot().get(&key)?.is_none() {
+    storage.read_barrier().await?;
+    if storage.store.snapshot().get(&key)?.is_none() {
         return Err(Status::new(
             Reason::NotFound,
             format!("there is no token {id:?}: `minik8s token ls` lists the tokens"),
         ));
     }
     let then = vec![Op::Delete { start: key, end: None }];
-    app.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.failure(error))?;
+    storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| storage.failure(error))?;
     Ok(response::value(StatusCode::OK, Form::JSON, &json!({"id": id})))
 }
 
@@ -214,20 +214,20 @@ pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
     }
     let rotation = hex::encode(&util::random::bytes::<16>());
     let then = vec![Op::Put { key: keys::ROTATION.into(), value: rotation.clone().into(), lease: None }];
-    app.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.failure(error))?;
+    app.storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.storage.failure(error))?;
     let token = app.pki.rotated(&rotation);
     // Local clients read the file next. Peers learn of it through the store.
-    pki::write_token(&app.data_dir, &token).map_err(Status::internal)?;
+    pki::write_token(&app.cluster.data_dir, &token).map_err(Status::internal)?;
     tracing::info!("the join token has been rotated");
     Ok(response::value(StatusCode::OK, Form::JSON, &json!({"token": token.to_string()})))
 }
 
 /// Deletes the stored rotation, which would otherwise override `--token` at the next start without the flag. With peers
 /// it stays, because they do not know the flag's token.
-async fn forget_rotation(app: &App) {
+async fn forget_rotation(store: &EncryptedStore) {
     let delete = Op::Delete { start: keys::ROTATION.into(), end: None };
-    while app.store.raw().is_sole_leader()
-        && let Err(error) = app.store.txn(Txn { then: vec![delete.clone()], ..Txn::default() }).await
+    while store.raw().is_sole_leader()
+        && let Err(error) = store.txn(Txn { then: vec![delete.clone()], ..Txn::default() }).await
     {
         tracing::debug!(%error, "failed to delete the previous join token; retrying");
         tokio::time::sleep(RETRY).await;
@@ -237,14 +237,15 @@ async fn forget_rotation(app: &App) {
 /// Keeps the token file in sync with the store until shutdown.
 pub async fn sync_token_file(app: Arc<App>) {
     if app.pki.token_from_flag {
-        return forget_rotation(&app).await;
+        return forget_rotation(&app.storage.store).await;
     }
     let range = keys::Range::key(keys::ROTATION.into());
     loop {
         // Watch before reading, so that no change is missed.
-        let Ok(mut watcher) = app.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
-        let written = permanent_token(&app).map_err(|status| status.message);
-        let written = written.and_then(|token| pki::write_token(&app.data_dir, &token).map_err(|e| e.to_string()));
+        let Ok(mut watcher) = app.storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
+        let written = permanent_token(&app.storage.store, &app.pki).map_err(|status| status.message);
+        let written =
+            written.and_then(|token| pki::write_token(&app.cluster.data_dir, &token).map_err(|e| e.to_string()));
         if let Err(error) = written {
             tracing::warn!(error, "failed to write the rotated join token; retrying");
             tokio::time::sleep(RETRY).await;

@@ -44,7 +44,7 @@ type Stamp = (Option<SystemTime>, u64);
 
 /// Applies manifests until shutdown.
 pub async fn run(app: Arc<App>) {
-    let dir = dir(&app.data_dir);
+    let dir = dir(&app.cluster.data_dir);
     if let Err(error) = fs::create_dir_all(&dir) {
         tracing::warn!(dir = %dir.display(), %error, "failed to create the manifests directory");
         return;
@@ -172,10 +172,10 @@ async fn apply_one(app: &App, mut object: Value) -> Result<(), String> {
         return Err("it has no metadata".to_owned());
     }
     let (version, name) = (str_field(&object, "apiVersion").to_owned(), str_field(&object, "kind").to_owned());
-    let find = || app.catalog().by_kind(&version, &name).cloned();
+    let find = || app.kinds.catalog().by_kind(&version, &name).cloned();
     let kind = match find() {
         // An earlier file may have just created its CRD.
-        None if crd_watch::catch_up(app).await => find(),
+        None if crd_watch::catch_up(&app.storage.store, &app.kinds).await => find(),
         found => found,
     };
     let kind = kind.ok_or_else(|| format!("no matches for kind {name:?} in version {version:?}"))?;

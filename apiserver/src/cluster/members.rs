@@ -32,7 +32,7 @@ use crate::{
     app::App,
     authn::{bearer, node_identity},
     cluster::{
-        join_tokens,
+        ClusterState, join_tokens,
         peers::{REMOVED, is_from_peer},
         raft_transport,
     },
@@ -48,6 +48,7 @@ use crate::{
         user::{Identity, MASTERS},
     },
     response,
+    storage::encryption::EncryptedStore,
     util::{self, clock, data_dir},
 };
 
@@ -105,15 +106,15 @@ fn normalize_cidrs(ranges: &str) -> String {
 
 impl ServerJoinRequest {
     /// Fills in only the cluster-wide settings.
-    fn of_cluster(app: &App) -> ServerJoinRequest {
+    fn of_cluster(cluster: &ClusterState) -> ServerJoinRequest {
         ServerJoinRequest {
             name: String::new(),
             url: String::new(),
             node: None,
-            cluster_cidr: app.network.pods.to_string(),
-            service_cidr: app.network.ranges.services.to_string(),
-            cluster_dns: app.network.ranges.dns.to_string(),
-            load_balancer_pool: app.load_balancer_pool.clone(),
+            cluster_cidr: cluster.network.pods.to_string(),
+            service_cidr: cluster.network.ranges.services.to_string(),
+            cluster_dns: cluster.network.ranges.dns.to_string(),
+            load_balancer_pool: cluster.load_balancer_pool.clone(),
         }
     }
 }
@@ -140,7 +141,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     let presented = bearer(request.headers());
     if !presented.is_some_and(|presented| same_secret(presented, &wanted)) && !identity.in_group(MASTERS) {
         let agents = match presented {
-            Some(presented) => join_tokens::authenticate(app, presented).await.is_ok(),
+            Some(presented) => join_tokens::authenticate(&app.storage, &app.pki, presented).await.is_ok(),
             None => false,
         };
         let explanation = if agents {
@@ -152,32 +153,36 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     }
     let bytes = body::read(request.into_body()).await?;
     let join_request = read(&bytes)?;
-    if let Some(forwarded) = forward_to_leader(app, Method::POST, paths::SERVERS, bytes).await? {
+    if let Some(forwarded) = forward_to_leader(&app.cluster, Method::POST, paths::SERVERS, bytes).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
-    check_networks(app, &join_request)?;
+    check_networks(&app.cluster, &join_request)?;
     if let Some(node) = &join_request.node {
         check_node(app, node).await?;
     }
     // Read first, so that a failure does not add a member on every retry.
-    let files = data_dir::shared_files(&app.data_dir).map_err(Status::internal)?;
-    let id = add_member(app, join_request).await?;
+    let files = data_dir::shared_files(&app.cluster.data_dir).map_err(Status::internal)?;
+    let id = add_member(&app.cluster, join_request).await?;
     let joined = ServerJoinResponse { member: format!("{id:016x}"), files };
     Ok(response::value(StatusCode::OK, Form::JSON, &json!(joined)))
 }
 
 /// Updates the address of a member that no peer has reached yet.
-pub async fn update_address(app: &App, which: &str, request: Request<Body>) -> Result<Response<Body>, Status> {
+pub async fn update_address(
+    cluster: &ClusterState,
+    which: &str,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
     let bytes = body::read(request.into_body()).await?;
     let path = paths::server(which);
-    if let Some(forwarded) = forward_to_leader(app, Method::PUT, &path, bytes.clone()).await? {
+    if let Some(forwarded) = forward_to_leader(cluster, Method::PUT, &path, bytes.clone()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     let ServerJoinRequest { name, url, .. } = read(&bytes)?;
     let id = parse_member_id(which)?;
-    let _guard = app.membership_lock.lock().await;
-    catch_up(app).await?;
-    check_peer_url(app, &url)?;
+    let _guard = cluster.membership_lock.lock().await;
+    catch_up(&cluster.store).await?;
+    check_peer_url(cluster, &url)?;
     let placed = |mut known: BTreeMap<u64, MemberInfo>| {
         let info = known.remove(&id).filter(|info| !info.removed).ok_or_else(|| Status::gone(REMOVED))?;
         if let Some(other) = known.values().find(|other| is_at(other, &url)) {
@@ -185,19 +190,22 @@ pub async fn update_address(app: &App, which: &str, request: Request<Body>) -> R
         }
         Ok(MemberInfo { name: name.clone(), peer_urls: vec![url.clone()], ..info })
     };
-    update_record(app, id, placed).await??;
+    update_record(&cluster.store, id, placed).await??;
     Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": which})))
 }
 
 /// Reports this server's address to its `--join` servers. Returns the last transient error.
-pub async fn report_address(app: &App) -> Result<Option<String>, Error> {
-    let join_request =
-        ServerJoinRequest { name: app.name.clone(), url: app.url(), ..ServerJoinRequest::of_cluster(app) };
+pub async fn report_address(cluster: &ClusterState) -> Result<Option<String>, Error> {
+    let join_request = ServerJoinRequest {
+        name: cluster.member_name.clone(),
+        url: cluster.url(),
+        ..ServerJoinRequest::of_cluster(cluster)
+    };
     let body = Bytes::from(serde_json::to_vec(&join_request).unwrap_or_default());
-    let path = paths::server(&format!("{:016x}", app.store.raw().status().member_id));
+    let path = paths::server(&format!("{:016x}", cluster.store.raw().status().member_id));
     let mut last_error = None;
-    for server in &app.join {
-        match raft_transport::post(app, server, Method::PUT, &path, body.clone()).await {
+    for server in &cluster.join_urls {
+        match raft_transport::post(cluster, server, Method::PUT, &path, body.clone()).await {
             Ok(_) => return Ok(None),
             Err(status) if matches!(status.reason, Reason::Gone | Reason::BadRequest) => {
                 return Err(Error::AddressRejected { server: server.clone(), what: status.message });
@@ -222,11 +230,11 @@ fn is_at(info: &MemberInfo, url: &str) -> bool {
 }
 
 /// Rejects a URL that peers evidently cannot reach.
-fn check_peer_url(app: &App, url: &str) -> Result<(), Status> {
+fn check_peer_url(cluster: &ClusterState, url: &str) -> Result<(), Status> {
     if host(url).is_none() {
         return Err(Status::bad_request(format!("{url:?} is not of the form https://HOST:PORT")));
     }
-    let (ours, own) = (app.url(), |url: &str| host(url).is_some_and(is_local_host));
+    let (ours, own) = (cluster.url(), |url: &str| host(url).is_some_and(is_local_host));
     match (own(url), own(&ours)) {
         (true, false) => Err(Status::bad_request(format!(
             "other servers cannot reach {url}: give the new server a reachable address with --advertise-address"
@@ -243,8 +251,8 @@ fn is_local_host(host: &str) -> bool {
     host.parse().is_ok_and(|address: IpAddr| address.is_loopback() || address.is_unspecified())
 }
 
-fn check_networks(app: &App, join_request: &ServerJoinRequest) -> Result<(), Status> {
-    let ours = ServerJoinRequest::of_cluster(app);
+fn check_networks(cluster: &ClusterState, join_request: &ServerJoinRequest) -> Result<(), Status> {
+    let ours = ServerJoinRequest::of_cluster(cluster);
     for (flag, ours, theirs) in [
         ("cluster-cidr", ours.cluster_cidr, &join_request.cluster_cidr),
         ("service-cidr", ours.service_cidr, &join_request.service_cidr),
@@ -263,8 +271,8 @@ fn check_networks(app: &App, join_request: &ServerJoinRequest) -> Result<(), Sta
 
 /// Rejects the name of a responding node. A joining server runs none yet, so it is another machine.
 pub async fn check_node(app: &App, name: &str) -> Result<(), Status> {
-    match app.find(core("nodes"), "", name)? {
-        Some(node) if egress::node::is_reachable(app, name, &node).await => {
+    match app.storage.find(core("nodes"), "", name)? {
+        Some(node) if egress::node::is_reachable(&app.egress, name, &node).await => {
             Err(Status::new(Reason::Forbidden, node_identity::name_taken_message(name)))
         }
         Some(_) | None => Ok(()),
@@ -272,10 +280,10 @@ pub async fn check_node(app: &App, name: &str) -> Result<(), Status> {
 }
 
 /// Removes a server by name, address or ID.
-pub async fn remove(app: &App, which: &str) -> Result<Response<Body>, Status> {
+pub async fn remove(cluster: &ClusterState, which: &str) -> Result<Response<Body>, Status> {
     let deadline: Instant = clock::instant() + CHANGE_TIMEOUT;
     loop {
-        match try_remove(app, which).await {
+        match try_remove(cluster, which).await {
             // A leader that is being removed first transfers leadership; the new leader removes it.
             Err(status) if status.reason == Reason::ServiceUnavailable && clock::instant() < deadline => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -285,13 +293,13 @@ pub async fn remove(app: &App, which: &str) -> Result<Response<Body>, Status> {
     }
 }
 
-async fn try_remove(app: &App, which: &str) -> Result<Response<Body>, Status> {
+async fn try_remove(cluster: &ClusterState, which: &str) -> Result<Response<Body>, Status> {
     let path = paths::server(which);
-    if let Some(forwarded) = forward_to_leader(app, Method::DELETE, &path, Bytes::new()).await? {
+    if let Some(forwarded) = forward_to_leader(cluster, Method::DELETE, &path, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
-    catch_up(app).await?;
-    let known = app.store.raw().snapshot().members();
+    catch_up(&cluster.store).await?;
+    let known = cluster.store.raw().snapshot().members();
     let matches = |id: u64, info: &MemberInfo| {
         let host = info.peer_urls.iter().any(|url| url == which || host(url) == Some(which));
         !info.removed && (info.name == which || host || format!("{id:016x}") == which)
@@ -306,30 +314,30 @@ async fn try_remove(app: &App, which: &str) -> Result<Response<Body>, Status> {
         let message = format!("{which:?} {what}; its servers are {}", names.join(", "));
         return Err(Status::new(Reason::NotFound, message));
     };
-    let _guard = app.membership_lock.lock().await;
-    if app.store.raw().membership().borrow().voters[..] == [id] {
+    let _guard = cluster.membership_lock.lock().await;
+    if cluster.store.raw().membership().borrow().voters[..] == [id] {
         let name = known.get(&id).map_or(which, |info| &info.name);
         let explanation =
             format!("{name} is the cluster's last voting server: to delete the cluster, run `minik8s uninstall` on it");
         return Err(Status::bad_request(explanation));
     }
-    remove_member(app, id).await?;
+    remove_member(&cluster.store, id).await?;
     Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": format!("{id:016x}")})))
 }
 
 /// Promotes a learner by ID.
-pub async fn promote(app: &App, which: &str) -> Result<Response<Body>, Status> {
+pub async fn promote(cluster: &ClusterState, which: &str) -> Result<Response<Body>, Status> {
     let path = paths::server(which);
-    if let Some(forwarded) = forward_to_leader(app, Method::POST, &path, Bytes::new()).await? {
+    if let Some(forwarded) = forward_to_leader(cluster, Method::POST, &path, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     let id = parse_member_id(which)?;
-    promote_one(app, id).await?;
+    promote_one(&cluster.store, id).await?;
     Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": which})))
 }
 
-async fn promote_one(app: &App, id: u64) -> Result<(), Status> {
-    change(app, MemberChange::Promote(id), |group| group.voters.contains(&id)).await
+async fn promote_one(store: &EncryptedStore, id: u64) -> Result<(), Status> {
+    change(store, MemberChange::Promote(id), |group| group.voters.contains(&id)).await
 }
 
 fn host(url: &str) -> Option<&str> {
@@ -343,10 +351,10 @@ fn describe_stalled(part: &ComponentHealth) -> serde_json::Value {
 
 /// Reports this server's status and the members. Peer liveness comes from the leader.
 pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
-    let active = active_members(app, headers).await;
-    let (status, group) = (app.store.raw().status(), app.store.raw().membership().borrow().clone());
-    let known = app.store.raw().snapshot().members();
-    let addresses = app.peers.addresses(&known);
+    let active = active_members(&app.cluster, headers).await;
+    let (status, group) = (app.storage.store.raw().status(), app.storage.store.raw().membership().borrow().clone());
+    let known = app.storage.store.raw().snapshot().members();
+    let addresses = app.cluster.peers.addresses(&known);
     let member = |id: u64| {
         let info = known.get(&id);
         json!({
@@ -372,22 +380,22 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
             "quotaBytes": status.quota_bytes,
             "diskFull": status.is_disk_full,
             "networks": {
-                "clusterCIDR": app.network.pods.to_string(),
-                "serviceCIDR": app.network.ranges.services.to_string(),
-                "clusterDNS": app.network.ranges.dns,
-                "loadBalancerPool": app.load_balancer_pool,
+                "clusterCIDR": app.cluster.network.pods.to_string(),
+                "serviceCIDR": app.cluster.network.ranges.services.to_string(),
+                "clusterDNS": app.cluster.network.ranges.dns,
+                "loadBalancerPool": app.cluster.load_balancer_pool,
             },
-            "alarms": app.store.raw().alarms().iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>(),
-            "ready": app.is_ready(),
-            "standingStill": healthz::stalled_components(app).iter().map(describe_stalled).collect::<Vec<_>>(),
+            "alarms": app.storage.store.raw().alarms().iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>(),
+            "ready": app.lifecycle.is_ready(),
+            "standingStill": healthz::stalled_components(&app.metrics).iter().map(describe_stalled).collect::<Vec<_>>(),
             "members": group.ids().map(member).collect::<Vec<_>>(),
         }),
     )
 }
 
 /// Returns the IDs of active members, or `None` if unknown.
-async fn active_members(app: &App, headers: &HeaderMap) -> Option<BTreeSet<String>> {
-    let group = app.store.raw().membership().borrow().clone();
+async fn active_members(cluster: &ClusterState, headers: &HeaderMap) -> Option<BTreeSet<String>> {
+    let group = cluster.store.raw().membership().borrow().clone();
     if group.is_leader() {
         let present = group.active.iter().chain([&group.member_id]);
         return Some(present.map(|id| format!("{id:016x}")).collect());
@@ -396,7 +404,7 @@ async fn active_members(app: &App, headers: &HeaderMap) -> Option<BTreeSet<Strin
     if is_from_peer(headers) {
         return None;
     }
-    let pending = forward_to_leader(app, Method::GET, paths::STATUS, Bytes::new());
+    let pending = forward_to_leader(cluster, Method::GET, paths::STATUS, Bytes::new());
     let forwarded = tokio::time::timeout(STATUS_TIMEOUT, pending).await.ok()?.ok()??;
     let status: Value = serde_json::from_slice(&forwarded).ok()?;
     // The response has no liveness if that server has lost leadership.
@@ -409,14 +417,19 @@ async fn active_members(app: &App, headers: &HeaderMap) -> Option<BTreeSet<Strin
 }
 
 /// Forwards a request to the leader. Returns `None` if this server leads.
-pub async fn forward_to_leader(app: &App, method: Method, path: &str, body: Bytes) -> Result<Option<Bytes>, Status> {
-    let group = app.store.raw().membership().borrow().clone();
+pub async fn forward_to_leader(
+    cluster: &ClusterState,
+    method: Method,
+    path: &str,
+    body: Bytes,
+) -> Result<Option<Bytes>, Status> {
+    let group = cluster.store.raw().membership().borrow().clone();
     if group.is_leader() {
         return Ok(None);
     }
-    let addresses = app.peers.addresses(&app.store.raw().snapshot().members());
+    let addresses = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
     let leader = addresses.get(&group.leader_id).ok_or_else(no_leader)?;
-    raft_transport::post(app, leader, method, path, body).await.map(Some)
+    raft_transport::post(cluster, leader, method, path, body).await.map(Some)
 }
 
 pub fn no_leader() -> Status {
@@ -430,21 +443,21 @@ fn unknown_outcome() -> Status {
 }
 
 /// Adds a member at an address, replacing any previous one there.
-async fn add_member(app: &App, join_request: ServerJoinRequest) -> Result<u64, Status> {
-    let _guard = app.membership_lock.lock().await;
+async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> Result<u64, Status> {
+    let _guard = cluster.membership_lock.lock().await;
     let ServerJoinRequest { name, url, .. } = join_request;
-    check_peer_url(app, &url)?;
+    check_peer_url(cluster, &url)?;
     // A new leader may not have applied its predecessor's changes yet.
-    catch_up(app).await?;
-    let known = app.store.raw().snapshot().members();
+    catch_up(&cluster.store).await?;
+    let known = cluster.store.raw().snapshot().members();
     for (&before, info) in known.iter().filter(|(_, info)| is_at(info, &url)) {
-        if before == app.store.raw().status().member_id {
+        if before == cluster.store.raw().status().member_id {
             return Err(Status::bad_request(format!(
                 "{url} is the address of this server: give the new one its own by --advertise-address or --bind"
             )));
         }
         // A server that just died and returns with an empty disk briefly still counts as active.
-        if app.store.raw().membership().borrow().active.contains(&before) {
+        if cluster.store.raw().membership().borrow().active.contains(&before) {
             return Err(Status::service_unavailable(format!(
                 "{url} is the address of the server {:?}, which is running: give the new one its own by --advertise-address or --bind",
                 info.name
@@ -457,46 +470,50 @@ async fn add_member(app: &App, join_request: ServerJoinRequest) -> Result<u64, S
             Reason::BadRequest => Status::service_unavailable(rejection.message).retry_after(1),
             _ => rejection,
         };
-        remove_member(app, before).await.map_err(later)?;
+        remove_member(&cluster.store, before).await.map_err(later)?;
     }
     let id = util::random::number().max(1);
     let info = MemberInfo { name, peer_urls: vec![url.clone()], ..MemberInfo::default() };
-    write(app, id, &info).await?;
-    change(app, MemberChange::AddLearner(id), |group| group.contains(id)).await?;
+    write(&cluster.store, id, &info).await?;
+    change(&cluster.store, MemberChange::AddLearner(id), |group| group.contains(id)).await?;
     tracing::info!(member = format!("{id:016x}"), url, "a server has joined");
     Ok(id)
 }
 
 /// Removes a member and leaves a tombstone.
-async fn remove_member(app: &App, id: u64) -> Result<(), Status> {
-    change(app, MemberChange::Remove(id), |group| !group.contains(id)).await?;
-    let known = app.store.raw().snapshot().members().remove(&id).unwrap_or_default();
-    write(app, id, &MemberInfo { removed: true, ..known }).await?;
+async fn remove_member(store: &EncryptedStore, id: u64) -> Result<(), Status> {
+    change(store, MemberChange::Remove(id), |group| !group.contains(id)).await?;
+    let known = store.raw().snapshot().members().remove(&id).unwrap_or_default();
+    write(store, id, &MemberInfo { removed: true, ..known }).await?;
     tracing::info!(member = format!("{id:016x}"), "a server was removed");
     Ok(())
 }
 
 /// Waits until this server has applied all committed changes.
-async fn catch_up(app: &App) -> Result<(), Status> {
-    app.store.read_barrier().await.map_err(|error| match classify_failure(error) {
+async fn catch_up(store: &EncryptedStore) -> Result<(), Status> {
+    store.read_barrier().await.map_err(|error| match classify_failure(error) {
         // A read changes nothing.
         Ok(Residue::Nothing | Residue::Proposal) => no_leader(),
         Err(status) => status,
     })
 }
 
-async fn write(app: &App, id: u64, info: &MemberInfo) -> Result<(), Status> {
+async fn write(store: &EncryptedStore, id: u64, info: &MemberInfo) -> Result<(), Status> {
     let put = Op::Put { key: member_key(id), value: info.encode(), lease: None };
-    app.store.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.map(drop).map_err(store_failure)
+    store.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.map(drop).map_err(store_failure)
 }
 
 /// Retries a membership change until `done` holds.
-async fn change(app: &App, change: MemberChange, done: impl Fn(&Membership) -> bool) -> Result<(), Status> {
+async fn change(
+    store: &EncryptedStore,
+    change: MemberChange,
+    done: impl Fn(&Membership) -> bool,
+) -> Result<(), Status> {
     let deadline: Instant = clock::instant() + CHANGE_TIMEOUT;
-    let mut group = app.store.raw().membership();
+    let mut group = store.raw().membership();
     let mut residue = Residue::Nothing;
     loop {
-        let rejection = match app.store.raw().change_members(change).await {
+        let rejection = match store.raw().change_members(change).await {
             // The change is applied, but the group watch may lag.
             Ok(()) => return group.wait_for(&done).await.map(drop).map_err(|_| no_leader()),
             Err(error) => match classify_failure(error) {
@@ -525,12 +542,12 @@ async fn change(app: &App, change: MemberChange, done: impl Fn(&Membership) -> b
 /// Updates a member's record with `decide`, unless that fails. Retries if any record changed meanwhile, since the
 /// member may have been removed or its address taken.
 pub async fn update_record<E>(
-    app: &App,
+    store: &EncryptedStore,
     id: u64,
     decide: impl Fn(BTreeMap<u64, MemberInfo>) -> Result<MemberInfo, E>,
 ) -> Result<Result<(), E>, Status> {
     for _ in 0..MAX_CONFLICTS {
-        let snapshot = app.store.raw().snapshot();
+        let snapshot = store.raw().snapshot();
         let info = match decide(snapshot.members()) {
             Ok(info) => info,
             Err(reason) => return Ok(Err(reason)),
@@ -543,7 +560,7 @@ pub async fn update_record<E>(
         };
         let put = Op::Put { key: member_key(id), value: info.encode(), lease: None };
         let txn = Txn { compare: vec![unchanged], then: vec![put], ..Txn::default() };
-        if app.store.raw().txn(txn).await.map_err(store_failure)?.succeeded {
+        if store.raw().txn(txn).await.map_err(store_failure)?.succeeded {
             return Ok(Ok(()));
         }
     }
@@ -585,19 +602,19 @@ fn classify_failure(error: store::Error) -> Result<Residue, Status> {
 }
 
 /// Updates this server's member record if it is outdated.
-pub async fn announce(app: &App) -> Result<(), Status> {
-    let id = app.store.raw().status().member_id;
+pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
+    let id = cluster.store.raw().status().member_id;
     let info = MemberInfo {
-        name: app.name.clone(),
-        peer_urls: vec![app.url()],
-        client_urls: app.etcd_urls.clone(),
+        name: cluster.member_name.clone(),
+        peer_urls: vec![cluster.url()],
+        client_urls: cluster.etcd_urls.clone(),
         removed: false,
     };
     let is_current = |written: &MemberInfo| written.removed || *written == info;
     let decide = |known: BTreeMap<u64, MemberInfo>| {
         if known.get(&id).is_some_and(is_current) { Err(()) } else { Ok(info.clone()) }
     };
-    update_record(app, id, decide).await.map(|_| ())
+    update_record(&cluster.store, id, decide).await.map(|_| ())
 }
 
 /// Writes the files from a join response. Returns the member ID.

@@ -26,7 +26,8 @@ use crate::{
         node_identity::{self, Credentials, Liveness, NameRejection, NameRequest, NameState, Record},
     },
     authz,
-    cluster::{bootstrap, join_tokens},
+    cidrs::Network,
+    cluster::{ClusterState, bootstrap, join_tokens},
     egress,
     flowcontrol::connection_limits::ClientAddress,
     request::{body, negotiation::Form, user::Identity},
@@ -70,7 +71,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         (Credentials::Token, true) => Credentials::Both,
         (credentials, _) => credentials,
     };
-    check(app, node_name, *node_ip)?;
+    check(&app.cluster.network, node_name, *node_ip)?;
     // Sign first, so that a bad CSR stores nothing.
     let certificates = app
         .pki
@@ -83,21 +84,21 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         "certificate": certificates.client,
         "servingCertificate": certificates.serving,
         "ca": app.pki.ca_pem,
-        "clusterCIDR": app.network.pods.to_string(),
-        "serviceCIDR": app.network.ranges.services.to_string(),
-        "clusterDNS": app.network.ranges.dns.to_string(),
-        "servers": bootstrap::servers(app),
+        "clusterCIDR": app.cluster.network.pods.to_string(),
+        "serviceCIDR": app.cluster.network.ranges.services.to_string(),
+        "clusterDNS": app.cluster.network.ranges.dns.to_string(),
+        "servers": bootstrap::servers(&app.cluster),
     });
     Ok(response::value(StatusCode::OK, Form::JSON, &body))
 }
 
 /// Determines which valid credentials the requester presented.
 async fn authenticate(app: &App, identity: &Identity, token: Option<&str>) -> Result<Credentials, Status> {
-    if token.is_some_and(|presented| app.local_node.is_own_token(presented)) {
+    if token.is_some_and(|presented| app.cluster.local_node.is_own_token(presented)) {
         return Ok(Credentials::Server);
     }
     let rejection = match token {
-        Some(presented) => match join_tokens::authenticate(app, presented).await {
+        Some(presented) => match join_tokens::authenticate(&app.storage, &app.pki, presented).await {
             Ok(()) => return Ok(Credentials::Token),
             Err(rejection) => rejection,
         },
@@ -107,7 +108,7 @@ async fn authenticate(app: &App, identity: &Identity, token: Option<&str>) -> Re
 }
 
 /// Rejects invalid node names and addresses.
-fn check(app: &App, name: &str, address: IpAddr) -> Result<(), Status> {
+fn check(network: &Network, name: &str, address: IpAddr) -> Result<(), Status> {
     // The name is also a label value, which has a shorter limit.
     if let Some(problem) = names::dns1123_subdomain(name).into_iter().chain(names::label_value(name)).next() {
         return Err(Status::bad_request(format!("{name:?} cannot be a node's name: {problem}; use --node-name")));
@@ -120,7 +121,7 @@ fn check(app: &App, name: &str, address: IpAddr) -> Result<(), Status> {
         let message = "all hollow nodes share the first one's certificate";
         return Err(Status::bad_request(format!("{name:?} cannot join by itself: {message}; use --node-name")));
     }
-    if let Some(problem) = app.network.node_address_error(address) {
+    if let Some(problem) = network.node_address_error(address) {
         return Err(Status::bad_request(format!("no node can be at {address}, which {problem}; use --node-ip")));
     }
     Ok(())
@@ -134,8 +135,8 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
     let mut is_unreachable = false;
     for _ in 0..MAX_ATTEMPTS {
         // See names granted by other servers.
-        app.read_barrier().await?;
-        let snapshot = app.store.snapshot();
+        app.storage.read_barrier().await?;
+        let snapshot = app.storage.store.snapshot();
         let (claimed, node) = (snapshot.get(&claim_key)?, snapshot.get(&node_key)?);
         let mut txn = Txn::default();
         let equals = claimed.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -147,7 +148,7 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
         let liveness = match request.credentials {
             Credentials::Server => {
                 let renewed = snapshot.get(&lease_key)?.map_or(0, |kv| kv.mod_revision);
-                app.local_node.observe(name, renewed, clock::instant())
+                app.cluster.local_node.observe(name, renewed, clock::instant())
             }
             Credentials::Token | Credentials::Certificate | Credentials::Both => Liveness::default(),
         };
@@ -169,17 +170,19 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
             return Err(Status::service_unavailable(message));
         }
         let decided = match (node_identity::decide(&known, request), &known.node) {
-            (Err(NameRejection::Alive { .. }), Some(node)) if !egress::node::is_reachable(app, name, node).await => {
+            (Err(NameRejection::Alive { .. }), Some(node))
+                if !egress::node::is_reachable(&app.egress, name, node).await =>
+            {
                 is_unreachable = true;
                 continue;
             }
-            (decided, _) => decided.map_err(|rejection| rejection_status(app, nodes, name, rejection))?,
+            (decided, _) => decided.map_err(|rejection| rejection_status(&app.cluster, nodes, name, rejection))?,
         };
         let Some(record) = decided else { return Ok(()) };
         let value = serde_json::to_vec(&record).map_err(Status::internal)?;
         txn.then = prune_records(&snapshot, nodes, &claim_key)?;
         txn.then.push(Op::Put { key: claim_key.clone(), value: value.into(), lease: None });
-        if app.store.txn(txn).await.map_err(|error| app.failure(error))?.succeeded {
+        if app.storage.store.txn(txn).await.map_err(|error| app.storage.failure(error))?.succeeded {
             return Ok(());
         }
     }
@@ -192,25 +195,25 @@ fn leases() -> &'static Arc<Kind> {
 
 /// Finds another live node at an address. Probes it, because a node that has left stays Ready for a while.
 async fn live_node_at(app: &App, nodes: &Arc<Kind>, name: &str, address: IpAddr) -> Result<Option<String>, Status> {
-    let (snapshot, range) = (app.store.snapshot(), keys::collection(nodes, ""));
+    let (snapshot, range) = (app.storage.store.snapshot(), keys::collection(nodes, ""));
     let mut ready = Vec::new();
     for kv in snapshot.range(&range.start, &range.end) {
         let kv = kv?;
         let (_, other) = keys::names(nodes, &kv.key);
-        let node = app.parsed.of(&kv);
+        let node = app.storage.parse_cache.of(&kv);
         if other != name && node_identity::address(&node) == Some(address) && node_identity::is_ready(&node) {
             ready.push((other.to_owned(), node));
         }
     }
     for (other, node) in ready {
-        if egress::node::is_reachable(app, &other, &node).await {
+        if egress::node::is_reachable(&app.egress, &other, &node).await {
             return Ok(Some(other));
         }
     }
     Ok(None)
 }
 
-fn rejection_status(app: &App, nodes: &Arc<Kind>, name: &str, rejection: NameRejection) -> Status {
+fn rejection_status(cluster: &ClusterState, nodes: &Arc<Kind>, name: &str, rejection: NameRejection) -> Status {
     match rejection {
         NameRejection::NoSecret => {
             Status::bad_request("the agent sent no valid node secret: run the server's version of minik8s")
@@ -218,7 +221,7 @@ fn rejection_status(app: &App, nodes: &Arc<Kind>, name: &str, rejection: NameRej
         NameRejection::Taken => Status::new(Reason::Forbidden, node_identity::name_taken_message(name)),
         NameRejection::Observing => Status::service_unavailable(format!(
             "another machine was the node {name:?}: this one takes over the name once that node has not renewed its lease for {} s",
-            app.local_node.grace.as_secs()
+            cluster.local_node.grace.as_secs()
         )),
         NameRejection::Reserved { seconds } => Status::service_unavailable(format!(
             "another machine has just joined as {name:?}, and has not created its Node yet: the name is released in {seconds} s unless it does"

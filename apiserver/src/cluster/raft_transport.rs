@@ -33,21 +33,22 @@ const QUEUE: usize = 1024;
 
 /// Maintains a link to every peer until shutdown.
 pub async fn run(app: Arc<App>) {
-    let (mut group, mut reported) = (app.store.raw().membership(), app.peers.reported.subscribe());
+    let (mut group, mut reported) = (app.storage.store.raw().membership(), app.cluster.peers.reported.subscribe());
     loop {
         group.mark_unchanged();
         reported.mark_unchanged();
         // Watch from the next revision, so that no change is missed.
-        let snapshot = app.store.raw().snapshot();
+        let snapshot = app.storage.store.raw().snapshot();
         let from = snapshot.revision() + 1;
-        let Ok(mut watcher) = app.store.raw().watch(Bytes::from_static(MEMBERS), prefix_end(MEMBERS), from) else {
+        let Ok(mut watcher) = app.storage.store.raw().watch(Bytes::from_static(MEMBERS), prefix_end(MEMBERS), from)
+        else {
             return;
         };
         let known = snapshot.members();
         drop(snapshot);
         let removed: BTreeSet<u64> = known.iter().filter(|(_, info)| info.removed).map(|(&id, _)| id).collect();
-        app.peers.removed.send_if_modified(|current| std::mem::replace(current, removed.clone()) != removed);
-        sync_links(&app, &app.peers.addresses(&known), &known);
+        app.cluster.peers.removed.send_if_modified(|current| std::mem::replace(current, removed.clone()) != removed);
+        sync_links(&app, &app.cluster.peers.addresses(&known), &known);
         tokio::select! {
             _ = group.changed() => {}
             _ = reported.changed() => {}
@@ -58,15 +59,15 @@ pub async fn run(app: Arc<App>) {
 
 /// Opens missing links and closes obsolete ones.
 fn sync_links(app: &Arc<App>, addresses: &BTreeMap<u64, String>, known: &BTreeMap<u64, MemberInfo>) {
-    let group = app.store.raw().membership().borrow().clone();
-    let me = app.store.raw().status().member_id;
+    let group = app.storage.store.raw().membership().borrow().clone();
+    let me = app.storage.store.raw().status().member_id;
     let wanted: BTreeSet<u64> = addresses
         .keys()
         .copied()
         // An unknown caller may be the leader that this new server has not heard of yet.
         .filter(|&id| id != me && (group.contains(id) || !known.contains_key(&id)))
         .collect();
-    let mut links = app.peers.links();
+    let mut links = app.cluster.peers.links();
     links.retain(|id, _| wanted.contains(id));
     for id in wanted {
         let url = &addresses[&id];
@@ -87,7 +88,7 @@ fn open(app: &Arc<App>, id: u64, url: String) -> Link {
     let waiting = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     let outbox = dial::Outbox { queue, bytes: waiting.clone() };
-    tasks.spawn_on(dial::messages(app.clone(), id, urls.clone(), outbox), &app.raft_thread.runtime);
+    tasks.spawn_on(dial::messages(app.clone(), id, urls.clone(), outbox), &app.cluster.raft_thread.runtime);
     tasks.spawn(dial::snapshots(app.clone(), id, urls, outgoing));
     Link { messages, queued_bytes: waiting, snapshots, url, _tasks: tasks }
 }

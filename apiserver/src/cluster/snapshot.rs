@@ -14,8 +14,9 @@ use http::{Response, StatusCode};
 use store::{Revision, Store};
 
 use crate::{
-    app::App,
+    cluster::ClusterState,
     response,
+    storage::Storage,
     util::data_dir::{ENCRYPTION_KEY, SERVER_TOKEN, SHARED},
 };
 
@@ -70,7 +71,7 @@ pub struct Snapshots {
     store: Store,
 }
 
-impl App {
+impl ClusterState {
     pub fn snapshots(&self) -> Snapshots {
         Snapshots { data_dir: self.data_dir.clone(), store: self.store.raw().clone() }
     }
@@ -115,9 +116,9 @@ fn pack_files(data_dir: &Path, files: &[&str], image: &[u8]) -> Result<Vec<u8>, 
     archive.into_inner().map_err(|error| format!("pack: {error}"))
 }
 
-pub async fn respond(app: &App) -> Result<Response<Body>, Status> {
-    app.read_barrier().await?;
-    let taken = app.snapshots().take().await;
+pub async fn respond(storage: &Storage, cluster: &ClusterState) -> Result<Response<Body>, Status> {
+    storage.read_barrier().await?;
+    let taken = cluster.snapshots().take().await;
     let taken =
         taken.map_err(|what| Status::new(Reason::InternalError, format!("failed to take a snapshot: {what}")))?;
     Ok(response::bytes(StatusCode::OK, "application/x-tar", taken.archive))

@@ -15,7 +15,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use store::{Batch, Event, KeyValue};
 
-use crate::{app::App, egress::webhook, request::negotiation::Shape, response::View, storage, util};
+use crate::{
+    egress::{Egress, webhook},
+    request::negotiation::Shape,
+    response::View,
+    storage, util,
+};
 
 /// As in kube-apiserver.
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,7 +31,11 @@ pub fn is_needed(view: &View) -> bool {
 }
 
 /// Converts stored objects to the view's version.
-pub async fn convert_stored(app: &App, view: &View, mut all: Vec<Arc<KeyValue>>) -> Result<Vec<Arc<KeyValue>>, Status> {
+pub async fn convert_stored(
+    egress: &Egress,
+    view: &View,
+    mut all: Vec<Arc<KeyValue>>,
+) -> Result<Vec<Arc<KeyValue>>, Status> {
     if !is_needed(view) {
         return Ok(all);
     }
@@ -39,7 +48,7 @@ pub async fn convert_stored(app: &App, view: &View, mut all: Vec<Arc<KeyValue>>)
         .map(|(index, kv)| (index, storage::codec::decode(&kv.value, kv.mod_revision)))
         .unzip();
     let objects = objects.into_iter().collect::<Result<_, _>>().map_err(Status::internal)?;
-    for (index, object) in indexes.into_iter().zip(convert_objects(app, &view.kind, &wanted, objects).await?) {
+    for (index, object) in indexes.into_iter().zip(convert_objects(egress, &view.kind, &wanted, objects).await?) {
         let kv = KeyValue { value: storage::codec::encode(&object), ..(*all[index]).clone() };
         all[index] = Arc::new(kv);
     }
@@ -47,11 +56,13 @@ pub async fn convert_stored(app: &App, view: &View, mut all: Vec<Arc<KeyValue>>)
 }
 
 /// Converts a batch of watch events to the view's version.
-pub async fn convert_batch(app: &App, view: &View, batch: &Batch) -> Result<Batch, Status> {
+pub async fn convert_batch(egress: &Egress, view: &View, batch: &Batch) -> Result<Batch, Status> {
     let both = batch.events.iter().flat_map(|event| [Some(&event.kv), event.previous.as_ref()]);
-    let plain =
-        both.flatten().map(|kv| Ok(app.store.decrypt_cached(kv)?.into_owned())).collect::<Result<Vec<_>, Status>>()?;
-    let mut converted = convert_stored(app, view, plain).await?.into_iter();
+    let plain = both
+        .flatten()
+        .map(|kv| Ok(egress.storage.store.decrypt_cached(kv)?.into_owned()))
+        .collect::<Result<Vec<_>, Status>>()?;
+    let mut converted = convert_stored(egress, view, plain).await?.into_iter();
     let mut next = |kv: &Arc<KeyValue>| converted.next().unwrap_or_else(|| kv.clone());
     let event = |event: &Event| Event {
         kind: event.kind,
@@ -73,13 +84,18 @@ fn version(value: &[u8]) -> String {
 }
 
 /// Converts objects to the `wanted` API version.
-pub async fn convert_objects(app: &App, kind: &Kind, wanted: &str, objects: Vec<Value>) -> Result<Vec<Value>, Status> {
+pub async fn convert_objects(
+    egress: &Egress,
+    kind: &Kind,
+    wanted: &str,
+    objects: Vec<Value>,
+) -> Result<Vec<Value>, Status> {
     let Some(converter) = kind.converter.as_ref().filter(|_| !objects.is_empty()) else { return Ok(objects) };
     let uid = util::random::uid();
     let review = json!({
         "apiVersion": format!("apiextensions.k8s.io/{}", converter.review_version), "kind": "ConversionReview",
         "request": {"uid": uid, "desiredAPIVersion": wanted, "objects": objects}});
-    let reply = webhook::call(app, &converter.client, &review, CONVERSION_TIMEOUT).await;
+    let reply = webhook::call(egress, &converter.client, &review, CONVERSION_TIMEOUT).await;
     let converted = reply.and_then(|reply| parse_response(&reply["response"], &uid, wanted, &objects));
     converted.map_err(|error| {
         let about = format!("{}, Kind={}", kind.api_version(), kind.kind);

@@ -15,9 +15,8 @@ use serde_json::Value;
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
-    app::App,
-    egress::node,
-    storage::keys,
+    egress::{Egress, node},
+    storage::{Storage, keys},
     util::{self, io::Stream},
 };
 
@@ -38,32 +37,32 @@ pub enum DialTarget {
 
 /// Picks a ready endpoint of a Service port, by number or name (empty for the only port). Any address is allowed, since
 /// only privileged users configure webhooks.
-pub fn service(app: &App, namespace: &str, name: &str, port: &str) -> Result<DialTarget, Status> {
-    let service = find(app, namespace, name)?;
+pub fn service(storage: &Storage, namespace: &str, name: &str, port: &str) -> Result<DialTarget, Status> {
+    let service = find(storage, namespace, name)?;
     if str_field(&service["spec"], "type") == "ExternalName" {
         let port = port
             .parse()
             .map_err(|_| Status::bad_request(format!("ExternalName service {name:?} requires a numeric port")))?;
         return Ok(DialTarget::Host(str_field(&service["spec"], "externalName").to_owned(), port));
     }
-    pick_endpoint(app, &service, port, |_| true)
+    pick_endpoint(storage, &service, port, |_| true)
 }
 
 /// Like [`service`], but only for pods of that namespace. Users control Endpoints, and must not reach other hosts
 /// through this server.
-pub fn pod_of_service(app: &App, namespace: &str, name: &str, port: &str) -> Result<DialTarget, Status> {
-    pick_endpoint(app, &find(app, namespace, name)?, port, |endpoint| is_pod(app, namespace, endpoint))
+pub fn pod_of_service(storage: &Storage, namespace: &str, name: &str, port: &str) -> Result<DialTarget, Status> {
+    pick_endpoint(storage, &find(storage, namespace, name)?, port, |endpoint| is_pod(storage, namespace, endpoint))
 }
 
-fn find(app: &App, namespace: &str, name: &str) -> Result<Value, Status> {
+fn find(storage: &Storage, namespace: &str, name: &str) -> Result<Value, Status> {
     let services = core("services");
-    app.find(services, namespace, name)?.ok_or_else(|| Status::not_found(services, name))
+    storage.find(services, namespace, name)?.ok_or_else(|| Status::not_found(services, name))
 }
 
 /// Whether the endpoint's address belongs to the pod that it references.
-fn is_pod(app: &App, namespace: &str, endpoint: &Value) -> bool {
+fn is_pod(storage: &Storage, namespace: &str, endpoint: &Value) -> bool {
     let (to, address) = (&endpoint["targetRef"], &endpoint["addresses"][0]);
-    let pod = app.find(core("pods"), namespace, str_field(to, "name"));
+    let pod = storage.find(core("pods"), namespace, str_field(to, "name"));
     str_field(to, "kind") == "Pod"
         && address.is_string()
         && pod.is_ok_and(|pod| {
@@ -72,7 +71,7 @@ fn is_pod(app: &App, namespace: &str, endpoint: &Value) -> bool {
 }
 
 fn pick_endpoint(
-    app: &App,
+    storage: &Storage,
     service: &Value,
     port: &str,
     is_eligible: impl Fn(&Value) -> bool,
@@ -87,10 +86,10 @@ fn pick_endpoint(
         return Err(Status::service_unavailable(format!("no service port {port:?} found for service {name:?}")));
     };
     let slices = built_in().by_plural("discovery.k8s.io", "v1", "endpointslices").expect("slices are built in");
-    let (range, snapshot) = (keys::collection(slices, namespace), app.store.snapshot());
+    let (range, snapshot) = (keys::collection(slices, namespace), storage.store.snapshot());
     let mut targets = Vec::new();
     for kv in snapshot.range(&range.start, &range.end) {
-        let slice = app.parsed.of(&*kv?);
+        let slice = storage.parse_cache.of(&*kv?);
         if meta::label(&slice, SERVICE_NAME_LABEL) == Some(name) {
             targets.extend(ready(&slice, str_field(port, "name"), &is_eligible));
         }
@@ -119,10 +118,10 @@ fn ready<'a>(
     })
 }
 
-pub async fn connect(app: &App, target: &DialTarget) -> Result<Box<dyn Stream>, Status> {
+pub async fn connect(egress: &Egress, target: &DialTarget) -> Result<Box<dyn Stream>, Status> {
     let (host, port) = match target {
         DialTarget::Node { node, address, port } => {
-            return Ok(Box::new(node::dial_through(app, node, *address, *port).await?));
+            return Ok(Box::new(node::dial_through(egress, node, *address, *port).await?));
         }
         DialTarget::Host(host, port) => (host, *port),
     };

@@ -40,15 +40,18 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
-    app::App,
     authn::node_identity::{self, Record},
-    egress::reverse_tunnel::{self, DialMethod},
-    flowcontrol::client_limits,
+    cidrs::Network,
+    egress::{
+        Egress,
+        reverse_tunnel::{self, DialMethod},
+    },
+    flowcontrol::RequestUsage,
     pki,
     request::{negotiation::header_text, query},
     request_context::RequestContext,
     response,
-    storage::keys,
+    storage::{encryption::EncryptedStore, keys},
     util::{io::Stream, write_coalescing},
 };
 
@@ -100,16 +103,16 @@ pub async fn log(mut call: RequestContext) -> Result<Response<Body>, Status> {
         // An unscheduled pod has no logs.
         return Ok(response::text(""));
     }
-    let location = location(&call.app, node_of(&pod)?)?;
+    let location = location(&call.app.egress, node_of(&pod)?)?;
     let request = request(&call, &location, "containerLogs", &pod, LOG_PARAMETERS)?;
-    let response = send(&call.app, &location, request).await?;
+    let response = send(&call.app.egress, &location, request).await?;
     if response.status() != StatusCode::OK {
         return Err(error_status(&location, response).await);
     }
     // Counts as open until the body is read or dropped; users page through logs slowly.
-    let counted = call.parts.extensions.remove::<Arc<client_limits::Request>>();
+    let usage = call.parts.extensions.remove::<Arc<RequestUsage>>();
     let body = response.into_body().map_frame(move |frame| {
-        let _counted = &counted;
+        let _counted = &usage;
         frame
     });
     Ok(response::text(Body::new(body)))
@@ -117,7 +120,7 @@ pub async fn log(mut call: RequestContext) -> Result<Response<Body>, Status> {
 
 pub async fn tunnel(mut call: RequestContext) -> Result<Response<Body>, Status> {
     let pod = pod(&call)?;
-    let location = location(&call.app, node_of(&pod)?)?;
+    let location = location(&call.app.egress, node_of(&pod)?)?;
     let upgrade = header_text(&call.parts.headers, header::UPGRADE);
     if !UPGRADES.iter().any(|known| upgrade.eq_ignore_ascii_case(known)) {
         return Err(Status::bad_request(format!("this request requires an upgrade to one of {}", UPGRADES.join(", "))));
@@ -126,10 +129,10 @@ pub async fn tunnel(mut call: RequestContext) -> Result<Response<Body>, Status> 
         return Err(Status::bad_request("this connection cannot be upgraded: use HTTP/1.1"));
     };
     // Counted as open until the tunnel ends.
-    let counted = call.parts.extensions.remove::<Arc<client_limits::Request>>();
+    let usage = call.parts.extensions.remove::<Arc<RequestUsage>>();
     let mut request = request(&call, &location, call.target.subresource(), &pod, EXEC_PARAMETERS)?;
     copy_handshake(&call.parts.headers, request.headers_mut());
-    let mut response = send(&call.app, &location, request).await?;
+    let mut response = send(&call.app.egress, &location, request).await?;
     // Close both sides unless the upgrade succeeded: a half-open tunnel would give raw access to the kubelet.
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(error_status(&location, response).await);
@@ -138,12 +141,12 @@ pub async fn tunnel(mut call: RequestContext) -> Result<Response<Body>, Status> 
     let mut switching = Response::new(Body::empty());
     *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     copy_handshake(response.headers(), switching.headers_mut());
-    splice(client, node, counted);
+    splice(client, node, usage);
     Ok(switching)
 }
 
 /// Copies bytes between two upgraded connections until both end.
-pub fn splice(client: OnUpgrade, node: OnUpgrade, counted: Option<Arc<client_limits::Request>>) {
+pub fn splice(client: OnUpgrade, node: OnUpgrade, usage: Option<Arc<RequestUsage>>) {
     tokio::spawn(async move {
         let (Ok(client), Ok(node)) = tokio::join!(client, node) else { return };
         let Some((mut client, early)) = write_coalescing::tunnel(client) else { return };
@@ -155,14 +158,14 @@ pub fn splice(client: OnUpgrade, node: OnUpgrade, counted: Option<Arc<client_lim
         if let Err(error) = copy.await {
             tracing::debug!(%error, "tunnel to a node ended");
         }
-        drop(counted);
+        drop(usage);
     });
 }
 
 /// Fetches a path from a kubelet.
-pub async fn get(app: &App, node: &str, path: &str) -> Result<Response<Body>, Status> {
-    let location = location(app, node)?;
-    let response = send(app, &location, build_request(&location, path)).await?;
+pub async fn get(egress: &Egress, node: &str, path: &str) -> Result<Response<Body>, Status> {
+    let location = location(egress, node)?;
+    let response = send(egress, &location, build_request(&location, path)).await?;
     if !response.status().is_success() {
         return Err(error_status(&location, response).await);
     }
@@ -178,7 +181,7 @@ fn copy_handshake(from: &http::HeaderMap, to: &mut http::HeaderMap) {
 }
 
 fn pod(call: &RequestContext) -> Result<Value, Status> {
-    let found = call.app.find(&call.target.kind, &call.target.namespace, &call.target.name);
+    let found = call.app.storage.find(&call.target.kind, &call.target.namespace, &call.target.name);
     found?.ok_or_else(|| Status::not_found(&call.target.kind, &call.target.name))
 }
 
@@ -187,21 +190,26 @@ fn node_of(pod: &Value) -> Result<&str, Status> {
     name.ok_or_else(|| Status::bad_request(format!("pod {} does not have a host assigned", meta::name(pod))))
 }
 
-fn location(app: &App, name: &str) -> Result<Location, Status> {
+fn location(egress: &Egress, name: &str) -> Result<Location, Status> {
     let nodes = core("nodes");
-    let node = app.find(nodes, "", name)?.ok_or_else(|| Status::not_found(nodes, name))?;
+    let node = egress.storage.find(nodes, "", name)?.ok_or_else(|| Status::not_found(nodes, name))?;
     let (address, port) = address(&node)
         .ok_or_else(|| Status::service_unavailable(format!("node {name} has not reported an InternalIP address")))?;
-    check(app, name, address)?;
+    check(&egress.storage.store, &egress.network, name, address)?;
     Ok(Location { node: name.into(), address, port })
 }
 
 /// Opens a TCP tunnel through a kubelet to an address on its node or in its pods.
-pub async fn dial_through(app: &App, node: &str, address: IpAddr, port: u16) -> Result<TokioIo<Upgraded>, Status> {
-    let location = location(app, node)?;
+pub async fn dial_through(
+    egress: &Egress,
+    node: &str,
+    address: IpAddr,
+    port: u16,
+) -> Result<TokioIo<Upgraded>, Status> {
+    let location = location(egress, node)?;
     let mut request = build_request(&location, &format!("/connect/{address}/{port}"));
     reverse_tunnel::upgrade_to_tcp(request.headers_mut());
-    let response = send(app, &location, request).await?;
+    let response = send(egress, &location, request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(error_status(&location, response).await);
     }
@@ -212,14 +220,14 @@ pub async fn dial_through(app: &App, node: &str, address: IpAddr, port: u16) -> 
 }
 
 /// Rejects an invalid or uncertified address, since a node controls its own status.
-fn check(app: &App, name: &str, address: IpAddr) -> Result<(), Status> {
+fn check(store: &EncryptedStore, network: &Network, name: &str, address: IpAddr) -> Result<(), Status> {
     let reject = |detail: String| {
         Err(Status::service_unavailable(format!("node {name} reports the address {address}, {detail}")))
     };
-    if let Some(problem) = app.network.node_address_error(address) {
+    if let Some(problem) = network.node_address_error(address) {
         return reject(format!("which {problem}: the server does not connect there"));
     }
-    let snapshot = app.store.snapshot();
+    let snapshot = store.snapshot();
     let Some(kv) = snapshot.get(&keys::node_claim(name))? else { return Ok(()) };
     let record: Record = serde_json::from_slice(&kv.value).map_err(Status::internal)?;
     match record.address == address {
@@ -302,26 +310,26 @@ fn authority(location: &Location) -> String {
 
 /// Probes whether a node responds at its status address. Does not use the reverse tunnel, which a moved agent opens
 /// from its new address.
-pub async fn is_reachable(app: &App, name: &str, node: &Value) -> bool {
-    let Some((address, port)) = address(node).filter(|(at, _)| app.network.node_address_error(*at).is_none()) else {
+pub async fn is_reachable(egress: &Egress, name: &str, node: &Value) -> bool {
+    let Some((address, port)) = address(node).filter(|(at, _)| egress.network.node_address_error(*at).is_none()) else {
         return false;
     };
-    let connecting = async { handshake(app, name, address, dial(address, port).await?).await };
+    let connecting = async { handshake(egress, name, address, dial(address, port).await?).await };
     timeout(PROBE_TIMEOUT, connecting).await.is_ok_and(|connected| connected.is_ok())
 }
 
 /// Races a direct dial against the reverse tunnel. The error describes both failures.
-async fn connect(app: &App, location: &Location) -> Result<KubeletStream, String> {
+async fn connect(egress: &Egress, location: &Location) -> Result<KubeletStream, String> {
     let Location { node, address, port } = location;
     let is_accepted = AtomicBool::new(false);
     let mut dialled = pin!(async {
         let stream = dial(*address, *port).await?;
         is_accepted.store(true, Ordering::Relaxed);
-        handshake(app, node, *address, stream).await
+        handshake(egress, node, *address, stream).await
     });
     let mut head_start = pin!(async {
         // Always dial too: if that works again, it is faster and is remembered.
-        if app.tunnels.method(node) == DialMethod::Dialled {
+        if egress.tunnels.method(node) == DialMethod::Dialled {
             sleep(HEAD_START).await;
             if is_accepted.load(Ordering::Relaxed) {
                 sleep(HANDSHAKE_HEAD_START).await;
@@ -329,10 +337,10 @@ async fn connect(app: &App, location: &Location) -> Result<KubeletStream, String
         }
     });
     let mut deadline = pin!(sleep(CONNECT_TIMEOUT));
-    let mut called = pin!(async { handshake(app, node, *address, app.tunnels.call(node).await?).await });
+    let mut called = pin!(async { handshake(egress, node, *address, egress.tunnels.call(node).await?).await });
     let (mut dial_error, mut callback_error, mut is_calling) = (None, None, false);
     // Wait for a node without a control stream only while the dial may still succeed.
-    while dial_error.is_none() || callback_error.is_none() && app.tunnels.has_control_stream(node) {
+    while dial_error.is_none() || callback_error.is_none() && egress.tunnels.has_control_stream(node) {
         let ended = tokio::select! {
             biased;
             ended = &mut dialled, if dial_error.is_none() => Some((DialMethod::Dialled, ended)),
@@ -343,7 +351,7 @@ async fn connect(app: &App, location: &Location) -> Result<KubeletStream, String
         is_calling = true;
         match ended {
             Some((way, Ok(stream))) => {
-                app.tunnels.remember(node, way);
+                egress.tunnels.remember(node, way);
                 return Ok(stream);
             }
             Some((DialMethod::Dialled, Err(error))) => dial_error = Some(error),
@@ -354,8 +362,11 @@ async fn connect(app: &App, location: &Location) -> Result<KubeletStream, String
     let dial_error = dial_error.map_or("connection timed out".to_owned(), |error| error.to_string());
     Err(match callback_error {
         Some(error) => format!("{dial_error}; and its agent's callback failed: {error}"),
-        None if app.tunnels.has_control_stream(node) => format!("{dial_error}; and its agent does not call back"),
-        None => format!("{dial_error}; and its agent has no connection to this server, {}", app.advertised()),
+        None if egress.tunnels.has_control_stream(node) => format!("{dial_error}; and its agent does not call back"),
+        None => format!(
+            "{dial_error}; and its agent has no connection to this server, {}",
+            egress.network.advertised.authority()
+        ),
     })
 }
 
@@ -366,8 +377,8 @@ async fn dial(address: IpAddr, port: u16) -> io::Result<Box<dyn Stream>> {
 }
 
 /// Performs the TLS handshake and verifies the node's name and address.
-async fn handshake(app: &App, node: &str, address: IpAddr, stream: Box<dyn Stream>) -> io::Result<KubeletStream> {
-    let config = app.tls.borrow().nodes.clone();
+async fn handshake(egress: &Egress, node: &str, address: IpAddr, stream: Box<dyn Stream>) -> io::Result<KubeletStream> {
+    let config = egress.tls.borrow().kubelet_client.clone();
     let stream = TlsConnector::from(config).connect(ServerName::IpAddress(address.into()), stream).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     match shown.is_some_and(|der| pki::is_node(der, node)) {
@@ -377,7 +388,7 @@ async fn handshake(app: &App, node: &str, address: IpAddr, stream: Box<dyn Strea
 }
 
 async fn send(
-    app: &App,
+    egress: &Egress,
     location: &Location,
     request: Request<Empty<bytes::Bytes>>,
 ) -> Result<Response<Incoming>, Status> {
@@ -386,7 +397,7 @@ async fn send(
         Status::new(Reason::ServiceUnavailable, printable(&message))
     };
     // Boxed, because two handshakes would add kilobytes to every request's future.
-    let stream = Box::pin(connect(app, location)).await.map_err(|detail| fail("cannot connect to", &detail))?;
+    let stream = Box::pin(connect(egress, location)).await.map_err(|detail| fail("cannot connect to", &detail))?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| fail("cannot talk to", &e))?;
     tokio::spawn(async move {

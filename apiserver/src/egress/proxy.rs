@@ -15,14 +15,14 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use crate::{
-    app::App,
     egress::{
         dialer::{self, DialTarget},
         node,
     },
-    flowcontrol::client_limits,
+    flowcontrol::RequestUsage,
     request::{info::RequestInfo, query},
     request_context::RequestContext,
+    storage::Storage,
     util::{self, io::Stream},
 };
 
@@ -78,13 +78,13 @@ pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
         None => (uri.path().to_owned(), format!("/{}", query_of(uri))),
     };
     if !kind.namespaced() {
-        return node::get(&call.app, named.name, &path).await;
+        return node::get(&call.app.egress, named.name, &path).await;
     }
     let backend = match kind.group_resource() {
-        SERVICES => dialer::pod_of_service(&call.app, &call.target.namespace, named.name, named.port)?,
-        _ => pod(&call.app, &call, &named)?,
+        SERVICES => dialer::pod_of_service(&call.app.storage, &call.target.namespace, named.name, named.port)?,
+        _ => pod(&call.app.storage, &call, &named)?,
     };
-    let stream = dialer::connect(&call.app, &backend).await?;
+    let stream = dialer::connect(&call.app.egress, &backend).await?;
     let stream: Box<dyn Stream> = match named.is_secure {
         false => stream,
         true => {
@@ -103,8 +103,8 @@ pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
     Ok(rewrite::rewrite_response(forward(outgoing, stream, &backend).await?, &prefix, &backend).await)
 }
 
-fn pod(app: &App, call: &RequestContext, named: &ProxyTarget<'_>) -> Result<DialTarget, Status> {
-    let found = app.find(&call.target.kind, &call.target.namespace, named.name)?;
+fn pod(storage: &Storage, call: &RequestContext, named: &ProxyTarget<'_>) -> Result<DialTarget, Status> {
+    let found = storage.find(&call.target.kind, &call.target.namespace, named.name)?;
     let pod = found.ok_or_else(|| Status::not_found(&call.target.kind, named.name))?;
     let (spec, address) = (&pod["spec"], str_field(&pod["status"], "podIP").parse());
     let ports = || items(spec, "containers").iter().flat_map(|container| items(container, "ports"));
@@ -159,25 +159,25 @@ pub struct ProxyRequest {
     pub request: http::Request<Body>,
     pub upgrade: Option<OnUpgrade>,
     /// Counts as open until the response is read or dropped.
-    pub counted: Option<Arc<client_limits::Request>>,
+    pub usage: Option<Arc<RequestUsage>>,
 }
 
 impl ProxyRequest {
     pub fn new(request: http::Request<Body>) -> ProxyRequest {
         let (mut parts, body) = request.into_parts();
-        let (upgrade, counted) = (parts.extensions.remove(), parts.extensions.remove());
+        let (upgrade, usage) = (parts.extensions.remove(), parts.extensions.remove());
         let mut request = http::Request::new(body);
         *request.method_mut() = parts.method;
         *request.headers_mut() = headers(&parts.headers, upgrade.is_some());
         // Backends expect origin-form URIs.
         let path = parts.uri.path_and_query().cloned();
         *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
-        ProxyRequest { request, upgrade, counted }
+        ProxyRequest { request, upgrade, usage }
     }
 }
 
 pub async fn forward(outgoing: ProxyRequest, stream: Box<dyn Stream>, backend: &str) -> Result<Response<Body>, Status> {
-    let ProxyRequest { mut request, upgrade, counted } = outgoing;
+    let ProxyRequest { mut request, upgrade, usage } = outgoing;
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(backend, &error))?;
     tokio::spawn(async move {
@@ -191,7 +191,7 @@ pub async fn forward(outgoing: ProxyRequest, stream: Box<dyn Stream>, backend: &
     let mut response = sender.send_request(request).await.map_err(|error| unreachable(backend, &error))?;
     let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(client) = upgrade.filter(|_| is_upgraded) {
-        node::splice(client, hyper::upgrade::on(&mut response), counted);
+        node::splice(client, hyper::upgrade::on(&mut response), usage);
         let headers = headers(response.headers(), true);
         let mut switching = Response::new(Body::empty());
         (*switching.status_mut(), *switching.headers_mut()) = (StatusCode::SWITCHING_PROTOCOLS, headers);
@@ -200,7 +200,7 @@ pub async fn forward(outgoing: ProxyRequest, stream: Box<dyn Stream>, backend: &
     let (mut parts, body) = response.into_parts();
     parts.headers = headers(&parts.headers, false);
     let body = body.map_frame(move |frame| {
-        let _counted = &counted;
+        let _counted = &usage;
         frame
     });
     Ok(Response::from_parts(parts, Body::new(body)))

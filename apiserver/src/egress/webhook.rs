@@ -14,8 +14,11 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::{
-    app::App,
-    egress::dialer::{self, DialTarget},
+    egress::{
+        Egress,
+        dialer::{self, DialTarget},
+    },
+    storage::Storage,
     util::{self, connection_pool::Sender},
 };
 
@@ -55,11 +58,11 @@ impl Target {
         self.url.host().unwrap_or_default().trim_matches(['[', ']'])
     }
 
-    fn resolve(&self, app: &App) -> Result<DialTarget, String> {
+    fn resolve(&self, storage: &Storage) -> Result<DialTarget, String> {
         let port = self.url.port_u16().unwrap_or(443);
         match &self.service {
             Some((name, namespace)) => {
-                dialer::service(app, namespace, name, &port.to_string()).map_err(|status| match status.reason {
+                dialer::service(storage, namespace, name, &port.to_string()).map_err(|status| match status.reason {
                     // Some clients match this text.
                     Reason::NotFound => format!("service {name:?} not found"),
                     _ => status.message,
@@ -69,13 +72,13 @@ impl Target {
         }
     }
 
-    async fn dial(&self, app: &App, client: &Value) -> Result<Sender, String> {
+    async fn dial(&self, egress: &Egress, client: &Value) -> Result<Sender, String> {
         fn stringify(cause: impl Display) -> String {
             cause.to_string()
         }
         let name = ServerName::try_from(self.host().to_owned()).map_err(stringify)?;
         let config = util::tls::config(&util::tls::bundle(client)?, None)?;
-        let stream = dialer::connect(app, &self.resolve(app)?).await.map_err(|status| status.message)?;
+        let stream = dialer::connect(egress, &self.resolve(&egress.storage)?).await.map_err(|status| status.message)?;
         let stream = TlsConnector::from(config)
             .connect(name, stream)
             .await
@@ -107,33 +110,33 @@ impl Target {
 }
 
 /// Posts a review and returns the response. Errors include the URL.
-pub async fn call(app: &App, client: &Value, review: &Value, time_limit: Duration) -> Result<Value, String> {
+pub async fn call(egress: &Egress, client: &Value, review: &Value, time_limit: Duration) -> Result<Value, String> {
     let target = Target::of(client, time_limit)?;
     // Boxed, because it would add four kilobytes to every request's future.
-    let result = match timeout(time_limit, Box::pin(post(app, &target, client, review))).await {
+    let result = match timeout(time_limit, Box::pin(post(egress, &target, client, review))).await {
         Ok(result) => result,
         Err(_) => Err("context deadline exceeded".to_owned()),
     };
     result.map_err(|cause| format!("Post \"{}\": {cause}", target.url))
 }
 
-async fn post(app: &App, target: &Target, client: &Value, review: &Value) -> Result<Value, String> {
+async fn post(egress: &Egress, target: &Target, client: &Value, review: &Value) -> Result<Value, String> {
     let (pool_key, review) = (client.to_string(), Bytes::from(review.to_string()));
     // A pooled connection may have just closed.
-    while let Some(mut sender) = app.webhooks.take(&pool_key) {
+    while let Some(mut sender) = egress.webhook_connections.take(&pool_key) {
         if sender.ready().await.is_ok()
             && let Ok(response) = sender.send_request(target.request(&review)).await
         {
-            return read(app, pool_key, sender, response, review.len()).await;
+            return read(egress, pool_key, sender, response, review.len()).await;
         }
     }
-    let mut sender = target.dial(app, client).await?;
+    let mut sender = target.dial(egress, client).await?;
     let response = sender.send_request(target.request(&review)).await.map_err(|error| error.to_string())?;
-    read(app, pool_key, sender, response, review.len()).await
+    read(egress, pool_key, sender, response, review.len()).await
 }
 
 async fn read(
-    app: &App,
+    egress: &Egress,
     pool_key: String,
     sender: Sender,
     response: Response<Incoming>,
@@ -146,7 +149,7 @@ async fn read(
         false => error.to_string(),
     });
     let body = body?.to_bytes();
-    app.webhooks.put(pool_key, sender);
+    egress.webhook_connections.put(pool_key, sender);
     if !code.is_success() {
         let excerpt = String::from_utf8_lossy(&body[..body.len().min(MAX_ERROR_BYTES)]);
         return Err(format!("the webhook responded with {code}: {}", excerpt.trim()));

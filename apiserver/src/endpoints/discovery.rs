@@ -17,9 +17,10 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     app::App,
+    crd_watch::ServedKinds,
     endpoints::discovery_cache::Document,
     request::negotiation::{self, Form, header_text},
-    response,
+    response::{self, caches::ResponseCaches},
     util::hex,
 };
 
@@ -77,21 +78,22 @@ fn kinds<'a>(catalog: &'a Catalog, group: &'a str, version: &'a str) -> impl Ite
 
 /// `/api`
 pub fn core(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> {
-    let catalog = app.catalog();
+    let catalog = app.kinds.catalog();
     let form = DiscoveryForm::accepted(header_text(headers, header::ACCEPT));
     let make = || match form {
         DiscoveryForm::Legacy => json!({
             "kind": "APIVersions", "versions": ["v1"],
-            "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": app.advertised()}],
+            "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0",
+                "serverAddress": app.cluster.network.advertised.authority()}],
         }),
         form => aggregated(&catalog, form, |group| group.is_empty()),
     };
-    app.documents.get(&catalog, &format!("/api {form:?}"), make).respond(form.content_type(), headers)
+    app.caches.documents.get(&catalog, &format!("/api {form:?}"), make).respond(form.content_type(), headers)
 }
 
 /// `/apis`
-pub fn groups(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> {
-    let catalog = app.catalog();
+pub fn groups(kinds: &ServedKinds, caches: &ResponseCaches, headers: &HeaderMap) -> Result<Response<Body>, Status> {
+    let catalog = kinds.catalog();
     let form = DiscoveryForm::accepted(header_text(headers, header::ACCEPT));
     let make = || match form {
         DiscoveryForm::Legacy => {
@@ -101,7 +103,7 @@ pub fn groups(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> 
         }
         form => aggregated(&catalog, form, |group| !group.is_empty()),
     };
-    app.documents.get(&catalog, &format!("/apis {form:?}"), make).respond(form.content_type(), headers)
+    caches.documents.get(&catalog, &format!("/apis {form:?}"), make).respond(form.content_type(), headers)
 }
 
 fn api_group(group: &str, versions: &[&str]) -> Value {
@@ -307,31 +309,41 @@ fn hash(kinds: &[&Arc<Kind>]) -> String {
     hex::encode(&digest.finalize()[..16]).to_uppercase()
 }
 
-pub fn openapi_index(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> {
-    let catalog = app.catalog();
-    let document = app.documents.get(&catalog, "/openapi/v3", || openapi::index(&catalog, hash));
+pub fn openapi_index(
+    kinds: &ServedKinds,
+    caches: &ResponseCaches,
+    headers: &HeaderMap,
+) -> Result<Response<Body>, Status> {
+    let catalog = kinds.catalog();
+    let document = caches.documents.get(&catalog, "/openapi/v3", || openapi::index(&catalog, hash));
     document.respond("application/json", headers)
 }
 
 /// `/openapi/v3/apis/apps/v1` and others
-pub async fn openapi(app: &App, path: String, headers: &HeaderMap) -> Result<Response<Body>, Status> {
+pub async fn openapi(
+    kinds: &ServedKinds,
+    caches: &ResponseCaches,
+    path: String,
+    headers: &HeaderMap,
+) -> Result<Response<Body>, Status> {
     let name = format!("/openapi/v3/{path}");
     let make = move |catalog: &Catalog| Some(openapi::document(catalog, &path)?.to_string().into_bytes());
-    build_large(app, &name, make).await?.respond("application/json", headers)
+    build_large(kinds, caches, &name, make).await?.respond("application/json", headers)
 }
 
 /// Builds an expensive document on a blocking thread. Concurrent requests share the result.
 async fn build_large(
-    app: &App,
+    kinds: &ServedKinds,
+    caches: &ResponseCaches,
     name: &str,
     make: impl FnOnce(&Catalog) -> Option<Vec<u8>> + Send + 'static,
 ) -> Result<Document, Status> {
-    let catalog = app.catalog();
-    let known = || app.documents.cached(&catalog, name);
+    let catalog = kinds.catalog();
+    let known = || caches.documents.cached(&catalog, name);
     if let Some(document) = known() {
         return Ok(document);
     }
-    let _guard = app.document_lock.lock().await;
+    let _guard = caches.documents.build_lock.lock().await;
     if let Some(document) = known() {
         return Ok(document);
     }
@@ -341,7 +353,7 @@ async fn build_large(
         .map_err(|_| Status::internal("failed to build the OpenAPI document"))?
         .ok_or_else(Status::no_such_resource)?;
     let document = Document::gzipped(made.map_err(Status::internal)?);
-    app.documents.insert(&catalog, name, &document);
+    caches.documents.insert(&catalog, name, &document);
     Ok(document)
 }
 
@@ -386,9 +398,13 @@ impl SwaggerForm {
 }
 
 /// `/openapi/v2`
-pub async fn swagger(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> {
+pub async fn swagger(
+    kinds: &ServedKinds,
+    caches: &ResponseCaches,
+    headers: &HeaderMap,
+) -> Result<Response<Body>, Status> {
     let form = SwaggerForm::accepted(header_text(headers, header::ACCEPT))?;
-    let document = build_large(app, form.content_type(), move |catalog| Some(form.make(catalog))).await?;
+    let document = build_large(kinds, caches, form.content_type(), move |catalog| Some(form.make(catalog))).await?;
     document.respond(form.content_type(), headers)
 }
 

@@ -70,7 +70,11 @@ impl Document {
 
 /// The documents of one catalog generation, by name. Bounded by groups, versions and forms.
 #[derive(Default)]
-pub struct Documents(Mutex<Cache>);
+pub struct Documents {
+    cache: Mutex<Cache>,
+    /// Serializes the building of large documents.
+    pub build_lock: tokio::sync::Mutex<()>,
+}
 
 #[derive(Default)]
 struct Cache {
@@ -81,7 +85,7 @@ struct Cache {
 impl Documents {
     /// Locks the cache, clearing it if the catalog is newer.
     fn of(&self, catalog: &Catalog) -> MutexGuard<'_, Cache> {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.generation < catalog.generation {
             *cache = Cache { generation: catalog.generation, ..Cache::default() };
         }

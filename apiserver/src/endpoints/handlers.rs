@@ -46,7 +46,9 @@ pub async fn handle(
     let form = Form { indent, ..Form::JSON };
     let headers = request.headers();
     match route {
-        Route::Root => Ok(response::value(StatusCode::OK, form, &json!({"paths": discovery::paths(&app.catalog())}))),
+        Route::Root => {
+            Ok(response::value(StatusCode::OK, form, &json!({"paths": discovery::paths(&app.kinds.catalog())})))
+        }
         Route::Health(probe) => healthz::health(&app, &probe, &query),
         Route::Metrics => Ok(healthz::metrics(&app)),
         Route::Version => Ok(response::value(StatusCode::OK, form, &version())),
@@ -54,50 +56,53 @@ pub async fn handle(
             StatusCode::OK,
             form,
             &json!({
-            "issuer": ISSUER, "jwks_uri": format!("{}/openid/v1/jwks", app.url()), "response_types_supported": ["id_token"],
+            "issuer": ISSUER, "jwks_uri": format!("{}/openid/v1/jwks", app.cluster.url()),
+            "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["ES256"]}),
         )),
         Route::TokenKeys => {
-            let keys = json!({"keys": app.signing.ring()?.to_json()}).to_string();
+            let keys = json!({"keys": app.authn.signing_keys.ring()?.to_json()}).to_string();
             Ok(response::bytes(StatusCode::OK, "application/jwk-set+json", keys))
         }
         Route::CaCerts => Ok(response::bytes(StatusCode::OK, "application/x-pem-file", app.pki.ca_pem.clone())),
         Route::Join => node_join::join(&app, &identity, request).await,
-        Route::ControlStream => app.tunnels.open_control_stream(&identity, app.stop.clone()),
-        Route::Callback { number } => app.tunnels.accept_callback(&identity, number, request),
-        Route::Snapshot => snapshot::respond(&app).await,
-        Route::Encryption => encryption::status(&app).await,
-        Route::RotateEncryption => encryption::rotate(&app).await,
-        Route::Signing => signing_keys::status(&app).await,
-        Route::RotateSigning => signing_keys::rotate(&app).await,
-        Route::SigningKey { id } => signing_keys::forget(&app, &id).await,
+        Route::ControlStream => app.egress.tunnels.open_control_stream(&identity, app.lifecycle.stop.clone()),
+        Route::Callback { number } => app.egress.tunnels.accept_callback(&identity, number, request),
+        Route::Snapshot => snapshot::respond(&app.storage, &app.cluster).await,
+        Route::Encryption => encryption::status(&app.storage, &app.cluster).await,
+        Route::RotateEncryption => encryption::rotate(&app.storage, &app.cluster).await,
+        Route::Signing => signing_keys::status(&app.storage, &app.authn).await,
+        Route::RotateSigning => signing_keys::rotate(&app.storage, &app.authn).await,
+        Route::SigningKey { id } => signing_keys::forget(&app.storage, &app.authn, &id).await,
         Route::Settings => Ok(response::value(StatusCode::OK, form, &settings(&app))),
         Route::Status => Ok(members::status(&app, headers).await),
         Route::Servers => members::join(&app, &identity, request).await,
-        Route::Server { which } if request.method() == http::Method::POST => members::promote(&app, &which).await,
-        Route::Server { which } if request.method() == http::Method::PUT => {
-            members::update_address(&app, &which, request).await
+        Route::Server { which } if request.method() == http::Method::POST => {
+            members::promote(&app.cluster, &which).await
         }
-        Route::Server { which } => members::remove(&app, &which).await,
+        Route::Server { which } if request.method() == http::Method::PUT => {
+            members::update_address(&app.cluster, &which, request).await
+        }
+        Route::Server { which } => members::remove(&app.cluster, &which).await,
         Route::Tokens if request.method() == http::Method::POST => join_tokens::create(&app, request).await,
-        Route::Tokens => join_tokens::list(&app).await,
+        Route::Tokens => join_tokens::list(&app.storage).await,
         Route::RotateToken => join_tokens::rotate(&app).await,
-        Route::Token { id } => join_tokens::remove(&app, &id).await,
-        Route::Raft => raft_transport::receive(&app, request).await,
-        Route::RaftSnapshot => raft_transport::receive_snapshot(&app, request).await,
+        Route::Token { id } => join_tokens::remove(&app.storage, &id).await,
+        Route::Raft => raft_transport::receive(&app.cluster, &app.lifecycle, request).await,
+        Route::RaftSnapshot => raft_transport::receive_snapshot(&app.cluster, request).await,
         Route::CoreDiscovery => discovery::core(&app, headers),
-        Route::GroupsDiscovery => discovery::groups(&app, headers),
-        Route::GroupDiscovery { group } => discovery::group(&app.catalog(), &group, form),
-        Route::VersionDiscovery { group, version } => discovery::version(&app.catalog(), &group, &version, form),
+        Route::GroupsDiscovery => discovery::groups(&app.kinds, &app.caches, headers),
+        Route::GroupDiscovery { group } => discovery::group(&app.kinds.catalog(), &group, form),
+        Route::VersionDiscovery { group, version } => discovery::version(&app.kinds.catalog(), &group, &version, form),
         Route::Review(target) => {
             let form = negotiation::response(header_text(headers, header::ACCEPT), indent, ProtobufSupport::Available)?;
             access_review::respond(&app, &identity, &target, form, request).await
         }
         Route::Remote(info) if info.remote.spec.is_null() => resource_api::respond(&app, &info, &query).await,
         Route::Remote(info) => aggregator::forward(&app, &identity, &info, request).await,
-        Route::Swagger => discovery::swagger(&app, headers).await,
-        Route::OpenApiIndex => discovery::openapi_index(&app, headers),
-        Route::OpenApi { document } => discovery::openapi(&app, document, headers).await,
+        Route::Swagger => discovery::swagger(&app.kinds, &app.caches, headers).await,
+        Route::OpenApiIndex => discovery::openapi_index(&app.kinds, &app.caches, headers),
+        Route::OpenApi { document } => discovery::openapi(&app.kinds, &app.caches, document, headers).await,
         Route::Resource(target) => {
             let accept = header_text(headers, header::ACCEPT);
             let streams = target.is_proxied();
@@ -143,7 +148,7 @@ async fn dispatch(call: RequestContext) -> Result<Response<Body>, Status> {
             let RequestContext { app, identity, target, query, parts, .. } = &call;
             let is_http = matches!(target.action(), Some(SubresourceAction::Proxy));
             if !is_http && *verb == Verb::Get {
-                authz::require_create(app, identity, target).await?;
+                authz::require_create(&app.authz, identity, target).await?;
             }
             crate::write::connect(app, identity, target, query, &proxy::path(target, &parts.uri)).await?;
             if is_http { proxy::proxy(call).await } else { egress::node::tunnel(call).await }
@@ -159,13 +164,15 @@ async fn dispatch(call: RequestContext) -> Result<Response<Body>, Status> {
 
 /// Reports security-relevant settings, for `minik8s check`.
 fn settings(app: &App) -> serde_json::Value {
-    let plugins = app.plugins.current();
+    let plugins = app.admission.plugin_config.current();
+    let has_user_authenticator =
+        !app.authn.oidc_issuers.current().is_empty() || app.authn.token_webhook.current().is_configured();
     json!({
-        "knowsPeople": !app.issuers.current().is_empty() || app.token_webhook.current().is_configured(),
+        "knowsPeople": has_user_authenticator,
         "audit": app.audit.describe(),
         "limitsEvents": !plugins.events.is_empty(),
         "podSecurity": plugins.pods.defaults.enforce.to_string(),
-        "etcd": app.etcd_urls,
+        "etcd": app.cluster.etcd_urls,
     })
 }
 

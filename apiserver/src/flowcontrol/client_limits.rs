@@ -1,8 +1,5 @@
 //! Per-client and global limits on requests in flight, long-running requests and buffered bytes.
 //!
-//! A request takes one of its client's slots and passes the throttle. Its body is then read, charged to the client, and
-//! only then does it wait for an APF seat, so a stalled upload holds none.
-//!
 //! A connection buffers unread response chunks indefinitely. Each chunk therefore holds its request's slot, and a
 //! client that does not read runs out of slots.
 
@@ -10,28 +7,17 @@ use std::{
     any::Any,
     collections::{HashMap, hash_map::Entry},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    time::Duration,
 };
 
-use api::{meta::status::Status, metrics::MetricsPage};
+use api::meta::status::Status;
 use bytes::Bytes;
-use tokio::time::timeout;
 
 use crate::{
-    flowcontrol::{
-        flow_schema::Flow,
-        priority_level::{QueueRejection, SeatDispatcher, SeatPermit},
-        throttle::{ClientThrottle, RecentClients},
-    },
-    request::{
-        info::Verb,
-        user::{Identity, MASTERS},
-    },
+    flowcontrol::{priority_level::SeatPermit, throttle::ClientThrottle},
+    request::info::Verb,
 };
 
 const RETRY_AFTER_SECONDS: u32 = 1;
-/// How long a request may queue before it gets a 429.
-const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
 pub struct ClientLimits {
@@ -75,8 +61,6 @@ pub struct ClientLimiter {
     limits: ClientLimits,
     clients: Mutex<Clients>,
     all: Mutex<Usage>,
-    levels: Arc<SeatDispatcher>,
-    recent_clients: RecentClients,
 }
 
 /// Clients by user name, including idle ones not yet pruned.
@@ -131,12 +115,7 @@ impl Clients {
 
 impl ClientLimiter {
     pub fn new(limits: ClientLimits) -> Arc<ClientLimiter> {
-        let (clients, all, recent_clients) = Default::default();
-        Arc::new(ClientLimiter { limits, clients, all, levels: SeatDispatcher::new(MAX_QUEUE_WAIT), recent_clients })
-    }
-
-    pub fn write(&self, page: &mut MetricsPage) {
-        self.levels.write(page);
+        Arc::new(ClientLimiter { limits, clients: Mutex::default(), all: Mutex::default() })
     }
 
     #[cfg(test)]
@@ -150,7 +129,7 @@ impl ClientLimiter {
     }
 
     /// Admits a request, or fails with 429.
-    pub fn enter(self: &Arc<Self>, user: &str) -> Result<Request, Status> {
+    pub fn enter(self: &Arc<Self>, user: &str) -> Result<RequestUsage, Status> {
         let client = lock(&self.clients).get(user);
         // Excluding this reference and the map's.
         let requests = Arc::strong_count(&client) - 2;
@@ -158,7 +137,7 @@ impl ClientLimiter {
             return Err(too_many(user, requests, "requests under way"));
         }
         let slot = Arc::new(RequestSlot { limiter: self.clone(), client });
-        Ok(Request { slot, is_long_running: false, bytes: 0, permit: None, kept: OnceLock::new() })
+        Ok(RequestUsage { slot, is_long_running: false, bytes: 0, seat: None, kept: OnceLock::new() })
     }
 }
 
@@ -167,7 +146,7 @@ fn too_many(user: &str, count: usize, of_what: &str) -> Status {
     Status::too_many_requests(message, RETRY_AFTER_SECONDS)
 }
 
-fn full(what: &str) -> Status {
+pub(super) fn overloaded(what: &str) -> Status {
     Status::too_many_requests(format!("too many requests: {what}, please try again later"), RETRY_AFTER_SECONDS)
 }
 
@@ -201,15 +180,15 @@ impl RequestSlot {
         [lock(&self.client.held), lock(&self.limiter.all)]
     }
 
-    /// Charges bytes if they fit. Always succeeds if the caller's `own` bytes are the only ones held.
-    fn hold(&self, bytes: usize, own: usize) -> Result<(), Status> {
+    /// Charges bytes if they fit. Always succeeds if the request's `already_held` bytes are the only ones held.
+    fn hold(&self, bytes: usize, already_held: usize) -> Result<(), Status> {
         let (per_client, total) = self.limiter.limits.bytes;
         let [mut client, mut all] = self.held();
-        if client.bytes > own && client.bytes + bytes > per_client {
+        if client.bytes > already_held && client.bytes + bytes > per_client {
             return Err(too_many(&self.client.user, client.bytes, "bytes of requests and responses buffered"));
         }
-        if all.bytes > own && all.bytes + bytes > total {
-            return Err(full("the server's request and response buffers are full"));
+        if all.bytes > already_held && all.bytes + bytes > total {
+            return Err(overloaded("the server's request and response buffers are full"));
         }
         client.bytes += bytes;
         all.bytes += bytes;
@@ -254,15 +233,15 @@ impl Drop for Chunk {
 }
 
 /// A request's resources, released on drop. The slot lives on in the response.
-pub struct Request {
+pub struct RequestUsage {
     slot: Arc<RequestSlot>,
     is_long_running: bool,
     bytes: usize,
-    permit: Option<SeatPermit>,
+    seat: Option<SeatPermit>,
     kept: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
-impl Request {
+impl RequestUsage {
     /// Ties a value's lifetime to the request.
     pub fn keep(&self, what: impl Any + Send + Sync) {
         // There is at most one.
@@ -281,7 +260,7 @@ impl Request {
             return Err(too_many(&self.slot.client.user, client.long_running, "watches and other streams open"));
         }
         if all.long_running >= total {
-            return Err(full("the server has reached its limit of open watches and other streams"));
+            return Err(overloaded("the server has reached its limit of open watches and other streams"));
         }
         client.long_running += 1;
         all.long_running += 1;
@@ -304,29 +283,17 @@ impl Request {
         self.bytes += bytes;
     }
 
-    /// Waits for the client's throttle. Administrators are exempt, as in APF.
-    pub async fn throttle(&self, identity: Option<&Identity>) -> Result<(), Status> {
-        let RequestSlot { limiter, client } = &*self.slot;
-        if identity.is_some_and(|identity| identity.in_group(MASTERS)) {
-            client.throttle.pass(&limiter.recent_clients);
-            return Ok(());
-        }
-        let waited = timeout(MAX_QUEUE_WAIT, client.throttle.wait(&limiter.recent_clients)).await;
-        waited.map_err(|_| full("timed out behind other requests of the same user"))
+    pub(super) fn client_throttle(&self) -> &ClientThrottle {
+        &self.slot.client.throttle
     }
 
-    /// Waits for an APF seat, held until drop.
-    pub async fn acquire_seat(&mut self, flow: &Flow) -> Result<(), Status> {
-        let permit = self.slot.limiter.levels.acquire(flow).await;
-        self.permit = Some(permit.map_err(|rejection| match rejection {
-            QueueRejection::ConcurrencyLimit => full("the priority level has no free seats"),
-            QueueRejection::QueueFull | QueueRejection::TimedOut => full("the priority level's queue is too long"),
-        })?);
-        Ok(())
+    /// Keeps an APF seat until drop.
+    pub(super) fn hold_seat(&mut self, seat: SeatPermit) {
+        self.seat = Some(seat);
     }
 }
 
-impl Drop for Request {
+impl Drop for RequestUsage {
     fn drop(&mut self) {
         if self.is_long_running || self.bytes > 0 {
             self.slot.release(self.is_long_running.into(), self.bytes);

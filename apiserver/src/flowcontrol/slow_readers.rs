@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::{
     flowcontrol::{
-        client_limits::{Access, Request, RequestSlot, SMALL_BODY_BYTES, lock},
+        client_limits::{Access, RequestSlot, RequestUsage, SMALL_BODY_BYTES, lock},
         connection_limits::ConnectionSlot,
     },
     response::stream_sender::StreamSender,
@@ -41,9 +41,9 @@ impl SlowReaders {
     pub fn track(
         &self,
         response: Response<Body>,
-        mut request: Request,
+        mut request: RequestUsage,
         access: Access,
-        connection: Option<Arc<ConnectionSlot>>,
+        connection: Option<&Arc<ConnectionSlot>>,
     ) -> Result<Response<Body>, Status> {
         let size = response.body().size_hint().exact().map(|size| usize::try_from(size).unwrap_or(usize::MAX));
         match (size, access) {
@@ -53,12 +53,17 @@ impl SlowReaders {
             (None, _) => {}
         }
         let sender = response.extensions().get::<StreamSender>().cloned();
-        let reader = Arc::new(Reader { connection, unread: Mutex::new(None), sender, stuck: Mutex::new(None) });
+        let reader = Arc::new(Reader {
+            connection: connection.cloned(),
+            unread: Mutex::new(None),
+            sender,
+            stuck: Mutex::new(None),
+        });
         self.readers().push(Arc::downgrade(&reader));
         Ok(response.map(|body| Body::new(TrackedBody { body, rest: Bytes::new(), reader, _request: request })))
     }
 
-    pub async fn run(self: Arc<Self>) {
+    pub async fn run(&self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let count = self.disconnect_stalled(clock::instant());
@@ -111,7 +116,7 @@ struct TrackedBody {
     /// Data from the body that the connection has not taken yet.
     rest: Bytes,
     reader: Arc<Reader>,
-    _request: Request,
+    _request: RequestUsage,
 }
 
 impl TrackedBody {
@@ -223,7 +228,7 @@ mod tests {
             let chunks = chunks.iter().map(|chunk| Ok::<_, Infallible>(Bytes::from_static(chunk)));
             let stream = futures_util::stream::iter(chunks);
             let response = Response::new(Body::from_stream(stream));
-            readers.track(response, request, Access::Read, Some(connection.clone())).unwrap()
+            readers.track(response, request, Access::Read, Some(connection)).unwrap()
         };
         let (one, other) = (connection(), connection());
         let read = streaming(&[b"a", b"b"], &one);

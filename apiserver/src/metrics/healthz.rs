@@ -9,6 +9,7 @@ use http::{Response, StatusCode};
 
 use crate::{
     app::App,
+    metrics::Metrics,
     request::{info::HealthCheck, query::Query},
     response,
 };
@@ -16,13 +17,13 @@ use crate::{
 /// The Prometheus text format.
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-fn components(app: &App) -> Vec<ComponentHealth> {
-    app.components.get().map(|components| (components.now)()).unwrap_or_default()
+fn components(metrics: &Metrics) -> Vec<ComponentHealth> {
+    metrics.components.get().map(|components| (components.health)()).unwrap_or_default()
 }
 
 /// Lists stalled components, for `minik8s status`.
-pub fn stalled_components(app: &App) -> Vec<ComponentHealth> {
-    components(app).into_iter().filter(ComponentHealth::is_stalled).collect()
+pub fn stalled_components(metrics: &Metrics) -> Vec<ComponentHealth> {
+    components(metrics).into_iter().filter(ComponentHealth::is_stalled).collect()
 }
 
 /// Liveness only needs a response; readiness needs a leader and no stalled component.
@@ -31,11 +32,11 @@ fn checks(app: &App, endpoint: &str) -> Vec<Check> {
     if endpoint == "livez" {
         return checks;
     }
-    checks.push(Check::new("etcd", (!app.has_leader()).then_some("no server leads the cluster")));
-    checks.push(Check::new("disk", app.store.raw().is_disk_full().then_some("the server's disk is full")));
-    checks.push(Check::new("bootstrap", (!app.is_ready()).then_some("the server is starting")));
-    checks.push(Check::new("shutdown", (*app.stop.borrow()).then_some("the server is shutting down")));
-    checks.extend(components(app).iter().map(ComponentHealth::check));
+    checks.push(Check::new("etcd", (!app.storage.has_leader()).then_some("no server leads the cluster")));
+    checks.push(Check::new("disk", app.storage.store.raw().is_disk_full().then_some("the server's disk is full")));
+    checks.push(Check::new("bootstrap", (!app.lifecycle.is_ready()).then_some("the server is starting")));
+    checks.push(Check::new("shutdown", (*app.lifecycle.stop.borrow()).then_some("the server is shutting down")));
+    checks.extend(components(&app.metrics).iter().map(ComponentHealth::check));
     checks
 }
 
@@ -65,16 +66,16 @@ pub fn health(app: &App, probe: &HealthCheck, query: &Query) -> Result<Response<
 /// Serves this process's Prometheus metrics.
 pub fn metrics(app: &App) -> Response<Body> {
     let mut page = MetricsPage::default();
-    app.requests.write(&mut page);
-    app.calls.write(&mut page);
-    app.client_limiter.write(&mut page);
+    app.metrics.requests.write(&mut page);
+    app.metrics.webhooks.write(&mut page);
+    app.flow_control.write_metrics(&mut page);
     let (name, (major, minor)) = ("kubernetes_build_info", api::release());
     page.family(name, MetricType::Gauge, "The version of Kubernetes that is served.");
     page.sample(name, &[("major", major), ("minor", minor), ("git_version", api::VERSION)], 1.0);
-    let status = app.store.raw().status();
+    let status = app.storage.store.raw().status();
     for (name, help, value) in [
         ("apiserver_storage_size_bytes", "Bytes that the store holds.", status.bytes as f64),
-        ("etcd_server_has_leader", "Whether the cluster has a leader.", f64::from(u8::from(app.has_leader()))),
+        ("etcd_server_has_leader", "Whether the cluster has a leader.", f64::from(u8::from(app.storage.has_leader()))),
         ("etcd_debugging_mvcc_current_revision", "The store's revision.", status.revision as f64),
         ("etcd_debugging_mvcc_keys_total", "Keys in the store.", status.keys as f64),
     ] {
@@ -82,8 +83,8 @@ pub fn metrics(app: &App) -> Response<Body> {
         page.sample(name, &[], value);
     }
     process(&mut page);
-    if let Some(components) = app.components.get() {
-        (components.write)(&mut page);
+    if let Some(components) = app.metrics.components.get() {
+        (components.write_metrics)(&mut page);
     }
     response::bytes(StatusCode::OK, CONTENT_TYPE, page.into_text())
 }

@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     app::App,
-    egress,
+    egress::{self, Egress},
     metrics::resource_usage::{ContainerKey, MIN_WINDOW, NodeUsage, Reading},
     request::{
         info::{RemoteInfo, Verb},
@@ -36,7 +36,7 @@ use crate::{
         query::Query,
     },
     response,
-    storage::keys,
+    storage::{Storage, keys},
     util::clock,
 };
 
@@ -74,7 +74,7 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
     if !matches!(info.verb, Verb::Get | Verb::List) || !info.subresource.is_empty() {
         return Err(Status::method_not_allowed(kind, info.verb.as_str()));
     }
-    let selected = selected(app, kind, info, query)?;
+    let selected = selected(&app.storage, kind, info, query)?;
     let is_pod = kind.is(PODS);
     let node_of =
         |object: &Value| if is_pod { str_field(&object["spec"], "nodeName") } else { meta::name(object) }.to_owned();
@@ -130,18 +130,18 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
 }
 
 /// Lists the nodes or pods that the request selects.
-fn selected(app: &App, kind: &Arc<Kind>, info: &RemoteInfo, query: &Query) -> Result<Vec<Arc<Value>>, Status> {
+fn selected(storage: &Storage, kind: &Arc<Kind>, info: &RemoteInfo, query: &Query) -> Result<Vec<Arc<Value>>, Status> {
     if !info.name.is_empty() {
-        return Ok(app.find(kind, &info.namespace, &info.name)?.map(Arc::new).into_iter().collect());
+        return Ok(storage.find(kind, &info.namespace, &info.name)?.map(Arc::new).into_iter().collect());
     }
     let bad = |error: &dyn std::fmt::Display| Status::bad_request(format!("unable to parse the selector: {error}"));
     let labels = Selector::parse(query.get("labelSelector").unwrap_or_default()).map_err(|error| bad(&error))?;
     let fields = FieldSelector::parse(query.get("fieldSelector").unwrap_or_default()).map_err(|error| bad(&error))?;
     let name = fields.exact("metadata.name");
-    let (range, state) = (keys::collection(kind, &info.namespace), app.store.snapshot());
+    let (range, state) = (keys::collection(kind, &info.namespace), storage.store.snapshot());
     let all = state.range(&range.start, &range.end).map(|kv| {
         let kv = kv?;
-        Ok::<_, Status>(app.parsed.of(&kv))
+        Ok::<_, Status>(storage.parse_cache.of(&kv))
     });
     let matches =
         |object: &Arc<Value>| labels.matches_object(object) && name.is_none_or(|name| name == meta::name(object));
@@ -150,20 +150,20 @@ fn selected(app: &App, kind: &Arc<Kind>, info: &RemoteInfo, query: &Query) -> Re
 
 /// Returns a node's usage, or `None` if it does not respond in time.
 async fn node_usage(app: &App, node: &str) -> Option<NodeUsage> {
-    if let Some(known) = app.readings.current(node, clock::instant()) {
+    if let Some(known) = app.metrics.node_usage.current(node, clock::instant()) {
         return Some(known);
     }
-    if let Some(used) = app.readings.add(node, scrape(app, node).await?) {
+    if let Some(used) = app.metrics.node_usage.add(node, scrape(&app.egress, node).await?) {
         return Some(used);
     }
     // A CPU rate needs a second sample.
     sleep(MIN_WINDOW).await;
-    app.readings.add(node, scrape(app, node).await?)
+    app.metrics.node_usage.add(node, scrape(&app.egress, node).await?)
 }
 
-async fn scrape(app: &App, node: &str) -> Option<Reading> {
+async fn scrape(egress: &Egress, node: &str) -> Option<Reading> {
     let fetch = async {
-        let page = egress::node::get(app, node, "/metrics/resource").await.map_err(|status| status.message)?;
+        let page = egress::node::get(egress, node, "/metrics/resource").await.map_err(|status| status.message)?;
         let at = clock::instant();
         let body =
             Limited::new(page.into_body(), MAX_SCRAPE_BYTES).collect().await.map_err(|error| error.to_string())?;

@@ -22,15 +22,15 @@ use super::{
 use crate::{
     app::App,
     authn::node_identity::{NOT_RESERVED, Record},
-    cidrs::Ranges,
+    cidrs::{Network, Ranges},
     registry::service_allocator::{Claims, Pool},
     storage::{encryption::PlainSnapshot, keys},
     util,
 };
 
 /// Returns the service CIDRs: those from the flags, then the ServiceCIDR objects.
-fn pool(app: &App, change: &Change<'_>) -> Result<Pool, Status> {
-    let Ranges { services, dns } = app.network.ranges;
+fn pool(network: &Network, change: &Change<'_>) -> Result<Pool, Status> {
+    let Ranges { services, dns } = network.ranges;
     let mut networks: Vec<Cidr> = services.iter().collect();
     let kind =
         built_in().by_plural("networking.k8s.io", "v1", "servicecidrs").expect("ranges of services are built in");
@@ -47,9 +47,10 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let gone = change.outcome == WriteOutcome::Deleted;
     let claims = match claim {
         Claim::Addresses => {
-            let (state, pool) = (change.state, pool(app, change)?);
+            let (state, pool) = (change.state, pool(&app.cluster.network, change)?);
             if change.write.update_scope() == UpdateScope::Main && !matches!(change.write.op, WriteOp::Delete(_)) {
-                let causes = service::families::init_ip_families(&mut change.new, old, app.network.ranges.services);
+                let causes =
+                    service::families::init_ip_families(&mut change.new, old, app.cluster.network.ranges.services);
                 if !causes.is_empty() {
                     return Err(Status::invalid(change.kind, meta::name(&change.new), causes));
                 }

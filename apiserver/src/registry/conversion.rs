@@ -9,7 +9,10 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 
 use super::change::{Change, WriteOp, WriteOutcome};
-use crate::{app::App, egress::conversion_webhook};
+use crate::{
+    app::App,
+    egress::{Egress, conversion_webhook},
+};
 
 pub fn applies(change: &Change<'_>) -> bool {
     change.kind.converter.is_some() && !matches!(change.write.op, WriteOp::Delete(_))
@@ -23,7 +26,7 @@ pub fn read<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Resul
         }
         let kind = change.kind;
         change.is_stale = kind.stored_as.as_deref() != change.old["apiVersion"].as_str();
-        change.old = in_version(app, kind, &kind.api_version(), change.old.take()).await?;
+        change.old = in_version(&app.egress, kind, &kind.api_version(), change.old.take()).await?;
         kind.from_stored(&mut change.old);
         Ok(())
     })
@@ -34,21 +37,21 @@ pub fn write<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Resu
     Box::pin(async move {
         let is_kept = change.outcome == WriteOutcome::Present && (change.new != change.old || change.is_stale);
         if let Some(version) = change.kind.stored_as.as_deref().filter(|_| is_kept) {
-            let stored = in_version(app, change.kind, version, change.new.take()).await?;
-            change.new = in_version(app, change.kind, &change.kind.api_version(), stored.clone()).await?;
+            let stored = in_version(&app.egress, change.kind, version, change.new.take()).await?;
+            change.new = in_version(&app.egress, change.kind, &change.kind.api_version(), stored.clone()).await?;
             change.stored = Some(stored);
         }
         Ok(())
     })
 }
 
-async fn in_version(app: &App, kind: &Kind, version: &str, object: Value) -> Result<Value, Status> {
+async fn in_version(egress: &Egress, kind: &Kind, version: &str, object: Value) -> Result<Value, Status> {
     if object["apiVersion"] == version {
         return Ok(object);
     }
     let revision = meta::resource_version(&object).to_owned();
     let mut converted =
-        conversion_webhook::convert_objects(app, kind, version, vec![object]).await?.pop().unwrap_or_default();
+        conversion_webhook::convert_objects(egress, kind, version, vec![object]).await?.pop().unwrap_or_default();
     if !revision.is_empty() {
         meta::set(&mut converted, "resourceVersion", revision);
     }

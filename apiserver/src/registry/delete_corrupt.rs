@@ -10,14 +10,13 @@ use super::{
     retry::{AttemptError, Step},
 };
 use crate::{
-    app::App,
     request::{info::RequestInfo, options::DryRun},
-    storage::{self, encryption::PlainSnapshot, keys, leader_fence},
+    storage::{self, Storage, encryption::PlainSnapshot, keys, leader_fence},
 };
 
 /// Deletes an unreadable object if the request has no preconditions. Its allocations are not released.
 pub async fn run(
-    app: &App,
+    storage: &Storage,
     write: &Write,
     state: &PlainSnapshot<'_>,
     unreadable: Status,
@@ -40,7 +39,7 @@ pub async fn run(
         then: vec![Op::Delete { start: key, end: None }],
         otherwise: Vec::new(),
     };
-    txn.compare.extend(leader_fence::fence(&app.store, &write.identity)?);
-    let result = app.store.txn(txn).await.map_err(|error| AttemptError::Final(app.failure(error)))?;
+    txn.compare.extend(leader_fence::fence(&storage.store, &write.identity)?);
+    let result = storage.store.txn(txn).await.map_err(|error| AttemptError::Final(storage.failure(error)))?;
     Ok(if result.succeeded { Step::Written(gone) } else { Step::Conflict })
 }

@@ -59,7 +59,7 @@ struct Versions<'a> {
 
 impl<'a> Versions<'a> {
     fn of(app: &'a App, change: &Change<'_>) -> Versions<'a> {
-        let (own, catalog) = (change.kind.clone(), app.catalog());
+        let (own, catalog) = (change.kind.clone(), app.kinds.catalog());
         let has_manager = |kind: &&Arc<Kind>| {
             kind.group == own.group
                 && kind.plural == own.plural
@@ -118,7 +118,7 @@ impl<'a> Versions<'a> {
         let (wanted, mut objects) = (to.api_version(), objects.map(Value::clone));
         let mut others: Vec<&mut Value> = objects.iter_mut().filter(|object| object["apiVersion"] != *wanted).collect();
         let inputs = others.iter_mut().map(|object| object.take()).collect();
-        let converted = conversion_webhook::convert_objects(self.app, &self.own, &wanted, inputs).await?;
+        let converted = conversion_webhook::convert_objects(&self.app.egress, &self.own, &wanted, inputs).await?;
         for (object, converted) in others.into_iter().zip(converted) {
             *object = converted;
             // Validation reports any errors later.

@@ -5,7 +5,7 @@
 
 use api::{kind::Kind, meta::status::Status};
 
-use crate::{app::App, registry::conflict_queue::ConflictGuard};
+use crate::{registry::conflict_queue::ConflictGuard, storage::Storage};
 
 /// Each lost attempt means that another write succeeded.
 const MAX_ATTEMPTS: usize = 32;
@@ -35,7 +35,7 @@ impl From<Status> for AttemptError {
 }
 
 pub struct Attempts<'a> {
-    app: &'a App,
+    storage: &'a Storage,
     namespace: &'a str,
     guard: Option<ConflictGuard<'a>>,
     freshness: Freshness,
@@ -51,14 +51,14 @@ enum Freshness {
 }
 
 impl<'a> Attempts<'a> {
-    pub fn new(app: &'a App, namespace: &'a str) -> Attempts<'a> {
-        let freshness = if app.store.raw().is_sole_leader() { Freshness::Current } else { Freshness::MaybeStale };
-        Attempts { app, namespace, guard: None, freshness, left: MAX_ATTEMPTS }
+    pub fn new(storage: &'a Storage, namespace: &'a str) -> Attempts<'a> {
+        let freshness = if storage.store.raw().is_sole_leader() { Freshness::Current } else { Freshness::MaybeStale };
+        Attempts { storage, namespace, guard: None, freshness, left: MAX_ATTEMPTS }
     }
 
     pub async fn next(&mut self) -> bool {
-        if self.guard.is_none() && self.app.conflict_queue.is_contended(self.namespace) {
-            self.guard = self.app.conflict_queue.acquire(self.namespace).await;
+        if self.guard.is_none() && self.storage.conflict_queue.is_contended(self.namespace) {
+            self.guard = self.storage.conflict_queue.acquire(self.namespace).await;
         }
         let left = self.left.checked_sub(1);
         self.left = left.unwrap_or(0);
@@ -75,7 +75,7 @@ impl<'a> Attempts<'a> {
             // Queue from now on.
             (Ok(Step::Conflict), _) => {
                 match &self.guard {
-                    None => self.guard = self.app.conflict_queue.acquire(self.namespace).await,
+                    None => self.guard = self.storage.conflict_queue.acquire(self.namespace).await,
                     Some(guard) if self.left < CONTENDED_BELOW => guard.mark_contended(),
                     Some(_) => {}
                 }
@@ -83,7 +83,7 @@ impl<'a> Attempts<'a> {
             }
             (Ok(Step::Unchanged(_)) | Err(AttemptError::ByState(_)), Freshness::MaybeStale) => {
                 self.freshness = Freshness::Current;
-                self.app.read_barrier().await.err().map(Err)
+                self.storage.read_barrier().await.err().map(Err)
             }
         }
     }

@@ -32,7 +32,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Ok(());
     }
     // The account may be created later, and the Secret written again.
-    let Some(found) = app.find(core("serviceaccounts"), &namespace, &account)? else { return Ok(()) };
+    let Some(found) = app.storage.find(core("serviceaccounts"), &namespace, &account)? else { return Ok(()) };
     let (now, uid) = (clock::seconds(), meta::uid(&found).to_owned());
     let bound = Bound {
         namespace: namespace.clone(),
@@ -51,7 +51,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         jti: util::random::uid(),
         bound,
     };
-    let keys = app.signing.ring()?;
+    let keys = app.authn.signing_keys.ring()?;
     let token = sign(keys.signer(now), &claims);
     // Guard against the key being removed before this Secret exists.
     change.claims.compare.push(keys.guard());

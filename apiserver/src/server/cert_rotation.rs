@@ -2,14 +2,15 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
 use api::net::ip_family::Family;
+use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 
 use crate::{
-    app::Tls,
     cidrs::Network,
     config::{Config, hostname},
     error::Error,
@@ -24,8 +25,17 @@ const MAX_LOCAL_ADDRESSES: usize = 32;
 /// The clock may jump by years, and a VPN may come up after the server.
 const CHANGE_CHECK: Duration = Duration::from_secs(60);
 
+/// TLS configurations, swapped together on certificate renewal.
+#[derive(Clone)]
+pub struct TlsConfigs {
+    pub serving: Arc<ServerConfig>,
+    pub peer_client: Arc<ClientConfig>,
+    pub kubelet_client: Arc<ClientConfig>,
+    pub etcd: store::etcd::Tls,
+}
+
 /// Loads the certificates, issuing those that are missing or near expiry.
-pub fn load(config: &Config, network: &Network) -> Result<(Pki, Tls), Error> {
+pub fn load(config: &Config, network: &Network) -> Result<(Pki, TlsConfigs), Error> {
     let mut sans: Vec<String> =
         ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned).to_vec();
     sans.push("kubernetes.default.svc.cluster.local".into());
@@ -58,8 +68,12 @@ pub fn load(config: &Config, network: &Network) -> Result<(Pki, Tls), Error> {
     };
     let pki = Pki::load(&subject)?;
     let etcd = store::etcd::Tls { config: pki.etcd_config()?, authorize: pki::admits_to_etcd };
-    let tls =
-        Tls { server: pki.server_config()?, client: pki.peer_client_config()?, nodes: pki.node_client_config()?, etcd };
+    let tls = TlsConfigs {
+        serving: pki.server_config()?,
+        peer_client: pki.peer_client_config()?,
+        kubelet_client: pki.node_client_config()?,
+        etcd,
+    };
     Ok((pki, tls))
 }
 
@@ -75,7 +89,7 @@ fn local_addresses(network: &Network) -> Vec<String> {
 }
 
 /// Renews certificates until the server is dropped.
-pub async fn renew(config: Config, network: Network, tls: watch::Sender<Tls>) {
+pub async fn renew(config: Config, network: Network, tls: watch::Sender<TlsConfigs>) {
     let mut last_check = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
     loop {
         tokio::time::sleep(CHANGE_CHECK).await;

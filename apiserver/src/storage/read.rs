@@ -1,18 +1,20 @@
 //! Consistent reads of the store, and the API errors for its failures.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use api::{kind::Kind, meta::status::Status};
 use bytes::Bytes;
 use serde_json::Value;
 use store::LeaseId;
-use tokio::time::{Duration, timeout};
+use tokio::{
+    sync::Mutex,
+    time::{Duration, Instant, timeout},
+};
 
 use crate::{
-    app::App,
     error::store_failure,
     request::options::ReadConsistency,
-    storage::{codec, encryption::PlainSnapshot, keys},
+    storage::{Storage, codec, encryption::PlainSnapshot, keys},
     util::clock,
 };
 
@@ -53,7 +55,14 @@ fn failure(error: store::Error, leader: Leader, servers: usize) -> Status {
     }
 }
 
-impl App {
+/// The store lease that expiring objects currently share, and when it was granted, by TTL.
+pub(super) type SharedLeases = Mutex<HashMap<Duration, (Instant, LeaseId)>>;
+
+impl Storage {
+    pub fn has_leader(&self) -> bool {
+        self.store.raw().status().leader_id != 0
+    }
+
     /// Converts a store error to an API status.
     pub fn failure(&self, error: store::Error) -> Status {
         let leader = if self.has_leader() { Leader::Present } else { Leader::Missing };

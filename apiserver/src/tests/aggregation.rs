@@ -39,7 +39,7 @@ async fn proxies_to_extension_api_server() {
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     assert_eq!(cluster.call("POST", services, version).await.code, 201);
     cluster.wait_for_field(services, "v1.things.example.org", "/status/conditions/0/reason", json!("Passed")).await;
-    let mut catalog = cluster.server.app.catalog.subscribe();
+    let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let is_available =
         |catalog: &Arc<Catalog>| catalog.remote("things.example.org", "v1").is_some_and(|it| it.available);
     tokio::time::timeout(TIMEOUT, catalog.wait_for(is_available)).await.unwrap().unwrap();

@@ -116,7 +116,7 @@ async fn clients_see_their_own_version() {
     let nowhere = json!({"clientConfig": {"url": "https://127.0.0.1:1/"}});
     let moved = cluster.patch(&one, "merge-patch", json!({"spec": {"conversion": {"webhook": nowhere}}})).await;
     assert_eq!(moved.code, 200, "{}", moved.body);
-    let mut catalog = cluster.server.app.catalog.subscribe();
+    let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let has_moved = |catalog: &Arc<Catalog>| {
         let converter = catalog.by_kind("example.org/v2", "Place").and_then(|kind| kind.converter.clone());
         converter.is_some_and(|converter| converter.client["url"] == "https://127.0.0.1:1/")

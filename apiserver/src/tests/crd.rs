@@ -146,7 +146,7 @@ async fn custom_resources_are_served_like_built_in_kinds() {
     let free = json!({"metadata": {"finalizers": null}});
     let released = cluster.patch(&format!("{definition}/status"), "merge-patch", free).await;
     assert_eq!(released.code, 200, "{}", released.body);
-    let mut catalog = cluster.server.app.catalog.subscribe();
+    let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let is_gone = |catalog: &Arc<Catalog>| catalog.by_kind("example.org/v1", "Widget").is_none();
     tokio::time::timeout(TIMEOUT, catalog.wait_for(is_gone)).await.unwrap().unwrap();
     assert_eq!(cluster.get("/apis/example.org/v1", "").await.code, 404);
@@ -229,7 +229,7 @@ async fn every_version_serves_stored_objects() {
     let changed =
         cluster.patch(&format!("{DEFINITIONS}/widgets.example.org"), "merge-patch", json!({ "spec": spec })).await;
     assert_eq!(changed.code, 200, "{}", changed.body);
-    let mut defined = cluster.server.app.crd_revision.subscribe();
+    let mut defined = cluster.server.app.kinds.crd_revision.subscribe();
     let revision: u64 = changed.body["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
     defined.wait_for(|seen| *seen >= revision).await.unwrap();
     assert_eq!(cluster.get(&format!("{WIDGETS}/a"), "").await.body["spec"]["weight"], 7);

@@ -1,6 +1,9 @@
 //! Encryption at rest.
 
-use std::{net::Ipv4Addr, sync::atomic::AtomicUsize};
+use std::{
+    net::Ipv4Addr,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+};
 
 use futures_util::future::{join, join_all};
 use store::{KeyValue, Op, Txn};
@@ -41,7 +44,7 @@ pub(super) fn joined(cluster: &Cluster) -> TempDir {
 
 impl Cluster {
     fn raw(&self) -> &Store {
-        self.server.app.store.raw()
+        self.server.app.storage.store.raw()
     }
 
     /// Returns an object's raw stored value.
@@ -98,7 +101,7 @@ impl Cluster {
     async fn retired(&self) -> Value {
         self.wait_for_encryption(|status| status["phase"] == "Retiring").await;
         self.raw().compact(self.raw().snapshot().revision()).await.unwrap();
-        self.server.app.store.wake_rotation();
+        self.server.app.storage.store.wake_rotation();
         self.wait_for_encryption(|status| status["phase"] == "Settled").await
     }
 }
@@ -179,7 +182,7 @@ async fn anything_can_be_encrypted() {
     let mut headers = HeaderMap::new();
     headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
     let app = &cluster.server.app;
-    let identity = authn::authenticate(app, &authn::Peer::Tls(None), &headers).await;
+    let identity = authn::authenticate(&app.authn, &authn::Peer::Tls(None), &headers).await;
     assert_eq!(identity.unwrap().user, "system:serviceaccount:default:a");
 
     cluster.call("POST", PODS, pod("mine")).await;
@@ -205,7 +208,7 @@ async fn anything_can_be_encrypted() {
 async fn watchers_share_decrypted_values() {
     let cluster = Cluster::start().await;
     cluster.call("POST", SECRETS, secret("a", "one")).await;
-    let (kv, encrypted) = (cluster.stored("secrets", "a"), &cluster.server.app.store);
+    let (kv, encrypted) = (cluster.stored("secrets", "a"), &cluster.server.app.storage.store);
     let (first, second) = (encrypted.decrypt_cached(&kv).unwrap(), encrypted.decrypt_cached(&kv).unwrap());
     assert!(Arc::ptr_eq(&first, &second) && first.value.starts_with(b"{"));
     cluster.call("POST", MAPS, config_map("a", "1")).await;
@@ -288,7 +291,7 @@ async fn rotation_during_writes_loses_nothing() {
 async fn write_with_old_key_is_retried() {
     let cluster = Cluster::start().await;
     cluster.call("POST", SECRETS, secret("a", "one")).await;
-    let encrypted = &cluster.server.app.store;
+    let encrypted = &cluster.server.app.storage.store;
     let view = encrypted.snapshot();
     let key = Bytes::from_static(b"/registry/secrets/default/late");
     let sealed = view.seal(&key, &Bytes::from_static(b"{\"metadata\":{}}")).unwrap();
@@ -347,7 +350,7 @@ async fn rotations_are_serial_and_old_keys_await_compaction() {
     let refused = cluster.call("POST", &format!("{ENCRYPTION}/rotate"), json!({})).await;
     assert_eq!((refused.code, &refused.body["reason"]), (409, &json!("Conflict")), "{}", refused.body);
     assert_eq!(cluster.call("DELETE", &format!("{SECRETS}/b"), json!({})).await.code, 200);
-    cluster.server.app.store.wake_rotation();
+    cluster.server.app.storage.store.wake_rotation();
     let status = cluster.retired().await;
     assert_eq!((ids(&status), &status["trouble"]), (vec![4], &Value::Null), "{status}");
 }

@@ -1,6 +1,10 @@
 //! OIDC, authentication and authorization webhooks, and audit backends.
 
-use std::{fs, path::Path, sync::Mutex};
+use std::{
+    fs,
+    path::Path,
+    sync::{Mutex, OnceLock},
+};
 
 use base64::{
     Engine,
@@ -136,7 +140,7 @@ async fn authenticates_oidc_tokens() {
     );
 
     write("new:");
-    assert_eq!(cluster.server.app.issuers.reload(), Ok(true));
+    assert_eq!(cluster.server.app.authn.oidc_issuers.reload(), Ok(true));
     let refused = get_with_token(&cluster, &ada, "/api/v1/nodes").await;
     assert!(refused.body.to_string().contains("new:ada"), "{}", refused.body);
 }

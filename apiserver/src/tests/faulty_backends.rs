@@ -216,7 +216,7 @@ async fn conversion_errors_name_webhook_and_cause() {
         let conversion = json!({"spec": {"conversion": {"webhook": {"clientConfig": client}}}});
         let changed = cluster.patch(&format!("{DEFINITIONS}/places.example.org"), "merge-patch", conversion).await;
         assert_eq!(changed.code, 200, "{}", changed.body);
-        crate::crd_watch::catch_up(&cluster.server.app).await;
+        crate::crd_watch::catch_up(&cluster.server.app.storage.store, &cluster.server.app.kinds).await;
         let (other, stored) = (format!("{}/a", places("v2")), format!("{}/a", places("v1")));
         let (refused, stored) = tokio::join!(cluster.get(&other, ""), cluster.get(&stored, ""));
         let message = refused.body["message"].as_str().unwrap();
@@ -251,7 +251,7 @@ async fn unavailable_api_service_reports_cause() {
     let created = json!({"metadata": {"name": one}, "spec": spec(port(&client), json!({}))});
     assert_eq!(cluster.call("POST", SERVERS, created).await.code, 201);
     cluster.wait_for_field(SERVERS, one, "/status/conditions/0/status", json!("True")).await;
-    let mut catalog = cluster.server.app.catalog.subscribe();
+    let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     for (port, more, expected) in [
         (1, json!({}), "dial tcp localhost:1: connect: connection refused".to_owned()),
         (port(&client), trusting, format!("s.default.svc:{}: {UNTRUSTED}", port(&client))),
@@ -291,7 +291,7 @@ async fn pending_api_service_returns_503() {
         "groupPriorityMinimum": 100, "versionPriority": 100, "insecureSkipTLSVerify": true,
         "service": {"name": "s", "namespace": "default", "port": port}}});
     assert_eq!(cluster.call("POST", SERVERS, version).await.code, 201);
-    let mut catalog = cluster.server.app.catalog.subscribe();
+    let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let is_known = |catalog: &Arc<Catalog>| catalog.remote("things.example.org", "v1").is_some();
     tokio::time::timeout(TIMEOUT, catalog.wait_for(is_known)).await.unwrap().unwrap();
     let refused = cluster.get("/apis/things.example.org/v1/things", "").await;

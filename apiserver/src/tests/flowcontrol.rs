@@ -61,7 +61,7 @@ async fn write_response_is_never_rejected() {
     let cluster = Cluster::start().await;
     let writer = Identity::master("writer");
     let large = json!({"metadata": {"name": "a"}, "data": {"x": "y".repeat(100 << 10)}}).to_string();
-    let mut flood = cluster.server.app.client_limiter.enter("writer").unwrap();
+    let mut flood = cluster.server.app.flow_control.clients().enter("writer").unwrap();
     flood.hold(client_limits::DEFAULT_LIMITS.bytes.0 - large.len()).unwrap();
     let post =
         || Request::post(MAPS).header("content-type", "application/json").body(Body::from(large.clone())).unwrap();
@@ -89,7 +89,7 @@ async fn stalled_uploads_hold_no_seats() {
             cluster.send_remote(&flood, request.body(body).unwrap()).await.status()
         });
     }
-    while cluster.server.app.client_limiter.requests("system:node:flood") < 1000 {
+    while cluster.server.app.flow_control.clients().requests("system:node:flood") < 1000 {
         tokio::task::yield_now().await;
     }
     let lease = |name: &str| {
@@ -232,7 +232,8 @@ async fn rapid_reset_closes_connection() {
     let cluster = Cluster::start().await;
     let reset = |stream| [frame(1, 5, stream, GET_PODS), frame(3, 0, stream, &8_u32.to_be_bytes())];
     assert!(send_frames(&cluster, (1..2000).step_by(2).flat_map(reset)).await.contains("too_many_resets"));
-    until("nothing of it is left", || cluster.server.app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
+    until("nothing of it is left", || cluster.server.app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0)
+        .await;
 }
 
 #[tokio::test]
@@ -266,11 +267,11 @@ async fn unread_large_watches_are_bounded_and_disconnected() {
     }
     let app = &cluster.server.app;
     let fit = client_limits::DEFAULT_LIMITS.bytes.0 / (1000 << 10);
-    until("the others break off", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == fit).await;
-    assert_eq!(app.slow_readers.disconnect_stalled(clock::instant()), 0);
-    assert_eq!(app.slow_readers.disconnect_stalled(clock::instant() + Duration::from_secs(60)), fit);
+    until("the others break off", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == fit).await;
+    assert_eq!(app.flow_control.slow_readers().disconnect_stalled(clock::instant()), 0);
+    assert_eq!(app.flow_control.slow_readers().disconnect_stalled(clock::instant() + Duration::from_secs(60)), fit);
     until("the connection ends", || flood.is_closed()).await;
-    until("nothing is left of it", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
+    until("nothing is left of it", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0).await;
 }
 
 #[tokio::test]
@@ -290,7 +291,7 @@ async fn unread_small_responses_are_bounded() {
     assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].to_str().unwrap()), (429, "1"));
     assert!(http_body::Body::is_end_stream(refused.body()), "it leaves nothing to be read");
     drop(open);
-    until("there is room", || cluster.server.app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
+    until("there is room", || cluster.server.app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0).await;
     assert_eq!(more.send_request(get()).await.unwrap().status(), 200);
 }
 
@@ -300,7 +301,7 @@ async fn shutdown_waits_only_for_complete_requests() {
     let mut cluster = Cluster::start().await;
     let app = cluster.server.app.clone();
     let admin = Some(&app.pki.node_client);
-    let making = app.document_lock.lock().await;
+    let making = app.caches.documents.build_lock.lock().await;
     let mut client = https(&cluster, admin).await;
     let whole = tokio::spawn(async move {
         let ask = Request::get("/openapi/v3/apis/batch/v1").header("host", "h").body(Body::empty()).unwrap();
@@ -319,7 +320,7 @@ async fn shutdown_waits_only_for_complete_requests() {
         others.push((stream, expected));
     }
     let mut silent = tokio::net::TcpStream::connect(cluster.server.address()).await.unwrap();
-    until("two have asked for something", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 2).await;
+    until("two have asked for something", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 2).await;
     let gone = async {
         for (mut stream, expected) in others {
             let mut reply = Vec::new();

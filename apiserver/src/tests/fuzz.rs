@@ -1,6 +1,6 @@
 //! Fuzzes a real server with untrusted input. [`e2e::fuzz`] mutates valid seeds, and explains how to run it for longer.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, sync::OnceLock};
 
 use api::{
     catalog::{built_in, core},

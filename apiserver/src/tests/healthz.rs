@@ -1,5 +1,7 @@
 //! Health and metrics endpoints.
 
+use std::sync::atomic::Ordering;
+
 use super::*;
 
 #[tokio::test]
@@ -17,8 +19,8 @@ async fn readyz_names_stalled_component() {
     let age = Arc::new(std::sync::atomic::AtomicU64::new(100));
     let ages = age.clone();
     cluster.server.register_components(ComponentProbes {
-        now: Box::new(move || vec![still(ages.load(Ordering::Relaxed))]),
-        write: Box::new(|page| page.family("own", api::metrics::MetricType::Gauge, "Ours.")),
+        health: Box::new(move || vec![still(ages.load(Ordering::Relaxed))]),
+        write_metrics: Box::new(|page| page.family("own", api::metrics::MetricType::Gauge, "Ours.")),
     });
     assert_eq!(cluster.get("/readyz", "").await.bytes, "ok");
     age.store(300, Ordering::Relaxed);

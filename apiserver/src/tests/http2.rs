@@ -43,12 +43,13 @@ async fn cancelled_request_is_released() {
     let cluster = Cluster::start().await;
     let (app, mut client) = (&cluster.server.app, connect(&cluster, 1_000).await);
     let watch = send_h2(&mut client, "GET", &format!("{MAPS}?watch=1"), Body::empty()).await;
-    let _guard = app.document_lock.lock().await;
+    let in_flight = || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER);
+    let _guard = app.caches.documents.build_lock.lock().await;
     tokio::select! {
         _ = send_h2(&mut client, "GET", "/openapi/v3/apis/batch/v1", Body::empty()) => panic!("it has to wait"),
-        () = until("both requests are in flight", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 2) => drop(watch),
+        () = until("both requests are in flight", || in_flight() == 2) => drop(watch),
     }
-    until("both requests are released", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
+    until("both requests are released", || in_flight() == 0).await;
     assert_eq!(send_h2(&mut client, "GET", "/version", Body::empty()).await.status(), 200);
 }
 
@@ -58,12 +59,15 @@ async fn interrupted_body_writes_nothing() {
     let (app, mut client) = (cluster.server.app.clone(), connect(&cluster, 1_000).await);
     let whole = futures_util::stream::iter([Ok(config_map("a", "1").to_string())]);
     let broken = futures_util::stream::once(async move {
-        until("it is under way", || app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 1).await;
+        until("it is under way", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 1).await;
         Err("the client has lost it")
     });
     let request = Request::post(format!("https://h{MAPS}")).header("content-type", "application/json");
     assert!(client.send_request(request.body(Body::from_stream(whole.chain(broken))).unwrap()).await.is_err());
-    until("the request is released", || cluster.server.app.client_limiter.requests(pki::SERVER_CLIENT_USER) == 0).await;
+    until("the request is released", || {
+        cluster.server.app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0
+    })
+    .await;
     assert_eq!(cluster.get(&format!("{MAPS}/a"), "").await.code, 404);
 }
 

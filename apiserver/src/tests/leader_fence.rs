@@ -28,7 +28,7 @@ async fn new_term_fences_previous_one() {
 #[tokio::test]
 async fn store_rejects_in_flight_write_of_old_term() {
     let cluster = Cluster::start().await;
-    let (store, loops) = (&cluster.server.app.store, cluster.server.service(Identity::master("loops")));
+    let (store, loops) = (&cluster.server.app.storage.store, cluster.server.service(Identity::master("loops")));
     let former = loops.during(&loops.begin_term().await);
     let compare = Vec::from_iter(leader_fence::fence(store, &former.identity).unwrap());
     loops.begin_term().await;

@@ -33,11 +33,11 @@ impl Cluster {
     }
 
     fn member(&self, id: u64) -> MemberInfo {
-        self.server.app.store.raw().snapshot().members().remove(&id).expect("the member has a record")
+        self.server.app.storage.store.raw().snapshot().members().remove(&id).expect("the member has a record")
     }
 
     fn has_member(&self, id: u64) -> bool {
-        self.server.app.store.raw().membership().borrow().contains(id)
+        self.server.app.storage.store.raw().membership().borrow().contains(id)
     }
 }
 
@@ -88,7 +88,7 @@ async fn advertised_servers(cluster: &Cluster, count: usize) -> Vec<String> {
 #[tokio::test]
 async fn all_servers_are_advertised_to_agents() {
     let cluster = Cluster::start().await;
-    let own = cluster.server.app.url();
+    let own = cluster.server.app.cluster.url();
     assert_eq!(advertised_servers(&cluster, 1).await, std::slice::from_ref(&own));
     let id = cluster.add(HERE).await.unwrap();
     assert_eq!(advertised_servers(&cluster, 2).await, [own.clone(), HERE.to_owned()], "including an unreachable one");
@@ -108,11 +108,11 @@ async fn partitioned_server_ends_watches() {
     let cluster = Cluster::start().await;
     let uri = &format!("{MAPS}?watch=true");
     let mut watch = cluster.watch(uri).await;
-    cluster.server.app.partitioned.send_replace(true);
+    cluster.server.app.cluster.partitioned.send_replace(true);
     assert!(watch.next().await.is_none());
     let refused = cluster.get(uri, "").await;
     assert_eq!(refused.code, 503, "{}", refused.body);
-    cluster.server.app.partitioned.send_replace(false);
+    cluster.server.app.cluster.partitioned.send_replace(false);
     cluster.watch(uri).await;
 }
 
@@ -129,7 +129,7 @@ async fn member_addresses_are_unique() {
 #[tokio::test]
 async fn last_server_cannot_be_removed() {
     let cluster = Cluster::start().await;
-    let id = cluster.server.app.store.raw().status().member_id;
+    let id = cluster.server.app.storage.store.raw().status().member_id;
     let name = cluster.member(id).name;
     for which in [name.clone(), format!("{id:016x}")] {
         let refused = cluster.call("DELETE", &paths::server(&which), json!({})).await;
@@ -151,7 +151,7 @@ async fn update_around(cluster: &Cluster, id: u64, between: ClusterChange) -> Re
         }
         decided
     };
-    let updated = update_record(&cluster.server.app, id, decide).await.unwrap();
+    let updated = update_record(&cluster.server.app.storage.store, id, decide).await.unwrap();
     assert_eq!(attempts.get(), 2, "the update is retried");
     updated
 }

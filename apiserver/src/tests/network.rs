@@ -325,12 +325,12 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
     page.frame().await.unwrap().unwrap();
     let (app, later) = (&cluster.server.app, clock::instant() + Duration::from_secs(3600));
     assert_eq!(
-        (app.slow_readers.disconnect_stalled(later), app.client_limiter.long_running("reader")),
+        (app.flow_control.slow_readers().disconnect_stalled(later), app.flow_control.clients().long_running("reader")),
         (0, 1),
         "its reader may take an hour for a page"
     );
     drop(page);
-    assert_eq!(app.client_limiter.long_running("reader"), 0);
+    assert_eq!(app.flow_control.clients().long_running("reader"), 0);
     assert_eq!(cluster.get(&format!("{PODS}/p/log"), "").await.code, 400, "several containers, none named");
     let rude = cluster.get(&format!("{PODS}/p/log?container=rude"), "").await;
     let message = rude.body["message"].as_str();

@@ -58,7 +58,7 @@ async fn events_are_limited() {
     assert_eq!(other.await.code, 201, "each has an allowance");
 
     write(&dir, limit("User", 1000));
-    assert_eq!(cluster.server.app.plugins.reload(), Ok(true));
+    assert_eq!(cluster.server.app.admission.plugin_config.reload(), Ok(true));
     assert_eq!(cluster.call("POST", EVENTS, event("later")).await.code, 201);
 }
 

@@ -162,7 +162,7 @@ async fn objects_stored_before_stricter_validation_can_be_updated_and_deleted() 
         let key = keys::object(api::catalog::core(plural), "default", "s");
         let mut txn = store::Txn::default();
         txn.then.push(store::Op::Put { key, value: storage::codec::encode(&object), lease: None });
-        cluster.server.app.store.txn(txn).await.unwrap();
+        cluster.server.app.storage.store.txn(txn).await.unwrap();
         let uri = format!("{collection}/s");
         let patched =
             cluster.patch(&uri, "merge-patch", json!({"metadata": {"labels": {"a": "b"}}, "spec": spec})).await;

@@ -83,7 +83,7 @@ impl Cluster {
 async fn unreachable_node_uses_tunnel_until_dial_works() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (cluster, agent) = Cluster::with_node_at(CLOSED).await;
-    let (mut line, callbacks) = (agent.control_stream(&cluster).await, &cluster.server.app.tunnels);
+    let (mut line, callbacks) = (agent.control_stream(&cluster).await, &cluster.server.app.egress.tunnels);
     // Behind NAT, the node's address may lead to another machine.
     let another = serve_with(&Agent::new(&cluster, "other").serving).await;
     for port in [silent.local_addr().unwrap().port(), CLOSED, another] {
@@ -169,7 +169,7 @@ async fn control_streams_are_bounded_and_released() {
     drop(lines);
     let app = &cluster.server.app;
     let gone = async {
-        while app.tunnels.has_control_stream("n") || app.client_limiter.requests("system:node:n") > 0 {
+        while app.egress.tunnels.has_control_stream("n") || app.flow_control.clients().requests("system:node:n") > 0 {
             tokio::task::yield_now().await;
         }
     };

@@ -23,14 +23,14 @@ async fn removed_server_is_disconnected() {
         .unwrap();
     let response = tokio::spawn(cluster.server.service(Identity::master(pki::SERVER_CLIENT_USER)).oneshot(request));
     let listened = async {
-        while !app.peers.addresses(&BTreeMap::new()).contains_key(&7) {
+        while !app.cluster.peers.addresses(&BTreeMap::new()).contains_key(&7) {
             tokio::task::yield_now().await;
         }
     };
     tokio::time::timeout(TIMEOUT, listened).await.expect("it is listened to");
     let info = MemberInfo { name: "s7".into(), removed: true, ..MemberInfo::default() };
     let put = Op::Put { key: member_key(7), value: info.encode(), lease: None };
-    app.store.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
+    app.storage.store.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
     let response = tokio::time::timeout(TIMEOUT, response).await.expect("an answer in time").unwrap().unwrap();
     let response = read(response).await;
     assert_eq!((response.code, response.body["message"].as_str()), (410, Some(peers::REMOVED)));
@@ -40,7 +40,7 @@ async fn removed_server_is_disconnected() {
 #[tokio::test]
 async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
     let cluster = Cluster::start().await;
-    let store = cluster.server.app.store.raw();
+    let store = cluster.server.app.storage.store.raw();
     let ours = store.status().member_id;
     let removed = MemberInfo { name: "s7".into(), removed: true, ..MemberInfo::default() };
     let ops =

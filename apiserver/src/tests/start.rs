@@ -17,7 +17,7 @@ async fn failed_bootstrap_writes_do_not_block_startup() {
     cluster.server.tasks.abort_all();
     let app = &cluster.server.app;
     let kind = |group: &str, plural: &str| built_in().by_plural(group, "v1", plural).unwrap();
-    let mut leases = app.find(kind("", "namespaces"), "", "kube-node-lease").unwrap().unwrap();
+    let mut leases = app.storage.find(kind("", "namespaces"), "", "kube-node-lease").unwrap().unwrap();
     api::meta::set(&mut leases, "deletionTimestamp", "2026-01-01T00:00:00Z");
     let leaves = Op::Put {
         key: keys::object(kind("", "namespaces"), "", "kube-node-lease"),
@@ -29,7 +29,7 @@ async fn failed_bootstrap_writes_do_not_block_startup() {
         keys::object(kind("discovery.k8s.io", "endpointslices"), "default", "kubernetes"),
     ];
     let gone = gone.map(|start| Op::Delete { start, end: None });
-    app.store.txn(Txn { then: [vec![leaves], gone.into()].concat(), ..Txn::default() }).await.unwrap();
+    app.storage.store.txn(Txn { then: [vec![leaves], gone.into()].concat(), ..Txn::default() }).await.unwrap();
 
     let cluster = cluster.restart(|_, store| store.quota_bytes = 1).await;
     assert_eq!(cluster.call("POST", MAPS, config_map("a", "1")).await.code, 500, "there is no room");
@@ -61,7 +61,7 @@ async fn concurrent_bootstraps_do_not_conflict() {
     let app = &cluster.server.app;
     for _ in 0..5 {
         cluster.call("DELETE", "/api/v1/namespaces/default/services/kubernetes", json!({})).await;
-        let again = || bootstrap::run(app, app.network.advertised);
+        let again = || bootstrap::run(app, app.cluster.network.advertised);
         let (one, other) = tokio::join!(again(), again());
         assert!(one.is_ok() && other.is_ok(), "{one:?} {other:?}");
     }
@@ -82,7 +82,7 @@ async fn token_flag_discards_previous_rotation() {
     let cluster = cluster.restart(|config, _| config.token = Some("open-sesame".into())).await;
     let from_flag = cluster.server.join_token();
     let forgotten = async {
-        while cluster.server.app.store.snapshot().contains(keys::ROTATION.as_bytes()) {
+        while cluster.server.app.storage.store.snapshot().contains(keys::ROTATION.as_bytes()) {
             tokio::task::yield_now().await;
         }
     };

@@ -75,7 +75,7 @@ async fn join_tokens_expire_and_can_be_revoked() {
     assert_eq!((listed["tokens"][0]["id"].as_str(), listed["tokens"][0]["note"].as_str()), (Some(id), Some("rack 4")));
     let secret = token.rsplit('.').next().unwrap();
     assert!(!listed.to_string().contains(secret), "the secret is returned only once");
-    let stored = cluster.server.app.store.snapshot();
+    let stored = cluster.server.app.storage.store.snapshot();
     for kv in stored.range(b"/minik8s/", b"/minik8s0") {
         let kv = kv.unwrap();
         assert!(!String::from_utf8_lossy(&kv.value).contains(secret), "nor does the store have it");
@@ -139,7 +139,7 @@ async fn bound_tokens_end_with_their_object() {
         let mut headers = HeaderMap::new();
         headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
         let app = &cluster.server.app;
-        authn::authenticate(app, &authn::Peer::Tls(None), &headers).await.is_ok()
+        authn::authenticate(&app.authn, &authn::Peer::Tls(None), &headers).await.is_ok()
     };
     for (kind, name, uri) in [
         ("Pod", "p", format!("{PODS}/p?gracePeriodSeconds=0")),
@@ -239,7 +239,7 @@ impl Cluster {
     }
 
     async fn accepts(&self, token: &str) -> bool {
-        let known = authn::authenticate_token(&self.server.app, token, &[request::user::ISSUER]).await;
+        let known = authn::authenticate_token(&self.server.app.authn, token, &[request::user::ISSUER]).await;
         known.expect("an answer").is_some()
     }
 
@@ -255,7 +255,7 @@ const DAY: i64 = 24 * 3600;
 #[tokio::test]
 async fn rotation_keeps_old_keys_for_their_tokens() {
     let cluster = Cluster::start().await;
-    let other = start(joined(&cluster), cluster.server.app.store.raw().clone(), &["secrets"]).await;
+    let other = start(joined(&cluster), cluster.server.app.storage.store.raw().clone(), &["secrets"]).await;
     let old = cluster.token(3600).await;
     let first = cluster.signing("GET", paths::SIGNING).await;
     assert_eq!((first.len(), &first[0]["replaced"]), (1, &Value::Null));
@@ -270,18 +270,18 @@ async fn rotation_keeps_old_keys_for_their_tokens() {
     let published = other.get("/openid/v1/jwks", "").await.body["keys"].as_array().unwrap().len();
     assert_eq!(published, 2, "others verify both");
 
-    let cluster = start(joined(&cluster), cluster.server.app.store.raw().clone(), &["secrets"]).await;
+    let cluster = start(joined(&cluster), cluster.server.app.storage.store.raw().clone(), &["secrets"]).await;
     assert!(cluster.accepts(&old).await && cluster.accepts(&new).await, "after a start, too");
     let (ids, now) = (cluster.signing("GET", paths::SIGNING).await, clock::seconds());
     let id = |nth: usize| paths::signing_key(ids[nth]["id"].as_str().unwrap());
     assert_eq!(cluster.call("DELETE", &id(0), Value::Null).await.code, 400, "it signs");
     assert_eq!(cluster.call("DELETE", &paths::signing_key("none"), Value::Null).await.code, 404);
-    cluster.server.app.signing.reconcile(now + DAY).await.unwrap();
+    cluster.server.app.authn.signing_keys.reconcile(now + DAY).await.unwrap();
     assert!(cluster.accepts(&old).await);
-    cluster.server.app.signing.reconcile(now + 3 * DAY).await.unwrap();
+    cluster.server.app.authn.signing_keys.reconcile(now + 3 * DAY).await.unwrap();
     assert!(!cluster.accepts(&old).await && !other.accepts(&old).await, "the old key has expired");
     assert!(cluster.accepts(&new).await);
-    cluster.server.app.signing.reconcile(now + 366 * DAY).await.unwrap();
+    cluster.server.app.authn.signing_keys.reconcile(now + 366 * DAY).await.unwrap();
     let keys = cluster.signing("GET", paths::SIGNING).await;
     assert_eq!((keys.len(), &keys[1]["id"]), (2, &ids[0]["id"]), "it is replaced by itself");
     assert_eq!([&keys[0]["signs"], &keys[1]["signs"]], [false, true], "the next key is published before it signs");
@@ -297,7 +297,7 @@ async fn rotation_keeps_old_keys_for_their_tokens() {
 #[tokio::test]
 async fn old_keys_wait_for_long_lived_tokens() {
     let cluster = Cluster::start().await;
-    let (signing, now) = (cluster.server.app.signing.clone(), clock::seconds());
+    let (signing, now) = (cluster.server.app.authn.signing_keys.clone(), clock::seconds());
     let year = cluster.token(365 * DAY).await;
     cluster.signing("POST", paths::ROTATE_SIGNING).await;
     let secret = json!({"metadata": {"name": "t", "annotations": {"kubernetes.io/service-account.name": "default"}},
@@ -320,13 +320,13 @@ async fn old_keys_wait_for_long_lived_tokens() {
 async fn an_upgraded_cluster_keeps_its_first_key() {
     let cluster = Cluster::start().await;
     let token = cluster.token(600).await;
-    let (store, dir) = (cluster.server.app.store.raw().clone(), joined(&cluster));
+    let (store, dir) = (cluster.server.app.storage.store.raw().clone(), joined(&cluster));
     drop(cluster);
     let delete = store::Op::Delete { start: Bytes::from_static(keys::TOKEN_KEYS.as_bytes()), end: None };
     store.txn(store::Txn { then: vec![delete], ..store::Txn::default() }).await.unwrap();
     let cluster = start(dir, store, &["secrets"]).await;
     assert!(cluster.accepts(&token).await);
     cluster.signing("POST", paths::ROTATE_SIGNING).await;
-    cluster.server.app.signing.reconcile(clock::seconds() + 300 * DAY).await.unwrap();
+    cluster.server.app.authn.signing_keys.reconcile(clock::seconds() + 300 * DAY).await.unwrap();
     assert!(cluster.accepts(&token).await);
 }

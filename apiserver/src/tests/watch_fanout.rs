@@ -21,7 +21,7 @@ fn added(name: &str) -> (String, String) {
 #[tokio::test]
 async fn fan_out_continues_when_reader_leaves() {
     let cluster = Cluster::start().await;
-    let (groups, mut client) = (&cluster.server.app.watch_groups, connect(&cluster, 1 << 20).await);
+    let (groups, mut client) = (&cluster.server.app.caches.watch_groups, connect(&cluster, 1 << 20).await);
     let mut different = watch(&mut client, "labelSelector=app%3D2").await;
     let mut identical = Vec::new();
     for count in 2..5 {
@@ -60,7 +60,7 @@ async fn stalled_watch_blocks_no_other_and_is_disconnected() {
     let cluster = Cluster::start().await;
     let (app, mut stalled) = (&cluster.server.app, connect(&cluster, 0).await);
     let _unread = watch(&mut stalled, "labelSelector=app").await;
-    until("it reads for all", || app.watch_groups.parked_count() == 1).await;
+    until("it reads for all", || app.caches.watch_groups.parked_count() == 1).await;
     let mut other = watch(&mut connect(&cluster, 1 << 20).await, "labelSelector=app").await;
     for name in ["a", "b", "c", "d", "e"] {
         let mut map = config_map(name, "1");
@@ -69,7 +69,7 @@ async fn stalled_watch_blocks_no_other_and_is_disconnected() {
         assert_eq!(other.event().await, added(name));
     }
     until("the stall is detected", || {
-        app.slow_readers.disconnect_stalled(clock::instant() + Duration::from_secs(60)) == 1
+        app.flow_control.slow_readers().disconnect_stalled(clock::instant() + Duration::from_secs(60)) == 1
     })
     .await;
     until("its connection ends", || stalled.is_closed()).await;
@@ -81,12 +81,13 @@ async fn single_unread_event_leads_to_disconnect() {
     let (app, mut stalled) = (&cluster.server.app, connect(&cluster, 0).await);
     let _unread = watch(&mut stalled, "labelSelector=app").await;
     let mut other = watch(&mut connect(&cluster, 1 << 20).await, "labelSelector=app").await;
-    until("both watches are parked", || app.watch_groups.parked_count() == 2).await;
+    until("both watches are parked", || app.caches.watch_groups.parked_count() == 2).await;
     cluster.call("POST", MAPS, config_map("a", "1")).await;
-    assert_eq!((other.event().await, app.watch_groups.parked_count()), (added("a"), 2));
+    assert_eq!((other.event().await, app.caches.watch_groups.parked_count()), (added("a"), 2));
     let now = clock::instant();
     assert_eq!(
-        [0, 59, 60].map(|seconds| app.slow_readers.disconnect_stalled(now + Duration::from_secs(seconds))),
+        [0, 59, 60]
+            .map(|seconds| app.flow_control.slow_readers().disconnect_stalled(now + Duration::from_secs(seconds))),
         [0, 0, 1]
     );
 }
@@ -94,7 +95,7 @@ async fn single_unread_event_leads_to_disconnect() {
 #[tokio::test]
 async fn crafted_selector_cannot_join_another_group() {
     let cluster = Cluster::start().await;
-    let (groups, mut client) = (&cluster.server.app.watch_groups, connect(&cluster, 1 << 20).await);
+    let (groups, mut client) = (&cluster.server.app.caches.watch_groups, connect(&cluster, 1 << 20).await);
     let mut hostile = Vec::new();
     for added in ["%0Aprotobuf", "%20protobuf", "%22%20protobuf"] {
         hostile.push(watch(&mut client, &format!("labelSelector=app&fieldSelector=metadata.name!%3Db{added}")).await);
@@ -129,7 +130,7 @@ async fn committed_events_are_sent_before_shutdown() {
 async fn every_watch_gets_each_change_once_in_order() {
     const CHANGES: usize = 300;
     let cluster = Cluster::start().await;
-    let since = cluster.server.app.store.snapshot().revision().to_string();
+    let since = cluster.server.app.storage.store.snapshot().revision().to_string();
     let mut readers = JoinSet::new();
     for (window, events_a_watch) in [(1 << 20, CHANGES), (1 << 20, 7), (1 << 20, 31), (500, CHANGES), (500, 13)] {
         let client = connect(&cluster, window).await;

@@ -42,10 +42,10 @@ async fn watch_list_ends_initial_events_with_bookmark() {
 #[tokio::test]
 async fn watch_from_compacted_revision_gets_410() {
     let cluster = Cluster::start().await;
-    let since = cluster.server.app.store.snapshot().revision();
+    let since = cluster.server.app.storage.store.snapshot().revision();
     cluster.call("POST", MAPS, config_map("a", "1")).await;
     cluster.call("POST", MAPS, config_map("b", "1")).await;
-    let store = cluster.server.app.store.raw();
+    let store = cluster.server.app.storage.store.raw();
     store.compact(store.snapshot().revision()).await.unwrap();
     let error = cluster.watch(&format!("{MAPS}?watch=true&resourceVersion={since}")).await.next().await.unwrap();
     assert_eq!((error["type"].as_str(), error["object"]["code"].as_i64()), (Some("ERROR"), Some(410)));

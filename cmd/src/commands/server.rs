@@ -385,8 +385,8 @@ impl ControlPlane {
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
         server.register_components(apiserver::ComponentProbes {
-            now: Box::new(move || for_health.components()),
-            write: Box::new(move |page| for_metrics.write_metrics(page)),
+            health: Box::new(move || for_health.components()),
+            write_metrics: Box::new(move |page| for_metrics.write_metrics(page)),
         });
         tasks.spawn(run_as_leader(
             store.membership(),

@@ -5,9 +5,8 @@ use serde_json::{Value, json};
 
 use crate::{
     admission::AdmissionRequest,
-    app::App,
     authn,
-    authz::{self, rbac::Attributes},
+    authz::{self, Authorization, rbac::Attributes},
     request::user::Identity,
 };
 
@@ -16,7 +15,7 @@ const MAX_ROUNDS: usize = 32;
 
 /// Re-runs `run` until it has no unresolved authorization checks.
 pub async fn evaluate<T>(
-    app: &App,
+    authz: &Authorization,
     request: &AdmissionRequest<'_>,
     run: impl Fn(&CelAuthorizer, &Value) -> T,
 ) -> Result<T, Status> {
@@ -30,14 +29,14 @@ pub async fn evaluate<T>(
             return Ok(done);
         }
         for check in open {
-            let is_allowed = authorize(app, request.user, &check).await?;
+            let is_allowed = authorize(authz, request.user, &check).await?;
             rights.set_decision(&check, is_allowed);
         }
     }
     Err(Status::internal(format!("policy still has unresolved authorizer checks after {MAX_ROUNDS} rounds")))
 }
 
-async fn authorize(app: &App, user: &Identity, check: &Value) -> Result<bool, Status> {
+async fn authorize(authz: &Authorization, user: &Identity, check: &Value) -> Result<bool, Status> {
     let account = str_field(check, "account").split_once('/');
     let account = account.map(|(namespace, name)| authn::account(namespace, name));
     let (user, verb) = (account.as_ref().unwrap_or(user), str_field(check, "verb"));
@@ -49,5 +48,5 @@ async fn authorize(app: &App, user: &Identity, check: &Value) -> Result<bool, St
             Attributes::Resource { verb, group, version: "*", resource, subresource, namespace, name }
         }
     };
-    authz::is_allowed(app, user, &attributes).await
+    authz::is_allowed(authz, user, &attributes).await
 }

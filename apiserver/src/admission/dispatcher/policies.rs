@@ -14,7 +14,8 @@ use crate::{
         policy::{BoundPolicy, Finding, PolicyDenial},
     },
     app::App,
-    storage::{self, keys},
+    crd_watch::ServedKinds,
+    storage::{self, Storage, keys},
 };
 
 /// Evaluates a validating policy.
@@ -27,18 +28,18 @@ pub async fn findings(
     if !bound.selects(objects.namespace.as_ref(), [&objects.object, &objects.old]) {
         return Ok(Vec::new());
     }
-    let params = match params(app, bound, &request.target.namespace)? {
+    let params = match params(&app.storage, &app.kinds, bound, &request.target.namespace)? {
         Ok(params) => params,
         Err(error) => return Ok(bound.failed(0, &error)),
     };
-    let [object, old] = objects.as_kind(app, request, &bound.kind).await?;
+    let [object, old] = objects.as_kind(&app.egress, request, &bound.kind).await?;
     let request_json = request.to_json("", &bound.kind);
     let findings = |rights: &CelAuthorizer, resource: &Value| {
         let facts =
             |params| activation(objects, &object, &old, &request_json, params).with_authorizer(rights, resource);
         params.iter().flat_map(|params| bound.findings(facts(params))).collect()
     };
-    cel_authorizer::evaluate(app, request, findings).await
+    cel_authorizer::evaluate(&app.authz, request, findings).await
 }
 
 /// Evaluates a mutating policy. Returns `None` if it does not apply.
@@ -51,12 +52,12 @@ pub async fn mutate(
     if !bound.selects(objects.namespace.as_ref(), [&objects.object, &objects.old]) {
         return Ok(Ok(None));
     }
-    let params = match params(app, bound, &request.target.namespace)? {
+    let params = match params(&app.storage, &app.kinds, bound, &request.target.namespace)? {
         Ok(params) => params,
         Err(_) if !bound.fail_closed() => return Ok(Ok(None)),
         Err(error) => return Ok(Err(bound.denial(&error))),
     };
-    let [mut object, old] = objects.as_kind(app, request, &bound.kind).await?;
+    let [mut object, old] = objects.as_kind(&app.egress, request, &bound.kind).await?;
     let request_json = request.to_json("", &bound.kind);
     for params in &params {
         let changed = |rights: &CelAuthorizer, resource: &Value| {
@@ -64,12 +65,12 @@ pub async fn mutate(
                 activation(objects, object, &old, &request_json, params).with_authorizer(rights, resource)
             })
         };
-        object = match cel_authorizer::evaluate(app, request, changed).await? {
+        object = match cel_authorizer::evaluate(&app.authz, request, changed).await? {
             Ok(changed) => changed,
             Err(fault) => return Ok(Err(fault)),
         };
     }
-    Ok(Ok(Some(objects.in_request_kind(app, request, &bound.kind, object).await?)))
+    Ok(Ok(Some(objects.in_request_kind(&app.egress, request, &bound.kind, object).await?)))
 }
 
 fn activation(objects: &AdmissionObjects, object: &Value, old: &Value, request: &Value, params: &Value) -> Activation {
@@ -79,23 +80,28 @@ fn activation(objects: &AdmissionObjects, object: &Value, old: &Value, request: 
 }
 
 /// Resolves a binding's params; a single null if it has none. Fails if required params are missing.
-fn params(app: &App, bound: &BoundPolicy, namespace: &str) -> Result<Result<Vec<Value>, String>, Status> {
+fn params(
+    storage: &Storage,
+    kinds: &ServedKinds,
+    bound: &BoundPolicy,
+    namespace: &str,
+) -> Result<Result<Vec<Value>, String>, Status> {
     let (Some((version, name)), reference) = (&bound.policy.param_kind, &bound.binding.params) else {
         return Ok(Ok(vec![Value::Null]));
     };
     if !reference.is_object() {
         return Ok(Ok(vec![Value::Null]));
     }
-    let catalog = app.catalog();
+    let catalog = kinds.catalog();
     let Some(kind) = catalog.by_kind(version, name) else {
         return Ok(Err(format!("paramKind {name:?} is not served in version {version:?}")));
     };
     let namespace = if kind.namespaced() { non_empty_str(reference, "namespace").unwrap_or(namespace) } else { "" };
     let found: Vec<Value> = match non_empty_str(reference, "name") {
-        Some(name) => app.find(kind, namespace, name)?.into_iter().collect(),
+        Some(name) => storage.find(kind, namespace, name)?.into_iter().collect(),
         None => {
             let selector = Selector::from_json(&reference["selector"]).unwrap_or_else(|_| Selector::nothing());
-            let (range, state) = (keys::collection(kind, namespace), app.store.snapshot());
+            let (range, state) = (keys::collection(kind, namespace), storage.store.snapshot());
             let all = state.range(&range.start, &range.end).map(|kv| {
                 let kv = kv?;
                 storage::codec::decode(&kv.value, kv.mod_revision).map_err(Status::internal)

@@ -18,7 +18,7 @@ use super::rbac_escalation::only_gc_fields_changed;
 use crate::{
     app::App,
     authz::{is_allowed, rbac::Attributes},
-    pki::{ParsedCsr, Signer, SigningOptions},
+    pki::{ParsedCsr, Pki, Signer, SigningOptions},
     registry::change::{Change, WriteOp},
     request::user::MASTERS,
     util::clock,
@@ -65,7 +65,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
                 namespace: "",
                 name: about,
             };
-            allowed |= is_allowed(app, &change.write.identity, &attributes).await?;
+            allowed |= is_allowed(&app.authz, &change.write.identity, &attributes).await?;
         }
         if !allowed {
             let what = if verb == "attest" { "for" } else { "requests with" };
@@ -73,7 +73,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             return Err(Status::forbidden(kind, &name, &message));
         }
         if verb == "approve" {
-            sign(app, &signer, &mut change.new);
+            sign(&app.pki, &signer, &mut change.new);
         }
         Ok(())
     })
@@ -90,7 +90,7 @@ fn reject_masters(kind: &Kind, name: &str, signer: &str, object: &Value) -> Resu
     Ok(())
 }
 
-fn sign(app: &App, signer: &str, object: &mut Value) {
+fn sign(pki: &Pki, signer: &str, object: &mut Value) {
     let has = |kind: &str| items(&object["status"], "conditions").iter().any(|it| str_field(it, "type") == kind);
     let is_signed = non_empty_str(&object["status"], "certificate").is_some();
     let Some(signer) = Signer::named(signer) else { return };
@@ -103,7 +103,7 @@ fn sign(app: &App, signer: &str, object: &mut Value) {
     let terms = SigningOptions { signer, usages: &usages, expiration_seconds: spec["expirationSeconds"].as_u64() };
     let now = clock::seconds();
     let csr = ParsedCsr::read(&String::from_utf8_lossy(&request));
-    let signed = csr.and_then(|csr| app.pki.sign(csr, &terms, now));
+    let signed = csr.and_then(|csr| pki.sign(csr, &terms, now));
     match signed {
         Ok(pem) => object["status"]["certificate"] = BASE64_STANDARD.encode(pem).into(),
         Err(message) => {

@@ -33,7 +33,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if errors.0.is_empty() {
         return Ok(());
     }
-    let namespace = lookup::namespace(app, change)?;
+    let namespace = lookup::namespace(&app.storage, change)?;
     match meta::label(&namespace, LABEL) {
         Some("true") => Ok(()),
         _ => Err(Status::invalid(change.kind, meta::name(&change.new), errors.0)),

@@ -13,8 +13,10 @@ use serde_json::Value;
 use crate::{
     app::App,
     authz::{is_allowed, rbac::Attributes},
+    crd_watch::ServedKinds,
     registry::change::{Change, WriteOp},
     request::user::MASTERS,
+    storage::Storage,
 };
 
 const ADMISSION: &str = "admissionregistration.k8s.io";
@@ -62,10 +64,10 @@ pub fn applies(change: &Change<'_>) -> bool {
 pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let mut errors = Errors::new();
-        for Requirement { field, any } in requirements(app, change)? {
+        for Requirement { field, any } in requirements(&app.storage, &app.kinds, change)? {
             let mut allowed = false;
             for right in &any {
-                allowed |= is_allowed(app, &change.write.identity, &right.attributes()).await?;
+                allowed |= is_allowed(&app.authz, &change.write.identity, &right.attributes()).await?;
             }
             if let Some(Permission { verb, resource, subresource, name, .. }) = any.first().filter(|_| !allowed) {
                 let resource = format!("{resource}/{subresource}");
@@ -77,7 +79,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
     })
 }
 
-fn requirements(app: &App, change: &Change<'_>) -> Result<Vec<Requirement>, Status> {
+fn requirements(storage: &Storage, kinds: &ServedKinds, change: &Change<'_>) -> Result<Vec<Requirement>, Status> {
     let (kind, spec, before) = (change.kind, &change.new["spec"], &change.old["spec"]);
     let differs = |key: &str| spec[key] != before[key];
     let is_status = change.write.update_scope() == UpdateScope::Status && change.new["status"] != change.old["status"];
@@ -85,15 +87,15 @@ fn requirements(app: &App, change: &Change<'_>) -> Result<Vec<Requirement>, Stat
         (ADMISSION, _) if spec["paramKind"].is_object() && differs("paramKind") => {
             vec![Requirement {
                 field: "spec.paramKind",
-                any: vec![read_permission(app, &spec["paramKind"], &Value::Null)],
+                any: vec![read_permission(kinds, &spec["paramKind"], &Value::Null)],
             }]
         }
         (ADMISSION, plural) if spec["paramRef"].is_object() && (differs("paramRef") || differs("policyName")) => {
-            let catalog = app.catalog();
+            let catalog = kinds.catalog();
             let policies = catalog.by_plural(ADMISSION, "v1", &plural.replace("policybindings", "policies"));
-            let policy = policies.map(|kind| app.find(kind, "", str_field(spec, "policyName"))).transpose()?;
+            let policy = policies.map(|kind| storage.find(kind, "", str_field(spec, "policyName"))).transpose()?;
             let right =
-                read_permission(app, &policy.flatten().unwrap_or_default()["spec"]["paramKind"], &spec["paramRef"]);
+                read_permission(kinds, &policy.flatten().unwrap_or_default()["spec"]["paramKind"], &spec["paramRef"]);
             vec![Requirement { field: "spec.paramRef", any: vec![right] }]
         }
         (CERTIFICATES, "podcertificaterequests") if is_status => {
@@ -108,8 +110,8 @@ fn requirements(app: &App, change: &Change<'_>) -> Result<Vec<Requirement>, Stat
 }
 
 /// A policy can leak its params, so its author must be able to read them. An unknown kind requires a wildcard.
-fn read_permission(app: &App, kind: &Value, which: &Value) -> Permission {
-    let catalog = app.catalog();
+fn read_permission(kinds: &ServedKinds, kind: &Value, which: &Value) -> Permission {
+    let catalog = kinds.catalog();
     let known = catalog.by_kind(str_field(kind, "apiVersion"), str_field(kind, "kind"));
     let group = non_empty_str(kind, "apiVersion").map_or("*", |version| version.split_once('/').unwrap_or_default().0);
     let [namespace, name] = ["namespace", "name"].map(|key| non_empty_str(which, key).unwrap_or("*").to_owned());

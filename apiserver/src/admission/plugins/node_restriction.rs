@@ -45,7 +45,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if !change.is_new() {
         return update(node, kind, &change.old, new);
     }
-    let find = |plural, namespace, name| app.find(core(plural), namespace, name).map(Option::unwrap_or_default);
+    let find = |plural, namespace, name| app.storage.find(core(plural), namespace, name).map(Option::unwrap_or_default);
     match kind.group_resource() {
         POD_CERTIFICATE_REQUESTS => {
             let (spec, namespace) = (&new["spec"], meta::namespace(new));

@@ -14,7 +14,7 @@ use api::{
 use serde_json::Value;
 
 use crate::{
-    admission::{lookup, plugins::dra_admin_access},
+    admission::{Admission, lookup, plugins::dra_admin_access},
     app::App,
     audit,
     registry::change::{Change, WriteOp},
@@ -35,7 +35,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Ok(());
     }
     if change.kind.is(NAMESPACES) {
-        return check_namespace(app, change);
+        return check_namespace(&app.admission, change);
     }
     if change.kind.scope != Scope::Namespaced || change.kind.group == dra_admin_access::GROUP {
         return Ok(());
@@ -48,14 +48,14 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if is_pod && !change.is_new() && is_unchanged(&pod["spec"], &change.old["spec"]) {
         return Ok(());
     }
-    let settings = app.plugins.current();
+    let settings = app.admission.plugin_config.current();
     let exemptions = &settings.pods;
     let is_exempt = exemptions.exempts_namespace(&change.write.target.namespace)
         || exemptions.exempts_user(&change.write.identity.user);
     if is_exempt || exemptions.exempts_runtime_class(pod) {
         return Ok(());
     }
-    let namespace = lookup::namespace(app, change)?;
+    let namespace = lookup::namespace(&app.storage, change)?;
     let found = |mode, word: &str| {
         let standard = Standard::of(&namespace, mode, &settings.pods.defaults);
         let found: Vec<String> = standard.violations(pod).iter().map(Violation::to_string).collect();
@@ -79,13 +79,13 @@ fn is_unchanged(new: &Value, old: &Value) -> bool {
 }
 
 /// Validates a namespace's labels, and warns about existing pods that violate a stricter level.
-fn check_namespace(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+fn check_namespace(admission: &Admission, change: &mut Change<'_>) -> Result<(), Status> {
     let (name, mut errors) = (meta::name(&change.new).to_owned(), Errors::new());
     check_labels(&mut errors, &change.new, &change.old);
     if !errors.0.is_empty() {
         return Err(Status::invalid(change.kind, &name, errors.0));
     }
-    let settings = app.plugins.current();
+    let settings = admission.plugin_config.current();
     let [before, standard] =
         [&change.old, &change.new].map(|namespace| Standard::of(namespace, Mode::Enforce, &settings.pods.defaults));
     if change.is_new() || !standard.may_reject_after(&before) || settings.pods.exempts_namespace(&name) {

@@ -13,9 +13,8 @@ use serde_json::Value;
 
 use crate::{
     admission::{lookup::get_latest, plugins::reject_pod},
-    app::App,
     registry::change::Change,
-    storage::keys,
+    storage::{Storage, keys},
 };
 
 static PRIORITY_CLASSES: LazyLock<Arc<Kind>> = LazyLock::new(|| {
@@ -23,10 +22,10 @@ static PRIORITY_CLASSES: LazyLock<Arc<Kind>> = LazyLock::new(|| {
 });
 
 /// Sets a new pod's priority from its PriorityClass, or the default one. Fails if the named class is missing.
-pub async fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Status> {
     let class = match non_empty_str(&change.new["spec"], "priorityClassName") {
-        None => default_priority_class(app)?,
-        Some(name) => match get_latest(app, &keys::object(&PRIORITY_CLASSES, "", name)).await? {
+        None => default_priority_class(storage)?,
+        Some(name) => match get_latest(storage, &keys::object(&PRIORITY_CLASSES, "", name)).await? {
             None => return Err(reject_pod(change, &format!("no PriorityClass with name {name} was found"))),
             found => found,
         },
@@ -35,16 +34,16 @@ pub async fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
 }
 
 /// Returns the `globalDefault` PriorityClass, the lowest if there are several. System classes never are.
-fn default_priority_class(app: &App) -> Result<Option<Arc<Value>>, Status> {
+fn default_priority_class(storage: &Storage) -> Result<Option<Arc<Value>>, Status> {
     static ALL: LazyLock<keys::Range> = LazyLock::new(|| keys::collection(&PRIORITY_CLASSES, ""));
     let mut found: Option<Arc<Value>> = None;
-    for kv in app.store.snapshot().range(&ALL.start, &ALL.end) {
+    for kv in storage.store.snapshot().range(&ALL.start, &ALL.end) {
         let kv = kv?;
         let name = &kv.key[ALL.start.len()..];
         if priority_class::SYSTEM.iter().any(|(system, ..)| system.as_bytes() == name) {
             continue;
         }
-        let class = app.parsed.of(&kv);
+        let class = storage.parse_cache.of(&kv);
         let value = |class: &Value| class["value"].as_i64();
         if is_true(&class, "globalDefault") && found.as_ref().is_none_or(|least| value(&class) < value(least)) {
             found = Some(class);
@@ -60,14 +59,14 @@ fn prioritize(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
     let policy = class.and_then(|class| non_empty_str(class, "preemptionPolicy")).unwrap_or("PreemptLowerPriority");
     if let Some(explicit) = spec["priority"].as_i64().filter(|explicit| *explicit != computed) {
         return Err(format!(
-            "the integer value of priority ({explicit}) must not be provided in pod spec; priority admission controller computed \
-             {computed} from the given PriorityClass name"
+            "the integer value of priority ({explicit}) must not be provided in pod spec; priority admission controller \
+             computed {computed} from the given PriorityClass name"
         ));
     }
     if let Some(explicit) = non_empty_str(spec, "preemptionPolicy").filter(|explicit| *explicit != policy) {
         return Err(format!(
-            "the string value of PreemptionPolicy ({explicit}) must not be provided in pod spec; priority admission controller \
-             computed {policy} from the given PriorityClass name"
+            "the string value of PreemptionPolicy ({explicit}) must not be provided in pod spec; priority admission \
+             controller computed {policy} from the given PriorityClass name"
         ));
     }
     let Some(class) = class else { return Ok(()) };

@@ -26,7 +26,7 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if change.list_related(classes)?.iter().any(|it| meta::name(it) == class && is_true(it, "allowVolumeExpansion")) {
         return Ok(());
     }
-    let message = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support \
-               resize";
+    let message = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must \
+                   support resize";
     Err(Status::forbidden(change.kind, meta::name(&change.new), message))
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::{
     app::App,
     authz::{
-        is_allowed,
+        Authorization, is_allowed,
         rbac::{Attributes, GROUP, RbacIndex, Rule, missing},
     },
     registry::change::{Change, WriteOp},
@@ -28,7 +28,7 @@ pub fn applies(change: &Change<'_>) -> bool {
 }
 
 pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
-    Box::pin(check(app, change))
+    Box::pin(check(&app.authz, change))
 }
 
 /// Whether only garbage collection fields changed. Labels are excluded, because they drive role aggregation.
@@ -44,7 +44,7 @@ pub fn only_gc_fields_changed(old: &Value, new: &Value) -> bool {
     rest(old) == rest(new)
 }
 
-async fn check(app: &App, change: &Change<'_>) -> Result<(), Status> {
+async fn check(authz: &Authorization, change: &Change<'_>) -> Result<(), Status> {
     let (new, old, user) = (&change.new, &change.old, &change.write.identity);
     if !change.is_new() && only_gc_fields_changed(old, new) {
         return Ok(());
@@ -60,7 +60,7 @@ async fn check(app: &App, change: &Change<'_>) -> Result<(), Status> {
     };
     let attributes =
         Attributes::Resource { verb, group: GROUP, version: "", resource, subresource: "", namespace, name: role_name };
-    if is_allowed(app, user, &attributes).await? {
+    if is_allowed(authz, user, &attributes).await? {
         return Ok(());
     }
     let wanted = |rights: &RbacIndex| -> Option<Vec<Rule>> {
@@ -79,7 +79,7 @@ async fn check(app: &App, change: &Change<'_>) -> Result<(), Status> {
     };
     let lookup =
         |rights: &RbacIndex| (wanted(rights), rights.rules_for(user, namespace).cloned().collect::<Vec<Rule>>());
-    let ((wanted, held), _) = app.rbac.query(&app.store, lookup).await?;
+    let ((wanted, held), _) = authz.rbac.query(&authz.storage.store, lookup).await?;
     let Some(wanted) = wanted else {
         let message = format!("{resource}.{GROUP} \"{role_name}\" not found");
         return Err(Status::new(api::meta::status::Reason::NotFound, message));

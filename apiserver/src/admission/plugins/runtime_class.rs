@@ -17,14 +17,14 @@ use crate::{
     },
     app::App,
     registry::change::Change,
-    storage::keys,
+    storage::{Storage, keys},
 };
 
 /// Applies the overhead and scheduling constraints of a new pod's RuntimeClass. Fails if the class is missing.
-pub async fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Status> {
     let class = match non_empty_str(&change.new["spec"], "runtimeClassName") {
         None => None,
-        Some(name) => match get_latest(app, &keys::object(runtime_classes(), "", name)).await? {
+        Some(name) => match get_latest(storage, &keys::object(runtime_classes(), "", name)).await? {
             None => return Err(reject_pod(change, &format!("pod rejected: RuntimeClass {name:?} not found"))),
             found => found,
         },

@@ -21,10 +21,9 @@ use crate::{
         lookup::{get_cached, get_latest},
         plugins::reject_pod,
     },
-    app::App,
     error::store_failure,
     registry::change::Change,
-    storage::keys,
+    storage::{Storage, keys},
     util,
 };
 
@@ -33,12 +32,12 @@ const DEFAULT: &str = "default";
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 
 /// Gives a new pod its ServiceAccount's token and pull secrets. Fails if the account is missing.
-pub async fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Status> {
     if meta::annotation(&change.new, names::MIRROR).is_some() {
         return Ok(());
     }
     let (namespace, name) = (&change.write.target.namespace, account_of(&change.new));
-    let Some(account) = account(app, namespace, name).await? else {
+    let Some(account) = account(storage, namespace, name).await? else {
         let message =
             format!("error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found");
         return Err(reject_pod(change, &message));
@@ -112,18 +111,18 @@ fn add_pull_secrets(pod: &mut Value, account: &Value) {
 }
 
 /// Gets a ServiceAccount, waiting briefly for the default one.
-async fn account(app: &App, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
+async fn account(storage: &Storage, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
     let key = keys::object(core("serviceaccounts"), namespace, name);
-    let found = get_latest(app, &key).await?;
+    let found = get_latest(storage, &key).await?;
     if found.is_some() || name != DEFAULT {
         return Ok(found);
     }
     let wait = async {
         let range = keys::Range::key(key.clone());
         // Watch before reading, so that the creation cannot be missed.
-        let mut watcher = app.store.watch(range.start, range.end, 0).map_err(store_failure)?;
+        let mut watcher = storage.store.watch(range.start, range.end, 0).map_err(store_failure)?;
         loop {
-            if let Some(found) = get_cached(app, &app.store.snapshot(), &key)? {
+            if let Some(found) = get_cached(storage, &storage.store.snapshot(), &key)? {
                 return Ok(Some(found));
             }
             if watcher.next().await.is_err() {

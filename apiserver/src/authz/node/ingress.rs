@@ -13,23 +13,22 @@ use api::{
 use serde_json::Value;
 
 use crate::{
-    app::App,
     authz::node_graph::{PodReference, ReferenceKind},
-    storage::keys,
+    storage::{Storage, keys},
 };
 
 /// Whether an Ingress of the built-in controller uses the Secret for TLS. Every node then needs it.
-pub fn is_ingress_secret(app: &App, secret: &PodReference) -> Result<bool, Status> {
+pub fn is_ingress_secret(storage: &Storage, secret: &PodReference) -> Result<bool, Status> {
     let kind = |plural| built_in().by_plural("networking.k8s.io", "v1", plural).expect("both kinds are built in");
-    let classes = list_stored(app, kind("ingressclasses"), "")?;
+    let classes = list_stored(storage, kind("ingressclasses"), "")?;
     let is_built_in = |name: &str| {
         let class = classes.iter().find(|class| meta::name(class) == name);
         class.is_some_and(|class| str_field(&class["spec"], "controller") == ingress_class::CONTROLLER)
     };
-    let (range, state) = (keys::collection(kind("ingresses"), &secret.namespace), app.store.snapshot());
+    let (range, state) = (keys::collection(kind("ingresses"), &secret.namespace), storage.store.snapshot());
     for kv in state.range(&range.start, &range.end) {
         let kv = kv?;
-        let (ingress, named) = (app.parsed.of(&kv), |tls: &Value| str_field(tls, "secretName") == secret.name);
+        let (ingress, named) = (storage.parse_cache.of(&kv), |tls: &Value| str_field(tls, "secretName") == secret.name);
         let spec = &ingress["spec"];
         let class = (
             non_empty_str(spec, "ingressClassName"),
@@ -44,12 +43,12 @@ pub fn is_ingress_secret(app: &App, secret: &PodReference) -> Result<bool, Statu
 
 /// Whether a built-in Gateway uses the Secret (across namespaces only with a ReferenceGrant), or a BackendTLSPolicy the
 /// ConfigMap.
-pub fn is_gateway_reference(app: &App, object: &PodReference) -> Result<bool, Status> {
+pub fn is_gateway_reference(storage: &Storage, object: &PodReference) -> Result<bool, Status> {
     match object.kind {
         ReferenceKind::Secret => {
             let mut objects = Objects::new();
             for plural in ["gatewayclasses", "gateways", "referencegrants"] {
-                let all = list_stored(app, gateway::kind(plural), "")?.into_iter();
+                let all = list_stored(storage, gateway::kind(plural), "")?.into_iter();
                 let named =
                     |item: Arc<Value>| ((meta::namespace(&item).to_owned(), meta::name(&item).to_owned()), item);
                 objects.insert(plural.to_owned(), all.map(named).collect());
@@ -61,7 +60,7 @@ pub fn is_gateway_reference(app: &App, object: &PodReference) -> Result<bool, St
             Ok(graph.gateways().into_iter().any(|gateway| gateway::listeners(gateway).iter().any(uses_secret)))
         }
         ReferenceKind::ConfigMap => {
-            let policies = list_stored(app, gateway::kind("backendtlspolicies"), &object.namespace)?;
+            let policies = list_stored(storage, gateway::kind("backendtlspolicies"), &object.namespace)?;
             let trusts =
                 |policy: &Arc<Value>| gateway::ca_config_maps(policy).is_ok_and(|all| all.contains(&&*object.name));
             Ok(policies.iter().any(trusts))
@@ -71,7 +70,7 @@ pub fn is_gateway_reference(app: &App, object: &PodReference) -> Result<bool, St
 }
 
 /// Lists a kind in one namespace, or in all if it is empty.
-fn list_stored(app: &App, kind: &Arc<Kind>, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
-    let (range, state) = (keys::collection(kind, namespace), app.store.snapshot());
-    state.range(&range.start, &range.end).map(|kv| kv.map(|kv| app.parsed.of(&kv))).collect()
+fn list_stored(storage: &Storage, kind: &Arc<Kind>, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
+    let (range, state) = (keys::collection(kind, namespace), storage.store.snapshot());
+    state.range(&range.start, &range.end).map(|kv| kv.map(|kv| storage.parse_cache.of(&kv))).collect()
 }

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::{
     admission::plugins::node_restriction,
-    app::App,
     authz::{
+        Authorization,
         node::{
             Verdict, authorize,
             ingress::{is_gateway_reference, is_ingress_secret},
@@ -24,12 +24,12 @@ use crate::{
         query::Query,
         user::Identity,
     },
-    storage::keys,
+    storage::{Storage, keys},
 };
 
 /// Runs the built-in rules and the Node authorizer, without RBAC. Returns the reason for a denial.
 pub async fn denial_reason(
-    app: &App,
+    authz: &Authorization,
     identity: &Identity,
     route: &Route,
     query: &Query,
@@ -39,41 +39,45 @@ pub async fn denial_reason(
         (Verdict::Deny(reason), _) => return Ok(Some(reason)),
         (Verdict::IfPodOnNode(node), Route::Resource(target)) => {
             let key = keys::object(&target.kind, &target.namespace, &target.name);
-            let snapshot = app.store.snapshot();
+            let snapshot = authz.storage.store.snapshot();
             // An absent pod is the handler's 404: agents ask about pods that are already gone.
-            let pod = snapshot.get(&key)?.map(|kv| app.parsed.outline(&kv.value, kv.mod_revision));
+            let pod = snapshot.get(&key)?.map(|kv| authz.storage.parse_cache.outline(&kv.value, kv.mod_revision));
             let related = pod.is_none_or(|pod| hollow::may_act_for(&node, str_field(&pod["spec"], "nodeName")));
             (node, related)
         }
         (Verdict::IfAttached(node), Route::Resource(target)) => {
-            let attachment = app.find(&target.kind, "", &target.name)?;
+            let attachment = authz.storage.find(&target.kind, "", &target.name)?;
             let is_on_node = attachment.is_none_or(|attachment| str_field(&attachment["spec"], "nodeName") == node);
             (node, is_on_node)
         }
         (Verdict::IfVolumeReleased(node), Route::Resource(target)) => {
-            let is_allowed = match app.find(&target.kind, "", &target.name)? {
+            let is_allowed = match authz.storage.find(&target.kind, "", &target.name)? {
                 None => true,
                 Some(volume) if meta::label(&volume, NODE) != Some(&node) => false,
                 // NodeRestriction limits what a patch may change.
-                Some(volume) => target.verb == Verb::Patch || is_reclaimable(app, &volume)?,
+                Some(volume) => target.verb == Verb::Patch || is_reclaimable(&authz.storage, &volume)?,
             };
             (node, is_allowed)
         }
         (Verdict::IfVolumeUsed(node), Route::Resource(target)) => {
-            let claim = app.find(&target.kind, "", &target.name)?.map(|volume| claim_of(&volume));
+            let claim = authz.storage.find(&target.kind, "", &target.name)?.map(|volume| claim_of(&volume));
             let is_used = match claim {
-                Some(claim) => app.node_graph.check(&app.store, |relations| relations.has(&node, &claim)).await?,
+                Some(claim) => {
+                    authz.node_graph.check(&authz.storage.store, |relations| relations.has(&node, &claim)).await?
+                }
                 None => true,
             };
             (node, is_used)
         }
         (Verdict::IfReferenced { node, kind: relative, name }, Route::Resource(target)) => {
             let object = PodReference { kind: relative, namespace: target.namespace.clone(), name };
-            let related = app.node_graph.check(&app.store, |relations| relations.has(&node, &object)).await?
-                || relative == ReferenceKind::Secret
-                    && (is_ingress_secret(app, &object)? || is_volume_secret(app, &node, &object).await?)
-                || is_gateway_reference(app, &object)?
-                || relative == ReferenceKind::ConfigMap && (&*object.namespace, &*object.name) == CUSTOM_DNS;
+            let related =
+                authz.node_graph.check(&authz.storage.store, |relations| relations.has(&node, &object)).await?
+                    || relative == ReferenceKind::Secret
+                        && (is_ingress_secret(&authz.storage, &object)?
+                            || is_volume_secret(authz, &node, &object).await?)
+                    || is_gateway_reference(&authz.storage, &object)?
+                    || relative == ReferenceKind::ConfigMap && (&*object.namespace, &*object.name) == CUSTOM_DNS;
             (node, related)
         }
         (
@@ -95,23 +99,23 @@ fn claim_of(volume: &Value) -> PodReference {
 }
 
 /// Whether a node may delete a volume and its data. The phase alone does not show that: it lags behind the `claimRef`.
-fn is_reclaimable(app: &App, volume: &Value) -> Result<bool, Status> {
+fn is_reclaimable(storage: &Storage, volume: &Value) -> Result<bool, Status> {
     let (claim, uid) = (claim_of(volume), str_field(&volume["spec"]["claimRef"], "uid"));
     if !node_restriction::is_released_for_deletion(volume) || uid.is_empty() {
         return Ok(false);
     }
-    let claim = app.find(core("persistentvolumeclaims"), &claim.namespace, &claim.name)?;
+    let claim = storage.find(core("persistentvolumeclaims"), &claim.namespace, &claim.name)?;
     Ok(claim.is_none_or(|claim| meta::uid(&claim) != uid))
 }
 
 /// Whether a CSI volume used by one of the node's pods references the Secret.
-async fn is_volume_secret(app: &App, node: &str, secret: &PodReference) -> Result<bool, Status> {
+async fn is_volume_secret(authz: &Authorization, node: &str, secret: &PodReference) -> Result<bool, Status> {
     const REFERENCES: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
-    let (range, state) = (keys::collection(core("persistentvolumes"), ""), app.store.snapshot());
+    let (range, state) = (keys::collection(core("persistentvolumes"), ""), authz.storage.store.snapshot());
     let mut claims = Vec::new();
     for kv in state.range(&range.start, &range.end) {
         let kv = kv?;
-        let volume = app.parsed.of(&kv);
+        let volume = authz.storage.parse_cache.of(&kv);
         let is_secret = |reference: &&str| {
             let named = &volume["spec"]["csi"][*reference];
             (str_field(named, "namespace"), str_field(named, "name")) == (&*secret.namespace, &*secret.name)
@@ -123,5 +127,8 @@ async fn is_volume_secret(app: &App, node: &str, secret: &PodReference) -> Resul
     if claims.is_empty() {
         return Ok(false);
     }
-    app.node_graph.check(&app.store, |relations| claims.iter().any(|claim| relations.has(node, claim))).await
+    authz
+        .node_graph
+        .check(&authz.storage.store, |relations| claims.iter().any(|claim| relations.has(node, claim)))
+        .await
 }

@@ -30,7 +30,7 @@ pub async fn maintain_role_label(app: Arc<App>, name: String) {
     let (range, mut reminder) = (keys::Range::key(keys::object(core("nodes"), "", &name)), LogThrottle::default());
     loop {
         // Watch before reading, so that no change is missed.
-        let Ok(mut watcher) = app.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
+        let Ok(mut watcher) = app.storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
         if let Err(error) = add_role_label(&app, &name).await {
             if reminder.is_due(LOG_INTERVAL) {
                 tracing::warn!(%error, node = name, "failed to label the node as control plane; retrying");
@@ -46,7 +46,7 @@ pub async fn maintain_role_label(app: Arc<App>, name: String) {
 
 async fn add_role_label(app: &App, name: &str) -> Result<(), Status> {
     let (kind, (label, value)) = (core("nodes"), ROLE);
-    let Some(node) = app.find(kind, "", name)? else { return Ok(()) };
+    let Some(node) = app.storage.find(kind, "", name)? else { return Ok(()) };
     // Respect a value set by the user.
     if meta::labels(&node).is_some_and(|labels| labels.contains_key(label)) {
         return Ok(());

@@ -41,12 +41,12 @@ pub async fn reconcile_until_done(app: Arc<App>) {
 
 /// Creates missing roles in one transaction and repairs the others.
 pub async fn attempt(app: &App) -> Result<(), Error> {
-    let (mut txn, state) = (Txn::default(), app.store.snapshot());
+    let (mut txn, state) = (Txn::default(), app.storage.store.snapshot());
     let failed = |status: Status| Error::Bootstrap { object: "roles".into(), what: status.message };
     let now = clock::seconds();
     for DefaultObject { plural, namespace, mut object } in table() {
         let kind = kind_of(GROUP, plural);
-        if let Some(found) = app.find(kind, namespace, meta::name(&object)).map_err(failed)? {
+        if let Some(found) = app.storage.find(kind, namespace, meta::name(&object)).map_err(failed)? {
             if let Some(repaired) = repaired(&found, &object) {
                 app.write(&write(kind, Verb::Update, namespace, repaired)).await.map_err(failed)?;
             }
@@ -66,10 +66,10 @@ pub async fn attempt(app: &App) -> Result<(), Error> {
     if txn.then.is_empty() {
         return Ok(());
     }
-    match app.store.txn(txn).await {
+    match app.storage.store.txn(txn).await {
         Ok(result) if result.succeeded => Ok(()),
         Ok(_) => Err(failed(Status::service_unavailable("another server is creating them concurrently"))),
-        Err(error) => Err(failed(app.failure(error))),
+        Err(error) => Err(failed(app.storage.failure(error))),
     }
 }
 

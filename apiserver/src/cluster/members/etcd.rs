@@ -13,7 +13,9 @@ use store::{
 use super::{
     JoinedMember, ServerJoinRequest, add_member, forward_to_leader, is_at, promote_one, remove_member, update_record,
 };
-use crate::{app::App, error::store_failure, request::paths};
+use crate::{
+    app::App, cluster::ClusterState, error::store_failure, request::paths, storage::encryption::EncryptedStore,
+};
 
 /// The cluster, for [`store::etcd::serve`].
 pub struct EtcdCluster(pub Arc<App>);
@@ -22,26 +24,26 @@ impl Cluster for EtcdCluster {
     fn change(&self, change: ClusterChange) -> ClusterFuture<'_, u64> {
         Box::pin(async move {
             match change {
-                ClusterChange::Add { peer_urls } => add(&self.0, peer_urls).await,
-                ClusterChange::Remove(id) => remove(&self.0, id).await,
-                ClusterChange::Update { id, peer_urls } => update(&self.0, id, peer_urls).await,
-                ClusterChange::Promote(id) => promote(&self.0, id).await,
+                ClusterChange::Add { peer_urls } => add(&self.0.cluster, peer_urls).await,
+                ClusterChange::Remove(id) => remove(&self.0.cluster, id).await,
+                ClusterChange::Update { id, peer_urls } => update(&self.0.cluster.store, id, peer_urls).await,
+                ClusterChange::Promote(id) => promote(&self.0.cluster, id).await,
             }
         })
     }
 
     fn archive(&self) -> ClusterFuture<'_, Bytes> {
         Box::pin(async {
-            let taken = self.0.snapshots().take().await.map_err(ClusterError::Other)?;
+            let taken = self.0.cluster.snapshots().take().await.map_err(ClusterError::Other)?;
             Ok(taken.archive.into())
         })
     }
 }
 
 /// Reads the members consistently, so that a rejection is never based on stale state.
-async fn latest_members(app: &App) -> Result<BTreeMap<u64, MemberInfo>, ClusterError> {
-    app.store.read_barrier().await.map_err(|error| failure(store_failure(error)))?;
-    Ok(app.store.raw().snapshot().members())
+async fn latest_members(store: &EncryptedStore) -> Result<BTreeMap<u64, MemberInfo>, ClusterError> {
+    store.read_barrier().await.map_err(|error| failure(store_failure(error)))?;
+    Ok(store.raw().snapshot().members())
 }
 
 /// Returns the record of a member that has not been removed.
@@ -49,42 +51,42 @@ fn known(mut members: BTreeMap<u64, MemberInfo>, id: u64) -> Result<MemberInfo, 
     members.remove(&id).filter(|info| !info.removed).ok_or(ClusterError::NotFound)
 }
 
-async fn add(app: &App, peer_urls: Vec<String>) -> Result<u64, ClusterError> {
+async fn add(cluster: &ClusterState, peer_urls: Vec<String>) -> Result<u64, ClusterError> {
     let [url] = &peer_urls[..] else {
         return Err(ClusterError::Other("a member must have exactly one peer URL".into()));
     };
-    if latest_members(app).await?.values().any(|info| is_at(info, url)) {
+    if latest_members(&cluster.store).await?.values().any(|info| is_at(info, url)) {
         return Err(ClusterError::Exists);
     }
     // This reserves the address; the server that joins from it gets a new ID.
     let join_request =
-        ServerJoinRequest { name: String::new(), url: url.clone(), ..ServerJoinRequest::of_cluster(app) };
+        ServerJoinRequest { name: String::new(), url: url.clone(), ..ServerJoinRequest::of_cluster(cluster) };
     let body = serde_json::to_vec(&join_request).unwrap_or_default();
-    match forward_to_leader(app, Method::POST, paths::SERVERS, body.into()).await.map_err(failure)? {
+    match forward_to_leader(cluster, Method::POST, paths::SERVERS, body.into()).await.map_err(failure)? {
         Some(response) => {
             let JoinedMember { member } =
                 serde_json::from_slice(&response).map_err(|e| ClusterError::Other(e.to_string()))?;
             u64::from_str_radix(&member, 16)
                 .map_err(|_| ClusterError::Other(format!("{member:?} is not a valid member ID")))
         }
-        None => add_member(app, join_request).await.map_err(failure),
+        None => add_member(cluster, join_request).await.map_err(failure),
     }
 }
 
-async fn remove(app: &App, id: u64) -> Result<u64, ClusterError> {
-    known(latest_members(app).await?, id)?;
+async fn remove(cluster: &ClusterState, id: u64) -> Result<u64, ClusterError> {
+    known(latest_members(&cluster.store).await?, id)?;
     let path = paths::server(&format!("{id:016x}"));
-    if forward_to_leader(app, Method::DELETE, &path, Bytes::new()).await.map_err(failure)?.is_none() {
-        let _one = app.membership_lock.lock().await;
-        remove_member(app, id).await.map_err(failure)?;
+    if forward_to_leader(cluster, Method::DELETE, &path, Bytes::new()).await.map_err(failure)?.is_none() {
+        let _one = cluster.membership_lock.lock().await;
+        remove_member(&cluster.store, id).await.map_err(failure)?;
     }
     Ok(id)
 }
 
 /// A member record is an ordinary key, so any server may write it.
-async fn update(app: &App, id: u64, peer_urls: Vec<String>) -> Result<u64, ClusterError> {
-    latest_members(app).await?;
-    let written = update_record(app, id, |members| moved(members, id, &peer_urls)).await.map_err(failure)?;
+async fn update(store: &EncryptedStore, id: u64, peer_urls: Vec<String>) -> Result<u64, ClusterError> {
+    latest_members(store).await?;
+    let written = update_record(store, id, |members| moved(members, id, &peer_urls)).await.map_err(failure)?;
     written.map(|()| id)
 }
 
@@ -100,15 +102,15 @@ pub fn moved(members: BTreeMap<u64, MemberInfo>, id: u64, peer_urls: &[String]) 
     }
 }
 
-async fn promote(app: &App, id: u64) -> Result<u64, ClusterError> {
-    known(latest_members(app).await?, id)?;
-    if !app.store.raw().membership().borrow().learners.contains(&id) {
+async fn promote(cluster: &ClusterState, id: u64) -> Result<u64, ClusterError> {
+    known(latest_members(&cluster.store).await?, id)?;
+    if !cluster.store.raw().membership().borrow().learners.contains(&id) {
         return Err(ClusterError::NotLearner);
     }
     let path = paths::server(&format!("{id:016x}"));
-    let promoted = match forward_to_leader(app, Method::POST, &path, Bytes::new()).await {
+    let promoted = match forward_to_leader(cluster, Method::POST, &path, Bytes::new()).await {
         Ok(Some(_)) => Ok(()),
-        Ok(None) => promote_one(app, id).await,
+        Ok(None) => promote_one(&cluster.store, id).await,
         Err(status) => Err(status),
     };
     match promoted {

@@ -8,24 +8,27 @@ use store::{MemberChange, MemberInfo, Membership};
 use tokio::sync::watch;
 
 use super::{RETRY_INTERVAL, catch_up, change, write};
-use crate::{app::App, cluster::peers::REMOVED};
+use crate::{
+    app::App,
+    cluster::{ClusterState, peers::REMOVED},
+};
 
 /// Longer than an election, even a repeated one.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// While leading, promotes learners that have caught up and repairs member records.
 pub async fn run(app: Arc<App>) {
-    let mut group = app.store.raw().membership();
+    let mut group = app.storage.store.raw().membership();
     loop {
         let now = group.borrow_and_update().clone();
         if now.is_leader() {
             for id in now.learners.iter().copied().filter(|id| now.active.contains(id)) {
                 // Fails for a lagging learner, which is retried.
-                if app.store.raw().change_members(MemberChange::Promote(id)).await.is_ok() {
+                if app.storage.store.raw().change_members(MemberChange::Promote(id)).await.is_ok() {
                     tracing::info!(member = format!("{id:016x}"), "promoted learner to voting member");
                 }
             }
-            if let Err(status) = repair_records(&app).await {
+            if let Err(status) = repair_records(&app.cluster).await {
                 tracing::debug!(why = status.message, "failed to repair member records");
             }
         }
@@ -44,33 +47,33 @@ pub async fn run(app: Arc<App>) {
 }
 
 /// Repairs records left by an interrupted membership change.
-async fn repair_records(app: &App) -> Result<(), Status> {
-    let _guard = app.membership_lock.lock().await;
-    catch_up(app).await?;
-    let group = app.store.raw().membership().borrow().clone();
+async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
+    let _guard = cluster.membership_lock.lock().await;
+    catch_up(&cluster.store).await?;
+    let group = cluster.store.raw().membership().borrow().clone();
     // Leadership may have moved, and the new leader writes a joining member's record before adding it.
     if !group.is_leader() {
         return Ok(());
     }
-    let known = app.store.raw().snapshot().members();
+    let known = cluster.store.raw().snapshot().members();
     for id in group.ids().filter(|id| known.get(id).is_some_and(|info| info.removed)) {
-        change(app, MemberChange::Remove(id), |group| !group.contains(id)).await?;
+        change(&cluster.store, MemberChange::Remove(id), |group| !group.contains(id)).await?;
     }
     for (&id, info) in known.iter().filter(|(id, info)| !info.removed && !group.contains(**id)) {
-        write(app, id, &MemberInfo { removed: true, ..info.clone() }).await?;
+        write(&cluster.store, id, &MemberInfo { removed: true, ..info.clone() }).await?;
     }
     Ok(())
 }
 
 /// Shuts the server down once it is removed from the cluster.
 pub async fn watch_for_removal(app: Arc<App>) {
-    let mut group = app.store.raw().membership();
-    let me = app.store.raw().status().member_id;
+    let mut group = app.storage.store.raw().membership();
+    let me = app.storage.store.raw().status().member_id;
     let _ = group.wait_for(|group| group.contains(me)).await;
     if group.wait_for(|group| group.leader_id != 0 && !group.contains(me)).await.is_ok() {
         // Peers may still need this server's acknowledgement of the removal.
         tokio::time::sleep(RETRY_INTERVAL * 20).await;
-        app.store.raw().leave(REMOVED.to_owned());
+        app.storage.store.raw().leave(REMOVED.to_owned());
     }
 }
 

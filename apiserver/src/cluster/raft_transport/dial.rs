@@ -32,7 +32,10 @@ use tokio_rustls::TlsConnector;
 
 use crate::{
     app::App,
-    cluster::peers::{GENERATION, MEMBER, TO, URL},
+    cluster::{
+        ClusterState,
+        peers::{GENERATION, MEMBER, TO, URL},
+    },
     pki,
     request::paths,
     util::clock::{self, LogThrottle},
@@ -65,11 +68,11 @@ struct Connection<B> {
 }
 
 /// Connects to the server at `https://HOST:PORT`, whose certificate must be of this cluster.
-async fn connect<B>(app: &App, url: &str) -> io::Result<Connection<B>>
+async fn connect<B>(cluster: &ClusterState, url: &str) -> io::Result<Connection<B>>
 where
     B: http_body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
-    let config = app.tls.borrow().client.clone();
+    let config = cluster.tls.borrow().peer_client.clone();
     connect_with(config, url).await
 }
 
@@ -122,17 +125,23 @@ where
     }
 
     /// Sends the request with this server's identity headers.
-    async fn send(mut self, app: &App, method: Method, path: &str, body: B) -> io::Result<Response<Incoming>> {
+    async fn send(
+        mut self,
+        cluster: &ClusterState,
+        method: Method,
+        path: &str,
+        body: B,
+    ) -> io::Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::HOST, self.authority.as_str())
-            .header(MEMBER, format!("{:016x}", app.store.raw().status().member_id))
-            .header(URL, app.url());
+            .header(MEMBER, format!("{:016x}", cluster.store.raw().status().member_id))
+            .header(URL, cluster.url());
         if let Some(to) = self.to {
             request = request.header(TO, format!("{to:016x}"));
         }
-        let snapshot = app.store.raw().snapshot();
+        let snapshot = cluster.store.raw().snapshot();
         // A server without any state has no generation.
         if !snapshot.members().is_empty() {
             request = request.header(GENERATION, snapshot.generation());
@@ -143,15 +152,15 @@ where
 }
 
 /// Sends a unary request to a peer and returns the response body.
-pub async fn post(app: &App, url: &str, method: Method, path: &str, body: Bytes) -> Result<Bytes, Status> {
+pub async fn post(cluster: &ClusterState, url: &str, method: Method, path: &str, body: Bytes) -> Result<Bytes, Status> {
     let fail = |error: io::Error| Status::service_unavailable(format!("the server at {url}: {error}")).retry_after(1);
-    let connection = connect(app, url).await.map_err(fail)?;
+    let connection = connect(cluster, url).await.map_err(fail)?;
     // From here on the peer may execute the request even if the response is lost.
     let fail = |error: io::Error| {
         Status::new(Reason::Timeout, format!("the server at {url}: {error}; the request may still have been executed"))
     };
     let timed_out = |_| fail(io::Error::new(io::ErrorKind::TimedOut, "request timed out"));
-    let response = timeout(RESPONSE_TIMEOUT, connection.send(app, method, path, Full::new(body)));
+    let response = timeout(RESPONSE_TIMEOUT, connection.send(cluster, method, path, Full::new(body)));
     let response = response.await.map_err(timed_out)?.map_err(fail)?;
     let code = response.status();
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
@@ -237,7 +246,7 @@ pub async fn messages(app: Arc<App>, id: u64, mut urls: watch::Receiver<String>,
         outbox.lock().await.discard();
         let began = clock::instant();
         let ended = tokio::select! {
-            ended = stream_messages(&app, id, &url, &outbox) => ended,
+            ended = stream_messages(&app.cluster, id, &url, &outbox) => ended,
             moved = urls.changed() => if moved.is_ok() { continue } else { return },
         };
         // Only an established connection lasts this long.
@@ -245,8 +254,8 @@ pub async fn messages(app: Arc<App>, id: u64, mut urls: watch::Receiver<String>,
             reached = clock::instant();
         }
         match ended {
-            Err(Ended::Removed(reason)) => return app.store.raw().leave(reason),
-            Err(Ended::Superseded) => return drop(app.superseded.send_replace(Some(url))),
+            Err(Ended::Removed(reason)) => return app.storage.store.raw().leave(reason),
+            Err(Ended::Superseded) => return drop(app.cluster.superseded.send_replace(Some(url))),
             Err(Ended::Broken(reason))
                 if reached + UNREACHABLE_AFTER < clock::instant() && reminder.is_due(LOG_INTERVAL) =>
             {
@@ -277,13 +286,13 @@ enum Ended {
     Broken(String),
 }
 
-async fn stream_messages(app: &App, id: u64, url: &str, outbox: &Arc<Mutex<Outbox>>) -> Result<(), Ended> {
+async fn stream_messages(cluster: &ClusterState, id: u64, url: &str, outbox: &Arc<Mutex<Outbox>>) -> Result<(), Ended> {
     let broken = |error: io::Error| Ended::Broken(error.to_string());
-    let mut config = ClientConfig::clone(&app.tls.borrow().client);
+    let mut config = ClientConfig::clone(&cluster.tls.borrow().peer_client);
     config.alpn_protocols.insert(0, pki::RAFT_ALPN.to_vec());
     let connection = connect_with(Arc::new(config), url).await.map_err(broken)?;
     let body = Stream { outbox: outbox.clone() };
-    let response = connection.to(id).send(app, Method::POST, paths::RAFT, body).await.map_err(broken)?;
+    let response = connection.to(id).send(cluster, Method::POST, paths::RAFT, body).await.map_err(broken)?;
     let code = response.status();
     if code.is_success() {
         return Ok(());
@@ -306,15 +315,15 @@ pub async fn snapshots(
 ) {
     while let Some(snapshot) = queue.recv().await {
         let url = urls.borrow().clone();
-        match send_snapshot(&app, id, &url, snapshot).await {
+        match send_snapshot(&app.cluster, id, &url, snapshot).await {
             Ok(()) => tracing::info!(url, "sent snapshot to peer"),
             Err(error) => tracing::info!(url, %error, "failed to send snapshot to peer"),
         }
     }
 }
 
-async fn send_snapshot(app: &App, id: u64, url: &str, snapshot: OutgoingSnapshot) -> io::Result<()> {
-    let connection = connect(app, url).await?.to(id);
+async fn send_snapshot(cluster: &ClusterState, id: u64, url: &str, snapshot: OutgoingSnapshot) -> io::Result<()> {
+    let connection = connect(cluster, url).await?.to(id);
     let (chunks, body) = mpsc::channel(SNAPSHOT_CHUNKS);
     let encoding = tokio::task::spawn_blocking(move || {
         // Ends early if the receiver is dropped.
@@ -323,7 +332,7 @@ async fn send_snapshot(app: &App, id: u64, url: &str, snapshot: OutgoingSnapshot
     });
     let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "request timed out");
     let response =
-        timeout(SNAPSHOT_TIMEOUT, connection.send(app, Method::POST, paths::RAFT_SNAPSHOT, ChunkBody(body))).await;
+        timeout(SNAPSHOT_TIMEOUT, connection.send(cluster, Method::POST, paths::RAFT_SNAPSHOT, ChunkBody(body))).await;
     let response = response.map_err(timed_out).flatten();
     let (snapshot, whole) = encoding.await.map_err(io::Error::other)?;
     let code = response?.status();

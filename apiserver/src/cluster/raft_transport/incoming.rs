@@ -10,9 +10,12 @@ use http_body_util::BodyExt;
 use tokio::time::timeout;
 
 use crate::{
-    app::App,
-    cluster::peers::{GENERATION, MEMBER, REMOVED, TO, URL},
+    cluster::{
+        ClusterState,
+        peers::{GENERATION, MEMBER, REMOVED, TO, URL},
+    },
     response,
+    server::lifecycle::Lifecycle,
 };
 
 /// Several times the largest append.
@@ -30,7 +33,7 @@ enum Sender {
     Superseded,
 }
 
-fn sender(app: &App, headers: &HeaderMap) -> Result<Sender, Status> {
+fn sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status> {
     let text = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     let (Some(member), Some(url)) = (text(&MEMBER), text(&URL)) else {
         return Err(Status::bad_request("this route is for peers, and requires their identity headers"));
@@ -40,7 +43,7 @@ fn sender(app: &App, headers: &HeaderMap) -> Result<Sender, Status> {
     if http::Uri::from_str(url).ok().and_then(|url| url.port_u16()).is_none() {
         return Err(Status::bad_request(format!("{url:?} is not a valid peer URL")));
     }
-    let snapshot = app.store.raw().snapshot();
+    let snapshot = cluster.store.raw().snapshot();
     let generation = text(&GENERATION).and_then(|text| text.parse::<u64>().ok());
     // Check the generation before the ID, which another generation may reuse. A server without members has no
     // generation.
@@ -59,11 +62,11 @@ fn sender(app: &App, headers: &HeaderMap) -> Result<Sender, Status> {
         return Err(Status::gone(REMOVED));
     }
     // Checked last, so that a superseded or removed sender learns that from any server.
-    let ours = format!("{:016x}", app.store.raw().status().member_id);
+    let ours = format!("{:016x}", cluster.store.raw().status().member_id);
     if text(&TO).is_some_and(|to| to != ours) {
         return Err(Status::new(Reason::Conflict, "another server of the cluster is at its address"));
     }
-    app.peers.record_address(id, url);
+    cluster.peers.record_address(id, url);
     Ok(Sender::Member(id))
 }
 
@@ -75,17 +78,21 @@ fn superseded() -> Response<Body> {
 }
 
 /// Receives messages until the stream ends, the sender is removed, or this server stops.
-pub async fn receive(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let Sender::Member(id) = sender(app, request.headers())? else { return Ok(superseded()) };
+pub async fn receive(
+    cluster: &ClusterState,
+    lifecycle: &Lifecycle,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
+    let Sender::Member(id) = sender(cluster, request.headers())? else { return Ok(superseded()) };
     tracing::debug!(member = format!("{id:016x}"), "another server is connected");
     let mut body = request.into_body();
-    let mut stop = app.stop.clone();
+    let mut stop = lifecycle.stop.clone();
     let mut received = BytesMut::new();
     let stopped = async {
         let _ = stop.wait_for(|stopping| *stopping).await;
         tokio::time::sleep(SHUTDOWN_GRACE).await;
     };
-    let mut removed = app.peers.removed.subscribe();
+    let mut removed = cluster.peers.removed.subscribe();
     let removed = async { drop(removed.wait_for(|removed| removed.contains(&id)).await) };
     tokio::pin!(stopped, removed);
     loop {
@@ -100,7 +107,7 @@ pub async fn receive(app: &App, request: Request<Body>) -> Result<Response<Body>
         let Ok(data) = frame.into_data() else { continue };
         received.extend_from_slice(&data);
         while let Some(message) = next(&mut received)? {
-            app.raft_thread.store.receive(id, &message).map_err(|error| Status::bad_request(error.to_string()))?;
+            cluster.raft_thread.store.receive(id, &message).map_err(|error| Status::bad_request(error.to_string()))?;
         }
     }
     Ok(response::text(""))
@@ -121,9 +128,9 @@ fn next(received: &mut BytesMut) -> Result<Option<Bytes>, Status> {
     Ok(Some(received.split_to(length).freeze()))
 }
 
-pub async fn receive_snapshot(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let Sender::Member(id) = sender(app, request.headers())? else { return Ok(superseded()) };
-    let Ok(_guard) = app.peers.receiving.try_lock() else {
+pub async fn receive_snapshot(cluster: &ClusterState, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let Sender::Member(id) = sender(cluster, request.headers())? else { return Ok(superseded()) };
+    let Ok(_guard) = cluster.peers.receiving.try_lock() else {
         return Err(Status::new(Reason::Conflict, "another snapshot is being received"));
     };
     let mut body = request.into_body();
@@ -139,7 +146,11 @@ pub async fn receive_snapshot(app: &App, request: Request<Body>) -> Result<Respo
         received.extend_from_slice(&data);
     }
     tracing::info!(member = format!("{id:016x}"), bytes = received.len(), "received a snapshot from another server");
-    app.store.raw().receive_snapshot(id, received.freeze()).map_err(|error| Status::bad_request(error.to_string()))?;
+    cluster
+        .store
+        .raw()
+        .receive_snapshot(id, received.freeze())
+        .map_err(|error| Status::bad_request(error.to_string()))?;
     Ok(response::text(""))
 }
 

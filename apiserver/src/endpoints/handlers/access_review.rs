@@ -19,11 +19,12 @@ use serde_json::{Value, json};
 
 use crate::{
     app::App,
-    authn::authenticate_token,
+    authn::{Authentication, authenticate_token},
     authz::{
-        denial_reason, is_allowed,
+        Authorization, denial_reason, is_allowed,
         rbac::{Attributes, RbacIndex, Rule},
     },
+    crd_watch::ServedKinds,
     request::{
         body::{self, BodyType},
         info::{RequestInfo, Route, Verb},
@@ -56,21 +57,21 @@ pub async fn respond(
     let review = kind.review.ok_or_else(Status::no_such_resource)?;
     let spec = &object["spec"];
     let status = match review {
-        Review::SelfAccess => access(app, identity, kind, spec).await?,
+        Review::SelfAccess => access(&app.kinds, &app.authz, identity, kind, spec).await?,
         Review::SubjectAccess => {
             let requested = str_field(&spec["resourceAttributes"], "namespace");
             if kind.namespaced() && requested != target.namespace {
                 let field = "spec.resourceAttributes.namespace";
                 return Err(invalid(kind, field, &requested.into(), "must match metadata.namespace"));
             }
-            access(app, &subject(kind, spec)?, kind, spec).await?
+            access(&app.kinds, &app.authz, &subject(kind, spec)?, kind, spec).await?
         }
         Review::SelfRules if str_field(spec, "namespace").is_empty() => {
             return Err(Status::bad_request("no namespace on request"));
         }
-        Review::SelfRules => rules(app, identity, str_field(spec, "namespace")).await?,
+        Review::SelfRules => rules(&app.authz, identity, str_field(spec, "namespace")).await?,
         Review::SelfSubject => json!({"userInfo": identity.info()}),
-        Review::Token => token(app, spec).await?,
+        Review::Token => token(&app.authn, spec).await?,
     };
     if kind.namespaced() {
         meta::set_namespace(&mut object, &target.namespace);
@@ -85,7 +86,7 @@ fn invalid(kind: &Kind, field: &str, value: &Value, reason: &str) -> Status {
     Status::invalid(kind, "", vec![cause])
 }
 
-async fn token(app: &App, spec: &Value) -> Result<Value, Status> {
+async fn token(authn: &Authentication, spec: &Value) -> Result<Value, Status> {
     let token = str_field(spec, "token");
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
@@ -93,7 +94,7 @@ async fn token(app: &App, spec: &Value) -> Result<Value, Status> {
     // No audiences means the API server's own.
     let supplied: Vec<&str> = items(spec, "audiences").iter().filter_map(Value::as_str).collect();
     let audiences = if supplied.is_empty() { &[ISSUER][..] } else { &supplied };
-    Ok(match authenticate_token(app, token, audiences).await? {
+    Ok(match authenticate_token(authn, token, audiences).await? {
         Some((identity, audiences)) => {
             json!({"authenticated": true, "user": identity.info(), "audiences": audiences})
         }
@@ -114,7 +115,13 @@ fn subject(kind: &Kind, spec: &Value) -> Result<Identity, Status> {
     Ok(Identity { user: user.into(), groups, uid, extra, ..Identity::default() })
 }
 
-async fn access(app: &App, identity: &Identity, kind: &Kind, spec: &Value) -> Result<Value, Status> {
+async fn access(
+    kinds: &ServedKinds,
+    authz: &Authorization,
+    identity: &Identity,
+    kind: &Kind,
+    spec: &Value,
+) -> Result<Value, Status> {
     let supplied = |key: &str| spec.get(key).filter(|attributes| attributes.is_object());
     let (route, access_request) = match (supplied("resourceAttributes"), supplied("nonResourceAttributes")) {
         (Some(attributes), None) => {
@@ -122,7 +129,7 @@ async fn access(app: &App, identity: &Identity, kind: &Kind, spec: &Value) -> Re
             let [verb, group, version, resource, subresource, namespace, name] =
                 all.map(|key| str_field(attributes, key));
             let access_request = Attributes::Resource { verb, group, version, resource, subresource, namespace, name };
-            (resource_of(&app.catalog(), attributes), access_request)
+            (resource_of(&kinds.catalog(), attributes), access_request)
         }
         (None, Some(attributes)) => {
             (None, Attributes::NonResource { verb: str_field(attributes, "verb"), path: str_field(attributes, "path") })
@@ -133,9 +140,9 @@ async fn access(app: &App, identity: &Identity, kind: &Kind, spec: &Value) -> Re
         }
     };
     let denial = match &route {
-        Some(route) => denial_reason(app, identity, route, &Query::default(), &access_request).await?,
+        Some(route) => denial_reason(authz, identity, route, &Query::default(), &access_request).await?,
         // Non-resource URLs, unknown resources and wildcards have no route, so the Node authorizer does not apply.
-        None => (!is_allowed(app, identity, &access_request).await?).then(String::new),
+        None => (!is_allowed(authz, identity, &access_request).await?).then(String::new),
     };
     Ok(match denial {
         None => json!({"allowed": true}),
@@ -160,14 +167,14 @@ fn resource_of(catalog: &Catalog, attributes: &Value) -> Option<Route> {
 }
 
 /// Lists a user's rules. Incomplete for nodes, whose access depends on their pods.
-async fn rules(app: &App, identity: &Identity, namespace: &str) -> Result<Value, Status> {
+async fn rules(authz: &Authorization, identity: &Identity, namespace: &str) -> Result<Value, Status> {
     let (mut resources, mut others) = (Vec::new(), Vec::new());
     if identity.in_group(MASTERS) {
         resources.push(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));
         others.push(json!({"verbs": ["*"], "nonResourceURLs": ["*"]}));
     }
     let held = |rights: &RbacIndex| rights.rules_for(identity, namespace).cloned().collect::<Vec<Rule>>();
-    for rule in app.rbac.query(&app.store, held).await?.0 {
+    for rule in authz.rbac.query(&authz.storage.store, held).await?.0 {
         let rules = if rule.is_non_resource() { &mut others } else { &mut resources };
         let rule = rule.to_json();
         if !rules.contains(&rule) {

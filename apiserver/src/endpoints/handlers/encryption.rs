@@ -6,27 +6,27 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 
 use crate::{
-    app::App,
-    cluster::members::forward_to_leader,
+    cluster::{ClusterState, members::forward_to_leader},
     request::{negotiation::Form, paths},
     response,
+    storage::Storage,
 };
 
 /// Reports the leader's view, since it does the re-encryption.
-pub async fn status(app: &App) -> Result<Response<Body>, Status> {
-    if let Some(forwarded) = forward_to_leader(app, Method::GET, paths::ENCRYPTION, Bytes::new()).await? {
+pub async fn status(storage: &Storage, cluster: &ClusterState) -> Result<Response<Body>, Status> {
+    if let Some(forwarded) = forward_to_leader(cluster, Method::GET, paths::ENCRYPTION, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
-    app.read_barrier().await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &app.store.describe()?))
+    storage.read_barrier().await?;
+    Ok(response::value(StatusCode::OK, Form::JSON, &storage.store.describe()?))
 }
 
 /// Returns once the new key is active; re-encryption continues in the background.
-pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
-    if let Some(forwarded) = forward_to_leader(app, Method::POST, paths::ROTATE, Bytes::new()).await? {
+pub async fn rotate(storage: &Storage, cluster: &ClusterState) -> Result<Response<Body>, Status> {
+    if let Some(forwarded) = forward_to_leader(cluster, Method::POST, paths::ROTATE, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
-    app.read_barrier().await?;
-    app.store.rotate().await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &app.store.describe()?))
+    storage.read_barrier().await?;
+    storage.store.rotate().await?;
+    Ok(response::value(StatusCode::OK, Form::JSON, &storage.store.describe()?))
 }

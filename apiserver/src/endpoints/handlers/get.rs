@@ -8,22 +8,23 @@ use http::{Response, StatusCode};
 use store::KeyValue;
 
 use crate::{
-    app::App,
-    egress::conversion_webhook,
+    egress::{Egress, conversion_webhook},
     request::options::{self, ListOptions, ReadConsistency},
     request_context::RequestContext,
     response::{self, ListMeta, View},
-    storage::{self, encryption::PlainSnapshot, keys, predicate::Filter},
+    storage::{self, Storage, encryption::PlainSnapshot, keys, predicate::Filter},
     subresource,
 };
 
 pub async fn get(call: RequestContext) -> Result<Response<Body>, Status> {
     let view = call.view()?;
-    let snapshot = call.app.snapshot(options::get(&call.query)?).await?;
+    let snapshot = call.app.storage.snapshot(options::get(&call.query)?).await?;
     let key = keys::object(&call.target.kind, &call.target.namespace, &call.target.name);
     let kv = snapshot.get(&key)?.ok_or_else(|| Status::not_found(&call.target.kind, &call.target.name))?;
     let kv = match conversion_webhook::is_needed(&view) {
-        true => conversion_webhook::convert_stored(&call.app, &view, vec![kv.into_owned()]).await?.swap_remove(0),
+        true => {
+            conversion_webhook::convert_stored(&call.app.egress, &view, vec![kv.into_owned()]).await?.swap_remove(0)
+        }
         false => kv.into_owned(),
     };
     if subresource::has_object_body(call.target.action()) {
@@ -40,40 +41,43 @@ pub async fn list(call: RequestContext) -> Result<Response<Body>, Status> {
     let view = call.view()?;
     let filter = Filter::parse(&call.target, &call.query)?;
     let list_options = options::list(&call.query)?;
-    let snapshot = match call.app.snapshot(list_options.at).await {
+    let snapshot = match call.app.storage.snapshot(list_options.at).await {
         Ok(snapshot) => snapshot,
         Err(status) if status.reason == Reason::Expired => return Ok(expired(&status, &list_options)),
         Err(status) => return Err(status),
     };
-    let (items, list_meta) = read_page(&call.app, &view, &filter, &list_options, &snapshot).await?;
-    Ok(response::list(&view, items, &list_meta, &call.app.lists))
+    let (items, list_meta) =
+        read_page(&call.app.storage, &call.app.egress, &view, &filter, &list_options, &snapshot).await?;
+    Ok(response::list(&view, items, &list_meta, &call.app.caches.list_bodies))
 }
 
 /// Reads one page, converted to the requested version, with its list metadata.
 pub async fn read_page(
-    app: &App,
+    storage: &Storage,
+    egress: &Egress,
     view: &View,
     filter: &Filter,
     list_options: &ListOptions,
     snapshot: &PlainSnapshot<'_>,
 ) -> Result<(Vec<Arc<KeyValue>>, ListMeta), Status> {
     if !conversion_webhook::is_needed(view) {
-        return page(&app.parsed, filter, list_options, snapshot);
+        return page(&storage.parse_cache, filter, list_options, snapshot);
     }
-    let (items, mut list_meta) = page(&app.parsed, &filter.without_selectors(), list_options, snapshot)?;
+    let (items, mut list_meta) = page(&storage.parse_cache, &filter.without_selectors(), list_options, snapshot)?;
     list_meta.remaining = list_meta.remaining.filter(|_| filter.is_everything());
-    Ok((convert_and_filter(app, view, filter, items).await?, list_meta))
+    Ok((convert_and_filter(storage, egress, view, filter, items).await?, list_meta))
 }
 
 /// Converts items through the webhook, then filters them.
 pub async fn convert_and_filter(
-    app: &App,
+    storage: &Storage,
+    egress: &Egress,
     view: &View,
     filter: &Filter,
     items: Vec<Arc<KeyValue>>,
 ) -> Result<Vec<Arc<KeyValue>>, Status> {
-    let mut items = conversion_webhook::convert_stored(app, view, items).await?;
-    items.retain(|kv| filter.matches(&app.parsed, &kv.value, kv.mod_revision));
+    let mut items = conversion_webhook::convert_stored(egress, view, items).await?;
+    items.retain(|kv| filter.matches(&storage.parse_cache, &kv.value, kv.mod_revision));
     Ok(items)
 }
 

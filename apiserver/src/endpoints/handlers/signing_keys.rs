@@ -4,24 +4,24 @@ use api::meta::status::Status;
 use axum::body::Body;
 use http::{Response, StatusCode};
 
-use crate::{app::App, request::negotiation::Form, response, util::clock};
+use crate::{authn::Authentication, request::negotiation::Form, response, storage::Storage, util::clock};
 
-pub async fn status(app: &App) -> Result<Response<Body>, Status> {
-    app.read_barrier().await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &app.signing.describe(clock::seconds())?))
+pub async fn status(storage: &Storage, authn: &Authentication) -> Result<Response<Body>, Status> {
+    storage.read_barrier().await?;
+    Ok(response::value(StatusCode::OK, Form::JSON, &authn.signing_keys.describe(clock::seconds())?))
 }
 
 /// Returns once the new key is active.
-pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
-    app.read_barrier().await?;
+pub async fn rotate(storage: &Storage, authn: &Authentication) -> Result<Response<Body>, Status> {
+    storage.read_barrier().await?;
     let now = clock::seconds();
-    app.signing.rotate(now, now).await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &app.signing.describe(now)?))
+    authn.signing_keys.rotate(now, now).await?;
+    Ok(response::value(StatusCode::OK, Form::JSON, &authn.signing_keys.describe(now)?))
 }
 
-pub async fn forget(app: &App, id: &str) -> Result<Response<Body>, Status> {
-    app.read_barrier().await?;
+pub async fn forget(storage: &Storage, authn: &Authentication, id: &str) -> Result<Response<Body>, Status> {
+    storage.read_barrier().await?;
     let now = clock::seconds();
-    app.signing.forget(id, now).await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &app.signing.describe(now)?))
+    authn.signing_keys.forget(id, now).await?;
+    Ok(response::value(StatusCode::OK, Form::JSON, &authn.signing_keys.describe(now)?))
 }

@@ -41,8 +41,10 @@ pub async fn create(mut call: RequestContext) -> Result<Response<Body>, Status> 
     let (mut request, _) =
         BodyType::named("authentication.k8s.io", "v1", "TokenRequest")?.read(format, &bytes, validation)?;
     let (app, namespace, name) = (&call.app, call.target.namespace.as_str(), call.target.name.as_str());
-    let account =
-        app.find(&call.target.kind, namespace, name)?.ok_or_else(|| Status::not_found(&call.target.kind, name))?;
+    let account = app
+        .storage
+        .find(&call.target.kind, namespace, name)?
+        .ok_or_else(|| Status::not_found(&call.target.kind, name))?;
     request["spec"]["expirationSeconds"] = expiration_seconds(&call, &request["spec"]["expirationSeconds"])?.into();
     request["spec"]["audiences"] = json!(audiences(&request["spec"])?);
     let dry_run = options::dry_run(&call.query)?;
@@ -83,7 +85,7 @@ pub async fn create(mut call: RequestContext) -> Result<Response<Body>, Status> 
     request["spec"]["expirationSeconds"] = ttl.into();
     let now = clock::seconds();
     let exp = now + ttl;
-    let keys = app.signing.ring_valid_until(exp, now).await?;
+    let keys = app.authn.signing_keys.ring_valid_until(exp, now).await?;
     let claims = Claims {
         iss: ISSUER.into(),
         sub: format!("system:serviceaccount:{namespace}:{name}"),
@@ -156,7 +158,7 @@ fn bind(call: &RequestContext, reference: &Value, bound: &mut Bound) -> Result<O
     };
     let kind = core(plural);
     let namespace = if kind.namespaced() { call.target.namespace.as_str() } else { "" };
-    let object = call.app.find(kind, namespace, name)?.ok_or_else(|| Status::not_found(kind, name))?;
+    let object = call.app.storage.find(kind, namespace, name)?.ok_or_else(|| Status::not_found(kind, name))?;
     let (uid, wanted) = (meta::uid(&object), text("uid"));
     if !wanted.is_empty() && wanted != uid {
         let reason = format!(
@@ -177,7 +179,7 @@ fn bind(call: &RequestContext, reference: &Value, bound: &mut Bound) -> Result<O
             }
             bound.pod = found;
             let node = text_of(&object["spec"], "nodeName");
-            if let Some(node) = call.app.find(core("nodes"), "", node)? {
+            if let Some(node) = call.app.storage.find(core("nodes"), "", node)? {
                 bound.node = Some(Reference { name: meta::name(&node).into(), uid: meta::uid(&node).into() });
             }
             return Ok(Some(object));

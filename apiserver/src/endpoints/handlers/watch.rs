@@ -44,28 +44,30 @@ pub async fn watch(call: RequestContext) -> Result<Response<Body>, Status> {
     let filter = Filter::parse(&call.target, &call.query)?;
     let options = options::watch(&call.query)?;
     let app = &call.app;
-    if *app.partitioned.borrow() {
+    if *app.cluster.partitioned.borrow() {
         return Err(no_leader());
     }
     let (backlog, end, revision_seen) = match options.start {
         WatchStart::State { at, end } => {
-            let snapshot = app.snapshot(at).await?;
+            let snapshot = app.storage.snapshot(at).await?;
             let items = snapshot.range(&filter.range.start, &filter.range.end);
             let first = if conversion_webhook::is_needed(&view) { &filter.without_selectors() } else { &filter };
-            (first.select(&app.parsed, items).collect::<Result<_, _>>()?, end, snapshot.revision())
+            (first.select(&app.storage.parse_cache, items).collect::<Result<_, _>>()?, end, snapshot.revision())
         }
         WatchStart::After(revision) => {
-            app.snapshot(ReadConsistency::NotOlderThan(revision)).await?;
+            app.storage.snapshot(ReadConsistency::NotOlderThan(revision)).await?;
             (Vec::new(), StateEnd::Silent, revision)
         }
-        WatchStart::Now => (Vec::new(), StateEnd::Silent, app.snapshot(ReadConsistency::Latest).await?.revision()),
+        WatchStart::Now => {
+            (Vec::new(), StateEnd::Silent, app.storage.snapshot(ReadConsistency::Latest).await?.revision())
+        }
     };
     let backlog = match conversion_webhook::is_needed(&view) {
-        true => get::convert_and_filter(app, &view, &filter, backlog).await?,
+        true => get::convert_and_filter(&app.storage, &app.egress, &view, &filter, backlog).await?,
         false => backlog,
     };
     let range = &filter.range;
-    let watcher = match app.store.watch(range.start.clone(), range.end.clone(), revision_seen + 1) {
+    let watcher = match app.storage.store.watch(range.start.clone(), range.end.clone(), revision_seen + 1) {
         Ok(watcher) => watcher,
         // Clients expect this error inside the stream.
         Err(error @ store::Error::Compacted { .. }) => {
@@ -85,7 +87,7 @@ pub async fn watch(call: RequestContext) -> Result<Response<Body>, Status> {
     let is_shareable = encoder.is_shared() && !conversion_webhook::is_needed(&encoder.view);
     let stream = Stream {
         listener: is_shareable
-            .then(|| app.watch_groups.subscribe(&encoder.filter.range, &encoder.group_key, sender.clone())),
+            .then(|| app.caches.watch_groups.subscribe(&encoder.filter.range, &encoder.group_key, sender.clone())),
         encoder,
         watcher,
         next: None,
@@ -133,7 +135,7 @@ struct Stream {
 /// Resolves when the server stops, is partitioned, or the kind's CRD changes, so that the client reconnects.
 async fn stopping(app: Arc<App>, kind: Arc<Kind>) {
     let (mut stop, mut partitioned, mut catalog) =
-        (app.stop.clone(), app.partitioned.subscribe(), app.catalog.subscribe());
+        (app.lifecycle.stop.clone(), app.cluster.partitioned.subscribe(), app.kinds.catalog.subscribe());
     let is_unchanged = |now: &Arc<Catalog>| {
         let served = now.by_plural(&kind.group, &kind.version, &kind.plural);
         served.is_some_and(|served| Arc::ptr_eq(served, &kind))
@@ -254,7 +256,7 @@ impl Stream {
 
     /// Encodes a batch after webhook conversion.
     async fn converted(&mut self, batch: &Batch) -> Bytes {
-        match conversion_webhook::convert_batch(&self.encoder.app, &self.encoder.view, batch).await {
+        match conversion_webhook::convert_batch(&self.encoder.app.egress, &self.encoder.view, batch).await {
             Ok(batch) => self.frame(&Arc::new(batch)),
             Err(status) => self.fail(&status),
         }
@@ -309,7 +311,7 @@ impl Encoder {
             return self.lines(batch);
         }
         let app = self.app.clone();
-        app.encode_cache.get(batch, &self.group_key.clone(), || self.lines(batch))
+        app.caches.watch_frames.get(batch, &self.group_key.clone(), || self.lines(batch))
     }
 
     fn lines(&mut self, batch: &Batch) -> Result<Bytes, Status> {
@@ -317,7 +319,7 @@ impl Encoder {
         let mut out = Vec::new();
         for event in &batch.events {
             if let Some((kind, kv)) = self.visible_event(event)? {
-                self.event(&mut out, kind, &app.store.decrypt_cached(kv)?.value, event.kv.mod_revision);
+                self.event(&mut out, kind, &app.storage.store.decrypt_cached(kv)?.value, event.kv.mod_revision);
             }
         }
         Ok(out.into())
@@ -329,8 +331,10 @@ impl Encoder {
             if self.filter.is_everything() {
                 return Ok(Some(kv));
             }
-            let plain = self.app.store.decrypt_cached(kv)?;
-            Ok::<_, Status>(self.filter.matches(&self.app.parsed, &plain.value, kv.mod_revision).then_some(kv))
+            let plain = self.app.storage.store.decrypt_cached(kv)?;
+            Ok::<_, Status>(
+                self.filter.matches(&self.app.storage.parse_cache, &plain.value, kv.mod_revision).then_some(kv),
+            )
         };
         let before = event.previous.as_ref().map(matching).transpose()?.flatten();
         let put = (event.kind == EventKind::Put).then_some(&event.kv);
@@ -358,7 +362,7 @@ impl Encoder {
         {
             return response::protobuf::event(out, kind, &object);
         }
-        let object = self.app.parsed.get(value, revision);
+        let object = self.app.storage.parse_cache.get(value, revision);
         let shown = self.view.shape(&object, self.header);
         self.header = Header::Omit;
         line(out, &self.view, kind, &shown);

@@ -233,11 +233,12 @@ pub async fn delete_collection(mut call: RequestContext) -> Result<Response<Body
     let (dry_run, validation) = (options.dry_run(options::dry_run(&call.query)?), FieldValidation::Ignore);
     let filter = Filter::parse(&call.target, &call.query)?;
     let page = options::list(&call.query)?;
-    let snapshot = call.app.snapshot(page.at).await?;
+    let snapshot = call.app.storage.snapshot(page.at).await?;
     let agent = header_text(&call.parts.headers, header::USER_AGENT);
     let manager = options::field_manager(&call.query, agent, Operation::Update)?;
     let manager = write::manager(&manager, Operation::Update, &call.target);
-    let (items, list_meta) = get::read_page(&call.app, &view, &filter, &page, &snapshot).await?;
+    let (items, list_meta) =
+        get::read_page(&call.app.storage, &call.app.egress, &view, &filter, &page, &snapshot).await?;
     for some in items.chunks(DELETE_CONCURRENCY) {
         let delete = |kv: &Arc<KeyValue>| {
             let (namespace, name) = keys::names(&call.target.kind, &kv.key);
@@ -269,7 +270,7 @@ pub async fn delete_collection(mut call: RequestContext) -> Result<Response<Body
             }
         }
     }
-    let mut response = response::list(&view, items, &list_meta, &call.app.lists);
+    let mut response = response::list(&view, items, &list_meta, &call.app.caches.list_bodies);
     response::warn(&mut response, options.warning(&call.target.kind).as_slice());
     Ok(response)
 }

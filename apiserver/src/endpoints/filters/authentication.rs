@@ -1,0 +1,67 @@
+//! The filters that establish the user: authentication, impersonation, and the check of anonymous requests.
+
+use std::sync::Arc;
+
+use api::meta::status::Status;
+use http::HeaderMap;
+
+use crate::{
+    authn::{self, Authentication, Peer},
+    authz::{Authorization, impersonation},
+    endpoints::{
+        filters::request_info::{Target, is_for_members},
+        websocket,
+    },
+    request::{
+        info::Route,
+        user::{Identity, UNAUTHENTICATED},
+    },
+};
+
+/// The user who sent a request, and the user that it runs as.
+pub struct Users {
+    pub authenticated: Arc<Identity>,
+    /// The same `Arc` without impersonation; an error if impersonation is denied.
+    pub effective: Result<Arc<Identity>, Status>,
+}
+
+pub async fn authenticate(
+    authn: &Authentication,
+    peer: &Peer,
+    target: &Target,
+    headers: &mut HeaderMap,
+) -> Result<Arc<Identity>, Status> {
+    websocket::extract_token(headers);
+    match peer {
+        Peer::Tls(None) if target.route.as_ref().is_ok_and(is_for_members) => Ok(Arc::new(Identity::anonymous())),
+        _ => authn::authenticate(authn, peer, headers).await,
+    }
+}
+
+/// Applies the `Impersonate-*` headers. Fails only if authentication did.
+pub async fn impersonate(
+    authz: &Authorization,
+    user: Result<Arc<Identity>, Status>,
+    headers: &HeaderMap,
+) -> Result<Users, Status> {
+    let authenticated = user?;
+    let effective = impersonation::impersonate(authz, authenticated.clone(), headers).await;
+    Ok(Users { authenticated, effective })
+}
+
+/// Rejects an anonymous request that the configuration does not allow, then an unknown URL. Returns the route.
+pub fn check_anonymous<'t>(
+    authn: &Authentication,
+    user: &Identity,
+    target: &'t Target,
+    path: &str,
+) -> Result<&'t Route, Status> {
+    if !user.in_group(UNAUTHENTICATED) {
+        return target.route.as_ref().map_err(Status::clone);
+    }
+    match &target.route {
+        Ok(route) if route.is_cluster_internal() || authn.oidc_issuers.current().allows_anonymous(path) => Ok(route),
+        // Anonymous clients must not learn from a 404 what exists.
+        _ => Err(Status::unauthorized()),
+    }
+}

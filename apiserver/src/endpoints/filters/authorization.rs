@@ -1,0 +1,41 @@
+//! The authorization filter.
+
+use std::sync::Arc;
+
+use api::meta::status::Status;
+
+use crate::{
+    audit::Record,
+    authz::{self, Authorization, node::forbidden, rbac::Attributes},
+    endpoints::filters::{authentication::Users, request_info::is_for_members},
+    request::{
+        info::Route,
+        query::Query,
+        user::{Identity, UNAUTHENTICATED},
+    },
+};
+
+/// Authorizes a request and audits the decision. Returns the user that it runs as.
+pub async fn authorize(
+    authz: &Authorization,
+    users: Users,
+    route: &Route,
+    query: &Query,
+    attributes: &Attributes<'_>,
+    audit_record: Option<&Record>,
+) -> Result<Arc<Identity>, Status> {
+    tracing::Span::current().record("user", users.authenticated.user.as_str());
+    let user = users.effective?;
+    let denial = match is_for_members(route) && !Arc::ptr_eq(&users.authenticated, &user) {
+        true => Some("impersonation is not allowed on this path".to_owned()),
+        false => authz::denial_reason(authz, &user, route, query, attributes).await?,
+    };
+    if let Some(record) = audit_record {
+        record.set_decision(denial.as_deref());
+    }
+    match denial {
+        None => Ok(user),
+        Some(_) if users.authenticated.in_group(UNAUTHENTICATED) => Err(Status::unauthorized()),
+        Some(reason) => Err(forbidden(&user, attributes, &reason)),
+    }
+}

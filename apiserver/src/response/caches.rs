@@ -1,0 +1,18 @@
+//! The state that lets identical requests share one encoded response.
+
+use crate::{
+    endpoints::discovery_cache::Documents,
+    response::encode_cache::{FrameCache, ListCache},
+    watch_fanout::WatchGroups,
+};
+
+#[derive(Default)]
+pub struct ResponseCaches {
+    /// Encoded watch events.
+    pub watch_frames: FrameCache,
+    pub watch_groups: WatchGroups,
+    /// Encoded large lists.
+    pub list_bodies: ListCache,
+    /// Discovery and OpenAPI documents.
+    pub documents: Documents,
+}
