@@ -55,6 +55,7 @@ fn harness() -> Harness {
     Harness { fake, client, tasks }
 }
 
+#[expect(clippy::disallowed_methods, reason = "not a reconcile")]
 async fn kubelet(client: Client) {
     let pods = client.cache::<Pod>();
     let mut changes = pods.subscribe();

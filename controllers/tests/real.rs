@@ -1,5 +1,7 @@
 //! Runs all controllers against the real API server with a temporary store, to verify what the fake server assumes.
 
+#![expect(clippy::disallowed_methods, reason = "tests read caches outside a reconcile")]
+
 use std::{
     sync::{Arc, Mutex},
     time::Duration,

@@ -25,7 +25,7 @@ use std::{
 };
 
 use api::scheduling::node_affinity::Node;
-use client::{Cache, Change, Client, Key, Object, object};
+use client::{Cache, Change, CheckedCache, Client, Key, Object, object};
 use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use tokio::{sync::mpsc, task::JoinSet};
 
@@ -41,6 +41,8 @@ use shared::{
     },
     views::pod::Pod,
 };
+
+use crate::prefilter::PreFilterError::{self, ClaimPending, Unschedulable};
 
 pub use bind::{release_claims, reserve_claims};
 pub use binding_conditions::{BindingFailure, has_binding_conditions, wait_until_ready};
@@ -131,10 +133,10 @@ impl ClaimState {
 }
 
 struct Caches {
-    claims: Arc<Cache<ResourceClaim>>,
-    classes: Arc<Cache<DeviceClass>>,
-    slices: Arc<Cache<ResourceSlice>>,
-    rules: Arc<Cache<DeviceTaintRule>>,
+    claims: CheckedCache<ResourceClaim>,
+    classes: CheckedCache<DeviceClass>,
+    slices: CheckedCache<ResourceSlice>,
+    rules: CheckedCache<DeviceTaintRule>,
     _feeds: JoinSet<()>,
 }
 
@@ -162,17 +164,13 @@ impl DraManager {
         DraManager { client, caches: None, changed, changes, inventory: None, selection, pending, excluded }
     }
 
-    /// Resolves a pod's claims. The error explains why it is unschedulable, or is `None` for a transient state that is
-    /// not reported.
-    pub fn resolve(&mut self, pod: Claimant<'_>) -> Result<Arc<ClaimState>, Option<String>> {
+    /// Resolves a pod's claims. The first call starts the caches.
+    pub fn resolve(&mut self, pod: Claimant<'_>) -> Result<Arc<ClaimState>, PreFilterError> {
         let (client, changed) = (&self.client, &self.changed);
         let Caches { claims, classes, slices, rules, .. } =
             self.caches.get_or_insert_with(|| start_caches(client, changed));
+        let (claims, classes, slices, rules) = (claims.read()?, classes.read()?, slices.read()?, rules.read()?);
         let revision = [slices.revision(), rules.revision()];
-        if revision.contains(&0) || [claims.revision(), classes.revision()].contains(&0) {
-            return Err(None);
-        }
-        let (claims, classes) = (Arc::clone(claims), Arc::clone(classes));
         if self.inventory.as_ref().is_none_or(|(known, _)| *known != revision) {
             let all = slices.list();
             self.selection.retain(&all);
@@ -185,10 +183,10 @@ impl DraManager {
         let (mut allocated, mut open, mut requests) = (Vec::new(), Vec::new(), Vec::new());
         let (mut tainted, mut has_failed, now) = (Vec::new(), false, binding_conditions::now());
         for claimed in pod.claims {
-            let claim = find(&claims, pod, claimed)?;
+            let claim = find(claims, pod, claimed)?;
             if is_allocated(&claim) {
                 if !is_reserved_for(&claim, pod.uid) && consumers(&claim).len() >= MAX_CONSUMERS {
-                    return Err(Some("resourceclaim in use".to_owned()));
+                    return Err(Unschedulable("resourceclaim in use".to_owned()));
                 }
                 has_failed |= binding_conditions::time_left(&claim, now).is_err();
                 for it in allocated_devices(&claim) {
@@ -200,7 +198,7 @@ impl DraManager {
                 continue;
             }
             if promised().any(|(other, _)| object::uid(&**other) == object::uid(&*claim)) {
-                return Err(None);
+                return Err(ClaimPending);
             }
             self.selection.start_claim(&claim, now);
             for request in requested_devices(&claim).into_iter().flat_map(|devices| devices.requests.iter().flatten()) {
@@ -209,14 +207,14 @@ impl DraManager {
                     let Some(class) = classes.get("", alternative.class) else {
                         let message =
                             format!("request {}: device class {} does not exist", alternative.name, alternative.class);
-                        return Err(Some(message));
+                        return Err(Unschedulable(message));
                     };
                     let Some(choice) = self.selection.choice(&inventory, &claim, alternative, class) else {
                         let message = format!(
                             "claim {}: its device selectors exceed the evaluation cost limit",
                             Key::of(&*claim)
                         );
-                        return Err(Some(message));
+                        return Err(Unschedulable(message));
                     };
                     choices.push(choice);
                 }
@@ -268,7 +266,8 @@ impl DraManager {
 /// Starts watching the DRA resources.
 fn start_caches(client: &Client, changed: &mpsc::Sender<Option<Key>>) -> Caches {
     let mut feeds = JoinSet::new();
-    let (claims, classes, slices, rules) = (client.cache(), client.cache(), client.cache(), client.cache());
+    let (claims, classes, slices, rules) =
+        (client.checked_cache(), client.checked_cache(), client.checked_cache(), client.checked_cache());
     forward_changes(&mut feeds, &claims, changed, affected_claim);
     forward_changes(&mut feeds, &classes, changed, |_| None);
     forward_changes(&mut feeds, &slices, changed, |_| None);
@@ -279,11 +278,11 @@ fn start_caches(client: &Client, changed: &mpsc::Sender<Option<Key>>) -> Caches 
 /// Forwards changes, each with the claim if only its own pods can benefit.
 fn forward_changes<K: Object>(
     feeds: &mut JoinSet<()>,
-    cache: &Arc<Cache<K>>,
+    cache: &CheckedCache<K>,
     changed: &mpsc::Sender<Option<Key>>,
     affected_claim: fn(&Change<K>) -> Option<Key>,
 ) {
-    let (cache, changed, mut changes) = (Arc::clone(cache), changed.clone(), cache.subscribe());
+    let (cache, changed, mut changes) = (cache.clone(), changed.clone(), cache.subscribe());
     feeds.spawn(async move {
         cache.synced().await;
         let mut affected = None;
@@ -309,18 +308,19 @@ fn find(
     claims: &Cache<ResourceClaim>,
     pod: Claimant<'_>,
     claimed: &PodClaim,
-) -> Result<Arc<ResourceClaim>, Option<String>> {
+) -> Result<Arc<ResourceClaim>, PreFilterError> {
     let Key { namespace, name: pod_name } = pod.key;
-    let name = claimed.name.as_ref().ok_or(None)?;
-    let claim = claims.get(namespace, name).ok_or_else(|| Some(format!("resourceclaim \"{name}\" not found")))?;
+    let name = claimed.name.as_ref().ok_or(ClaimPending)?;
+    let claim =
+        claims.get(namespace, name).ok_or_else(|| Unschedulable(format!("resourceclaim \"{name}\" not found")))?;
     if object::is_deleting(&*claim) {
-        return Err(Some(format!("resourceclaim \"{name}\" is being deleted")));
+        return Err(Unschedulable(format!("resourceclaim \"{name}\" is being deleted")));
     }
     let is_for_pod = object::annotation(&*claim, POD_CLAIM_NAME).is_some()
         && object::controller(&*claim).is_some_and(|owner| owner.uid == pod.uid);
     if claimed.is_generated && !is_for_pod {
         let message = "was not created for pod";
-        return Err(Some(format!(
+        return Err(Unschedulable(format!(
             "ResourceClaim {namespace}/{name} {message} {namespace}/{pod_name} (pod is not owner)"
         )));
     }

@@ -4,7 +4,8 @@
 //!   nodes
 //! - [`snapshot`]: all nodes with their pods; [`topology_counts`]: pod counts per topology domain
 //! - [`node_affinity`]: node selectors, node affinity and tolerations
-//! - [`volume_binding`], [`csi_nodes`]: volume topology and limits; [`dra`]: Dynamic Resource Allocation
+//! - [`volume_binding`], [`csi_nodes`]: volume topology and limits; [`dra`]: Dynamic Resource Allocation;
+//!   [`prefilter`]: why their claims cannot be resolved
 //! - [`inter_pod`]: inter-pod affinity and topology spread
 //! - [`filter`], [`score`]: the tables of filter and score plugins
 //! - [`profile`]: the plugins that apply to a pod, read by [`config`]
@@ -41,6 +42,7 @@ pub mod profile;
 pub mod cycle;
 pub mod nominated;
 pub mod preemption;
+pub mod prefilter;
 pub mod queue;
 
 mod events;

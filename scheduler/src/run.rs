@@ -7,8 +7,7 @@ use std::{
 };
 
 use client::{
-    Cache, CacheUpdate, Change, Client, Heartbeat, Key, Object, Subscription,
-    cache_sync::with_synced_caches,
+    Cache, CacheUpdate, Change, CheckedCache, Client, Heartbeat, Key, Object, Subscription,
     events::EventNote,
     object,
     watchdog::{self, Gauge},
@@ -32,6 +31,7 @@ use crate::{
     node_info::NodeFacts,
     nominated::Nominated,
     pod_info::{PodInfo, is_finished, is_waiting, scheduler_name},
+    prefilter::PreFilterError,
     profile::{self, Profiles},
     queue::{PendingCounts, SchedulingQueue},
     selected_node::{self, RETRY_DELAY},
@@ -174,25 +174,27 @@ fn tick() -> Instant {
     now() + watchdog::HEARTBEAT_INTERVAL
 }
 
+/// The main loop starts once pods, nodes and namespaces have synced. Reads of the other caches are checked.
 struct Caches {
     pods: Arc<Cache<Pod>>,
     nodes: Arc<Cache<Node>>,
     /// Affinity terms can select pods by namespace labels.
     namespaces: Arc<Cache<Namespace>>,
     volumes: VolumeCaches,
-    budgets: Arc<Cache<PodDisruptionBudget>>,
+    budgets: CheckedCache<PodDisruptionBudget>,
 }
 
 impl Caches {
+    #[expect(clippy::disallowed_methods, reason = "the main loop waits for the unchecked caches")]
     fn of(client: &Client) -> Caches {
         let volumes = VolumeCaches {
-            claims: client.cache(),
-            volumes: client.cache(),
-            classes: client.cache(),
-            drivers: client.cache(),
-            csi_nodes: client.cache(),
-            capacities: client.cache(),
-            attachments: client.cache(),
+            claims: client.checked_cache(),
+            volumes: client.checked_cache(),
+            classes: client.checked_cache(),
+            drivers: client.checked_cache(),
+            csi_nodes: client.checked_cache(),
+            capacities: client.checked_cache(),
+            attachments: client.checked_cache(),
         };
         storage::add_volume_index(&volumes.volumes);
         Caches {
@@ -200,7 +202,7 @@ impl Caches {
             nodes: client.cache(),
             namespaces: client.cache(),
             volumes,
-            budgets: client.cache(),
+            budgets: client.checked_cache(),
         }
     }
 }
@@ -272,34 +274,15 @@ impl Scheduler {
             }
             let Some(mut pod) = self.queue.pop() else { return };
             let _span = tracing::debug_span!("cycle", pod = %pod.key).entered();
-            if !pod.claims.is_empty() {
-                let is_node = |name: &str| self.caches.nodes.get("", name).is_some();
-                let needs = with_synced_caches(|| async {
-                    let others = self.snapshot.pods().filter(|other| other.key != pod.key);
-                    self.caches.volumes.resolve(&pod, is_node, others)
-                });
-                match needs.now_or_never() {
-                    Some(Ok(needs)) => pod.volumes = Some(Arc::new(needs)),
-                    Some(Err(message)) => {
-                        self.reject_everywhere(pod, &message);
-                        continue;
-                    }
-                    None => {
-                        self.queue.park(&pod.key, Remedy::Pods);
-                        continue;
-                    }
+            match self.resolve_claims(&mut pod) {
+                Ok(()) => {}
+                Err(PreFilterError::Unschedulable(message)) => {
+                    self.reject_everywhere(pod, &message);
+                    continue;
                 }
-            }
-            if !pod.device_claims.is_empty() {
-                match self.devices.resolve(pod.as_claimant()) {
-                    Ok(need) => pod.devices = Some(need),
-                    Err(message) => {
-                        match message {
-                            Some(message) => self.reject_everywhere(pod, &message),
-                            None => self.queue.park(&pod.key, Remedy::Pods),
-                        }
-                        continue;
-                    }
+                Err(PreFilterError::NotSynced(_) | PreFilterError::ClaimPending) => {
+                    self.queue.park(&pod.key, Remedy::Pods);
+                    continue;
                 }
             }
             pod.node = self.nominated.node(&self.snapshot, &pod.key).map(str::to_owned);
@@ -323,6 +306,19 @@ impl Scheduler {
                 }
             }
         }
+    }
+
+    /// Looks up the volumes and devices that a pod claims, for the filters.
+    fn resolve_claims(&mut self, pod: &mut PodInfo) -> Result<(), PreFilterError> {
+        if !pod.claims.is_empty() {
+            let is_node = |name: &str| self.caches.nodes.get("", name).is_some();
+            let others = self.snapshot.pods().filter(|other| other.key != pod.key);
+            pod.volumes = Some(Arc::new(self.caches.volumes.resolve(pod, is_node, others)?));
+        }
+        if !pod.device_claims.is_empty() {
+            pod.devices = Some(self.devices.resolve(pod.as_claimant())?);
+        }
+        Ok(())
     }
 
     fn bind(&mut self, mut pod: PodInfo, node: String) {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::meta::selector::Selector;
-use client::{Cache, Key, object};
+use client::{CheckedCache, Key, NotSynced, object};
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm},
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
@@ -23,6 +23,7 @@ use crate::{
     csi_nodes::{CsiConstraints, CsiVolume},
     node_info::NodeFacts,
     pod_info::PodInfo,
+    prefilter::PreFilterError::{self, Unschedulable},
 };
 
 /// The state of a pod's volumes for one scheduling cycle.
@@ -165,13 +166,13 @@ impl StorageCapacity {
 
 /// The caches of storage objects.
 pub struct VolumeCaches {
-    pub claims: Arc<Cache<PersistentVolumeClaim>>,
-    pub volumes: Arc<Cache<PersistentVolume>>,
-    pub classes: Arc<Cache<StorageClass>>,
-    pub drivers: Arc<Cache<CSIDriver>>,
-    pub csi_nodes: Arc<Cache<CSINode>>,
-    pub capacities: Arc<Cache<CSIStorageCapacity>>,
-    pub attachments: Arc<Cache<VolumeAttachment>>,
+    pub claims: CheckedCache<PersistentVolumeClaim>,
+    pub volumes: CheckedCache<PersistentVolume>,
+    pub classes: CheckedCache<StorageClass>,
+    pub drivers: CheckedCache<CSIDriver>,
+    pub csi_nodes: CheckedCache<CSINode>,
+    pub capacities: CheckedCache<CSIStorageCapacity>,
+    pub attachments: CheckedCache<VolumeAttachment>,
 }
 
 impl VolumeCaches {
@@ -181,16 +182,16 @@ impl VolumeCaches {
         pod: &PodInfo,
         is_node: impl Fn(&str) -> bool,
         others: impl Iterator<Item = &'a PodInfo>,
-    ) -> Result<PodVolumes, String> {
+    ) -> Result<PodVolumes, PreFilterError> {
         let (mut claims, mut exclusive_claims) = (Vec::new(), Vec::new());
         for name in &pod.claims {
-            let claim = self.claims.by_key(&Key::new(&pod.key.namespace, name));
-            let claim = claim.ok_or_else(|| format!("persistentvolumeclaim \"{name}\" not found"))?;
+            let claim = self.claims.read()?.by_key(&Key::new(&pod.key.namespace, name));
+            let claim = claim.ok_or_else(|| Unschedulable(format!("persistentvolumeclaim \"{name}\" not found")))?;
             if let Some(message) = ownership_error(pod, &claim) {
-                return Err(message);
+                return Err(Unschedulable(message));
             }
             if object::is_deleting(&*claim) {
-                return Err(format!("persistentvolumeclaim \"{name}\" is being deleted"));
+                return Err(Unschedulable(format!("persistentvolumeclaim \"{name}\" is being deleted")));
             }
             let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
             if modes.iter().any(|mode| mode == "ReadWriteOncePod") {
@@ -198,18 +199,18 @@ impl VolumeCaches {
             }
             claims.push(self.claim_binding(&claim, &is_node)?);
         }
-        Ok(PodVolumes { claims, exclusive_claims, drivers: self.drivers(pod, others) })
+        Ok(PodVolumes { claims, exclusive_claims, drivers: self.drivers(pod, others)? })
     }
 
     fn claim_binding(
         &self,
         claim: &PersistentVolumeClaim,
         is_node: impl Fn(&str) -> bool,
-    ) -> Result<ClaimBinding, String> {
-        let unbound = || Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
+    ) -> Result<ClaimBinding, PreFilterError> {
+        let unbound = || Err(Unschedulable("pod has unbound immediate PersistentVolumeClaims".to_owned()));
         let selected = object::annotation(claim, SELECTED_NODE).filter(|node| is_node(node));
         if let Some(volume) = volume_name(claim) {
-            let volume = self.volumes.get("", volume).filter(|_| is_bound(claim));
+            let volume = self.volumes.read()?.get("", volume).filter(|_| is_bound(claim));
             return match (volume, selected) {
                 (Some(volume), _) => Ok(ClaimBinding::Bound(volume)),
                 (None, Some(node)) => Ok(ClaimBinding::Provisioning(node.to_owned())),
@@ -220,86 +221,106 @@ impl VolumeCaches {
         let waits = |class: &StorageClass| {
             class.provisioner == LOCAL || class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
         };
-        let class = self.classes.get("", class(claim)).filter(|class| waits(class));
+        let class = self.classes.read()?.get("", class(claim)).filter(|class| waits(class));
         match (class, selected) {
             (None, _) => unbound(),
             (Some(_), Some(node)) => Ok(ClaimBinding::Provisioning(node.to_owned())),
-            (Some(class), None) => Ok(ClaimBinding::Unbound(self.unbound_claim(claim, class))),
+            (Some(class), None) => Ok(ClaimBinding::Unbound(self.unbound_claim(claim, class)?)),
         }
     }
 
-    fn unbound_claim(&self, claim: &PersistentVolumeClaim, class: Arc<StorageClass>) -> UnboundClaim {
-        let mut volumes = candidates_for(&self.volumes, claim);
+    fn unbound_claim(
+        &self,
+        claim: &PersistentVolumeClaim,
+        class: Arc<StorageClass>,
+    ) -> Result<UnboundClaim, NotSynced> {
+        let mut volumes = candidates_for(self.volumes.read()?, claim);
         volumes.retain(|volume| fits(volume, claim));
         volumes.sort_by_cached_key(|volume| (size(volume), object::name(&**volume).to_owned()));
-        let wanted = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
+        let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let can_provision = match &*class.provisioner {
             LOCAL => local_unsupported_reason(claim).is_none(),
             other => !other.ends_with("/no-provisioner"),
         };
-        let provisioner = can_provision.then(|| Provisioner { room: self.room(&class), class });
-        UnboundClaim { version: claim.metadata.resource_version.clone(), bytes: bytes(wanted), volumes, provisioner }
-    }
-
-    fn room(&self, class: &StorageClass) -> Option<Vec<StorageCapacity>> {
-        let driver = self.drivers.get("", &class.provisioner)?;
-        let reports_capacity = driver.spec.storage_capacity == Some(true);
-        reports_capacity.then(|| {
-            let all = self.capacities.list();
-            let own = all.iter().filter(|capacity| capacity.storage_class_name == object::name(class));
-            own.filter_map(|capacity| StorageCapacity::of(capacity)).collect()
+        let provisioner =
+            if can_provision { Some(Provisioner { room: self.capacities(&class)?, class }) } else { None };
+        Ok(UnboundClaim {
+            version: claim.metadata.resource_version.clone(),
+            bytes: bytes(requests),
+            volumes,
+            provisioner,
         })
     }
 
-    /// Returns the CSI constraints on this pod.
-    fn drivers<'a>(&self, pod: &PodInfo, others: impl Iterator<Item = &'a PodInfo>) -> CsiConstraints {
-        let new: BTreeSet<CsiVolume> = self.csi_volumes(pod).collect();
-        if new.is_empty() {
-            return CsiConstraints::default();
+    /// Returns a class's CSIStorageCapacity objects, or `None` if its driver does not report capacity.
+    fn capacities(&self, class: &StorageClass) -> Result<Option<Vec<StorageCapacity>>, NotSynced> {
+        let driver = self.drivers.read()?.get("", &class.provisioner);
+        if driver.is_none_or(|driver| driver.spec.storage_capacity != Some(true)) {
+            return Ok(None);
         }
-        let csi_nodes = self.csi_nodes.list();
+        let all = self.capacities.read()?.list();
+        let of_class = all.iter().filter(|capacity| capacity.storage_class_name == object::name(class));
+        Ok(Some(of_class.filter_map(|capacity| StorageCapacity::of(capacity)).collect()))
+    }
+
+    /// Returns the CSI constraints on this pod.
+    fn drivers<'a>(
+        &self,
+        pod: &PodInfo,
+        others: impl Iterator<Item = &'a PodInfo>,
+    ) -> Result<CsiConstraints, NotSynced> {
+        let new: BTreeSet<CsiVolume> = self.csi_volumes(pod)?;
+        if new.is_empty() {
+            return Ok(CsiConstraints::default());
+        }
+        let csi_nodes = self.csi_nodes.read()?.list();
         let mut attached: HashMap<String, BTreeSet<CsiVolume>> = HashMap::new();
         if CsiConstraints::are_limited(&new, &csi_nodes) {
             for (node, other) in
                 others.filter(|other| !other.claims.is_empty()).filter_map(|other| Some((other.node.as_ref()?, other)))
             {
-                attached.entry(node.clone()).or_default().extend(self.csi_volumes(other));
+                attached.entry(node.clone()).or_default().extend(self.csi_volumes(other)?);
             }
             // A volume may still be attached after its pod is gone.
-            for attachment in self.attachments.list() {
+            for attachment in self.attachments.read()?.list() {
                 let name = attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default();
-                let volume = self.volumes.get("", name).and_then(|volume| csi_volume(&volume));
+                let volume = self.volumes.read()?.get("", name).and_then(|volume| csi_volume(&volume));
                 attached.entry(attachment.spec.node_name.clone()).or_default().extend(volume);
             }
         }
+        let drivers = self.drivers.read()?;
         let is_needed = |driver: &str| {
-            self.drivers
-                .get("", driver)
-                .is_some_and(|object| object.spec.prevent_pod_scheduling_if_missing == Some(true))
+            drivers.get("", driver).is_some_and(|object| object.spec.prevent_pod_scheduling_if_missing == Some(true))
         };
-        CsiConstraints::of(&new, &csi_nodes, &attached, is_needed)
+        Ok(CsiConstraints::of(&new, &csi_nodes, &attached, is_needed))
     }
 
     /// Returns the CSI volumes that a pod has or will get.
-    fn csi_volumes(&self, pod: &PodInfo) -> impl Iterator<Item = CsiVolume> {
-        pod.claims.iter().filter_map(move |name| {
-            let claim = self.claims.get(&pod.key.namespace, name)?;
-            if let Some(volume) = volume_name(&claim).and_then(|name| self.volumes.get("", name)) {
-                return csi_volume(&volume);
+    fn csi_volumes(&self, pod: &PodInfo) -> Result<BTreeSet<CsiVolume>, NotSynced> {
+        let mut volumes = BTreeSet::new();
+        for name in &pod.claims {
+            let Some(claim) = self.claims.read()?.get(&pod.key.namespace, name) else { continue };
+            if let Some(name) = volume_name(&claim)
+                && let Some(volume) = self.volumes.read()?.get("", name)
+            {
+                volumes.extend(csi_volume(&volume));
+            } else if let Some(class) =
+                self.classes.read()?.get("", class(&claim)).filter(|class| class.provisioner != LOCAL)
+            {
+                // A volume that is not provisioned yet gets a unique placeholder.
+                volumes.insert((class.provisioner.clone(), Key::of(&*claim).to_string()));
             }
-            // A volume that is not provisioned yet gets a unique placeholder.
-            let class = self.classes.get("", class(&claim)).filter(|class| class.provisioner != LOCAL)?;
-            Some((class.provisioner.clone(), Key::of(&*claim).to_string()))
-        })
+        }
+        Ok(volumes)
     }
 }
 
 /// Returns an error if an ephemeral volume's claim is not owned by this pod.
 fn ownership_error(pod: &PodInfo, claim: &PersistentVolumeClaim) -> Option<String> {
-    let (Key { namespace, name }, own) = (&pod.key, object::name(claim));
+    let (Key { namespace, name }, claim_name) = (&pod.key, object::name(claim));
     let is_made_for_it = object::controller(claim).is_some_and(|owner| owner.uid == pod.uid);
-    (pod.has_own_claim(own) && !is_made_for_it)
-        .then(|| format!("PVC {namespace}/{own} was not created for pod {namespace}/{name} (pod is not owner)"))
+    (pod.has_own_claim(claim_name) && !is_made_for_it)
+        .then(|| format!("PVC {namespace}/{claim_name} was not created for pod {namespace}/{name} (pod is not owner)"))
 }
 
 fn csi_volume(volume: &PersistentVolume) -> Option<CsiVolume> {

@@ -149,7 +149,7 @@ impl Client {
         let (mut backoff, mut revision) = (WatchBackoff::new(), None);
         while !sender.is_closed() {
             let before = revision;
-            let attempt = self.list_and_watch(kind, &mut revision, (sender, heartbeat)).await;
+            let attempt = self.list_and_watch(kind, &mut revision, sender, heartbeat).await;
             if attempt.is_ok() || before.is_some() && revision > before {
                 backoff.reset();
             }
@@ -168,7 +168,8 @@ impl Client {
         &self,
         kind: &Arc<Kind>,
         revision: &mut Option<u64>,
-        (sender, heartbeat): (&EventSender<T>, &Heartbeat),
+        sender: &EventSender<T>,
+        heartbeat: &Heartbeat,
     ) -> Result<()> {
         let from = match *revision {
             Some(revision) => revision,

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    cache_sync,
+    checked_cache::NotSynced,
     client::{ACCEPT_JSON, Client},
     decode::{ObjectIdentity, Undecodable},
     decode_errors,
@@ -66,37 +66,41 @@ impl Informer {
         Informer { shared, task: tokio::spawn(work) }
     }
 
-    /// Locks the objects for reading. Aborts a reconcile if the cache has not synced.
-    fn objects(&self) -> RwLockReadGuard<'_, Indexer> {
-        cache_sync::require_synced(&self.shared.revision);
-        self.shared.read()
+    pub(crate) fn check_synced(&self) -> std::result::Result<(), NotSynced> {
+        if self.revision() == 0 {
+            return Err(NotSynced {
+                resource: self.shared.kind.path.plural,
+                revision: self.shared.revision.subscribe(),
+            });
+        }
+        Ok(())
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<AnyObject> {
-        self.objects().map.get(key).cloned()
+        self.shared.read().map.get(key).cloned()
     }
 
     pub(crate) fn exists(&self, key: &Key) -> bool {
-        let objects = self.objects();
+        let objects = self.shared.read();
         objects.map.contains_key(key) || objects.undecodable.contains_key(key)
     }
 
     pub(crate) fn undecodable(&self) -> Vec<Undecodable> {
-        self.objects().undecodable.values().cloned().collect()
+        self.shared.read().undecodable.values().cloned().collect()
     }
 
     pub(crate) fn list(&self) -> Vec<AnyObject> {
-        self.objects().map.values().cloned().collect()
+        self.shared.read().map.values().cloned().collect()
     }
 
     pub(crate) fn list_in(&self, namespace: &str) -> Vec<AnyObject> {
-        let objects = self.objects();
+        let objects = self.shared.read();
         let from = objects.map.range(Key::new(namespace, "")..);
         from.take_while(|(key, _)| key.namespace == namespace).map(|(_, object)| Arc::clone(object)).collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.objects().map.len()
+        self.shared.read().map.len()
     }
 
     pub(crate) fn add_index(&self, name: &'static str, index_fn: AnyIndexFn) {
@@ -104,7 +108,7 @@ impl Informer {
     }
 
     pub(crate) fn by_index(&self, index: &str, index_key: &str) -> Vec<AnyObject> {
-        self.objects().by_index(index, index_key)
+        self.shared.read().by_index(index, index_key)
     }
 
     pub(crate) fn preload(&self, items: Vec<AnyObject>) {
@@ -368,7 +372,7 @@ async fn run(client: Client, params: ListParams, shared: Arc<Shared>, heartbeat:
     let mut listed = false;
     loop {
         let before = *shared.revision.borrow();
-        let attempt = list_and_watch(&client, &params, (&shared, &heartbeat), listed).await;
+        let attempt = list_and_watch(&client, &params, &shared, &heartbeat, listed).await;
         let seen = *shared.revision.borrow();
         if attempt.is_ok() || listed && seen > before {
             backoff.reset();
@@ -393,7 +397,8 @@ async fn run(client: Client, params: ListParams, shared: Arc<Shared>, heartbeat:
 async fn list_and_watch(
     client: &Client,
     params: &ListParams,
-    (shared, heartbeat): (&Shared, &Heartbeat),
+    shared: &Shared,
+    heartbeat: &Heartbeat,
     listed: bool,
 ) -> Result<()> {
     let kind = &shared.kind;

@@ -2,7 +2,7 @@
 //!
 //! - Requests: [`Client`] (HTTPS or in-process), [`request`], [`transport`], [`failover`], [`error`], `error_chain`
 //! - Informers: [`cache`] (typed, one per kind and client), [`informer`] (type-erased), `indexer`, `watch`,
-//!   `type_info`, [`cache_sync`]
+//!   `type_info`, [`checked_cache`] (readable only once synced)
 //! - Kinds known at run time: [`dynamic`], `partial_metadata`
 //! - Decoding: [`decode`], [`decode_errors`]
 //! - [`object`]: keys, and accessors for any object's metadata
@@ -20,7 +20,7 @@ mod client;
 mod error_chain;
 
 pub mod cache;
-pub mod cache_sync;
+pub mod checked_cache;
 pub mod decode;
 pub mod decode_errors;
 pub mod dynamic;
@@ -41,6 +41,7 @@ mod watch;
 pub mod watchdog;
 
 pub use cache::{Cache, CacheUpdate, Subscription};
+pub use checked_cache::{CheckedCache, NotSynced};
 pub use client::{Client, HttpsClient, RequestContent};
 pub use decode::Undecodable;
 pub use dynamic::MetadataEvent;

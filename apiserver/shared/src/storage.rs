@@ -12,7 +12,7 @@ use api::{
     scheduling::node_affinity::Node,
     validation::names::{REGION, ZONE},
 };
-use client::{Cache, Key, Object, object};
+use client::{Cache, CheckedCache, Key, Object, object};
 use k8s_openapi::{
     api::core::v1::{CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
     apimachinery::pkg::api::resource::Quantity,
@@ -88,7 +88,7 @@ pub fn claim_ref(volume: &PersistentVolume) -> Option<Key> {
 const BY_CLAIM_OR_CLASS: &str = "taker";
 
 /// Adds the index that [`claimed_by`] and [`candidates_for`] need.
-pub fn add_volume_index(volumes: &Cache<PersistentVolume>) {
+pub fn add_volume_index(volumes: &CheckedCache<PersistentVolume>) {
     volumes.add_index(BY_CLAIM_OR_CLASS, |volume| vec![volume_index_key(volume)]);
 }
 

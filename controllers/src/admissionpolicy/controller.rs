@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::Key;
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 
 use crate::{
@@ -10,8 +10,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
 };
@@ -31,12 +32,12 @@ impl Controller for PolicyStatusController {
     const NAME: &'static str = "validatingadmissionpolicy-status-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.admission_policies.list().iter().map(|policy| Key::of(&**policy)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.admission_policies)
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
-        let policy = self.caches.admission_policies.by_key(&item.key);
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
+        let policy = self.caches.admission_policies.read()?.by_key(&item.key);
         Ok(policy.map_or_else(Plan::nothing, |policy| admissionpolicy::plan(&policy)))
     }
 }

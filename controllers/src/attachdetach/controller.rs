@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Change, Key, object};
+use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use shared::{
@@ -15,9 +15,10 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
         pod_util,
-        runner::{self, Controller, Triggers},
+        runner::{self, Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
 };
@@ -34,11 +35,11 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             let (old, new) = (place(&change.old), place(&change.new));
             if old == new { Vec::new() } else { old.into_iter().chain(new).map(|node| Key::new("", node)).collect() }
         })
-        .on(&caches.claims, "a claim was bound", move |change: &Change<PersistentVolumeClaim>| {
-            let pods = of_claims.pods.list_in(&change.key.namespace);
+        .try_on(&caches.claims, "a claim was bound", move |change: &Change<PersistentVolumeClaim>| {
+            let pods = of_claims.pods.read()?.list_in(&change.key.namespace);
             let uses =
                 |pod: &&Arc<Pod>| !pod_util::node(pod).is_empty() && pod.claims().any(|name| name == change.key.name);
-            pods.iter().filter(uses).map(|pod| Key::new("", pod_util::node(pod))).collect()
+            Ok(pods.iter().filter(uses).map(|pod| Key::new("", pod_util::node(pod))).collect())
         })
         .on(&caches.attachments, "an attachment changed", |change| {
             let known = [&change.old, &change.new].into_iter().flatten();
@@ -64,33 +65,33 @@ impl Controller for AttachDetachController {
     /// Two nodes may want the same volume.
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        let attached = self.caches.attachments.list();
-        let mut keys: Vec<Key> = self.caches.nodes.list().iter().map(|node| Key::of(&**node)).collect();
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let attached = self.caches.attachments.read()?.list();
+        let mut keys = all_keys(&self.caches.nodes)?;
         keys.extend(attached.iter().map(|attachment| Key::new("", &attachment.spec.node_name)));
         keys.sort();
         keys.dedup();
-        keys
+        Ok(keys)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let (caches, name) = (&self.caches, &item.key.name);
         let mut wanted = Vec::new();
-        for pod in caches.pods_on(name).into_iter().filter(|pod| !pod_util::is_finished(pod)) {
+        for pod in caches.pods_on(name)?.into_iter().filter(|pod| !pod_util::is_finished(pod)) {
             for claim in pod.claims() {
-                let claim = caches.claims.get(object::namespace(&*pod), &claim);
-                let volume = claim.and_then(|claim| caches.volumes.get("", volume_name(&claim)?));
-                let Some(volume) = volume else { continue };
+                let Some(claim) = caches.claims.read()?.get(object::namespace(&*pod), &claim) else { continue };
+                let Some(volume) = volume_name(&claim) else { continue };
+                let Some(volume) = caches.volumes.read()?.get("", volume) else { continue };
                 let Some(source) = csi_source(&volume) else { continue };
                 // Attachment is required unless the CSIDriver opts out.
-                let driver = caches.drivers.get("", &source.driver);
+                let driver = caches.drivers.read()?.get("", &source.driver);
                 if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
                     wanted.push((volume, pod.clone()));
                 }
             }
         }
-        let attachments = caches.attachments.list();
-        let node = caches.nodes.by_key(&item.key);
+        let attachments = caches.attachments.read()?.list();
+        let node = caches.nodes.read()?.by_key(&item.key);
         let input = attachdetach::Input {
             name,
             node: node.as_deref(),

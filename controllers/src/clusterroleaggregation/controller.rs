@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::Key;
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
         builder::ControllerBuilder,
         caches::Caches,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
 };
@@ -19,7 +19,7 @@ use crate::{
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
     let gathering = caches.clone();
-    let triggers = Triggers::new().on(&caches.cluster_roles, "a role changed", move |_| {
+    let triggers = Triggers::new().try_on(&caches.cluster_roles, "a role changed", move |_| {
         ClusterRoleAggregationController::aggregated_keys(&gathering)
     });
     builder.run(Arc::new(ClusterRoleAggregationController { caches }), triggers);
@@ -30,9 +30,9 @@ struct ClusterRoleAggregationController {
 }
 
 impl ClusterRoleAggregationController {
-    fn aggregated_keys(caches: &Caches) -> Vec<Key> {
-        let all = caches.cluster_roles.list();
-        all.iter().filter(|role| clusterroleaggregation::is_aggregated(role)).map(|role| Key::of(&**role)).collect()
+    fn aggregated_keys(caches: &Caches) -> Result<Vec<Key>, NotSynced> {
+        let all = caches.cluster_roles.read()?.list();
+        Ok(all.iter().filter(|role| clusterroleaggregation::is_aggregated(role)).map(|role| Key::of(&**role)).collect())
     }
 }
 
@@ -40,14 +40,14 @@ impl Controller for ClusterRoleAggregationController {
     const NAME: &'static str = "clusterrole-aggregation-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
         ClusterRoleAggregationController::aggregated_keys(&self.caches)
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
-        let role =
-            self.caches.cluster_roles.by_key(&item.key).filter(|role| clusterroleaggregation::is_aggregated(role));
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
+        let roles = self.caches.cluster_roles.read()?;
+        let role = roles.by_key(&item.key).filter(|role| clusterroleaggregation::is_aggregated(role));
         let Some(role) = role else { return Ok(Plan::nothing()) };
-        Ok(clusterroleaggregation::plan(&role, &self.caches.cluster_roles.list()))
+        Ok(clusterroleaggregation::plan(&role, &roles.list()))
     }
 }

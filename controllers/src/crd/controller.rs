@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use client::{Client, Key, lock, object};
+use client::{Client, Key, NotSynced, lock, object};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 
@@ -15,7 +15,7 @@ use crate::{
         builder::ControllerBuilder,
         caches::Caches,
         plan::{Plan, Resource},
-        runner::{Controller, Enqueue, Triggers},
+        runner::{Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     garbagecollector::graph::Graph,
@@ -47,14 +47,14 @@ impl Controller for NamingController {
     const NAME: &'static str = "crd-naming-controller";
     const WORKERS: usize = 8;
 
-    fn keys(&self) -> Vec<Key> {
-        let definitions = self.caches.crds.list();
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let definitions = self.caches.crds.read()?.list();
         let groups: BTreeSet<&str> = definitions.iter().map(|definition| &*definition.spec.group).collect();
-        groups.into_iter().map(|group| Key::new("", group)).collect()
+        Ok(groups.into_iter().map(|group| Key::new("", group)).collect())
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        Ok(naming::plan(&self.caches.crds_in(&item.key.name), now))
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        Ok(naming::plan(&self.caches.crds_in(&item.key.name)?, now))
     }
 }
 
@@ -68,13 +68,13 @@ impl Controller for CrdFinalizerController {
     const NAME: &'static str = "crd-finalizer-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        let all = self.caches.crds.list();
-        all.iter().filter(|definition| object::is_deleting(&***definition)).map(|d| Key::of(&**d)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let all = self.caches.crds.read()?.list();
+        Ok(all.iter().filter(|definition| object::is_deleting(&***definition)).map(|d| Key::of(&**d)).collect())
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let definition = self.caches.crds.by_key(&item.key);
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let definition = self.caches.crds.read()?.by_key(&item.key);
         let Some(definition) = definition.filter(|d| object::is_deleting(&**d)) else { return Ok(Plan::nothing()) };
         let remaining = self.remaining(&definition).await?;
         // The garbage collector must see each object and its deletion while the resource is served: afterwards it

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use client::{Key, lock, object};
+use client::{Key, NotSynced, lock, object};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::CronJob;
 
@@ -14,9 +14,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, owned},
-        mappers::owners,
+        mappers::{all_keys, owners},
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
 };
@@ -55,16 +55,16 @@ impl Controller for CronJobController {
     const NAME: &'static str = "cronjob-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.cron_jobs.list().iter().map(|cron| Key::of(&**cron)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.cron_jobs)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(cron) = self.caches.cron_jobs.by_key(&item.key) else {
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(cron) = self.caches.cron_jobs.read()?.by_key(&item.key) else {
             lock(&self.schedules).remove(&item.key);
             return Ok(Plan::nothing());
         };
-        let (jobs, since) = (owned(&self.caches.jobs, object::uid(&*cron)), self.since(&cron, now));
+        let (jobs, since) = (owned(self.caches.jobs.read()?, object::uid(&*cron)), self.since(&cron, now));
         Ok(cronjob::plan(&cronjob::Input { cron: &cron, jobs: &jobs, since, now }))
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::meta::selector::Selector;
-use client::{Change, Key, object};
+use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
@@ -15,7 +15,7 @@ use crate::{
         history::Revisioned,
         mappers::{all_keys, pod_mapper},
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
 };
@@ -25,9 +25,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let all = caches.clone();
     let triggers = Triggers::new()
         .on(&caches.daemon_sets, "the set changed", |change| vec![change.key.clone()])
-        .on(&caches.pods, "a pod changed", pod_mapper(&caches, |caches| &caches.daemon_sets))
-        .on(&caches.nodes, "a node changed", move |change| {
-            if eligibility_changed(change) { all_keys(&all.daemon_sets) } else { vec![] }
+        .try_on(&caches.pods, "a pod changed", pod_mapper(&caches, |caches| &caches.daemon_sets))
+        .try_on(&caches.nodes, "a node changed", move |change| {
+            Ok(if eligibility_changed(change) { all_keys(&all.daemon_sets)? } else { vec![] })
         });
     builder.run(Arc::new(DaemonSetController(caches)), triggers);
 }
@@ -48,20 +48,20 @@ impl Controller for DaemonSetController {
     const NAME: &'static str = "daemonset-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
         all_keys(&self.0.daemon_sets)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(set) = self.0.daemon_sets.by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(set) = self.0.daemon_sets.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let (namespace, uid, selector) =
             (&item.key.namespace, object::uid(&*set), Selector::from_typed(set.selector()));
-        let pods = owned_or_matching(&self.0.pods, namespace, uid, &selector);
-        let revisions = owned_or_matching(&self.0.revisions, namespace, uid, &selector);
+        let pods = owned_or_matching(self.0.pods.read()?, namespace, uid, &selector);
+        let revisions = owned_or_matching(self.0.revisions.read()?, namespace, uid, &selector);
         Ok(daemonset::plan(&daemonset::Input {
             set: &set,
             pods: &pods,
-            nodes: &self.0.nodes.list(),
+            nodes: &self.0.nodes.read()?.list(),
             revisions: &revisions,
             failure: item.failure.as_deref(),
             now,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::meta::selector::Selector;
-use client::{Change, Key, object};
+use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use shared::views::pod::Pod;
@@ -13,9 +13,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, owned, owned_or_matching},
-        mappers::owners,
+        mappers::{all_keys, owners},
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
 };
@@ -34,21 +34,22 @@ impl Controller for DeploymentController {
     const NAME: &'static str = "deployment-controller";
     const WORKERS: usize = 8;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.deployments.list().iter().map(|d| Key::of(&**d)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.deployments)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(deployment) = self.caches.deployments.by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(deployment) = self.caches.deployments.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let namespace = &item.key.namespace;
         let selector = Selector::from_typed(&deployment.spec.selector);
-        let cache = &self.caches.replica_sets;
+        let cache = self.caches.replica_sets.read()?;
         let sets = owned_or_matching(cache, namespace, object::uid(&*deployment), &selector);
-        let pods = if deployment::needs_pods(&deployment) {
-            sets.iter().flat_map(|s| owned(&self.caches.pods, object::uid(&**s))).collect()
-        } else {
-            Vec::new()
-        };
+        let mut pods = Vec::new();
+        if deployment::needs_pods(&deployment) {
+            for set in &sets {
+                pods.extend(owned(self.caches.pods.read()?, object::uid(&**set)));
+            }
+        }
         let namesake = cache.get(namespace, &deployment::new_name(&deployment));
         Ok(deployment::plan(&deployment::Input {
             deployment: &deployment,
@@ -66,33 +67,39 @@ fn deployment_triggers(deployments: &Arc<DeploymentController>) -> Triggers {
     let (for_sets, for_pods) = (Arc::clone(deployments), Arc::clone(deployments));
     Triggers::new()
         .on(&caches.deployments, "the deployment changed", |change| vec![change.key.clone()])
-        .on(&caches.replica_sets, "a replica set changed", move |change| for_sets.affected_keys(change))
-        .on(&caches.pods, "a pod is gone", move |change| for_pods.affected_by_pod(change))
+        .try_on(&caches.replica_sets, "a replica set changed", move |change| for_sets.affected_keys(change))
+        .try_on(&caches.pods, "a pod is gone", move |change| for_pods.affected_by_pod(change))
 }
 
 impl DeploymentController {
-    fn affected_keys(&self, change: &Change<ReplicaSet>) -> Vec<Key> {
+    fn affected_keys(&self, change: &Change<ReplicaSet>) -> Result<Vec<Key>, NotSynced> {
         let mut keys = owners::<Deployment, _>(change);
         if let Some(set) = change.new.as_ref().filter(|s| object::controller(&***s).is_none()) {
-            let all = self.caches.deployments.list_in(&change.key.namespace);
-            let wanting = all.iter().filter(|d| {
+            let all = self.caches.deployments.read()?.list_in(&change.key.namespace);
+            let matching = all.iter().filter(|d| {
                 let selector = Selector::from_typed(&d.spec.selector);
                 !selector.is_everything() && selector.matches(set.metadata.labels.as_ref())
             });
-            keys.extend(wanting.map(|d| Key::of(&**d)));
+            keys.extend(matching.map(|d| Key::of(&**d)));
         }
-        keys
+        Ok(keys)
     }
 
     /// Enqueues `Recreate` Deployments when one of their pods terminates.
-    fn affected_by_pod(&self, change: &Change<Pod>) -> Vec<Key> {
+    fn affected_by_pod(&self, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
         let ended = change.new.as_ref().is_none_or(|p| crate::framework::pod_util::is_finished(p));
         if !ended {
-            return Vec::new();
+            return Ok(Vec::new());
         }
-        let sets = owners::<ReplicaSet, _>(change);
-        let sets = sets.iter().filter_map(|key| self.caches.replica_sets.by_key(key));
-        let owners = sets.filter_map(|s| Some(Key::new(object::namespace(&*s), &object::controller(&*s)?.name)));
-        owners.filter(|key| self.caches.deployments.by_key(key).is_some_and(|d| deployment::needs_pods(&d))).collect()
+        let mut keys = Vec::new();
+        for set in owners::<ReplicaSet, _>(change) {
+            let Some(set) = self.caches.replica_sets.read()?.by_key(&set) else { continue };
+            let Some(owner) = object::controller(&*set) else { continue };
+            let key = Key::new(object::namespace(&*set), &owner.name);
+            if self.caches.deployments.read()?.by_key(&key).is_some_and(|d| deployment::needs_pods(&d)) {
+                keys.push(key);
+            }
+        }
+        Ok(keys)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Change, Key, object};
+use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{DeviceTaint, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use shared::{
@@ -15,8 +15,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
-        runner::{self, Controller, Triggers},
+        runner::{self, Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     node::NO_EXECUTE,
@@ -33,24 +34,24 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             claims.flat_map(|claim| consumers(claim)).map(|user| Key::new(&change.key.namespace, &user.name)).collect()
         })
         .on(&caches.pods, "the pod was placed", placed)
-        .on(&caches.device_taint_rules, "a rule changed", move |change| {
+        .try_on(&caches.device_taint_rules, "a rule changed", move |change| {
             let is_harmless = change.new.as_ref().is_none_or(|rule| rule.spec.taint.effect != NO_EXECUTE);
-            if is_harmless { Vec::new() } else { for_rules.keys() }
+            Ok(if is_harmless { Vec::new() } else { for_rules.keys()? })
         })
-        .on(&caches.resource_slices, "a driver taints devices", move |change| {
+        .try_on(&caches.resource_slices, "a driver taints devices", move |change| {
             let now = change.new.as_ref().map(no_execute_taints).unwrap_or_default();
             let changed = !now.is_empty() && change.old.as_ref().map(no_execute_taints).unwrap_or_default() != now;
-            if changed { for_devices.keys() } else { Vec::new() }
+            Ok(if changed { for_devices.keys()? } else { Vec::new() })
         });
     builder.run(evictions, triggers);
     let rules = Arc::new(TaintRuleController(caches.clone()));
     let for_pods = Arc::clone(&rules);
     let triggers = Triggers::new()
         .on(&caches.device_taint_rules, "the rule changed", |change| vec![change.key.clone()])
-        .on(&caches.pods, "a pod with devices has ended", move |change: &Change<Pod>| {
+        .try_on(&caches.pods, "a pod with devices has ended", move |change: &Change<Pod>| {
             let ends = change.new.as_ref().is_none_or(|pod| !crate::framework::pod_util::is_active(pod));
             let had = change.old.as_ref().is_some_and(|pod| claims(pod).next().is_some());
-            if ends && had { for_pods.keys() } else { Vec::new() }
+            Ok(if ends && had { for_pods.keys()? } else { Vec::new() })
         });
     builder.run(rules, triggers);
 }
@@ -79,21 +80,22 @@ impl Controller for DeviceTaintEvictionController {
     const NAME: &'static str = "device-taint-eviction-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        let all = self.caches.resource_claims.list();
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let all = self.caches.resource_claims.read()?.list();
         let keys = |claim: &Arc<ResourceClaim>| -> Vec<Key> {
             consumers(claim).iter().map(|user| Key::new(object::namespace(&**claim), &user.name)).collect()
         };
-        all.iter().filter(|claim| is_allocated(claim)).flat_map(keys).collect()
+        Ok(all.iter().filter(|claim| is_allocated(claim)).flat_map(keys).collect())
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(pod) = self.caches.pods.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let (node, rules) = (crate::framework::pod_util::node(&pod), self.caches.device_taint_rules.list());
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(pod) = self.caches.pods.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let (node, rules) = (crate::framework::pod_util::node(&pod), self.caches.device_taint_rules.read()?.list());
         let mut taints = Vec::new();
-        for claim in claims(&pod).filter_map(|name| self.caches.resource_claims.get(&item.key.namespace, name)) {
+        for name in claims(&pod) {
+            let Some(claim) = self.caches.resource_claims.read()?.get(&item.key.namespace, name) else { continue };
             for device in allocated_devices(&claim) {
-                let slices = self.caches.pool(&device.driver, &device.pool);
+                let slices = self.caches.pool(&device.driver, &device.pool)?;
                 let is_about =
                     |rule: &&Arc<DeviceTaintRule>| rule_selects(rule, [&device.driver, &device.pool, &device.device]);
                 let imposed = rules.iter().filter(is_about).map(|rule| rule.spec.taint.clone());
@@ -112,17 +114,17 @@ impl Controller for TaintRuleController {
     const NAME: &'static str = "device-taint-rules";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        self.0.device_taint_rules.list().iter().map(|rule| Key::of(&**rule)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.0.device_taint_rules)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(rule) = self.0.device_taint_rules.by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(rule) = self.0.device_taint_rules.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let rule = &*rule;
         // For other effects, the status reports how many pods `NoExecute` would evict.
         let taint = DeviceTaint { effect: NO_EXECUTE.to_owned(), ..rule.spec.taint.clone() };
         let (mut pods, mut claimed) = (Vec::new(), 0);
-        for claim in self.0.resource_claims.list() {
+        for claim in self.0.resource_claims.read()?.list() {
             let selected =
                 allocated_devices(&claim).filter(|it| rule_selects(rule, [&it.driver, &it.pool, &it.device]));
             let mut ends = false;
@@ -131,13 +133,14 @@ impl Controller for TaintRuleController {
                 ends |= eviction_time(&taint, device.tolerations.as_deref().unwrap_or_default(), now).is_some();
             }
             if ends {
-                let names = consumers(&claim).iter().map(|user| Key::new(object::namespace(&*claim), &user.name));
-                pods.extend(names.filter_map(|key| self.0.pods.by_key(&key)));
+                for user in consumers(&claim) {
+                    pods.extend(self.0.pods.read()?.get(object::namespace(&*claim), &user.name));
+                }
             }
         }
         pods.sort_by_cached_key(|pod| object::uid(&**pod).to_owned());
         pods.dedup_by(|one, other| object::uid(&**one) == object::uid(&**other));
-        let slices = self.0.resource_slices.list();
+        let slices = self.0.resource_slices.read()?.list();
         let offered = slices.iter().flat_map(|slice| {
             let (driver, pool) = (&slice.spec.driver, &slice.spec.pool.name);
             slice.spec.devices.iter().flatten().filter(move |it| rule_selects(rule, [driver, pool, &it.name]))

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::{kind::SubresourceAction, meta::selector::Selector};
-use client::{Change, Client, Key, Object, object};
+use client::{Change, Client, Key, NotSynced, Object, object};
 use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::{api::policy::v1::PodDisruptionBudget, apimachinery::pkg::apis::meta::v1::OwnerReference};
@@ -15,8 +15,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, matching},
+        mappers::all_keys,
         plan::{ObjectRef, Plan, Resource},
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
 };
@@ -26,14 +27,14 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let [of_pods, of_deployments, of_sets, of_stateful] = [(); 4].map(|()| caches.clone());
     let triggers = Triggers::new()
         .on(&caches.budgets, "the budget changed", |change| vec![change.key.clone()])
-        .on(&caches.pods, "a pod changed", move |change| affected(&of_pods, change))
-        .on(&caches.deployments, "a workload was scaled", move |change| {
+        .try_on(&caches.pods, "a pod changed", move |change| affected(&of_pods, change))
+        .try_on(&caches.deployments, "a workload was scaled", move |change| {
             rescaled(&of_deployments, change, |deployment| deployment.spec.replicas)
         })
-        .on(&caches.replica_sets, "a workload was scaled", move |change| {
+        .try_on(&caches.replica_sets, "a workload was scaled", move |change| {
             rescaled(&of_sets, change, |set| set.spec.replicas)
         })
-        .on(&caches.stateful_sets, "a workload was scaled", move |change| {
+        .try_on(&caches.stateful_sets, "a workload was scaled", move |change| {
             rescaled(&of_stateful, change, |set| set.spec.replicas)
         });
     builder.run(Arc::new(DisruptionController { client: builder.executor.client.clone(), caches }), triggers);
@@ -44,22 +45,26 @@ fn selector(budget: &PodDisruptionBudget) -> Selector {
     selector.map_or(Selector::nothing(), Selector::from_typed)
 }
 
-fn affected(caches: &Caches, change: &Change<Pod>) -> Vec<Key> {
+fn affected(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
     let labels: Vec<_> = change.old.iter().chain(&change.new).map(|pod| pod.metadata.labels.as_ref()).collect();
-    let budgets = caches.budgets.list_in(&change.key.namespace);
+    let budgets = caches.budgets.read()?.list_in(&change.key.namespace);
     let affected = budgets.iter().filter(|budget| {
         let selector = selector(budget);
         labels.iter().any(|labels| selector.matches(*labels))
     });
-    affected.map(|budget| Key::of(&**budget)).collect()
+    Ok(affected.map(|budget| Key::of(&**budget)).collect())
 }
 
-fn rescaled<K: Object>(caches: &Caches, change: &Change<K>, replicas: impl Fn(&K) -> Option<i32>) -> Vec<Key> {
+fn rescaled<K: Object>(
+    caches: &Caches,
+    change: &Change<K>,
+    replicas: impl Fn(&K) -> Option<i32>,
+) -> Result<Vec<Key>, NotSynced> {
     let count = |object: &Option<Arc<K>>| object.as_ref().and_then(|object| replicas(object));
     if count(&change.old) == count(&change.new) {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    caches.budgets.list_in(&change.key.namespace).iter().map(|budget| Key::of(&**budget)).collect()
+    Ok(caches.budgets.read()?.list_in(&change.key.namespace).iter().map(|budget| Key::of(&**budget)).collect())
 }
 
 struct DisruptionController {
@@ -71,14 +76,14 @@ impl Controller for DisruptionController {
     const NAME: &'static str = "disruption-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.budgets.list().iter().map(|budget| Key::of(&**budget)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.budgets)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(budget) = self.caches.budgets.by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(budget) = self.caches.budgets.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         self.wait_for_evicted_pods(&budget).await?;
-        let pods = matching(&self.caches.pods, &item.key.namespace, &selector(&budget));
+        let pods = matching(self.caches.pods.read()?, &item.key.namespace, &selector(&budget));
         let is_fixed = disruption::fixed_min_available(&budget).is_some();
         let wanted = if is_fixed { Ok(0) } else { self.expected_scale(&item.key.namespace, &pods).await? };
         Ok(disruption::plan(&disruption::Input { budget: &budget, pods: &pods, wanted, now }))
@@ -88,8 +93,8 @@ impl Controller for DisruptionController {
 impl DisruptionController {
     /// Waits until the cache has every evicted pod that the API server still has. A pod missing from the cache would be
     /// treated as deleted, then counted as healthy when it appears.
-    async fn wait_for_evicted_pods(&self, budget: &PodDisruptionBudget) -> client::Result<()> {
-        let (pods, namespace) = (&self.caches.pods, object::namespace(budget));
+    async fn wait_for_evicted_pods(&self, budget: &PodDisruptionBudget) -> Result<(), ReconcileError> {
+        let (pods, namespace) = (self.caches.pods.read()?, object::namespace(budget));
         let evicted = budget.status.iter().flat_map(|status| status.disrupted_pods.iter().flatten());
         let mut unseen: Vec<&str> = evicted.map(|(name, _)| name.as_str()).collect();
         unseen.retain(|name| !pods.exists(&Key::new(namespace, *name)));
@@ -97,18 +102,18 @@ impl DisruptionController {
             match self.client.get::<Pod>(namespace, name).await {
                 Ok(pod) => pods.wait_for(object::revision(&pod)).await,
                 Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())
     }
 
     /// Returns the total scale of the pods' controllers. Unmanaged pods are not counted.
-    async fn expected_scale(&self, namespace: &str, pods: &[Arc<Pod>]) -> client::Result<Result<i32, String>> {
+    async fn expected_scale(&self, namespace: &str, pods: &[Arc<Pod>]) -> Result<Result<i32, String>, ReconcileError> {
         let mut controllers: BTreeMap<String, OwnerReference> = BTreeMap::new();
         for pod in pods {
             let Some(controller) = object::controller(&**pod) else { continue };
-            let set = self.caches.replica_sets.get(namespace, &controller.name);
+            let set = self.caches.replica_sets.read()?.get(namespace, &controller.name);
             let set = set.filter(|set| object::uid(&**set) == controller.uid);
             // Use the Deployment's scale, because its ReplicaSets change size during a rollout.
             let parent = set.as_ref().and_then(|set| object::controller(&**set));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::Key;
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 
 use crate::{
@@ -10,8 +10,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
 };
@@ -21,14 +22,12 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let for_levels = caches.clone();
     let triggers = Triggers::new()
         .on(&caches.flow_schemas, "the schema changed", |change| vec![change.key.clone()])
-        .on(&caches.priority_levels, "a priority level was added or deleted", move |change| {
-            match (&change.old, &change.new) {
-                (Some(_), Some(_)) => Vec::new(),
-                _ => {
-                    let all = for_levels.flow_schemas.list();
-                    all.iter().filter(|it| flowschema::level(it) == change.key.name).map(|it| Key::of(&**it)).collect()
-                }
+        .try_on(&caches.priority_levels, "a priority level was added or deleted", move |change| {
+            if change.old.is_some() && change.new.is_some() {
+                return Ok(Vec::new());
             }
+            let all = for_levels.flow_schemas.read()?.list();
+            Ok(all.iter().filter(|it| flowschema::level(it) == change.key.name).map(|it| Key::of(&**it)).collect())
         });
     builder.run(Arc::new(FlowSchemaController { caches }), triggers);
 }
@@ -41,13 +40,13 @@ impl Controller for FlowSchemaController {
     const NAME: &'static str = "flow-schema-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.flow_schemas.list().iter().map(|schema| Key::of(&**schema)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.flow_schemas)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(schema) = self.caches.flow_schemas.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let has_level = self.caches.priority_levels.get("", flowschema::level(&schema)).is_some();
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(schema) = self.caches.flow_schemas.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let has_level = self.caches.priority_levels.read()?.get("", flowschema::level(&schema)).is_some();
         Ok(flowschema::plan(&schema, has_level, now))
     }
 }

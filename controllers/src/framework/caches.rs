@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::meta::selector::Selector;
-use client::{Cache, Client, Informer, Key, ListParams, Object, object};
+use client::{Cache, CheckedCache, Client, Informer, Key, ListParams, NotSynced, Object, object};
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingAdmissionPolicy,
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
@@ -45,51 +45,52 @@ const BY_POOL: &str = "pool";
 const BY_ADDRESS: &str = "address";
 const BY_GROUP: &str = "group";
 
+/// Every read goes through [`CheckedCache::read`], so no controller can act on a cache that only looks empty.
 #[derive(Clone)]
 pub struct Caches {
-    pub pods: Arc<Cache<Pod>>,
-    pub replica_sets: Arc<Cache<ReplicaSet>>,
-    pub replication_controllers: Arc<Cache<ReplicationController>>,
-    pub deployments: Arc<Cache<Deployment>>,
-    pub stateful_sets: Arc<Cache<StatefulSet>>,
-    pub daemon_sets: Arc<Cache<DaemonSet>>,
-    pub revisions: Arc<Cache<ControllerRevision>>,
-    pub jobs: Arc<Cache<Job>>,
-    pub cron_jobs: Arc<Cache<CronJob>>,
-    pub claims: Arc<Cache<PersistentVolumeClaim>>,
-    pub volumes: Arc<Cache<PersistentVolume>>,
-    pub storage_classes: Arc<Cache<StorageClass>>,
-    pub volume_attributes_classes: Arc<Cache<VolumeAttributesClass>>,
-    pub drivers: Arc<Cache<CSIDriver>>,
-    pub attachments: Arc<Cache<VolumeAttachment>>,
-    pub resource_claims: Arc<Cache<ResourceClaim>>,
-    pub resource_claim_templates: Arc<Cache<ResourceClaimTemplate>>,
-    pub device_taint_rules: Arc<Cache<DeviceTaintRule>>,
-    pub resource_slices: Arc<Cache<ResourceSlice>>,
-    pub autoscalers: Arc<Cache<HorizontalPodAutoscaler>>,
-    pub ingresses: Arc<Cache<Ingress>>,
-    pub ingress_classes: Arc<Cache<IngressClass>>,
-    pub network_policies: Arc<Cache<NetworkPolicy>>,
-    pub service_cidrs: Arc<Cache<ServiceCIDR>>,
-    pub addresses: Arc<Cache<IPAddress>>,
-    pub services: Arc<Cache<Service>>,
-    pub endpoints: Arc<Cache<Endpoints>>,
-    pub slices: Arc<Cache<EndpointSlice>>,
-    pub nodes: Arc<Cache<Node>>,
-    pub leases: Arc<Cache<Lease>>,
-    pub namespaces: Arc<Cache<Namespace>>,
+    pub pods: CheckedCache<Pod>,
+    pub replica_sets: CheckedCache<ReplicaSet>,
+    pub replication_controllers: CheckedCache<ReplicationController>,
+    pub deployments: CheckedCache<Deployment>,
+    pub stateful_sets: CheckedCache<StatefulSet>,
+    pub daemon_sets: CheckedCache<DaemonSet>,
+    pub revisions: CheckedCache<ControllerRevision>,
+    pub jobs: CheckedCache<Job>,
+    pub cron_jobs: CheckedCache<CronJob>,
+    pub claims: CheckedCache<PersistentVolumeClaim>,
+    pub volumes: CheckedCache<PersistentVolume>,
+    pub storage_classes: CheckedCache<StorageClass>,
+    pub volume_attributes_classes: CheckedCache<VolumeAttributesClass>,
+    pub drivers: CheckedCache<CSIDriver>,
+    pub attachments: CheckedCache<VolumeAttachment>,
+    pub resource_claims: CheckedCache<ResourceClaim>,
+    pub resource_claim_templates: CheckedCache<ResourceClaimTemplate>,
+    pub device_taint_rules: CheckedCache<DeviceTaintRule>,
+    pub resource_slices: CheckedCache<ResourceSlice>,
+    pub autoscalers: CheckedCache<HorizontalPodAutoscaler>,
+    pub ingresses: CheckedCache<Ingress>,
+    pub ingress_classes: CheckedCache<IngressClass>,
+    pub network_policies: CheckedCache<NetworkPolicy>,
+    pub service_cidrs: CheckedCache<ServiceCIDR>,
+    pub addresses: CheckedCache<IPAddress>,
+    pub services: CheckedCache<Service>,
+    pub endpoints: CheckedCache<Endpoints>,
+    pub slices: CheckedCache<EndpointSlice>,
+    pub nodes: CheckedCache<Node>,
+    pub leases: CheckedCache<Lease>,
+    pub namespaces: CheckedCache<Namespace>,
     /// Only the default ServiceAccounts.
-    pub accounts: Arc<Cache<ServiceAccount>>,
+    pub accounts: CheckedCache<ServiceAccount>,
     /// Only the `kube-root-ca.crt` ConfigMaps.
-    pub root_cas: Arc<Cache<ConfigMap>>,
-    pub crds: Arc<Cache<Crd>>,
-    pub migrations: Arc<Cache<StorageVersionMigration>>,
-    pub quotas: Arc<Cache<ResourceQuota>>,
-    pub budgets: Arc<Cache<PodDisruptionBudget>>,
-    pub cluster_roles: Arc<Cache<ClusterRole>>,
-    pub flow_schemas: Arc<Cache<FlowSchema>>,
-    pub priority_levels: Arc<Cache<PriorityLevelConfiguration>>,
-    pub admission_policies: Arc<Cache<ValidatingAdmissionPolicy>>,
+    pub root_cas: CheckedCache<ConfigMap>,
+    pub crds: CheckedCache<Crd>,
+    pub migrations: CheckedCache<StorageVersionMigration>,
+    pub quotas: CheckedCache<ResourceQuota>,
+    pub budgets: CheckedCache<PodDisruptionBudget>,
+    pub cluster_roles: CheckedCache<ClusterRole>,
+    pub flow_schemas: CheckedCache<FlowSchema>,
+    pub priority_levels: CheckedCache<PriorityLevelConfiguration>,
+    pub admission_policies: CheckedCache<ValidatingAdmissionPolicy>,
     tracked: Arc<[TrackedCache]>,
 }
 
@@ -108,15 +109,15 @@ struct CacheFactory<'a> {
 }
 
 impl CacheFactory<'_> {
-    fn all<K: Object>(&mut self) -> Arc<Cache<K>> {
-        self.track(None, self.client.cache())
+    fn all<K: Object>(&mut self) -> CheckedCache<K> {
+        self.track(None, self.client.checked_cache())
     }
 
-    fn named<K: Object>(&mut self, name: &'static str) -> Arc<Cache<K>> {
-        self.track(Some(name), self.client.cache_where(ListParams::fields(format!("metadata.name={name}"))))
+    fn named<K: Object>(&mut self, name: &'static str) -> CheckedCache<K> {
+        self.track(Some(name), self.client.checked_cache_where(ListParams::fields(format!("metadata.name={name}"))))
     }
 
-    fn track<K: Object>(&mut self, name: Option<&'static str>, cache: Arc<Cache<K>>) -> Arc<Cache<K>> {
+    fn track<K: Object>(&mut self, name: Option<&'static str>, cache: CheckedCache<K>) -> CheckedCache<K> {
         self.tracked.push(TrackedCache { resource: Resource::of::<K>(), name, cache: Arc::clone(cache.informer()) });
         cache
     }
@@ -193,54 +194,54 @@ impl Caches {
     }
 
     /// Returns the CRDs of an API group.
-    pub fn crds_in(&self, group: &str) -> Vec<Arc<Crd>> {
-        self.crds.by_index(BY_GROUP, group)
+    pub fn crds_in(&self, group: &str) -> Result<Vec<Arc<Crd>>, NotSynced> {
+        Ok(self.crds.read()?.by_index(BY_GROUP, group))
     }
 
     /// The service that has a cluster IP.
-    pub fn service_at(&self, address: &str) -> Option<Arc<Service>> {
-        self.services.by_index(BY_ADDRESS, address).pop()
+    pub fn service_at(&self, address: &str) -> Result<Option<Arc<Service>>, NotSynced> {
+        Ok(self.services.read()?.by_index(BY_ADDRESS, address).pop())
     }
 
-    pub fn quotas_in(&self, namespace: &str) -> Vec<Key> {
-        self.quotas.list_in(namespace).iter().map(|quota| Key::of(&**quota)).collect()
+    pub fn quotas_in(&self, namespace: &str) -> Result<Vec<Key>, NotSynced> {
+        Ok(self.quotas.read()?.list_in(namespace).iter().map(|quota| Key::of(&**quota)).collect())
     }
 
-    pub fn pods_on(&self, node: &str) -> Vec<Arc<Pod>> {
-        self.pods.by_index(BY_NODE, node)
+    pub fn pods_on(&self, node: &str) -> Result<Vec<Arc<Pod>>, NotSynced> {
+        Ok(self.pods.read()?.by_index(BY_NODE, node))
     }
 
     /// Returns the pods that reference a PersistentVolumeClaim.
-    pub fn pods_with(&self, claim: &Key) -> Vec<Arc<Pod>> {
-        self.pods.by_index(BY_CLAIM, &claim.to_string())
+    pub fn pods_with(&self, claim: &Key) -> Result<Vec<Arc<Pod>>, NotSynced> {
+        Ok(self.pods.read()?.by_index(BY_CLAIM, &claim.to_string()))
     }
 
     /// Returns the claims that name a volume; for an empty name, those that name none.
-    pub fn claims_with(&self, volume: &str) -> Vec<Arc<PersistentVolumeClaim>> {
-        self.claims.by_index(BY_VOLUME, volume)
+    pub fn claims_with(&self, volume: &str) -> Result<Vec<Arc<PersistentVolumeClaim>>, NotSynced> {
+        Ok(self.claims.read()?.by_index(BY_VOLUME, volume))
     }
 
     /// Returns the ResourceSlices of a pool.
-    pub fn pool(&self, driver: &str, pool: &str) -> Vec<Arc<ResourceSlice>> {
-        self.resource_slices.by_index(BY_POOL, &pool_term(driver, pool))
+    pub fn pool(&self, driver: &str, pool: &str) -> Result<Vec<Arc<ResourceSlice>>, NotSynced> {
+        Ok(self.resource_slices.read()?.by_index(BY_POOL, &pool_term(driver, pool)))
     }
 
     /// Returns the Service's slices that the EndpointSlice controller manages.
-    pub fn slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
-        self.slices.by_index(BY_SERVICE, &service.to_string())
+    pub fn slices_of(&self, service: &Key) -> Result<Vec<Arc<EndpointSlice>>, NotSynced> {
+        Ok(self.slices.read()?.by_index(BY_SERVICE, &service.to_string()))
     }
 
     /// The slices of a service that are copies of its `Endpoints`.
-    pub fn mirrored_slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
-        self.slices.by_index(BY_MIRRORED, &service.to_string())
+    pub fn mirrored_slices_of(&self, service: &Key) -> Result<Vec<Arc<EndpointSlice>>, NotSynced> {
+        Ok(self.slices.read()?.by_index(BY_MIRRORED, &service.to_string()))
     }
 
     /// Services whose selector may match these labels.
-    pub fn services_selecting(&self, pod: &Pod) -> Vec<Arc<Service>> {
-        let mut services: Vec<Arc<Service>> =
-            label_terms(pod).iter().flat_map(|term| self.services.by_index(BY_SELECTOR, term)).collect();
+    pub fn services_selecting(&self, pod: &Pod) -> Result<Vec<Arc<Service>>, NotSynced> {
+        let cache = self.services.read()?;
+        let mut services: Vec<_> = label_terms(pod).iter().flat_map(|term| cache.by_index(BY_SELECTOR, term)).collect();
         services.retain(|s| endpoints::selector(s).is_some_and(|sel| sel.matches(pod.metadata.labels.as_ref())));
-        services
+        Ok(services)
     }
 
     /// Waits, without a timeout, until the cache reflects a write. A plan based on older state might undo it.

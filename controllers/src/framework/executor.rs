@@ -123,7 +123,9 @@ impl Executor {
     fn targets_terminating_namespace(&self, action: &Action) -> bool {
         let Action::Create { object, .. } = action else { return false };
         let namespace = object.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or_default();
-        self.caches.namespaces.get("", namespace).is_some_and(|n| object::is_deleting(&*n))
+        // The check is advisory, so it does not wait for the cache.
+        let Ok(namespaces) = self.caches.namespaces.read() else { return false };
+        namespaces.get("", namespace).is_some_and(|n| object::is_deleting(&*n))
     }
 
     async fn check_guard(&self, guard: &Guard) -> Result<(), WriteError> {

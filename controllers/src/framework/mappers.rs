@@ -3,29 +3,29 @@
 use std::sync::Arc;
 
 use api::meta::selector::Selector;
-use client::{Cache, Change, Key, Object, object};
+use client::{Change, CheckedCache, Key, NotSynced, Object, object};
 
 use crate::framework::{caches::Caches, history::Revisioned};
 
 /// Returns the owners that could adopt an orphan. Adoption depends on labels, so an existing orphan is reconsidered
 /// only when they change.
 pub fn potential_adopters<O: Object, K: Object>(
-    cache: &Cache<O>,
+    cache: &CheckedCache<O>,
     change: &Change<K>,
     selector: impl Fn(&O) -> Selector,
-) -> Vec<Key> {
+) -> Result<Vec<Key>, NotSynced> {
     let is_orphan = |it: &&Arc<K>| object::controller(&***it).is_none() && !object::is_deleting(&***it);
-    let offered = |it: &&Arc<K>| {
+    let is_candidate = |it: &&Arc<K>| {
         let before = change.old.as_ref().filter(is_orphan);
         before.is_none_or(|old| old.meta().labels != it.meta().labels)
     };
-    let Some(orphan) = change.new.as_ref().filter(is_orphan).filter(offered) else { return Vec::new() };
-    let all = cache.list_in(&change.key.namespace);
-    let wanting = all.iter().filter(|owner| {
+    let Some(orphan) = change.new.as_ref().filter(is_orphan).filter(is_candidate) else { return Ok(Vec::new()) };
+    let all = cache.read()?.list_in(&change.key.namespace);
+    let matching = all.iter().filter(|owner| {
         let selector = selector(owner);
         !selector.is_everything() && selector.matches(orphan.meta().labels.as_ref())
     });
-    wanting.map(|owner| Key::of(&**owner)).collect()
+    Ok(matching.map(|owner| Key::of(&**owner)).collect())
 }
 
 /// Returns the changed object's old and new controllers of kind `O`.
@@ -43,16 +43,17 @@ pub fn owners<O: Object, K: Object>(change: &Change<K>) -> Vec<Key> {
 /// Maps a pod to its owners and potential adopters.
 pub fn pod_mapper<S: Revisioned>(
     caches: &Caches,
-    cache: fn(&Caches) -> &Arc<client::Cache<S>>,
-) -> impl Fn(&Change<shared::views::pod::Pod>) -> Vec<Key> + use<S> {
+    cache: fn(&Caches) -> &CheckedCache<S>,
+) -> impl Fn(&Change<shared::views::pod::Pod>) -> Result<Vec<Key>, NotSynced> + use<S> {
     let caches = caches.clone();
     move |change| {
         let mut keys = owners::<S, _>(change);
-        keys.extend(potential_adopters(cache(&caches), change, |set| Selector::from_typed(set.selector())));
-        keys
+        keys.extend(potential_adopters(cache(&caches), change, |set| Selector::from_typed(set.selector()))?);
+        Ok(keys)
     }
 }
 
-pub fn all_keys<K: Object>(cache: &Cache<K>) -> Vec<Key> {
-    cache.list().iter().map(|set| Key::of(&**set)).collect()
+/// Returns the key of every object in a cache.
+pub fn all_keys<K: Object>(cache: &CheckedCache<K>) -> Result<Vec<Key>, NotSynced> {
+    Ok(cache.read()?.list().iter().map(|object| Key::of(&**object)).collect())
 }

@@ -7,8 +7,7 @@ use std::{
 };
 
 use client::{
-    AnyChange, Cache, Change, Heartbeat, Informer, Key, Object,
-    cache_sync::with_synced_caches,
+    AnyChange, Change, CheckedCache, Heartbeat, Informer, Key, NotSynced, Object,
     informer::{ChangeStream, Lagged},
     watchdog::{self, CONTROLLER_STALL_TIMEOUT, Gauge},
 };
@@ -35,7 +34,19 @@ const CHANNEL_CAPACITY: usize = 1024;
 /// Keys drained from the channel before the next dispatch: enough to coalesce a burst into few reconciles.
 const RECV_BATCH: usize = 256;
 
-/// A controller: lists its keys and plans the reconcile of one.
+/// Why a controller has no plan for a key.
+#[derive(Debug, thiserror::Error)]
+pub enum ReconcileError {
+    /// Not a failure: the key is planned again as soon as the cache has synced, without backoff.
+    #[error(transparent)]
+    NotSynced(#[from] NotSynced),
+    /// The key is retried with backoff.
+    #[error(transparent)]
+    Api(#[from] client::Error),
+}
+
+/// A controller: lists its keys and plans the reconcile of one. A method that returns [`NotSynced`] is called again
+/// once that cache has synced.
 pub trait Controller: Send + Sync + 'static {
     /// The name in events, logs and metrics.
     const NAME: &'static str;
@@ -44,9 +55,9 @@ pub trait Controller: Send + Sync + 'static {
     const WORKERS: usize;
 
     /// Returns every key that may need a reconcile, for startup and after missed changes.
-    fn keys(&self) -> Vec<Key>;
+    fn keys(&self) -> Result<Vec<Key>, NotSynced>;
 
-    fn plan(&self, item: &WorkItem, now: Timestamp) -> impl Future<Output = client::Result<Plan>> + Send;
+    fn plan(&self, item: &WorkItem, now: Timestamp) -> impl Future<Output = Result<Plan, ReconcileError>> + Send;
 }
 
 /// A type-erased [`Controller`], so that the run loop is compiled once.
@@ -55,9 +66,9 @@ pub trait DynController: Send + Sync {
 
     fn workers(&self) -> usize;
 
-    fn all_keys(&self) -> Vec<Key>;
+    fn all_keys(&self) -> Result<Vec<Key>, NotSynced>;
 
-    fn plan_boxed<'a>(&'a self, item: &'a WorkItem, now: Timestamp) -> BoxFuture<'a, client::Result<Plan>>;
+    fn plan_boxed<'a>(&'a self, item: &'a WorkItem, now: Timestamp) -> BoxFuture<'a, Result<Plan, ReconcileError>>;
 }
 
 impl<C: Controller> DynController for C {
@@ -69,11 +80,11 @@ impl<C: Controller> DynController for C {
         C::WORKERS
     }
 
-    fn all_keys(&self) -> Vec<Key> {
+    fn all_keys(&self) -> Result<Vec<Key>, NotSynced> {
         self.keys()
     }
 
-    fn plan_boxed<'a>(&'a self, item: &'a WorkItem, now: Timestamp) -> BoxFuture<'a, client::Result<Plan>> {
+    fn plan_boxed<'a>(&'a self, item: &'a WorkItem, now: Timestamp) -> BoxFuture<'a, Result<Plan, ReconcileError>> {
         Box::pin(self.plan(item, now))
     }
 }
@@ -106,10 +117,21 @@ impl Triggers {
 
     /// Subscribes to a cache immediately. `keys` maps each change to the keys to reconcile.
     pub fn on<K: Object>(
-        mut self,
-        cache: &Arc<Cache<K>>,
+        self,
+        cache: &CheckedCache<K>,
         reason: &'static str,
         keys: impl Fn(&Change<K>) -> Vec<Key> + Send + Sync + 'static,
+    ) -> Triggers {
+        self.try_on(cache, reason, move |change| Ok(keys(change)))
+    }
+
+    /// Like [`Triggers::on`], for a mapper that reads caches. If one has not synced, the trigger waits for it and maps
+    /// the same change again.
+    pub fn try_on<K: Object>(
+        mut self,
+        cache: &CheckedCache<K>,
+        reason: &'static str,
+        keys: impl Fn(&Change<K>) -> Result<Vec<Key>, NotSynced> + Send + Sync + 'static,
     ) -> Triggers {
         let informer = Arc::clone(cache.informer());
         let changes = informer.subscribe();
@@ -120,7 +142,7 @@ impl Triggers {
 }
 
 /// Maps a change to the affected keys.
-type KeyMapper = Box<dyn Fn(&AnyChange) -> Vec<Key> + Send + Sync>;
+type KeyMapper = Box<dyn Fn(&AnyChange) -> Result<Vec<Key>, NotSynced> + Send + Sync>;
 
 /// Forwards one cache's changes to a controller.
 struct Trigger {
@@ -137,15 +159,13 @@ impl Trigger {
         while let Some(next) = changes.next().await {
             let requests = match next {
                 // On a panic, requeue all keys. If the trigger ended, its controller would miss all further changes.
-                Ok(change) => {
-                    match AssertUnwindSafe(with_synced_caches(|| async { keys(&*change) })).catch_unwind().await {
-                        Ok(keys) => keys.into_iter().map(|key| Enqueue::Key(key, reason)).collect(),
-                        Err(_) => {
-                            tracing::error!(key = %change.key(), reason, "failed to map change to keys; requeueing all keys");
-                            vec![Enqueue::All]
-                        }
+                Ok(change) => match AssertUnwindSafe(retry_until_synced(|| keys(&*change))).catch_unwind().await {
+                    Ok(keys) => keys.into_iter().map(|key| Enqueue::Key(key, reason)).collect(),
+                    Err(_) => {
+                        tracing::error!(key = %change.key(), reason, "failed to map change to keys; requeueing all keys");
+                        vec![Enqueue::All]
                     }
-                }
+                },
                 Err(Lagged) => vec![Enqueue::All],
             };
             for request in requests {
@@ -171,7 +191,7 @@ pub async fn run_controller(controller: Arc<dyn DynController>, executor: Execut
     let from = tokio::sync::Mutex::new(from);
     let begin = || async {
         let mut from = from.lock().await;
-        process_queue(&controller, &executor, &mut from, (&heartbeat, &depth)).await;
+        process_queue(&controller, &executor, &mut from, &heartbeat, &depth).await;
     };
     client::supervise(&heartbeat, begin).await;
 }
@@ -181,11 +201,12 @@ async fn process_queue(
     controller: &Arc<dyn DynController>,
     executor: &Executor,
     from: &mut mpsc::Receiver<Enqueue>,
-    (heartbeat, depth): (&Heartbeat, &Gauge),
+    heartbeat: &Heartbeat,
+    depth: &Gauge,
 ) {
     let mut queue = WorkQueue::default();
     let mut reconciles = Reconciles { running: JoinSet::new(), keys: HashMap::new(), settling: JoinSet::new() };
-    let all_keys = || heartbeat.while_waiting(with_synced_caches(|| async { controller.all_keys() }));
+    let all_keys = || heartbeat.while_waiting(retry_until_synced(|| controller.all_keys()));
     all_keys().await.into_iter().for_each(|key| queue.enqueue(key, "start"));
     let mut requests = Vec::with_capacity(RECV_BATCH);
     // Keeps ticking under load.
@@ -214,7 +235,7 @@ async fn process_queue(
                 }
             }
             Some(end) = reconciles.running.join_next_with_id() => {
-                let Some((key, outcome, written)) = reconciles.finish(end) else { continue };
+                let Some((key, Reconciled { outcome, written })) = reconciles.finish(end) else { continue };
                 let caches = executor.caches.clone();
                 reconciles.settling.spawn(async move {
                     for write in &written {
@@ -236,11 +257,16 @@ async fn process_queue(
 
 /// The reconciles in progress.
 struct Reconciles {
-    running: JoinSet<(Outcome, Vec<Written>)>,
+    running: JoinSet<Reconciled>,
     keys: HashMap<Id, InFlight>,
     /// Keys whose writes are not in the caches yet. They are not reconciled meanwhile, and occupy a worker only in a
     /// single-worker controller.
     settling: JoinSet<(Key, Outcome)>,
+}
+
+struct Reconciled {
+    outcome: Outcome,
+    written: Vec<Written>,
 }
 
 struct InFlight {
@@ -258,8 +284,8 @@ impl Reconciles {
         let (controller, executor, key) = (Arc::clone(controller), executor.clone(), item.key.clone());
         let span =
             tracing::debug_span!("reconcile", controller = controller.name(), key = %item.key, reason = item.reason);
-        let look = async move { reconcile(&*controller, &executor, &item).await };
-        let handle = self.running.spawn(look.instrument(span));
+        let task = async move { reconcile(&*controller, &executor, &item).await };
+        let handle = self.running.spawn(task.instrument(span));
         self.keys.insert(handle.id(), InFlight { key, at: now(), handle });
     }
 
@@ -272,23 +298,20 @@ impl Reconciles {
     }
 
     /// A panic fails one reconcile, not the controller.
-    fn finish(
-        &mut self,
-        finish: Result<(Id, (Outcome, Vec<Written>)), JoinError>,
-    ) -> Option<(Key, Outcome, Vec<Written>)> {
+    fn finish(&mut self, finish: Result<(Id, Reconciled), JoinError>) -> Option<(Key, Reconciled)> {
         match finish {
-            Ok((id, (outcome, written))) => Some((self.keys.remove(&id)?.key, outcome, written)),
+            Ok((id, reconciled)) => Some((self.keys.remove(&id)?.key, reconciled)),
             Err(error) => {
                 let key = self.keys.remove(&error.id())?.key;
                 tracing::error!(%key, %error, "reconcile panicked or was aborted");
-                Some((key, Outcome::Failed(error.to_string()), Vec::new()))
+                Some((key, Reconciled { outcome: Outcome::Failed(error.to_string()), written: Vec::new() }))
             }
         }
     }
 }
 
-async fn reconcile(controller: &dyn DynController, executor: &Executor, item: &WorkItem) -> (Outcome, Vec<Written>) {
-    let (outcome, written) = match with_synced_caches(|| controller.plan_boxed(item, now())).await {
+async fn reconcile(controller: &dyn DynController, executor: &Executor, item: &WorkItem) -> Reconciled {
+    let (outcome, written) = match plan_when_synced(controller, item).await {
         Ok(plan) => {
             if !plan.steps.is_empty() {
                 tracing::debug!(?plan, "executing plan");
@@ -300,7 +323,32 @@ async fn reconcile(controller: &dyn DynController, executor: &Executor, item: &W
     if let Outcome::Failed(error) = &outcome {
         tracing::info!(controller = controller.name(), key = %item.key, error, "failed to reconcile; retrying");
     }
-    (outcome, written)
+    Reconciled { outcome, written }
+}
+
+/// Plans a key, starting over after each cache that the plan has to wait for.
+async fn plan_when_synced(controller: &dyn DynController, item: &WorkItem) -> client::Result<Plan> {
+    loop {
+        match controller.plan_boxed(item, now()).await {
+            Ok(plan) => return Ok(plan),
+            Err(ReconcileError::Api(error)) => return Err(error),
+            Err(ReconcileError::NotSynced(cache)) => {
+                tracing::debug!(reason = %cache, "deferring reconcile");
+                cache.wait().await;
+            }
+        }
+    }
+}
+
+/// Calls `read` until every cache that it reads has synced.
+async fn retry_until_synced<T>(read: impl Fn() -> Result<T, NotSynced>) -> T {
+    loop {
+        let cache = match read() {
+            Ok(output) => return output,
+            Err(cache) => cache,
+        };
+        cache.wait().await;
+    }
 }
 
 pub fn now() -> Timestamp {
@@ -315,3 +363,6 @@ async fn until(deadline: Option<Timestamp>) {
     let left = Duration::try_from(left).unwrap_or(Duration::ZERO) + Duration::from_millis(1);
     tokio::time::sleep(left).await;
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::{catalog::Catalog, kind::Kind};
-use client::{Client, Heartbeat, Key, Metadata, MetadataEvent, lock, object, watchdog};
+use client::{Client, Heartbeat, Key, Metadata, MetadataEvent, NotSynced, lock, object, watchdog};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use tokio::{
@@ -20,7 +20,7 @@ use crate::{
         builder::ControllerBuilder,
         caches::Caches,
         plan::{ObjectRef, Plan, Resource},
-        runner::{Controller, Enqueue, Triggers},
+        runner::{Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     garbagecollector::{
@@ -122,7 +122,8 @@ impl WatchedKinds {
     }
 }
 
-/// The single consumer of all metadata watches.
+/// The single consumer of all metadata watches. It never waits for a cache: each controller that it notifies reconciles
+/// all its keys once its own cache has synced.
 struct MetadataWatcher {
     client: Client,
     caches: Caches,
@@ -216,7 +217,8 @@ impl MetadataWatcher {
             MetadataEvent::ListFailed => return,
         };
         let key = Key::new("", &metadata.namespace);
-        if self.caches.namespaces.by_key(&key).is_some_and(|n| object::is_deleting(&*n)) {
+        let Ok(namespaces) = self.caches.namespaces.read() else { return };
+        if namespaces.by_key(&key).is_some_and(|n| object::is_deleting(&*n)) {
             self.enqueue(&self.subscribers.namespaces, vec![Enqueue::Key(key, "its content changed")]).await;
         }
     }
@@ -228,7 +230,8 @@ impl MetadataWatcher {
             return;
         }
         let key = Key::new("", kind.resource());
-        if self.caches.crds.by_key(&key).is_some_and(|d| object::is_deleting(&*d)) {
+        let Ok(crds) = self.caches.crds.read() else { return };
+        if crds.by_key(&key).is_some_and(|d| object::is_deleting(&*d)) {
             self.enqueue(&self.subscribers.crds, vec![Enqueue::Key(key, "its objects changed")]).await;
         }
     }
@@ -238,7 +241,7 @@ impl MetadataWatcher {
         let requests = match event {
             _ if is_event(kind) => return,
             MetadataEvent::Deleted(metadata) => {
-                let quotas = self.caches.quotas_in(&metadata.namespace).into_iter();
+                let quotas = self.caches.quotas_in(&metadata.namespace).unwrap_or_default().into_iter();
                 quotas.map(|quota| Enqueue::Key(quota, "an object was deleted")).collect()
             }
             MetadataEvent::Listed(_) => vec![Enqueue::All],
@@ -289,11 +292,11 @@ impl Controller for GarbageCollector {
     const NAME: &'static str = "garbage-collector-controller";
     const WORKERS: usize = 16;
 
-    fn keys(&self) -> Vec<Key> {
-        lock(&self.graph).candidates().into_iter().map(|uid| Key::new("", uid)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        Ok(lock(&self.graph).candidates().into_iter().map(|uid| Key::new("", uid)).collect())
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let uid = &item.key.name;
         let Some(node) = lock(&self.graph).node(uid).cloned() else { return Ok(Plan::nothing()) };
         let target = ObjectRef::named(node.resource.clone(), &node.namespace, &node.name);
@@ -420,11 +423,11 @@ impl Controller for EventLimitController {
     const NAME: &'static str = "event-limit-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        lock(&self.events).surplus().cloned().collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        Ok(lock(&self.events).surplus().cloned().collect())
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         Ok(lock(&self.events).plan(&item.key))
     }
 }

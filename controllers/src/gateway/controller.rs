@@ -10,7 +10,7 @@ use api::{
     kind::Kind,
     net::gateway::{GatewayGraph, kinds},
 };
-use client::{Change, Client, Key, Metadata, MetadataEvent, lock, object};
+use client::{Change, Client, Key, Metadata, MetadataEvent, NotSynced, lock, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use shared::gateway::{GatewayCache, owner_uid};
@@ -23,7 +23,7 @@ use crate::{
         caches::{Caches, owned},
         executor::Executor,
         plan::Plan,
-        runner::{self, Controller, Enqueue, Triggers},
+        runner::{self, Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     gateway::{self, CertificateRef, Input, addresses},
@@ -171,20 +171,21 @@ impl Controller for GatewayController {
     const NAME: &'static str = "gateway-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        single_key()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        Ok(single_key())
     }
 
-    async fn plan(&self, _: &WorkItem, now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, _: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(objects) = self.gateways.snapshot() else { return Ok(Plan::nothing()) };
-        let (caches, namespaces) = (&self.caches, self.caches.namespaces.list());
+        let (caches, namespaces) = (&self.caches, self.caches.namespaces.read()?.list());
         let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
         let files = gateway::certificate_refs(graph);
         // Record the references before reading them, so that no change is missed.
         *lock(&self.referenced) = files.clone();
         let good = self.valid_refs(&files).await?;
-        let (nodes, services) = (caches.nodes.list(), caches.services.list());
-        let servers = caches.slices.get("default", "kubernetes");
+        let (service_cache, slice_cache) = (caches.services.read()?, caches.slices.read()?);
+        let (nodes, services) = (caches.nodes.read()?.list(), service_cache.list());
+        let servers = slice_cache.get("default", "kubernetes");
         let mut taken = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
         for service in &services {
             let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
@@ -193,20 +194,20 @@ impl Controller for GatewayController {
                 taken.extend(Some(port.port).filter(|_| loadbalancer::uses_node_addresses(service, &self.pool)));
             }
         }
-        let own = services.iter().filter_map(|service| {
+        let by_gateway = services.iter().filter_map(|service| {
             let gateway = owner_uid(service)?.to_owned();
-            let mut slices = owned(&caches.slices, object::uid(&**service));
+            let mut slices = owned(slice_cache, object::uid(&**service));
             slices.retain(|slice| {
                 object::label(&**slice, shared::network_policy::MANAGED_BY) == Some(addresses::MANAGER)
             });
             Some((gateway, (Arc::clone(service), slices)))
         });
-        let own: BTreeMap<_, _> = own.collect();
+        let by_gateway: BTreeMap<_, _> = by_gateway.collect();
         Ok(gateway::plan(&Input {
             graph,
-            cluster: addresses::AddressInput { nodes: &nodes, taken: &taken, services: &own },
+            cluster: addresses::AddressInput { nodes: &nodes, taken: &taken, services: &by_gateway },
             valid_certificates: &good,
-            service: &|namespace, name| caches.services.get(namespace, name),
+            service: &|namespace, name| service_cache.get(namespace, name),
             now,
         }))
     }

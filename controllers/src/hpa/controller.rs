@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::meta::{quantity::Quantity, selector::Selector, time};
-use client::{Client, Key, lock, object, request::with_query};
+use client::{Client, Key, NotSynced, lock, object, request::with_query};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricIdentifier, MetricSpec};
@@ -18,8 +18,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, matching},
+        mappers::all_keys,
         plan::{Plan, Resource},
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     hpa::{self, History, Input, PodUsage, Target},
@@ -53,13 +54,13 @@ impl Controller for HpaController {
     const NAME: &'static str = "horizontal-pod-autoscaler";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.autoscalers.list().iter().map(|autoscaler| Key::of(&**autoscaler)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.autoscalers)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let forget = || lock(&self.histories).remove(&item.key);
-        let Some(autoscaler) = self.caches.autoscalers.by_key(&item.key) else {
+        let Some(autoscaler) = self.caches.autoscalers.read()?.by_key(&item.key) else {
             drop(forget());
             lock(&self.selectors).remove(&item.key);
             return Ok(Plan::nothing());
@@ -71,7 +72,7 @@ impl Controller for HpaController {
         };
         let has_selector = named.is_some();
         let selector = named.unwrap_or(Selector::nothing());
-        let pods = matching(&self.caches.pods, namespace, &selector);
+        let pods = matching(self.caches.pods.read()?, namespace, &selector);
         let shared = self.find_overlap(&item.key, &selector, &pods).map(|message| ("AmbiguousSelector", message));
         let selector_error = match has_selector {
             true => shared,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::Key;
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 use shared::{ingress::service_guards, load_balancer::is_managed};
 
@@ -10,8 +10,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     ingress,
@@ -23,23 +24,19 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let (for_nodes, for_classes, for_services) = (caches.clone(), caches.clone(), caches.clone());
     let triggers = Triggers::new()
         .on(&caches.ingresses, "the ingress changed", |change| vec![change.key.clone()])
-        .on(&caches.services, "a load balancer or an auth-protected service changed", move |change| {
+        .try_on(&caches.services, "a load balancer or an auth-protected service changed", move |change| {
             let mut services = change.old.iter().chain(&change.new);
-            if services.any(|it| is_managed(it) || !service_guards(it).is_empty()) {
-                all_ingresses(&for_services)
+            Ok(if services.any(|it| is_managed(it) || !service_guards(it).is_empty()) {
+                all_keys(&for_services.ingresses)?
             } else {
                 Vec::new()
-            }
+            })
         })
-        .on(&caches.ingress_classes, "a class changed", move |_| all_ingresses(&for_classes))
-        .on(&caches.nodes, "a node changed", move |change| {
-            if node_addresses_changed(change) { all_ingresses(&for_nodes) } else { Vec::new() }
+        .try_on(&caches.ingress_classes, "a class changed", move |_| all_keys(&for_classes.ingresses))
+        .try_on(&caches.nodes, "a node changed", move |change| {
+            Ok(if node_addresses_changed(change) { all_keys(&for_nodes.ingresses)? } else { Vec::new() })
         });
     builder.run(Arc::new(IngressController { caches }), triggers);
-}
-
-fn all_ingresses(caches: &Caches) -> Vec<Key> {
-    caches.ingresses.list().iter().map(|ingress| Key::of(&**ingress)).collect()
 }
 
 /// Publishes the addresses of Ingresses that the nodes serve.
@@ -51,17 +48,17 @@ impl Controller for IngressController {
     const NAME: &'static str = "ingress-controller";
     const WORKERS: usize = 2;
 
-    fn keys(&self) -> Vec<Key> {
-        all_ingresses(&self.caches)
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.ingresses)
     }
 
-    async fn plan(&self, item: &WorkItem, _: Timestamp) -> client::Result<Plan> {
-        let Some(ingress) = self.caches.ingresses.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let classes = self.caches.ingress_classes.list();
-        let holder = loadbalancer::port_owner(&self.caches.services.list(), &ingress::PORTS);
+    async fn plan(&self, item: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(ingress) = self.caches.ingresses.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let classes = self.caches.ingress_classes.read()?.list();
+        let holder = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ingress::PORTS);
         let (ingresses, addresses) =
-            (&self.caches.ingresses.list(), &loadbalancer::node_addresses(&self.caches.nodes.list()));
-        let services = &self.caches.services.list_in(&item.key.namespace);
+            (&self.caches.ingresses.read()?.list(), &loadbalancer::node_addresses(&self.caches.nodes.read()?.list()));
+        let services = &self.caches.services.read()?.list_in(&item.key.namespace);
         Ok(ingress::plan(
             &ingress,
             &ingress::IngressContext { ingresses, classes: &classes, services, addresses, port_owner: holder },

@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::meta::selector::Selector;
-use client::{Change, Key, lock, object};
+use client::{Change, Key, NotSynced, lock, object};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use shared::views::pod::Pod;
@@ -15,9 +15,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, matching, owned_or_matching},
-        mappers::potential_adopters,
+        mappers::{all_keys, potential_adopters},
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     job::{self, PodBackoff},
@@ -26,7 +26,7 @@ use crate::{
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
     let for_pods = caches.clone();
-    let triggers = Triggers::new().on(&caches.jobs, "the job changed", |change| vec![change.key.clone()]).on(
+    let triggers = Triggers::new().on(&caches.jobs, "the job changed", |change| vec![change.key.clone()]).try_on(
         &caches.pods,
         "a pod changed",
         move |change| affected_keys(&for_pods, change),
@@ -41,12 +41,12 @@ fn selector(job: &Job) -> Selector {
 
 /// Returns the Jobs that own, owned or could adopt a pod. Includes deleted Jobs, whose pods' finalizers must be
 /// removed.
-fn affected_keys(caches: &Caches, change: &Change<Pod>) -> Vec<Key> {
+fn affected_keys(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
     let named = [&change.old, &change.new].into_iter().flatten().filter_map(|pod| job::name_of(pod));
     let mut keys: Vec<Key> = named.map(|name| Key::new(&change.key.namespace, name)).collect();
     keys.dedup();
-    keys.extend(potential_adopters(&caches.jobs, change, selector));
-    keys
+    keys.extend(potential_adopters(&caches.jobs, change, selector)?);
+    Ok(keys)
 }
 
 struct JobController {
@@ -61,8 +61,8 @@ impl JobController {
         let mut all = lock(&self.backoffs);
         let known = all.remove(&key).filter(|(of, _)| of == uid);
         let mut ends = known.map(|(_, ends)| ends).unwrap_or_default();
-        let own = pods.iter().filter(|pod| object::controller(&***pod).is_some_and(|owner| owner.uid == uid));
-        own.for_each(|pod| ends.observe(pod));
+        let controlled = pods.iter().filter(|pod| object::controller(&***pod).is_some_and(|owner| owner.uid == uid));
+        controlled.for_each(|pod| ends.observe(pod));
         if ends.has_failures() {
             all.insert(key, (uid.to_owned(), ends.clone()));
         }
@@ -75,25 +75,25 @@ impl Controller for JobController {
     const WORKERS: usize = 8;
 
     /// Includes deleted Jobs that still have pods.
-    fn keys(&self) -> Vec<Key> {
-        let mut keys: Vec<Key> = self.caches.jobs.list().iter().map(|job| Key::of(&**job)).collect();
-        let pods = self.caches.pods.list();
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let mut keys = all_keys(&self.caches.jobs)?;
+        let pods = self.caches.pods.read()?.list();
         keys.extend(pods.iter().filter_map(|pod| Some(Key::new(object::namespace(&**pod), job::name_of(pod)?))));
         keys.sort();
         keys.dedup();
-        keys
+        Ok(keys)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let namespace = &item.key.namespace;
-        let job = self.caches.jobs.by_key(&item.key);
+        let job = self.caches.jobs.read()?.by_key(&item.key);
         let selector = job.as_ref().map_or(Selector::nothing(), |job| selector(job));
         let uid = job.as_ref().map(|job| object::uid(&**job));
         // Release the pods of earlier Jobs with this name. They may lack the name label, but only a deleted Job
         // justifies a full scan.
         let mut left = match &job {
-            Some(_) => matching(&self.caches.pods, namespace, &job::named(&item.key.name)),
-            None => self.caches.pods.list_in(namespace),
+            Some(_) => matching(self.caches.pods.read()?, namespace, &job::named(&item.key.name)),
+            None => self.caches.pods.read()?.list_in(namespace),
         };
         left.retain(|pod| job::name_of(pod) == Some(&*item.key.name));
         left.retain(|pod| match object::controller(&**pod) {
@@ -105,7 +105,7 @@ impl Controller for JobController {
             lock(&self.backoffs).remove(&item.key);
             return Ok(plan);
         };
-        let pods = owned_or_matching(&self.caches.pods, namespace, object::uid(&**job), &selector);
+        let pods = owned_or_matching(self.caches.pods.read()?, namespace, object::uid(&**job), &selector);
         let (ends, failure) = (self.backoff(job, &pods), item.failure.as_deref());
         Ok(job::plan(plan, &job::Input { job, pods: &pods, backoff: &ends, failure, now }))
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
-use client::{Change, Key, object};
+use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service};
 use shared::load_balancer::{ingress_ips, is_local, is_managed};
@@ -12,8 +12,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, slice_service},
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     loadbalancer::{
@@ -28,19 +29,20 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         Arc::new(LoadBalancerController { caches: caches.clone(), pool: config.load_balancer_pool.clone() });
     let (for_services, for_slices, for_nodes) = (Arc::clone(&balancers), caches.clone(), Arc::clone(&balancers));
     let triggers = Triggers::new()
-        .on(&caches.services, "the service changed", move |change| {
-            std::iter::once(change.key.clone()).chain(for_services.affected_others(change)).collect()
+        .try_on(&caches.services, "the service changed", move |change| {
+            Ok(std::iter::once(change.key.clone()).chain(for_services.affected_others(change)?).collect())
         })
-        .on(&caches.slices, "a slice changed", move |change| {
+        .try_on(&caches.slices, "a slice changed", move |change| {
+            let cache = for_slices.services.read()?;
             let services = change.old.iter().chain(&change.new).filter_map(|s| slice_service(s));
-            let is_local = |key: &Key| for_slices.services.by_key(key).is_some_and(|s| is_local(&s));
-            services.filter(is_local).collect::<BTreeSet<Key>>().into_iter().collect()
+            let is_local = |key: &Key| cache.by_key(key).is_some_and(|s| is_local(&s));
+            Ok(services.filter(is_local).collect::<BTreeSet<Key>>().into_iter().collect())
         })
-        .on(&caches.nodes, "a node changed", move |change| {
+        .try_on(&caches.nodes, "a node changed", move |change| {
             let taken =
                 |node: &Option<Arc<Node>>| for_nodes.in_pool(loadbalancer::host_addresses(None, node.as_slice()));
             let changed = node_addresses_changed(change) || taken(&change.old) != taken(&change.new);
-            if changed { for_nodes.keys_where(is_managed) } else { Vec::new() }
+            Ok(if changed { for_nodes.keys_where(is_managed)? } else { Vec::new() })
         });
     builder.run(balancers, triggers);
 }
@@ -61,29 +63,29 @@ impl Controller for LoadBalancerController {
     const NAME: &'static str = "service-lb-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        self.keys_where(|_| true)
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.services)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(service) = self.caches.services.by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(service) = self.caches.services.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let mut input =
             Input { service: &service, addresses: &[], port_conflict: None, allocations: Allocations::new(), now };
         // The common case.
         if !is_managed(&service) {
             return Ok(loadbalancer::plan(&input));
         }
-        let (mut nodes, services) = (self.caches.nodes.list(), self.caches.services.list());
-        let servers = self.caches.slices.get("default", "kubernetes");
+        let (mut nodes, services) = (self.caches.nodes.read()?.list(), self.caches.services.read()?.list());
+        let servers = self.caches.slices.read()?.get("default", "kubernetes");
         let machines = loadbalancer::host_addresses(servers.as_deref(), &nodes);
         input.allocations =
             pool::allocate(&service, &PoolState { pool: &self.pool, services: &services, host_addresses: &machines });
         if loadbalancer::uses_node_addresses(&service, &self.pool) {
-            let own = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
-            input.port_conflict = loadbalancer::port_conflict(&service, &services, &own, &self.pool);
+            let reserved = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
+            input.port_conflict = loadbalancer::port_conflict(&service, &services, &reserved, &self.pool);
         }
         if is_local(&service) {
-            let slices = self.caches.slices_of(&item.key);
+            let slices = self.caches.slices_of(&item.key)?;
             let hosts: BTreeSet<&str> = slices.iter().flat_map(|slice| loadbalancer::hosts(slice)).collect();
             nodes.retain(|node| hosts.contains(object::name(&**node)));
         }
@@ -93,29 +95,29 @@ impl Controller for LoadBalancerController {
 
 impl LoadBalancerController {
     /// Returns the other Services that a change affects.
-    fn affected_others(&self, change: &Change<Service>) -> Vec<Key> {
+    fn affected_others(&self, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
         let has = |service: &Option<Arc<Service>>| self.in_pool(service.iter().flat_map(|it| ingress_ips(it)));
         let (had, has) = (has(&change.old), has(&change.new));
-        let wants_other = change.old.as_ref().filter(|old| is_managed(old)).is_some_and(|old| {
+        let request_changed = change.old.as_ref().filter(|old| is_managed(old)).is_some_and(|old| {
             change.new.as_ref().is_none_or(|new| {
                 new.spec != old.spec || pool::requested_addresses(new) != pool::requested_addresses(old)
             })
         });
-        if wants_other || !had.is_subset(&has) {
+        Ok(if request_changed || !had.is_subset(&has) {
             // Another Service may be waiting for what this one released.
-            self.keys_where(is_managed)
+            self.keys_where(is_managed)?
         } else if had != has {
-            self.keys_where(|other| ingress_ips(other).any(|ip| has.contains(&ip)))
+            self.keys_where(|other| ingress_ips(other).any(|ip| has.contains(&ip)))?
         } else {
             Vec::new()
-        }
+        })
     }
 
     fn in_pool(&self, addresses: impl IntoIterator<Item = IpAddr>) -> BTreeSet<IpAddr> {
         addresses.into_iter().filter(|ip| self.pool.contains(*ip)).collect()
     }
 
-    fn keys_where(&self, predicate: impl Fn(&Service) -> bool) -> Vec<Key> {
-        self.caches.services.list().iter().filter(|it| predicate(it)).map(|it| Key::of(&**it)).collect()
+    fn keys_where(&self, predicate: impl Fn(&Service) -> bool) -> Result<Vec<Key>, NotSynced> {
+        Ok(self.caches.services.read()?.list().iter().filter(|it| predicate(it)).map(|it| Key::of(&**it)).collect())
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::validation::field::items;
-use client::{Client, Key, Metadata, object};
+use client::{Client, Key, Metadata, NotSynced, object};
 use http::Method;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -15,7 +15,7 @@ use crate::{
         builder::ControllerBuilder,
         caches::Caches,
         plan::{ObjectRef, Plan, Resource},
-        runner::{Controller, Enqueue, Triggers},
+        runner::{Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     namespace,
@@ -45,13 +45,13 @@ impl Controller for NamespaceController {
     const NAME: &'static str = "namespace-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        let all = self.caches.namespaces.list();
-        all.iter().filter(|n| object::is_deleting(&***n)).map(|n| Key::of(&**n)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let all = self.caches.namespaces.read()?.list();
+        Ok(all.iter().filter(|n| object::is_deleting(&***n)).map(|n| Key::of(&**n)).collect())
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let namespace = self.caches.namespaces.by_key(&item.key);
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let namespace = self.caches.namespaces.read()?.by_key(&item.key);
         let Some(namespace) = namespace.filter(|n| object::is_deleting(&**n)) else { return Ok(Plan::nothing()) };
         let mut remaining: Vec<namespace::RemainingObjects> = Vec::new();
         let catalog = self.client.catalog().borrow().clone();

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use api::net::ip_family::Family;
-use client::{Change, Key, object};
+use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::Namespace, discovery::v1::EndpointSlice, networking::v1::NetworkPolicy};
 use shared::{network_policy, views::pod::Pod};
@@ -14,8 +14,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, matching, owned},
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     networkpolicy,
@@ -30,18 +31,18 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
             let slices = change.old.iter().chain(&change.new);
             slices.filter_map(|slice| policy_of(slice)).collect::<BTreeSet<Key>>().into_iter().collect()
         })
-        .on(&caches.pods, "a pod changed", move |change| policies_selecting(&for_pods, change))
-        .on(&caches.namespaces, "a namespace changed", move |change| {
+        .try_on(&caches.pods, "a pod changed", move |change| policies_selecting(&for_pods, change))
+        .try_on(&caches.namespaces, "a namespace changed", move |change| {
             let labels =
                 |namespace: &Option<Arc<Namespace>>| namespace.as_ref().and_then(|it| it.metadata.labels.clone());
-            if labels(&change.old) == labels(&change.new) { Vec::new() } else { all_policies(&for_namespaces) }
+            Ok(if labels(&change.old) == labels(&change.new) {
+                Vec::new()
+            } else {
+                all_keys(&for_namespaces.network_policies)?
+            })
         });
     let families = config.cluster_cidr.families().collect();
     builder.run(Arc::new(NetworkPolicyController { caches, families }), triggers);
-}
-
-fn all_policies(caches: &Caches) -> Vec<Key> {
-    caches.network_policies.list().iter().map(|policy| Key::of(&**policy)).collect()
 }
 
 /// Returns the NetworkPolicy that owns a peer slice.
@@ -52,13 +53,13 @@ fn policy_of(slice: &EndpointSlice) -> Option<Key> {
 }
 
 /// Returns the policies that select a pod as a peer, before or after the change.
-fn policies_selecting(caches: &Caches, change: &Change<Pod>) -> Vec<Key> {
+fn policies_selecting(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
     if let (Some(old), Some(new)) = (&change.old, &change.new)
         && !endpoints::differs(old, new)
     {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    let namespace = caches.namespaces.get("", &change.key.namespace);
+    let namespace = caches.namespaces.read()?.get("", &change.key.namespace);
     let place = (&*change.key.namespace, namespace.as_ref().and_then(|it| it.metadata.labels.as_ref()));
     let is_named = |policy: &Arc<NetworkPolicy>| {
         let named = network_policy::peer_selectors(policy);
@@ -67,7 +68,8 @@ fn policies_selecting(caches: &Caches, change: &Change<Pod>) -> Vec<Key> {
             named.iter().any(|it| it.matches(object::namespace(&**policy), place, pod.metadata.labels.as_ref()))
         })
     };
-    caches.network_policies.list().iter().filter(|policy| is_named(policy)).map(|policy| Key::of(&**policy)).collect()
+    let policies = caches.network_policies.read()?.list();
+    Ok(policies.iter().filter(|policy| is_named(policy)).map(|policy| Key::of(&**policy)).collect())
 }
 
 /// Publishes the addresses of NetworkPolicy peers for the nodes.
@@ -81,30 +83,28 @@ impl Controller for NetworkPolicyController {
     const NAME: &'static str = "network-policy-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        all_policies(&self.caches)
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.network_policies)
     }
 
-    async fn plan(&self, item: &WorkItem, _: Timestamp) -> client::Result<Plan> {
-        let found = self.caches.network_policies.by_key(&item.key);
+    async fn plan(&self, item: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {
+        let found = self.caches.network_policies.read()?.by_key(&item.key);
         // The slices of a deleted policy are garbage-collected.
         let Some(policy) = found.filter(|policy| !object::is_deleting(&**policy)) else { return Ok(Plan::nothing()) };
-        let pods = |named: &network_policy::PeerSelector<'_>| match &named.namespaces {
-            None => matching(&self.caches.pods, &item.key.namespace, &named.pods),
-            Some(selector) => {
-                let all = self.caches.namespaces.list();
-                let chosen = all.iter().filter(|namespace| selector.matches(namespace.metadata.labels.as_ref()));
-                chosen.flat_map(|it| matching(&self.caches.pods, object::name(&**it), &named.pods)).collect()
-            }
-        };
-        let peers: Vec<_> = network_policy::peer_selectors(&policy)
-            .into_iter()
-            .map(|named| {
-                let pods = pods(&named);
-                (named, pods)
-            })
-            .collect();
-        let slices = owned(&self.caches.slices, object::uid(&*policy));
+        let mut peers = Vec::new();
+        for peer in network_policy::peer_selectors(&policy) {
+            let cache = self.caches.pods.read()?;
+            let pods = match &peer.namespaces {
+                None => matching(cache, &item.key.namespace, &peer.pods),
+                Some(selector) => {
+                    let all = self.caches.namespaces.read()?.list();
+                    let selected = all.iter().filter(|namespace| selector.matches(namespace.metadata.labels.as_ref()));
+                    selected.flat_map(|namespace| matching(cache, object::name(&**namespace), &peer.pods)).collect()
+                }
+            };
+            peers.push((peer, pods));
+        }
+        let slices = owned(self.caches.slices.read()?, object::uid(&*policy));
         let families = &self.families;
         Ok(networkpolicy::plan(&networkpolicy::Input { policy: &policy, peers: &peers, slices: &slices, families }))
     }

@@ -10,7 +10,7 @@ use api::{
     net::{cidr::Cidr, ip_family::Dual},
     util::hollow::HOLLOW,
 };
-use client::{Change, Client, Key, lock, object};
+use client::{Change, Client, Key, NotSynced, lock, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -23,8 +23,10 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
-        runner::{self, Controller, Triggers},
+        pod_util,
+        runner::{self, Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     node::{
@@ -57,7 +59,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         seen: Mutex::new(taint_eviction::TaintTimes::new(started)),
     });
     let for_nodes = Arc::clone(&evictions);
-    let triggers = Triggers::new().on(&caches.pods, "a pod was placed", pod_placement_changed).on(
+    let triggers = Triggers::new().on(&caches.pods, "a pod was placed", pod_placement_changed).try_on(
         &caches.nodes,
         "a node's taints changed",
         move |change| for_nodes.taints_changed(change),
@@ -69,18 +71,21 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         gone: Mutex::default(),
     });
     let for_nodes = Arc::clone(&orphans);
-    let triggers = Triggers::new().on(&caches.pods, "a pod changed", pod_placement_changed).on(
+    let triggers = Triggers::new().on(&caches.pods, "a pod changed", pod_placement_changed).try_on(
         &caches.nodes,
         "a node came or went",
         move |change| for_nodes.node_changed(change),
     );
     builder.run(orphans, triggers);
-    let of_pods = Arc::clone(&caches.pods);
-    let triggers = Triggers::new().on(&caches.pods, "a pod has ended", move |change| {
-        let is_over =
-            |pod: &Option<Arc<Pod>>| pod.as_ref().is_some_and(|pod| crate::framework::pod_util::is_finished(pod));
+    let of_pods = caches.pods.clone();
+    let triggers = Triggers::new().try_on(&caches.pods, "a pod has ended", move |change| {
+        let is_over = |pod: &Option<Arc<Pod>>| pod.as_ref().is_some_and(|pod| pod_util::is_finished(pod));
         let just_finished = is_over(&change.new) && !is_over(&change.old);
-        if just_finished && of_pods.len() > pod_gc::TERMINATED_POD_THRESHOLD { vec![all_pods()] } else { Vec::new() }
+        Ok(if just_finished && of_pods.read()?.len() > pod_gc::TERMINATED_POD_THRESHOLD {
+            vec![all_pods()]
+        } else {
+            Vec::new()
+        })
     });
     builder.run(Arc::new(TerminatedPodGcController { caches }), triggers);
 }
@@ -101,12 +106,12 @@ impl Controller for NodeIpamController {
     const NAME: &'static str = "node-ipam-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.nodes.list().iter().map(|n| Key::of(&**n)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.nodes)
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
-        let Some(node) = self.caches.nodes.by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(node) = self.caches.nodes.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         // The common case. Only a node without a CIDR needs the full scan below.
         if node.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some()) {
             return Ok(Plan::nothing());
@@ -116,11 +121,11 @@ impl Controller for NodeIpamController {
             return Ok(Plan::nothing());
         }
         // Allocate only for nodes with a Lease, to avoid conflicting with clients that create Node objects manually.
-        if self.caches.leases.get(LEASES, &item.key.name).is_none() {
+        if self.caches.leases.read()?.get(LEASES, &item.key.name).is_none() {
             return Ok(Plan::nothing());
         }
-        let nodes = self.caches.nodes.list();
-        let pods = self.caches.pods.list();
+        let nodes = self.caches.nodes.read()?.list();
+        let pods = self.caches.pods.read()?.list();
         let (nodes, pods) = (nodes.iter().map(|n| &**n), pods.iter().map(|p| &**p));
         Ok(ipam::plan(&node, &ipam::CidrUsage::of(&node, nodes, pods, self.cluster)))
     }
@@ -138,18 +143,18 @@ impl Controller for NodeLifecycleController {
     const NAME: &'static str = "node-lifecycle-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.nodes.list().iter().map(|n| Key::of(&**n)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.nodes)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(node) = self.caches.nodes.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let (heard, grace) = (self.last_heartbeat(&item.key.name), self.grace(&item.key.name));
-        let silent = crate::framework::pod_util::remaining(heard, grace, now).is_none();
-        let pods = if silent { self.caches.pods_on(&item.key.name) } else { Vec::new() };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(node) = self.caches.nodes.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let (heard, grace) = (self.last_heartbeat(&item.key.name), self.grace(&item.key.name)?);
+        let silent = pod_util::remaining(heard, grace, now).is_none();
+        let pods = if silent { self.caches.pods_on(&item.key.name)? } else { Vec::new() };
         // The zone check scans all nodes, and matters only for unhealthy ones.
         let is_healthy = !silent && node::readiness(&node) == "True";
-        let drain = if is_healthy { Drain::Now } else { self.drain(&node, now) };
+        let drain = if is_healthy { Drain::Now } else { self.drain(&node, now)? };
         Ok(lifecycle::plan(&lifecycle::Input { node: &node, last_heartbeat: heard, grace, drain, pods: &pods, now }))
     }
 }
@@ -159,41 +164,43 @@ impl NodeLifecycleController {
         lock(&self.last_heartbeats).get(node).copied().unwrap_or(self.started).max(self.started)
     }
 
-    fn grace(&self, node: &str) -> Duration {
-        lifecycle::grace(self.grace, self.caches.leases.get(LEASES, node).as_deref())
+    fn grace(&self, node: &str) -> Result<Duration, NotSynced> {
+        Ok(lifecycle::grace(self.grace, self.caches.leases.read()?.get(LEASES, node).as_deref()))
     }
 
-    fn drain(&self, node: &Node, now: Timestamp) -> Drain {
-        let nodes = self.caches.nodes.list();
-        let is_responsive = |node: &str| {
-            crate::framework::pod_util::remaining(self.last_heartbeat(node), self.grace(node), now).is_some()
-        };
-        let is_healthy = |node: &Node| node::readiness(node) == "True" && is_responsive(object::name(node));
-        let all: Vec<_> = nodes.iter().map(|node| Peer { node, is_healthy: is_healthy(node) }).collect();
-        zones::drain(node, &all, now)
+    fn drain(&self, node: &Node, now: Timestamp) -> Result<Drain, NotSynced> {
+        let nodes = self.caches.nodes.read()?.list();
+        let mut all = Vec::with_capacity(nodes.len());
+        for node in &nodes {
+            let name = object::name(&**node);
+            let is_healthy = node::readiness(node) == "True"
+                && pod_util::remaining(self.last_heartbeat(name), self.grace(name)?, now).is_some();
+            all.push(Peer { node, is_healthy });
+        }
+        Ok(zones::drain(node, &all, now))
     }
 
-    fn unhealthy_keys(&self) -> Vec<Key> {
-        let nodes = self.caches.nodes.list();
-        nodes.iter().filter(|n| node::readiness(n) != "True").map(|n| Key::of(&**n)).collect()
+    fn unhealthy_keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let nodes = self.caches.nodes.read()?.list();
+        Ok(nodes.iter().filter(|n| node::readiness(n) != "True").map(|n| Key::of(&**n)).collect())
     }
 
     /// Records a Lease renewal. Enqueues the node only if it was marked `Unknown`.
-    fn renewed(&self, change: &Change<Lease>) -> Vec<Key> {
+    fn renewed(&self, change: &Change<Lease>) -> Result<Vec<Key>, NotSynced> {
         if change.key.namespace != LEASES || change.new.is_none() {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         let renewal = |l: &Option<Arc<Lease>>| l.as_ref().and_then(|l| l.spec.as_ref()?.renew_time.clone());
         if renewal(&change.old) == renewal(&change.new) {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         lock(&self.last_heartbeats).insert(change.key.name.clone(), runner::now());
         let key = Key::new("", &change.key.name);
-        let is_unknown = self.caches.nodes.by_key(&key).is_some_and(|n| node::readiness(&n) == "Unknown");
-        if is_unknown { vec![key] } else { Vec::new() }
+        let is_unknown = self.caches.nodes.read()?.by_key(&key).is_some_and(|n| node::readiness(&n) == "Unknown");
+        Ok(if is_unknown { vec![key] } else { Vec::new() })
     }
 
-    fn changed(&self, change: &Change<Node>) -> Vec<Key> {
+    fn changed(&self, change: &Change<Node>) -> Result<Vec<Key>, NotSynced> {
         let Some(new) = &change.new else {
             lock(&self.last_heartbeats).remove(&change.key.name);
             return self.unhealthy_keys();
@@ -212,22 +219,22 @@ impl NodeLifecycleController {
         let tainted = change.old.as_ref().is_none_or(|old| {
             node::taints(old) != node::taints(new) || node::condition_taints(old) != node::condition_taints(new)
         });
-        match (readiness_changed, tainted) {
+        Ok(match (readiness_changed, tainted) {
             // Cluster health affects the eviction of every unhealthy node.
-            (true, _) => self.unhealthy_keys().into_iter().chain([change.key.clone()]).collect(),
+            (true, _) => self.unhealthy_keys()?.into_iter().chain([change.key.clone()]).collect(),
             (false, true) => vec![change.key.clone()],
             (false, false) => Vec::new(),
-        }
+        })
     }
 
     /// Enqueues an `Unknown` node if one of its pods reports ready.
-    fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
-        let Some(pod) = change.new.as_ref().filter(|p| crate::framework::pod_util::is_ready(p)) else {
-            return Vec::new();
+    fn pod_changed(&self, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
+        let Some(pod) = change.new.as_ref().filter(|p| pod_util::is_ready(p)) else {
+            return Ok(Vec::new());
         };
-        let key = Key::new("", crate::framework::pod_util::node(pod));
-        let is_unknown = self.caches.nodes.by_key(&key).is_some_and(|n| node::readiness(&n) == "Unknown");
-        if is_unknown { vec![key] } else { Vec::new() }
+        let key = Key::new("", pod_util::node(pod));
+        let is_unknown = self.caches.nodes.read()?.by_key(&key).is_some_and(|n| node::readiness(&n) == "Unknown");
+        Ok(if is_unknown { vec![key] } else { Vec::new() })
     }
 }
 
@@ -235,17 +242,17 @@ fn lifecycle_triggers(health: &Arc<NodeLifecycleController>) -> Triggers {
     let caches = &health.caches;
     let (for_leases, for_nodes, for_pods) = (Arc::clone(health), Arc::clone(health), Arc::clone(health));
     Triggers::new()
-        .on(&caches.leases, "the lease was renewed", move |change| for_leases.renewed(change))
-        .on(&caches.nodes, "a node changed", move |change| for_nodes.changed(change))
-        .on(&caches.pods, "a pod is ready", move |change| for_pods.pod_changed(change))
+        .try_on(&caches.leases, "the lease was renewed", move |change| for_leases.renewed(change))
+        .try_on(&caches.nodes, "a node changed", move |change| for_nodes.changed(change))
+        .try_on(&caches.pods, "a pod is ready", move |change| for_pods.pod_changed(change))
 }
 
 /// Enqueues a pod when it is scheduled, first seen on a node, deleted, or its tolerations change.
 fn pod_placement_changed(change: &Change<Pod>) -> Vec<Key> {
-    let matters = |pod: &&Arc<Pod>| !crate::framework::pod_util::node(pod).is_empty() || object::is_deleting(&***pod);
+    let matters = |pod: &&Arc<Pod>| !pod_util::node(pod).is_empty() || object::is_deleting(&***pod);
     let Some(new) = change.new.as_ref().filter(matters) else { return Vec::new() };
     let same = change.old.as_ref().is_some_and(|old| {
-        crate::framework::pod_util::node(old) == crate::framework::pod_util::node(new)
+        pod_util::node(old) == pod_util::node(new)
             && object::is_deleting(&**old) == object::is_deleting(&**new)
             && old.spec.as_ref().map(|s| &s.tolerations) == new.spec.as_ref().map(|s| &s.tolerations)
     });
@@ -261,17 +268,20 @@ impl Controller for TaintEvictionController {
     const NAME: &'static str = "taint-eviction-controller";
     const WORKERS: usize = 8;
 
-    fn keys(&self) -> Vec<Key> {
-        let nodes = self.caches.nodes.list();
-        let expelling = nodes.iter().filter(|n| !node::no_execute_taints(n).is_empty());
-        let pods = expelling.flat_map(|n| self.caches.pods_on(object::name(&**n)));
-        pods.map(|p| Key::of(&*p)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let nodes = self.caches.nodes.read()?.list();
+        let tainted = nodes.iter().filter(|n| !node::no_execute_taints(n).is_empty());
+        let mut keys = Vec::new();
+        for node in tainted {
+            keys.extend(self.caches.pods_on(object::name(&**node))?.iter().map(|pod| Key::of(&**pod)));
+        }
+        Ok(keys)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(pod) = self.caches.pods.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let name = crate::framework::pod_util::node(&pod);
-        let Some(node) = self.caches.nodes.get("", name) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(pod) = self.caches.pods.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let name = pod_util::node(&pod);
+        let Some(node) = self.caches.nodes.read()?.get("", name) else { return Ok(Plan::nothing()) };
         let mut taints = Vec::new();
         for taint in node::no_execute_taints(&node) {
             taints.push((taint, lock(&self.seen).since(name, taint, now)));
@@ -282,16 +292,16 @@ impl Controller for TaintEvictionController {
 
 impl TaintEvictionController {
     /// Returns the pods of a node whose `NoExecute` taints changed.
-    fn taints_changed(&self, change: &Change<Node>) -> Vec<Key> {
+    fn taints_changed(&self, change: &Change<Node>) -> Result<Vec<Key>, NotSynced> {
         let taints = |node: &Option<Arc<Node>>| -> Vec<Taint> {
             node.iter().flat_map(|node| node::no_execute_taints(node)).cloned().collect()
         };
         let (old, new) = (taints(&change.old), taints(&change.new));
         if old == new {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         lock(&self.seen).retain(&change.key.name, &new);
-        self.caches.pods_on(&change.key.name).iter().map(|p| Key::of(&**p)).collect()
+        Ok(self.caches.pods_on(&change.key.name)?.iter().map(|p| Key::of(&**p)).collect())
     }
 }
 
@@ -306,39 +316,39 @@ impl Controller for PodGcController {
     const NAME: &'static str = "pod-garbage-collector";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.pods.list().iter().map(|p| Key::of(&**p)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.pods)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(pod) = self.caches.pods.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let node = crate::framework::pod_util::node(&pod);
-        let cached = self.caches.nodes.get("", node);
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(pod) = self.caches.pods.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let node = pod_util::node(&pod);
+        let cached = self.caches.nodes.read()?.get("", node);
         if cached.as_ref().is_some_and(|node| mirror_pods::stale_owner(&pod, node).is_some()) {
             // The cached Node may be older than the pod.
             return Ok(mirror_pods::plan(&pod, &self.client.get::<Node>("", node).await?));
         }
         let is_out_of_service = cached.is_some_and(|node| node::is_out_of_service(&node));
-        let there = node.is_empty() || self.caches.nodes.exists(&Key::new("", node));
+        let there = node.is_empty() || self.caches.nodes.read()?.exists(&Key::new("", node));
         let node_gone = (!there).then(|| *lock(&self.gone).entry(node.to_owned()).or_insert(now));
         Ok(pod_gc::plan(&pod_gc::Input { pod: &pod, node_gone, is_out_of_service, now }))
     }
 }
 
 impl PodGcController {
-    fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
+    fn node_changed(&self, change: &Change<Node>) -> Result<Vec<Key>, NotSynced> {
         match (&change.old, &change.new) {
             (Some(old), Some(new))
                 if old.metadata.uid == new.metadata.uid
                     && node::is_out_of_service(old) == node::is_out_of_service(new) =>
             {
-                return Vec::new();
+                return Ok(Vec::new());
             }
             (Some(_), Some(_)) => None,
             (_, None) => lock(&self.gone).insert(change.key.name.clone(), runner::now()),
             (None, _) => lock(&self.gone).remove(&change.key.name),
         };
-        self.caches.pods_on(&change.key.name).iter().map(|p| Key::of(&**p)).collect()
+        Ok(self.caches.pods_on(&change.key.name)?.iter().map(|p| Key::of(&**p)).collect())
     }
 }
 
@@ -355,11 +365,11 @@ impl Controller for TerminatedPodGcController {
     const NAME: &'static str = "ended-pods-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        vec![all_pods()]
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        Ok(vec![all_pods()])
     }
 
-    async fn plan(&self, _: &WorkItem, _: Timestamp) -> client::Result<Plan> {
-        Ok(pod_gc::delete_excess_terminated(&self.caches.pods.list(), pod_gc::TERMINATED_POD_THRESHOLD))
+    async fn plan(&self, _: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {
+        Ok(pod_gc::delete_excess_terminated(&self.caches.pods.read()?.list(), pod_gc::TERMINATED_POD_THRESHOLD))
     }
 }

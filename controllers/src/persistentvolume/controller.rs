@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Change, Client, Key, object};
+use client::{Change, Client, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as WholePod};
 use shared::{
@@ -14,9 +14,10 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
         pod_util,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     persistentvolume::{
@@ -26,15 +27,15 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let [lost, wanting] = [(); 2].map(|()| caches.clone());
+    let [of_pods, of_claims] = [(); 2].map(|()| caches.clone());
     let triggers = Triggers::new()
-        .on(&caches.pods, "a pod needs an ephemeral volume", move |change| {
-            let is_wanting = change.new.as_ref().is_some_and(|pod| needs_ephemeral_claim(&wanting, pod));
-            if is_wanting { vec![change.key.clone()] } else { Vec::new() }
+        .try_on(&caches.pods, "a pod needs an ephemeral volume", move |change| {
+            let Some(pod) = &change.new else { return Ok(Vec::new()) };
+            Ok(if needs_ephemeral_claim(&of_pods, pod)? { vec![change.key.clone()] } else { Vec::new() })
         })
         // Any deleted claim may free the name that an ephemeral volume needs.
-        .on(&caches.claims, "a claim is gone", move |change| {
-            if change.new.is_none() { ephemeral_owners(&lost, &change.key) } else { Vec::new() }
+        .try_on(&caches.claims, "a claim is gone", move |change| {
+            Ok(if change.new.is_none() { ephemeral_owners(&of_claims, &change.key)? } else { Vec::new() })
         });
     builder.run(
         Arc::new(EphemeralVolumeController { caches: caches.clone(), client: builder.executor.client.clone() }),
@@ -42,71 +43,78 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     );
     let [of_claims, of_volumes, of_classes, of_nodes, of_pods] = [(); 5].map(|()| caches.clone());
     let triggers = Triggers::new()
-        .on(&caches.claims, "the claim changed", move |change| keys_for_claim(&of_claims, change))
-        .on(&caches.volumes, "a volume changed", move |change| keys_for_volume(&of_volumes, change))
-        .on(&caches.storage_classes, "a class changed", move |change| {
+        .try_on(&caches.claims, "the claim changed", move |change| keys_for_claim(&of_claims, change))
+        .try_on(&caches.volumes, "a volume changed", move |change| keys_for_volume(&of_volumes, change))
+        .try_on(&caches.storage_classes, "a class changed", move |change| {
             // Claims without a class may get this one as the default.
             pending_claims(&of_classes, |claim| [change.key.name.as_str(), ""].contains(&class(claim)))
         })
-        .on(&caches.nodes, "a node was added or deleted", move |change: &Change<Node>| {
-            if change.old.is_some() == change.new.is_some() { Vec::new() } else { all(&of_nodes) }
+        .try_on(&caches.nodes, "a node was added or deleted", move |change: &Change<Node>| {
+            Ok(if change.old.is_some() == change.new.is_some() { Vec::new() } else { claims_and_volumes(&of_nodes)? })
         })
-        .on(&caches.pods, "a pod started or stopped using claims", move |change| keys_for_pod(&of_pods, change));
+        .try_on(&caches.pods, "a pod started or stopped using claims", move |change| keys_for_pod(&of_pods, change));
     builder.run(Arc::new(PersistentVolumeController { caches, client: builder.executor.client.clone() }), triggers);
 }
 
 /// Claims that have no volume yet.
-fn pending_claims(caches: &Caches, predicate: impl Fn(&PersistentVolumeClaim) -> bool) -> Vec<Key> {
-    caches.claims_with("").iter().filter(|claim| predicate(claim)).map(|claim| Key::of(&**claim)).collect()
+fn pending_claims(caches: &Caches, predicate: impl Fn(&PersistentVolumeClaim) -> bool) -> Result<Vec<Key>, NotSynced> {
+    Ok(caches.claims_with("")?.iter().filter(|claim| predicate(claim)).map(|claim| Key::of(&**claim)).collect())
 }
 
-fn keys_for_claim(caches: &Caches, change: &Change<PersistentVolumeClaim>) -> Vec<Key> {
+fn keys_for_claim(caches: &Caches, change: &Change<PersistentVolumeClaim>) -> Result<Vec<Key>, NotSynced> {
     // A deleted claim releases its volume.
-    let volumes = if change.new.is_none() { claimed_by(&caches.volumes, &change.key) } else { Vec::new() };
+    let volumes = if change.new.is_none() { claimed_by(caches.volumes.read()?, &change.key) } else { Vec::new() };
     let named = change.new.iter().filter_map(|claim| Some(Key::new("", volume_name(claim)?)));
-    [change.key.clone()].into_iter().chain(named).chain(volumes.iter().map(|volume| Key::of(&**volume))).collect()
+    Ok([change.key.clone()].into_iter().chain(named).chain(volumes.iter().map(|volume| Key::of(&**volume))).collect())
 }
 
-fn keys_for_volume(caches: &Caches, change: &Change<PersistentVolume>) -> Vec<Key> {
+fn keys_for_volume(caches: &Caches, change: &Change<PersistentVolume>) -> Result<Vec<Key>, NotSynced> {
     let holder = change.new.iter().chain(&change.old).find_map(|volume| claim_ref(volume));
     // A claim may name a volume before it exists, and any pending claim may bind a free one.
-    let waiting = if holder.is_none() { caches.claims_with("") } else { Vec::new() };
-    let others = caches.claims_with(&change.key.name).into_iter().chain(waiting).map(|claim| Key::of(&*claim));
-    [change.key.clone()].into_iter().chain(holder).chain(others).collect()
+    let waiting = if holder.is_none() { caches.claims_with("")? } else { Vec::new() };
+    let others = caches.claims_with(&change.key.name)?.into_iter().chain(waiting).map(|claim| Key::of(&*claim));
+    Ok([change.key.clone()].into_iter().chain(holder).chain(others).collect())
 }
 
 /// Returns the claims of a changed pod, whose `Unused` condition and protection depend on it.
-fn keys_for_pod(caches: &Caches, change: &Change<Pod>) -> Vec<Key> {
+fn keys_for_pod(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
     let uses = |pod: &Option<Arc<Pod>>| pod.as_ref().map(|pod| (object::uid(&**pod).to_owned(), PodUse::of(pod)));
     if uses(&change.old) == uses(&change.new) {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    let claims = change
-        .new
-        .iter()
-        .chain(&change.old)
-        .flat_map(|pod| pod.claims())
-        .map(|name| Key::new(&change.key.namespace, name));
-    claims.filter(|key| caches.claims.exists(key)).collect()
+    let mut keys = Vec::new();
+    for name in change.new.iter().chain(&change.old).flat_map(|pod| pod.claims()) {
+        let key = Key::new(&change.key.namespace, name);
+        if caches.claims.read()?.exists(&key) {
+            keys.push(key);
+        }
+    }
+    Ok(keys)
 }
 
-fn all(caches: &Caches) -> Vec<Key> {
-    let claims = caches.claims.list();
-    let volumes = caches.volumes.list();
-    claims.iter().map(|claim| Key::of(&**claim)).chain(volumes.iter().map(|volume| Key::of(&**volume))).collect()
+fn claims_and_volumes(caches: &Caches) -> Result<Vec<Key>, NotSynced> {
+    Ok([all_keys(&caches.claims)?, all_keys(&caches.volumes)?].concat())
 }
 
 /// Returns the pods with an ephemeral claim of this name, which starts with the pod name and a hyphen.
-fn ephemeral_owners(caches: &Caches, claim: &Key) -> Vec<Key> {
+fn ephemeral_owners(caches: &Caches, claim: &Key) -> Result<Vec<Key>, NotSynced> {
+    let cache = caches.pods.read()?;
     let names = claim.name.match_indices('-').map(|(at, _)| &claim.name[..at]);
-    let pods = names.filter_map(|name| caches.pods.get(&claim.namespace, name));
-    pods.filter(|pod| pod.ephemeral_claims().any(|name| name == claim.name)).map(|pod| Key::of(&*pod)).collect()
+    let pods = names.filter_map(|name| cache.get(&claim.namespace, name));
+    Ok(pods.filter(|pod| pod.ephemeral_claims().any(|name| name == claim.name)).map(|pod| Key::of(&*pod)).collect())
 }
 
 /// Returns whether a pod has an ephemeral volume without a claim.
-fn needs_ephemeral_claim(caches: &Caches, pod: &Pod) -> bool {
-    let exists = |name: String| caches.claims.exists(&Key::new(object::namespace(pod), name));
-    !object::is_deleting(pod) && !pod_util::is_finished(pod) && pod.ephemeral_claims().any(|name| !exists(name))
+fn needs_ephemeral_claim(caches: &Caches, pod: &Pod) -> Result<bool, NotSynced> {
+    if object::is_deleting(pod) || pod_util::is_finished(pod) {
+        return Ok(false);
+    }
+    for name in pod.ephemeral_claims() {
+        if !caches.claims.read()?.exists(&Key::new(object::namespace(pod), name)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 struct EphemeralVolumeController {
@@ -118,23 +126,29 @@ impl Controller for EphemeralVolumeController {
     const NAME: &'static str = "ephemeral-volume-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        let pods = self.caches.pods.list();
-        pods.iter().filter(|pod| needs_ephemeral_claim(&self.caches, pod)).map(|pod| Key::of(&**pod)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let mut keys = Vec::new();
+        for pod in self.caches.pods.read()?.list() {
+            if needs_ephemeral_claim(&self.caches, &pod)? {
+                keys.push(Key::of(&*pod));
+            }
+        }
+        Ok(keys)
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
-        let Some(pod) = self.caches.pods.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        if !needs_ephemeral_claim(&self.caches, &pod) {
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(pod) = self.caches.pods.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        if !needs_ephemeral_claim(&self.caches, &pod)? {
             return Ok(Plan::nothing());
         }
         // The cached pod omits the claim templates.
         let whole = match self.client.get::<WholePod>(&item.key.namespace, &item.key.name).await {
             Ok(whole) if object::uid(&whole) == object::uid(&*pod) => whole,
-            Err(error) if !error.is_not_found() => return Err(error),
+            Err(error) if !error.is_not_found() => return Err(error.into()),
             _ => return Ok(Plan::nothing()),
         };
-        let exists = |name: &str| self.caches.claims.exists(&Key::new(&item.key.namespace, name));
+        let claims = self.caches.claims.read()?;
+        let exists = |name: &str| claims.exists(&Key::new(&item.key.namespace, name));
         Ok(plan_pod(&whole, exists))
     }
 }
@@ -150,33 +164,33 @@ impl Controller for PersistentVolumeController {
     /// Two claims may want the same volume.
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        all(&self.caches)
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        claims_and_volumes(&self.caches)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let (caches, nodes) = (&self.caches, self.caches.nodes.list());
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let (caches, nodes) = (&self.caches, self.caches.nodes.read()?.list());
         if item.key.namespace.is_empty() {
-            let Some(volume) = caches.volumes.by_key(&item.key) else { return Ok(Plan::nothing()) };
+            let Some(volume) = caches.volumes.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
             let claim = match claim_ref(&volume) {
                 Some(key) => self.claim(&volume, &key).await?,
                 None => None,
             };
             return Ok(plan_volume(&VolumeInput { volume: &volume, claim: claim.as_deref(), nodes: &nodes, now }));
         }
-        let Some(claim) = caches.claims.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let classes = caches.storage_classes.list();
+        let Some(claim) = caches.claims.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let classes = caches.storage_classes.read()?.list();
         let volumes = match volume_name(&claim) {
-            Some(name) => caches.volumes.get("", name).into_iter().collect(),
-            None => candidates_for(&caches.volumes, &claim),
+            Some(name) => caches.volumes.read()?.get("", name).into_iter().collect(),
+            None => candidates_for(caches.volumes.read()?, &claim),
         };
         Ok(plan_claim(&ClaimInput {
             claim: &claim,
             volumes: &volumes,
-            class: caches.storage_classes.get("", class(&claim)).as_deref(),
+            class: caches.storage_classes.read()?.get("", class(&claim)).as_deref(),
             default_class: default_class_name(&classes),
             nodes: &nodes,
-            pods: &caches.pods_with(&item.key),
+            pods: &caches.pods_with(&item.key)?,
             now,
         }))
     }
@@ -185,14 +199,18 @@ impl Controller for PersistentVolumeController {
 impl PersistentVolumeController {
     /// Returns a volume's claim. Only the API server can confirm that it is gone, which may delete the volume's data.
     /// The cache may still hold an earlier claim with the same name.
-    async fn claim(&self, volume: &PersistentVolume, key: &Key) -> client::Result<Option<Arc<PersistentVolumeClaim>>> {
-        if let Some(claim) = self.caches.claims.by_key(key).filter(|claim| is_for(volume, claim)) {
+    async fn claim(
+        &self,
+        volume: &PersistentVolume,
+        key: &Key,
+    ) -> Result<Option<Arc<PersistentVolumeClaim>>, ReconcileError> {
+        if let Some(claim) = self.caches.claims.read()?.by_key(key).filter(|claim| is_for(volume, claim)) {
             return Ok(Some(claim));
         }
         match self.client.get(&key.namespace, &key.name).await {
             Ok(claim) => Ok(Some(Arc::new(claim))),
             Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         }
     }
 }

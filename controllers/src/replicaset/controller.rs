@@ -2,7 +2,7 @@
 
 use std::{marker::PhantomData, sync::Arc};
 
-use client::{Cache, Change, Key, object};
+use client::{Change, CheckedCache, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 use shared::views::pod::Pod;
@@ -11,9 +11,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, owned, owned_or_matching},
-        mappers::{owners, potential_adopters},
+        mappers::{all_keys, owners, potential_adopters},
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     replicaset::{
@@ -40,36 +40,37 @@ struct ReplicaSetController<S> {
 /// Cache access that differs between the two kinds.
 trait CachedSet: ReplicatedSet {
     const CONTROLLER: &'static str;
-    fn cache(caches: &Caches) -> &Arc<Cache<Self>>;
+    fn cache(caches: &Caches) -> &CheckedCache<Self>;
     /// Returns the pods of all sets that share this set's owner.
-    fn related_pods(caches: &Caches, set: &Self) -> Vec<Arc<Pod>>;
+    fn related_pods(caches: &Caches, set: &Self) -> Result<Vec<Arc<Pod>>, NotSynced>;
 }
 
 impl CachedSet for ReplicaSet {
     const CONTROLLER: &'static str = "replicaset-controller";
 
-    fn cache(caches: &Caches) -> &Arc<Cache<Self>> {
+    fn cache(caches: &Caches) -> &CheckedCache<Self> {
         &caches.replica_sets
     }
 
-    fn related_pods(caches: &Caches, set: &Self) -> Vec<Arc<Pod>> {
-        let siblings = object::controller(set).map(|o| owned(&caches.replica_sets, &o.uid)).unwrap_or_default();
+    fn related_pods(caches: &Caches, set: &Self) -> Result<Vec<Arc<Pod>>, NotSynced> {
+        let (sets, pods) = (caches.replica_sets.read()?, caches.pods.read()?);
+        let siblings = object::controller(set).map(|o| owned(sets, &o.uid)).unwrap_or_default();
         if siblings.is_empty() {
-            return owned(&caches.pods, object::uid(set));
+            return Ok(owned(pods, object::uid(set)));
         }
-        siblings.iter().flat_map(|s| owned(&caches.pods, object::uid(&**s))).collect()
+        Ok(siblings.iter().flat_map(|s| owned(pods, object::uid(&**s))).collect())
     }
 }
 
 impl CachedSet for ReplicationController {
     const CONTROLLER: &'static str = "replication-controller";
 
-    fn cache(caches: &Caches) -> &Arc<Cache<Self>> {
+    fn cache(caches: &Caches) -> &CheckedCache<Self> {
         &caches.replication_controllers
     }
 
-    fn related_pods(caches: &Caches, set: &Self) -> Vec<Arc<Pod>> {
-        owned(&caches.pods, object::uid(set))
+    fn related_pods(caches: &Caches, set: &Self) -> Result<Vec<Arc<Pod>>, NotSynced> {
+        Ok(owned(caches.pods.read()?, object::uid(set)))
     }
 }
 
@@ -77,24 +78,24 @@ impl<S: CachedSet> Controller for ReplicaSetController<S> {
     const NAME: &'static str = S::CONTROLLER;
     const WORKERS: usize = 8;
 
-    fn keys(&self) -> Vec<Key> {
-        S::cache(&self.caches).list().iter().map(|s| Key::of(&**s)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(S::cache(&self.caches))
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(set) = S::cache(&self.caches).by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(set) = S::cache(&self.caches).read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let selector = set.selector();
-        let pods = owned_or_matching(&self.caches.pods, &item.key.namespace, object::uid(&*set), &selector);
+        let pods = owned_or_matching(self.caches.pods.read()?, &item.key.namespace, object::uid(&*set), &selector);
         let surplus = pods.len() > usize::try_from(set.replicas()).unwrap_or(0);
-        let crowding = if surplus {
-            deletion_order::count_per_node(&S::related_pods(&self.caches, &set))
+        let pods_per_node = if surplus {
+            deletion_order::count_per_node(&S::related_pods(&self.caches, &set)?)
         } else {
             PodsPerNode::new()
         };
         Ok(replicaset::plan(&replicaset::Input {
             set: &*set,
             pods: &pods,
-            pods_per_node: &crowding,
+            pods_per_node: &pods_per_node,
             failure: item.failure.as_deref(),
             now,
         }))
@@ -103,7 +104,7 @@ impl<S: CachedSet> Controller for ReplicaSetController<S> {
 
 fn set_triggers<S: CachedSet>(sets: &Arc<ReplicaSetController<S>>) -> Triggers {
     let (caches, for_pods) = (&sets.caches, Arc::clone(sets));
-    Triggers::new().on(S::cache(caches), "the set changed", |change| vec![change.key.clone()]).on(
+    Triggers::new().on(S::cache(caches), "the set changed", |change| vec![change.key.clone()]).try_on(
         &caches.pods,
         "a pod changed",
         move |change| for_pods.affected_keys(change),
@@ -112,9 +113,9 @@ fn set_triggers<S: CachedSet>(sets: &Arc<ReplicaSetController<S>>) -> Triggers {
 
 impl<S: CachedSet> ReplicaSetController<S> {
     /// Returns the keys of the pod's old and new owners, and of sets that could adopt it.
-    fn affected_keys(&self, change: &Change<Pod>) -> Vec<Key> {
+    fn affected_keys(&self, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
         let mut keys = owners::<S, _>(change);
-        keys.extend(potential_adopters(S::cache(&self.caches), change, S::selector));
-        keys
+        keys.extend(potential_adopters(S::cache(&self.caches), change, S::selector)?);
+        Ok(keys)
     }
 }

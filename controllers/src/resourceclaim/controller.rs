@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Change, Client, Key, object};
+use client::{Change, Client, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use shared::{resource_claim::consumers, views::pod::Pod};
@@ -11,8 +11,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, owned},
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     resourceclaim::{ClaimInput, claims, plan_claim, plan_pod, references_claim},
@@ -30,9 +31,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             let owner = owner.filter(|owner| owner.kind == "Pod");
             owner.map(|owner| Key::new(&change.key.namespace, &owner.name)).into_iter().collect()
         })
-        .on(&caches.resource_claim_templates, "a template changed", move |change| {
-            let pods = of_templates.pods.list_in(&change.key.namespace);
-            pods.iter().filter(|pod| uses_templates(pod)).map(|pod| Key::of(&**pod)).collect()
+        .try_on(&caches.resource_claim_templates, "a template changed", move |change| {
+            let pods = of_templates.pods.read()?.list_in(&change.key.namespace);
+            Ok(pods.iter().filter(|pod| uses_templates(pod)).map(|pod| Key::of(&**pod)).collect())
         });
     builder.run(Arc::new(ClaimTemplateController(caches.clone())), triggers);
     let triggers = Triggers::new()
@@ -56,14 +57,15 @@ impl Controller for ClaimTemplateController {
     const NAME: &'static str = "resource_claim";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        self.0.pods.list().iter().filter(|pod| uses_templates(pod)).map(|pod| Key::of(&**pod)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        Ok(self.0.pods.read()?.list().iter().filter(|pod| uses_templates(pod)).map(|pod| Key::of(&**pod)).collect())
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
-        let Some(pod) = self.0.pods.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let own = owned(&self.0.resource_claims, object::uid(&*pod));
-        Ok(plan_pod(&pod, &own, |name| self.0.resource_claim_templates.get(&item.key.namespace, name)))
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(pod) = self.0.pods.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let generated = owned(self.0.resource_claims.read()?, object::uid(&*pod));
+        let templates = self.0.resource_claim_templates.read()?;
+        Ok(plan_pod(&pod, &generated, |name| templates.get(&item.key.namespace, name)))
     }
 }
 
@@ -76,12 +78,12 @@ impl Controller for ResourceClaimController {
     const NAME: &'static str = "resource_claim_users";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.resource_claims.list().iter().map(|claim| Key::of(&**claim)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.resource_claims)
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
-        let Some(claim) = self.caches.resource_claims.by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(claim) = self.caches.resource_claims.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let pods = self.pods(&claim).await?;
         Ok(plan_claim(&ClaimInput { claim: &claim, pods: &pods }))
     }
@@ -90,10 +92,10 @@ impl Controller for ResourceClaimController {
 impl ResourceClaimController {
     /// Returns the pods related to a claim. Only the API server can confirm that a reserving pod is gone: the scheduler
     /// may have seen it before this cache.
-    async fn pods(&self, claim: &ResourceClaim) -> client::Result<Vec<Arc<Pod>>> {
+    async fn pods(&self, claim: &ResourceClaim) -> Result<Vec<Arc<Pod>>, ReconcileError> {
         let (namespace, name) = (object::namespace(claim), object::name(claim));
         let owner = object::controller(claim).map(|owner| &owner.uid);
-        let mut pods = self.caches.pods.list_in(namespace);
+        let mut pods = self.caches.pods.read()?.list_in(namespace);
         pods.retain(|pod| {
             let uid = object::uid(&**pod);
             references_claim(pod, name)
@@ -105,7 +107,7 @@ impl ResourceClaimController {
                 match self.client.get::<Pod>(namespace, &user.name).await {
                     Ok(pod) => pods.push(Arc::new(pod)),
                     Err(error) if error.is_not_found() => {}
-                    Err(error) => return Err(error),
+                    Err(error) => return Err(error.into()),
                 }
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{catalog::Catalog, kind::Kind};
-use client::{Client, Key, object};
+use client::{Client, Key, NotSynced, object};
 use http::Method;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -14,9 +14,10 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::{ObjectRef, Plan, Resource},
         pod_util,
-        runner::{Controller, Enqueue, Triggers},
+        runner::{Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     resourcequota,
@@ -32,18 +33,18 @@ pub fn start(builder: &mut ControllerBuilder<'_>) -> mpsc::Sender<Enqueue> {
             Some(quota) if resourcequota::needs_sync(quota) => vec![change.key.clone()],
             _ => Vec::new(),
         })
-        .on(&caches.pods, "a pod has ended", move |change| {
+        .try_on(&caches.pods, "a pod has ended", move |change| {
             let is_over = |pod: &Arc<_>| pod_util::is_finished(pod) || object::is_deleting(&**pod);
             let ends = change.new.as_ref().is_some_and(is_over) && !change.old.as_ref().is_some_and(is_over);
-            if ends { of_pods.quotas_in(&change.key.namespace) } else { Vec::new() }
+            Ok(if ends { of_pods.quotas_in(&change.key.namespace)? } else { Vec::new() })
         })
-        .on(&caches.pods, "a pod was resized", move |change| {
+        .try_on(&caches.pods, "a pod was resized", move |change| {
             let had = |pod: &Option<Arc<Pod>>| {
                 let status = pod.as_ref()?.status.as_ref()?;
                 Some((status.allocated_resources, status.resources)).filter(|had| *had != (None, None))
             };
             let gives = had(&change.old).is_some_and(|old| had(&change.new).is_some_and(|new| new != old));
-            if gives { of_others.quotas_in(&change.key.namespace) } else { Vec::new() }
+            Ok(if gives { of_others.quotas_in(&change.key.namespace)? } else { Vec::new() })
         });
     let sender = triggers.sender();
     builder.run(Arc::new(ResourceQuotaController { client: builder.executor.client.clone(), caches }), triggers);
@@ -59,12 +60,12 @@ impl Controller for ResourceQuotaController {
     const NAME: &'static str = "resourcequota-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.quotas.list().iter().map(|quota| Key::of(&**quota)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.quotas)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let Some(quota) = self.caches.quotas.by_key(&item.key) else { return Ok(Plan::nothing()) };
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(quota) = self.caches.quotas.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let catalog = self.client.catalog().borrow().clone();
         let mut objects = Vec::new();
         for (group, plural) in resourcequota::kinds(&quota) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::Key;
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 
 use crate::{
@@ -10,8 +10,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     serviceaccount,
@@ -36,14 +37,14 @@ impl Controller for ServiceAccountController {
     const NAME: &'static str = "serviceaccount-controller";
     const WORKERS: usize = 8;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.namespaces.list().iter().map(|n| Key::of(&**n)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.namespaces)
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
-        let Some(namespace) = self.caches.namespaces.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let account = self.caches.accounts.get(&item.key.name, serviceaccount::ACCOUNT);
-        let root_ca = self.caches.root_cas.get(&item.key.name, serviceaccount::ROOT_CA);
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
+        let Some(namespace) = self.caches.namespaces.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let account = self.caches.accounts.read()?.get(&item.key.name, serviceaccount::ACCOUNT);
+        let root_ca = self.caches.root_cas.read()?.get(&item.key.name, serviceaccount::ROOT_CA);
         Ok(serviceaccount::plan(&serviceaccount::Input {
             namespace: &namespace,
             account: account.as_deref(),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::kinds::core::secret::LEGACY_TOKEN_TYPE;
-use client::{Client, Key, ListParams, object};
+use client::{Client, Key, ListParams, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use tokio::sync::mpsc;
@@ -12,7 +12,7 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         plan::Plan,
-        runner::{Controller, Enqueue, Triggers},
+        runner::{Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     serviceaccount::token_secret,
@@ -36,11 +36,11 @@ impl Controller for TokenController {
     const WORKERS: usize = 4;
 
     /// The empty key stands for all accounts.
-    fn keys(&self) -> Vec<Key> {
-        vec![Key::default()]
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        Ok(vec![Key::default()])
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let Key { namespace, name } = &item.key;
         let token_secrets = ListParams::fields(format!("type={LEGACY_TOKEN_TYPE}"));
         let mut secrets: BTreeMap<Key, Vec<Secret>> = BTreeMap::new();
@@ -55,7 +55,7 @@ impl Controller for TokenController {
             let account = match self.client.get::<ServiceAccount>(&key.namespace, &key.name).await {
                 Ok(account) => Some(account),
                 Err(error) if error.is_not_found() => None,
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             };
             plan = plan.then(token_secret::step(account.as_ref(), &secrets));
         }

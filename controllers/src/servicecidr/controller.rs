@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::Key;
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 
@@ -10,8 +10,9 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     servicecidr::{self, ip_address},
@@ -37,14 +38,14 @@ impl Controller for ServiceCidrController {
     const NAME: &'static str = "service-cidr-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.service_cidrs.list().iter().map(|range| Key::of(&**range)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.service_cidrs)
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let Caches { service_cidrs: ranges, services, .. } = &self.caches;
-        let plan = |range: Arc<_>| servicecidr::plan(&range, &ranges.list(), &services.list(), now);
-        Ok(ranges.by_key(&item.key).map_or_else(Plan::nothing, plan))
+        let Some(range) = ranges.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        Ok(servicecidr::plan(&range, &ranges.read()?.list(), &services.read()?.list(), now))
     }
 }
 
@@ -60,13 +61,15 @@ impl Controller for IpAddressController {
     const NAME: &'static str = "ipallocator-repair-controller";
     const WORKERS: usize = 4;
 
-    fn keys(&self) -> Vec<Key> {
-        let existing = self.caches.addresses.list().into_iter().map(|address| Key::of(&*address));
-        existing.chain(self.caches.services.list().iter().flat_map(|service| addresses(service))).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let mut keys = all_keys(&self.caches.addresses)?;
+        keys.extend(self.caches.services.read()?.list().iter().flat_map(|service| addresses(service)));
+        Ok(keys)
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
-        let (holder, existing) = (self.caches.service_at(&item.key.name), self.caches.addresses.by_key(&item.key));
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
+        let (holder, existing) =
+            (self.caches.service_at(&item.key.name)?, self.caches.addresses.read()?.by_key(&item.key));
         Ok(ip_address::plan(&item.key.name, holder.as_deref(), existing.as_deref()))
     }
 }

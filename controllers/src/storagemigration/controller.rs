@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::kind::Kind;
-use client::{Client, Key, Metadata, Patch, RequestContent};
+use client::{Client, Key, Metadata, NotSynced, Patch, RequestContent};
 use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration as Migration;
@@ -17,7 +17,7 @@ use crate::{
         builder::ControllerBuilder,
         caches::Caches,
         plan::{ObjectRef, Plan, Resource},
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     storagemigration::{Input, Progress, is_finished, is_next, plan, resource},
@@ -33,7 +33,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         Arc::new(StorageMigrationController { client: builder.executor.client.clone(), caches: caches.clone() });
     let all = Arc::clone(&migrations);
     // Another migration of the same resource may be waiting for this one.
-    let triggers = Triggers::new().on(&caches.migrations, "a migration changed", move |_| all.keys());
+    let triggers = Triggers::new().try_on(&caches.migrations, "a migration changed", move |_| all.keys());
     builder.run(migrations, triggers);
 }
 
@@ -46,24 +46,25 @@ impl Controller for StorageMigrationController {
     const NAME: &'static str = "storage-version-migrator-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        let all = self.caches.migrations.list();
-        all.iter().filter(|migration| !is_finished(migration)).map(|migration| Key::of(&**migration)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        let all = self.caches.migrations.read()?.list();
+        Ok(all.iter().filter(|migration| !is_finished(migration)).map(|migration| Key::of(&**migration)).collect())
     }
 
-    async fn plan(&self, item: &WorkItem, now: Timestamp) -> client::Result<Plan> {
-        let migration = self.caches.migrations.by_key(&item.key).filter(|migration| !is_finished(migration));
-        let Some(migration) = migration.filter(|it| is_next(it, &self.caches.migrations.list())) else {
+    async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let migrations = self.caches.migrations.read()?;
+        let migration = migrations.by_key(&item.key).filter(|migration| !is_finished(migration));
+        let Some(migration) = migration.filter(|it| is_next(it, &migrations.list())) else {
             return Ok(Plan::nothing());
         };
-        let wanted = resource(&migration);
+        let target = resource(&migration);
         let catalog = self.client.catalog().borrow().clone();
         let is_target = |kind: &&Arc<Kind>| {
             let can = |verb: &'static str| kind.verbs.contains(&verb);
-            *kind.group == *wanted.group && *kind.plural == *wanted.resource && can("list") && can("patch")
+            *kind.group == *target.group && *kind.plural == *target.resource && can("list") && can("patch")
         };
         let kind = catalog.iter().find(is_target);
-        let definition = self.caches.crds.get("", &format!("{}.{}", wanted.resource, wanted.group));
+        let definition = self.caches.crds.read()?.get("", &format!("{}.{}", target.resource, target.group));
         let stored = kind.and_then(|kind| kind.stored_as.as_deref()?.rsplit('/').next());
         let is_pending = |it: &Version| it.storage && stored.is_some_and(|stored| stored != it.name);
         if definition.as_ref().is_some_and(|definition| definition.spec.versions.iter().any(is_pending)) {

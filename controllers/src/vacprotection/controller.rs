@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use client::Key;
+use client::{Key, NotSynced};
 use jiff::Timestamp;
 
 use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
+        mappers::all_keys,
         plan::Plan,
-        runner::{Controller, Triggers},
+        runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     vacprotection::{of_claim, of_volume, plan},
@@ -38,12 +39,13 @@ impl Controller for VacProtectionController {
     const NAME: &'static str = "volumeattributesclass-protection-controller";
     const WORKERS: usize = 1;
 
-    fn keys(&self) -> Vec<Key> {
-        self.caches.volume_attributes_classes.list().iter().map(|class| Key::of(&**class)).collect()
+    fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        all_keys(&self.caches.volume_attributes_classes)
     }
 
-    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> client::Result<Plan> {
+    async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let Caches { volume_attributes_classes: classes, volumes, claims, .. } = &self.caches;
-        Ok(classes.by_key(&item.key).map_or_else(Plan::nothing, |class| plan(&class, &volumes.list(), &claims.list())))
+        let Some(class) = classes.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        Ok(plan(&class, &volumes.read()?.list(), &claims.read()?.list()))
     }
 }

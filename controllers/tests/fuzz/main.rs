@@ -1,6 +1,8 @@
 //! Checks that every component can read every object that the API server accepts, by sending random objects of all
 //! kinds through the real server while the controllers and scheduler run.
 
+#![expect(clippy::disallowed_methods, reason = "tests read caches outside a reconcile")]
+
 mod generate;
 mod readers;
 

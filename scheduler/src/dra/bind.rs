@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Cache, Client, Patch, object};
+use client::{CheckedCache, Client, Patch, object};
 use k8s_openapi::{
     api::resource::v1::{AllocationResult, ResourceClaim},
     apimachinery::pkg::apis::meta::v1::Time,
@@ -22,15 +22,16 @@ pub async fn reserve_claims(client: &Client, pod: Claimant<'_>, allocations: &[C
     if allocations.is_empty() {
         return Ok(());
     }
-    let cache = client.cache::<ResourceClaim>();
+    let cache = client.checked_cache::<ResourceClaim>();
     for grant in allocations {
-        reserve_claim((client, &cache), pod, grant).await?;
+        reserve_claim(client, &cache, pod, grant).await?;
     }
     Ok(())
 }
 
 async fn reserve_claim(
-    (client, cache): (&Client, &Cache<ResourceClaim>),
+    client: &Client,
+    cache: &CheckedCache<ResourceClaim>,
     pod: Claimant<'_>,
     (claim, allocation): &ClaimAllocation,
 ) -> client::Result<()> {
@@ -45,8 +46,8 @@ async fn reserve_claim(
             done => done.map(Ok),
         };
         let (error, now) = match done {
-            Ok(Ok(given)) => {
-                cache.wait_for(object::revision(&given)).await;
+            Ok(Ok(written)) => {
+                cache.informer().wait_for(object::revision(&written)).await;
                 return Ok(());
             }
             Ok(Err((error, now))) => (error, *now),
@@ -57,7 +58,7 @@ async fn reserve_claim(
             }
             Err(error) => return Err(error),
         };
-        cache.wait_for(object::revision(&now)).await;
+        cache.informer().wait_for(object::revision(&now)).await;
         let is_same = object::uid(&now) == object::uid(&claim);
         if is_same && is_applied(&now, pod.uid, allocation.as_ref()) {
             return Ok(());
@@ -114,13 +115,13 @@ pub fn can_release(claim: &ResourceClaim, pod_uid: &str) -> bool {
 
 /// Releases a pod's claims so that it can get other devices. The cache reflects that before this returns.
 pub async fn release_claims(client: &Client, pod_uid: &str, claims: &[Arc<ResourceClaim>]) -> client::Result<()> {
-    let cache = client.cache::<ResourceClaim>();
+    let cache = client.checked_cache::<ResourceClaim>();
     for claim in claims {
         let version = &claim.metadata.resource_version;
         let patch = json!({"metadata": {"resourceVersion": version}, "status": release_patch(claim, pod_uid)});
         let (namespace, name) = (object::namespace(&**claim), object::name(&**claim));
         let left: ResourceClaim = client.patch_status(namespace, name, &Patch::Merge(patch)).await?;
-        cache.wait_for(object::revision(&left)).await;
+        cache.informer().wait_for(object::revision(&left)).await;
     }
     Ok(())
 }

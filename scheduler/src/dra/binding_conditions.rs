@@ -37,7 +37,8 @@ pub async fn wait_until_ready(client: &Client, pod: Claimant<'_>) -> Result<(), 
     if pod.claims.is_empty() {
         return Ok(());
     }
-    let cache = client.cache::<ResourceClaim>();
+    let cache = client.checked_cache::<ResourceClaim>();
+    let cache = cache.synced().await;
     let mut changes = cache.subscribe();
     loop {
         let names = pod.claims.iter().filter_map(|claimed| claimed.name.as_deref());
@@ -46,8 +47,8 @@ pub async fn wait_until_ready(client: &Client, pod: Claimant<'_>) -> Result<(), 
         let left = match claims.iter().map(|claim| time_left(claim, now)).collect::<Result<Vec<_>, BindingFailure>>() {
             Ok(all) => all.into_iter().flatten().min(),
             Err(failure) => {
-                let own: Vec<_> = claims.into_iter().filter(|claim| can_release(claim, pod.uid)).collect();
-                if let Err(error) = release_claims(client, pod.uid, &own).await {
+                let releasable: Vec<_> = claims.into_iter().filter(|claim| can_release(claim, pod.uid)).collect();
+                if let Err(error) = release_claims(client, pod.uid, &releasable).await {
                     tracing::debug!(pod = %pod.key, %error, "failed to release devices");
                 }
                 return Err(failure);

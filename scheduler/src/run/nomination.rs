@@ -28,20 +28,22 @@ impl Scheduler {
         }
         self.clear_nomination(&pod.key, None);
         let preempts = remedy == Remedy::Pods && pod.preempts && pod.profile().preempts;
-        if !preempts || self.caches.budgets.revision() == 0 || !self.snapshot.has_lower_priority(pod) {
+        if !preempts || !self.snapshot.has_lower_priority(pod) {
             return false;
         }
-        let budgets: Vec<Budget> = self.caches.budgets.list().iter().filter_map(|object| budget(object)).collect();
+        // The pod is retried when the cache has synced.
+        let Ok(budgets) = self.caches.budgets.read() else { return false };
+        let budgets: Vec<Budget> = budgets.list().iter().filter_map(|object| budget(object)).collect();
         let cursor = &mut self.cursor;
-        let room =
+        let candidate =
             self.nominated.with_view_for(&mut self.snapshot, pod, |nodes| find_candidate(nodes, pod, &budgets, cursor));
-        let Some(PreemptionCandidate { node, victims }) = room else { return true };
+        let Some(PreemptionCandidate { node, victims }) = candidate else { return true };
         tracing::info!(pod = %pod.key, %node, victims = victims.len(), "preempting lower-priority pods");
         self.nominated.nominate(&mut self.snapshot, PodInfo { node: Some(node.clone()), ..pod.clone() });
         for victim in &victims {
             self.snapshot.set_pod(PodInfo { terminating: true, ..PodInfo::clone(victim) });
         }
-        self.evictions.spawn(evict(self.client.clone(), self.reporter.clone(), pod.clone(), (node, victims)));
+        self.evictions.spawn(evict(self.client.clone(), self.reporter.clone(), pod.clone(), node, victims));
         true
     }
 
@@ -81,7 +83,7 @@ fn budget(budget: &PodDisruptionBudget) -> Option<Budget> {
 }
 
 /// Records the nomination, then marks and deletes the victims. Returns whether all writes succeeded.
-async fn evict(client: Client, reporter: Reporter, pod: PodInfo, (node, victims): (String, Vec<Arc<PodInfo>>)) -> bool {
+async fn evict(client: Client, reporter: Reporter, pod: PodInfo, node: String, victims: Vec<Arc<PodInfo>>) -> bool {
     let nominated = Patch::Merge(json!({"metadata": {"uid": pod.uid}, "status": {"nominatedNodeName": node}}));
     let nominated = client.patch_status::<Pod>(&pod.key.namespace, &pod.key.name, &nominated).await;
     let mut is_done = nominated.is_ok();
