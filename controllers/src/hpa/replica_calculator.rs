@@ -95,7 +95,8 @@ pub fn propose(
 ) -> Result<Proposal, Failure> {
     let (tolerance, now) = (Tolerance::of(input.hpa), input.now);
     let resource = |name: &str, container: Option<&str>, wanted: &MetricTarget| {
-        let failed = |why: String| ("FailedGetResourceMetric", format!("failed to get {name} utilization: {why}"));
+        let reason = if container.is_some() { "FailedGetContainerResourceMetric" } else { "FailedGetResourceMetric" };
+        let failed = |why: String| (reason, format!("failed to get {name} utilization: {why}"));
         let used = input.usage.as_ref().map_err(|why| failed(why.clone()))?;
         let measured = PodMetric { source: MetricSource::Resource(name, container), target: wanted, tolerance, now };
         measured.propose(used, input.pods, target.replicas).map_err(failed)

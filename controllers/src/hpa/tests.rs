@@ -214,6 +214,17 @@ fn missing_metric_blocks_scale_down() {
 }
 
 #[test]
+fn container_resource_failure_has_its_own_reason() {
+    let source = json!({"name": "cpu", "container": "absent", "target": {"type": "AverageValue", "averageValue": "1"}});
+    let autoscaler = autoscaler(json!({"metrics": [{"type": "ContainerResource", "containerResource": source}]}));
+    let written = reconcile_with_metrics(&autoscaler, &[Some(50.0)], Vec::new(), &mut History::default(), 1000);
+    let [(Subresource::Status, patch)] = &written[..] else { panic!("expected one status write: {written:?}") };
+    let conditions = patch["status"]["conditions"].as_array().expect("conditions");
+    let active = conditions.iter().find(|condition| condition["type"] == "ScalingActive").expect("the condition");
+    assert_eq!(active["reason"], "FailedGetContainerResourceMetric");
+}
+
+#[test]
 fn records_events_for_failures() {
     let autoscaler = autoscaler(json!({}));
     let input = Input {
