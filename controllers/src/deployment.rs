@@ -117,7 +117,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     if selector.is_everything() {
         return Plan::nothing();
     }
-    let (owned, adopting, claims) = claims(input, &selector);
+    let ClaimedSets { owned, adopting, writes: claims } = claim_sets(input, &selector);
     if adopting {
         // An adopted ReplicaSet may have the current template, so do not create one yet.
         return Plan::nothing().then(Step::parallel(claims));
@@ -170,8 +170,15 @@ fn with_revision(deployment: &Deployment, status: Option<Write>, number: &str) -
     Write::merge(ObjectRef::of(deployment), Subresource::Status, patch)
 }
 
-/// Returns the owned ReplicaSets, whether any are being adopted, and the adopt and release writes.
-fn claims(input: &Input<'_>, selector: &Selector) -> (Vec<Arc<ReplicaSet>>, bool, Vec<Write>) {
+struct ClaimedSets {
+    owned: Vec<Arc<ReplicaSet>>,
+    /// Whether any of `writes` adopts a ReplicaSet.
+    adopting: bool,
+    /// The adoptions and releases.
+    writes: Vec<Write>,
+}
+
+fn claim_sets(input: &Input<'_>, selector: &Selector) -> ClaimedSets {
     let (mut owned, mut adopting, mut writes) = (Vec::new(), false, Vec::new());
     for set in input.sets {
         match controller_ref::claim(&input.deployment.metadata, selector, &**set) {
@@ -184,7 +191,7 @@ fn claims(input: &Input<'_>, selector: &Selector) -> (Vec<Arc<ReplicaSet>>, bool
             Claim::Foreign => {}
         }
     }
-    (owned, adopting, writes)
+    ClaimedSets { owned, adopting, writes }
 }
 
 impl<'a> Rollout<'a> {

@@ -64,7 +64,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         Ok(_) => ("False", "InsufficientPods", ""),
     };
     let new = PodDisruptionBudgetStatus {
-        conditions: Some(vec![condition(&old, (status, reason, message), budget.metadata.generation, input.now)]),
+        conditions: Some(vec![condition(&old, status, reason, message, budget.metadata.generation, input.now)]),
         current_healthy: Some(healthy),
         desired_healthy: Some(desired),
         disrupted_pods: Some(disrupted).filter(|pods| !pods.is_empty()),
@@ -134,7 +134,9 @@ fn healthy(pods: &[Arc<Pod>], disrupted: &BTreeMap<String, Time>) -> i32 {
 
 fn condition(
     old: &PodDisruptionBudgetStatus,
-    (status, reason, message): (&str, &str, &str),
+    status: &str,
+    reason: &str,
+    message: &str,
     generation: Option<i64>,
     now: Timestamp,
 ) -> Condition {

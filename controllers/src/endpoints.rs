@@ -81,12 +81,12 @@ fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
         None => Some(port.port),
         Some(IntOrString::Int(0)) => Some(port.port),
         Some(IntOrString::Int(number)) => Some(*number),
-        Some(IntOrString::String(name)) => named_port(pod, (name, port.protocol.as_deref().unwrap_or("TCP"))),
+        Some(IntOrString::String(name)) => named_port(pod, name, port.protocol.as_deref().unwrap_or("TCP")),
     }
 }
 
 /// Looks up a container port by name and protocol.
-pub fn named_port(pod: &Pod, (name, protocol): (&str, &str)) -> Option<i32> {
+pub fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     // A sidecar container may own the port.
     let is_sidecar = |c: &&shared::views::pod::Container| c.restart_policy.as_deref() == Some("Always");

@@ -9,4 +9,5 @@ pub(crate) mod mappers;
 pub mod plan;
 pub mod pod_util;
 pub(crate) mod runner;
+pub(crate) mod scale;
 pub(crate) mod workqueue;

@@ -123,7 +123,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     writes.extend(of_places);
     for gateway in gateways {
         let existing = addresses.get(meta::uid(gateway)).map(Vec::as_slice).unwrap_or_default();
-        let new = status_of_gateway(input, &found, (gateway, existing));
+        let new = status_of_gateway(input, &found, gateway, existing);
         writes.extend(update_status(kind("gateways"), gateway, &new));
     }
     Plan::nothing().then(Step::parallel(writes))
@@ -171,7 +171,7 @@ impl<'a> RouteIndex<'a> {
             self.reached.entry((to.namespace, to.name)).or_default().extend(gateways);
         }
         at.into_iter().for_each(|listener| *self.attached.entry(listener).or_default() += 1);
-        update_own_entries(input, (route.kind, route.object), ("parents", "parentRef"), entries)
+        update_controller_entries(input, route.kind, route.object, "parents", "parentRef", entries)
     }
 }
 
@@ -225,10 +225,12 @@ fn policies(input: &Input<'_>, found: &RouteIndex<'_>) -> Vec<Write> {
                 (gateway, vec![("Accepted", accepted), ("ResolvedRefs", resolved)])
             });
         let entries = entries.collect();
-        writes.extend(update_own_entries(
+        writes.extend(update_controller_entries(
             input,
-            (kind("backendtlspolicies"), policy),
-            ("ancestors", "ancestorRef"),
+            kind("backendtlspolicies"),
+            policy,
+            "ancestors",
+            "ancestorRef",
             entries,
         ));
     }
@@ -252,7 +254,7 @@ fn accepted(gateway: &Value) -> Result<&'static str, &'static str> {
     }
 }
 
-fn status_of_gateway(input: &Input<'_>, found: &RouteIndex<'_>, (gateway, addresses): (&Value, &[String])) -> Value {
+fn status_of_gateway(input: &Input<'_>, found: &RouteIndex<'_>, gateway: &Value, addresses: &[String]) -> Value {
     let requested = items(&gateway["spec"], "addresses").iter().filter_map(|address| non_empty_str(address, "value"));
     let requested: Vec<&str> = requested.collect();
     let exists = |requested: &&str| addresses.iter().any(|address| address == requested);
@@ -340,13 +342,15 @@ fn message_for(reason: &str) -> &'static str {
 }
 
 /// Writes this controller's status entries, keeping those of other controllers.
-fn update_own_entries(
+fn update_controller_entries(
     input: &Input<'_>,
-    (kind, object): (&Kind, &Value),
-    (list, about): (&str, &str),
+    kind: &Kind,
+    object: &Value,
+    list_field: &str,
+    ref_field: &str,
     entries: Vec<StatusEntry>,
 ) -> Option<Write> {
-    let existing = items(&object["status"], list);
+    let existing = items(&object["status"], list_field);
     let is_ours = |entry: &Value| str_field(entry, "controllerName") == CONTROLLER;
     if entries.is_empty() && !existing.iter().any(is_ours) {
         return None;
@@ -354,13 +358,13 @@ fn update_own_entries(
     let ours = entries.iter().map(|(of, results)| {
         let before = existing
             .iter()
-            .find(|entry| is_ours(entry) && entry[about] == *of)
+            .find(|entry| is_ours(entry) && entry[ref_field] == *of)
             .map_or(&Value::Null, |entry| &entry["conditions"]);
         let conditions = conditions(object, before, results, input.now);
-        json!({about: of, "controllerName": CONTROLLER, "conditions": conditions})
+        json!({ref_field: of, "controllerName": CONTROLLER, "conditions": conditions})
     });
     let all: Vec<Value> = existing.iter().filter(|entry| !is_ours(entry)).cloned().chain(ours).collect();
-    update_status(kind, object, &json!({list: all}))
+    update_status(kind, object, &json!({list_field: all}))
 }
 
 /// Returns the write that sets an object's status, or `None` if it is unchanged.

@@ -156,22 +156,22 @@ impl StatusBuilder<'_> {
     }
 
     /// Applies the stabilization windows, scaling policies and replica bounds.
-    fn normalize(&mut self, history: &History, (current, wanted): (i32, i32), (min, max): (i32, i32)) -> i32 {
+    fn normalize(&mut self, history: &History, current: i32, desired: i32, min: i32, max: i32) -> i32 {
         let (behavior, now) = (self.input.hpa.spec.behavior.as_ref(), self.input.now);
         let rules = |grows: bool| {
             behavior.and_then(|behavior| if grows { behavior.scale_up.as_ref() } else { behavior.scale_down.as_ref() })
         };
         let recent = |grows: bool, default_window: i32| {
             let window = rules(grows).and_then(|rules| rules.stabilization_window_seconds).unwrap_or(default_window);
-            History::within(&history.recommendations, now, window).chain([wanted])
+            History::within(&history.recommendations, now, window).chain([desired])
         };
         // A single high or low reading must not change the size.
-        let lowest = recent(true, 0).min().unwrap_or(wanted);
-        let highest = recent(false, DEFAULT_SCALE_DOWN_WINDOW).max().unwrap_or(wanted);
+        let lowest = recent(true, 0).min().unwrap_or(desired);
+        let highest = recent(false, DEFAULT_SCALE_DOWN_WINDOW).max().unwrap_or(desired);
         let stabilized = current.clamp(lowest, highest);
-        let (reason, detail) = match stabilized == wanted {
+        let (reason, detail) = match stabilized == desired {
             true => ("ReadyForNewScale", "recommended size matches current size"),
-            false if wanted >= current => (
+            false if desired >= current => (
                 "ScaleUpStabilized",
                 "recent recommendations were lower than current one, applying the lowest recent recommendation",
             ),
@@ -259,14 +259,18 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
         builder.status.desired_replicas = target.replicas;
         return builder.finish(fail(plan, reason, detail));
     } else {
-        let proposals: Vec<Result<Proposal, (&'static str, String)>> =
-            metrics.iter().enumerate().map(|metric| replica_calculator::propose(input, target, metric)).collect();
-        let status: Vec<MetricStatus> = proposals.iter().flatten().map(|said| said.status.clone()).collect();
+        let proposals: Vec<Result<Proposal, (&'static str, String)>> = metrics
+            .iter()
+            .enumerate()
+            .map(|(index, metric)| replica_calculator::propose(input, target, index, metric))
+            .collect();
+        let status: Vec<MetricStatus> = proposals.iter().flatten().map(|proposal| proposal.status.clone()).collect();
         builder.status.current_metrics = Some(status).filter(|status| !status.is_empty());
-        let highest = proposals.iter().flatten().max_by_key(|said| said.replicas);
-        let failures: Vec<&(&'static str, String)> = proposals.iter().filter_map(|said| said.as_ref().err()).collect();
+        let highest = proposals.iter().flatten().max_by_key(|proposal| proposal.replicas);
+        let failures: Vec<&(&'static str, String)> =
+            proposals.iter().filter_map(|proposal| proposal.as_ref().err()).collect();
         plan = failures.iter().fold(plan, |plan, (reason, detail)| fail(plan, reason, detail));
-        let (wanted, detail) = match (highest, failures.first()) {
+        let (desired, detail) = match (highest, failures.first()) {
             // Never scale down while a metric is missing.
             (Some(highest), failed) if failed.is_none() || highest.replicas >= target.replicas => {
                 let found = format!("the HPA was able to successfully calculate a replica count from {}", highest.name);
@@ -285,8 +289,8 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
                 return builder.finish(plan);
             }
         };
-        history.recommendations.push((now, wanted));
-        (builder.normalize(history, (target.replicas, wanted), (min, max)), detail)
+        history.recommendations.push((now, desired));
+        (builder.normalize(history, target.replicas, desired, min, max), detail)
     };
     builder.status.desired_replicas = bounded;
     if bounded == target.replicas {

@@ -100,7 +100,7 @@ pub fn plan(base: Plan, input: &Input<'_>) -> Plan {
     }
     if let Some(end) = conditions(&job.status, &["Complete", "Failed"]) {
         let since = end.last_transition_time.as_ref().map_or(input.now, |time| time.0);
-        return expire(plan.then(remove_finalizers(&owned)), (job, spec), since, input.now);
+        return expire(plan.then(remove_finalizers(&owned)), job, spec, since, input.now);
     }
     let mut sync = JobSync::new(input, spec, owned);
     sync.count();
@@ -124,7 +124,7 @@ fn conditions<'s>(status: &'s Option<JobStatus>, kinds: &[&str]) -> Option<&'s J
 }
 
 /// Deletes a finished Job after `ttlSecondsAfterFinished`.
-fn expire(plan: Plan, (job, spec): (&Job, &JobSpec), since: Timestamp, now: Timestamp) -> Plan {
+fn expire(plan: Plan, job: &Job, spec: &JobSpec, since: Timestamp, now: Timestamp) -> Plan {
     let Some(ttl) = spec.ttl_seconds_after_finished else { return plan };
     match pod_util::remaining(since, Duration::from_secs(ttl.unsigned_abs().into()), now) {
         Some(left) => plan.requeue_after(Some(left)),
@@ -437,7 +437,7 @@ impl<'a> JobSync<'a> {
     fn manage_pods(&mut self, active: &[Arc<Pod>], terminating: usize) -> usize {
         let ([succeeded, _], spec) = (self.totals(), self.spec);
         let parallelism = usize::try_from(spec.parallelism.unwrap_or(1)).unwrap_or(0);
-        let wanted = match self.completions() {
+        let desired = match self.completions() {
             Some(all) => {
                 let left = all - i64::from(succeeded) - self.failed_indexes.count();
                 usize::try_from(left).unwrap_or(0).min(parallelism)
@@ -446,7 +446,7 @@ impl<'a> JobSync<'a> {
             None if succeeded > 0 => active.len().min(parallelism),
             None => parallelism,
         };
-        let surplus = pods::surplus(spec, active, wanted, (&self.completed_indexes, &self.failed_indexes), self.now);
+        let surplus = pods::surplus(spec, active, desired, &self.completed_indexes, &self.failed_indexes, self.now);
         // Track adopted pods, and those left untracked by an interrupted deletion, if they stay.
         let stays = |pod: &&Arc<Pod>| !surplus.iter().any(|other| Arc::ptr_eq(other, pod));
         let untracked = active.iter().filter(|pod| !is_tracked(pod)).filter(stays);
@@ -456,7 +456,7 @@ impl<'a> JobSync<'a> {
         // With `podReplacementPolicy: Failed`, a terminating pod keeps its slot.
         let waits_for_termination = spec.pod_replacement_policy.as_deref() == Some("Failed");
         let taken = if waits_for_termination { running + terminating } else { running };
-        let missing = wanted.saturating_sub(taken);
+        let missing = desired.saturating_sub(taken);
         if missing == 0 {
             return running;
         }
@@ -470,7 +470,7 @@ impl<'a> JobSync<'a> {
         };
         let about = reference(self.job);
         let create = |index: &Option<i64>| {
-            Write::create(&pods::new((self.job, spec), *index, &self.owned)).with_events(
+            Write::create(&pods::new(self.job, spec, *index, &self.owned)).with_events(
                 about.clone(),
                 Some(EventNote::normal("SuccessfulCreate", "Created pod: {}")),
                 Some(EventNote::warning("FailedCreate", "Error creating: {}")),

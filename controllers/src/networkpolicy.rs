@@ -74,7 +74,7 @@ fn wanted(named: &PeerSelector<'_>, family: Family, pods: &[Arc<Pod>]) -> Desire
     for pod in pods {
         let Some(ip) = address(pod, family).filter(|_| has_own_address(pod)) else { continue };
         let port = |(name, protocol): &(&str, &str)| {
-            Some(((*name).to_owned(), Some(named_port(pod, (name, protocol))?), (*protocol).to_owned(), None))
+            Some(((*name).to_owned(), Some(named_port(pod, name, protocol)?), (*protocol).to_owned(), None))
         };
         let endpoint =
             Endpoint { addresses: vec![ip.to_owned()], target_ref: Some(target(pod)), ..Endpoint::default() };

@@ -37,7 +37,7 @@ pub fn plan(range: &ServiceCIDR, ranges: &[Arc<ServiceCIDR>], services: &[Arc<Se
         if !is_held && object::name(range) != DEFAULT_NAME {
             return with(others.chain([FINALIZER]).collect());
         }
-        return set_ready(range, ("True", "InUse", "Kubernetes Service CIDR is ready"), now);
+        return set_ready(range, "True", "InUse", "Kubernetes Service CIDR is ready", now);
     };
     let staying: Vec<Cidr> =
         ranges.iter().filter(|it| !object::is_deleting(&***it)).flat_map(|it| networks(it)).collect();
@@ -48,7 +48,7 @@ pub fn plan(range: &ServiceCIDR, ranges: &[Arc<ServiceCIDR>], services: &[Arc<Se
         return with(others.collect());
     }
     let message = "No new addresses are allocated from this ServiceCIDR. It is deleted once no Service depends on it";
-    set_ready(range, ("False", "Terminating", message), now).requeue_after(is_held.then_some(DELETION_GRACE))
+    set_ready(range, "False", "Terminating", message, now).requeue_after(is_held.then_some(DELETION_GRACE))
 }
 
 fn networks(range: &ServiceCIDR) -> Vec<Cidr> {
@@ -56,7 +56,7 @@ fn networks(range: &ServiceCIDR) -> Vec<Cidr> {
 }
 
 /// Sets the `Ready` condition.
-fn set_ready(range: &ServiceCIDR, (status, reason, message): (&str, &str, &str), now: Timestamp) -> Plan {
+fn set_ready(range: &ServiceCIDR, status: &str, reason: &str, message: &str, now: Timestamp) -> Plan {
     let old = range.status.clone().unwrap_or_default();
     let mut new = old.clone();
     let all = new.conditions.get_or_insert_default();

@@ -75,7 +75,7 @@ pub fn is_next(migration: &Migration, all: &[Arc<Migration>]) -> bool {
 pub fn plan(input: &Input<'_>) -> Plan {
     let mut status = input.migration.status.clone().unwrap_or_default();
     let mut set = |kind: &str, is_true: bool, reason: &str, message: &str| {
-        set_condition(&mut status, condition(input, (kind, is_true), reason, message));
+        set_condition(&mut status, condition(input, kind, is_true, reason, message));
     };
     let (reason, message, is_running) = match &input.progress {
         Progress::NotServed => {
@@ -118,7 +118,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         .then(Step::parallel(own.into_iter().collect()))
 }
 
-fn condition(input: &Input<'_>, (kind, is_true): (&str, bool), reason: &str, message: &str) -> Condition {
+fn condition(input: &Input<'_>, kind: &str, is_true: bool, reason: &str, message: &str) -> Condition {
     Condition {
         type_: kind.to_owned(),
         status: if is_true { "True" } else { "False" }.to_owned(),

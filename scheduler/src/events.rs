@@ -92,7 +92,13 @@ impl Reporter {
         loop {
             match self.next() {
                 Some(Report::Unschedulable(pod, message)) => {
-                    set_condition(client, &pod, ["PodScheduled", "False", "Unschedulable", &message]).await;
+                    let update = ConditionUpdate {
+                        type_: "PodScheduled",
+                        status: "False",
+                        reason: "Unschedulable",
+                        message: &message,
+                    };
+                    set_condition(client, &pod, &update).await;
                     record(&pod, EventNote::warning("FailedScheduling", message)).await;
                 }
                 Some(Report::Bound(pod, node)) => {
@@ -111,17 +117,23 @@ fn unlabelled(pod: PodInfo) -> PodInfo {
     PodInfo { labels: Labels::default(), ..pod }
 }
 
-/// Sets a pod condition from its type, status, reason and message.
-pub(crate) async fn set_condition(client: &Client, pod: &PodInfo, fields: [&str; 4]) {
-    let patch = Patch::Strategic(condition_patch(pod, fields, now()));
+pub(crate) struct ConditionUpdate<'a> {
+    pub type_: &'a str,
+    pub status: &'a str,
+    pub reason: &'a str,
+    pub message: &'a str,
+}
+
+pub(crate) async fn set_condition(client: &Client, pod: &PodInfo, update: &ConditionUpdate<'_>) {
+    let patch = Patch::Strategic(condition_patch(pod, update, now()));
     if let Err(error) = client.patch_status::<Pod>(&pod.key.namespace, &pod.key.name, &patch).await {
         tracing::debug!(pod = %pod.key, %error, "failed to update pod condition");
     }
 }
 
-fn condition_patch(pod: &PodInfo, [kind, status, reason, message]: [&str; 4], now: Timestamp) -> Value {
+fn condition_patch(pod: &PodInfo, update: &ConditionUpdate<'_>, now: Timestamp) -> Value {
     let condition = json!({
-        "type": kind, "status": status, "reason": reason, "message": message,
+        "type": update.type_, "status": update.status, "reason": update.reason, "message": update.message,
         "observedGeneration": pod.generation, "lastTransitionTime": Time(now),
     });
     // The UID makes the patch fail on a newer pod with the same name.
@@ -151,8 +163,13 @@ mod tests {
     #[test]
     fn condition_has_observed_generation() {
         let pod = PodInfo { uid: "u".into(), generation: Some(3), ..PodInfo::default() };
-        let fields =
-            condition_patch(&pod, ["DisruptionTarget", "True", "PreemptionByScheduler", "why"], Timestamp::UNIX_EPOCH);
+        let update = ConditionUpdate {
+            type_: "DisruptionTarget",
+            status: "True",
+            reason: "PreemptionByScheduler",
+            message: "why",
+        };
+        let fields = condition_patch(&pod, &update, Timestamp::UNIX_EPOCH);
         let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
             "message": "why", "observedGeneration": 3, "lastTransitionTime": "1970-01-01T00:00:00Z"});
         assert_eq!(fields, json!({"metadata": {"uid": "u"}, "status": {"conditions": [condition]}}));

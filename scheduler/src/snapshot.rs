@@ -108,7 +108,7 @@ impl Snapshot {
         for (node, pods) in self.nodes.iter().zip(&self.pods) {
             let Some(facts) = &node.facts else { continue };
             census.count_node(facts, Delta::Add);
-            pods.iter().for_each(|other| census.count((other, facts), &self.namespaces, Delta::Add));
+            pods.iter().for_each(|other| census.count(other, facts, &self.namespaces, Delta::Add));
         }
         Some(Cow::Owned(census))
     }
@@ -269,7 +269,7 @@ impl Snapshot {
     fn count(&mut self, slot: usize, pod: &PodInfo, delta: Delta) {
         let Some(facts) = &self.nodes[slot].facts else { return };
         self.existing_terms.count(pod, facts, delta);
-        self.cached_counts.iter_mut().for_each(|census| census.count((pod, facts), &self.namespaces, delta));
+        self.cached_counts.iter_mut().for_each(|census| census.count(pod, facts, &self.namespaces, delta));
     }
 
     fn slot(&mut self, name: &str) -> usize {

@@ -75,26 +75,21 @@ pub struct ExistingTerms {
 impl ExistingTerms {
     pub fn count(&mut self, pod: &PodInfo, node: &NodeFacts, delta: Delta) {
         if let Some(owner) = &pod.owner {
-            add(&mut self.siblings, (owner, ZONE), node, delta as i64);
+            add(&mut self.siblings, owner, ZONE, node, delta as i64);
         }
         let Some(rules) = &pod.constraints else { return };
         for term in &rules.anti_affinity {
-            add(&mut self.anti_affinity, (term, &term.topology), node, delta as i64);
+            add(&mut self.anti_affinity, term, &term.topology, node, delta as i64);
         }
         let needs = rules.affinity.iter().map(|term| (HARD_AFFINITY_WEIGHT, term));
         for (weight, term) in needs.chain(rules.preferred.iter().map(|(weight, term)| (*weight, term))) {
-            add(&mut self.affinity_weights, (term, &term.topology), node, weight * delta as i64);
+            add(&mut self.affinity_weights, term, &term.topology, node, weight * delta as i64);
         }
     }
 }
 
 /// Adds to a count and drops it when empty.
-fn add<K: Clone + Eq + Hash>(
-    all: &mut HashMap<K, DomainCounts>,
-    (key, topology): (&K, &str),
-    node: &NodeFacts,
-    more: i64,
-) {
+fn add<K: Clone + Eq + Hash>(all: &mut HashMap<K, DomainCounts>, key: &K, topology: &str, node: &NodeFacts, more: i64) {
     if !node.labels.contains_key(topology) {
         return;
     }
@@ -173,7 +168,7 @@ impl ConstraintCounts {
         self.spread_over(node, |_| true, |domains| domains.nodes.add(node, delta as i64));
     }
 
-    pub fn count(&mut self, (pod, node): (&PodInfo, &NodeFacts), namespaces: &Namespaces, delta: Delta) {
+    pub fn count(&mut self, pod: &PodInfo, node: &NodeFacts, namespaces: &Namespaces, delta: Delta) {
         let Some(rules) = self.subject.constraints.clone() else { return };
         if pod.matches_all_terms(&rules.affinity, namespaces) {
             self.affinity.iter_mut().for_each(|count| count.add(node, delta as i64));

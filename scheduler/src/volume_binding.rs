@@ -62,7 +62,7 @@ pub struct UnboundClaim {
 struct Provisioner {
     class: Arc<StorageClass>,
     /// `None` if the driver does not report storage capacity.
-    room: Option<Vec<StorageCapacity>>,
+    capacities: Option<Vec<StorageCapacity>>,
 }
 
 /// A CSIStorageCapacity, in bytes.
@@ -125,7 +125,7 @@ impl PodVolumes {
             }
             let provisioner =
                 claim.provisioner.as_ref().filter(|provisioner| provisioner.is_allowed(node)).ok_or(NONE)?;
-            if provisioner.room.is_some() {
+            if provisioner.capacities.is_some() {
                 let room = provisioner.room(claim.bytes, node).ok_or("node(s) did not have enough free storage")?;
                 found.push((claim.bytes, room.all));
             }
@@ -147,7 +147,7 @@ impl Provisioner {
     }
 
     fn room(&self, bytes: i64, node: &NodeFacts) -> Option<&StorageCapacity> {
-        self.room.iter().flatten().find(|room| room.largest >= bytes && room.nodes.matches(Some(&node.labels)))
+        self.capacities.iter().flatten().find(|room| room.largest >= bytes && room.nodes.matches(Some(&node.labels)))
     }
 }
 
@@ -243,7 +243,7 @@ impl VolumeCaches {
             other => !other.ends_with("/no-provisioner"),
         };
         let provisioner =
-            if can_provision { Some(Provisioner { room: self.capacities(&class)?, class }) } else { None };
+            if can_provision { Some(Provisioner { capacities: self.capacities(&class)?, class }) } else { None };
         Ok(UnboundClaim {
             version: claim.metadata.resource_version.clone(),
             bytes: bytes(requests),
@@ -366,7 +366,7 @@ mod tests {
             StorageCapacity::of(&from_value(capacity).expect("a capacity")).expect("room")
         };
         let room = room.map(|room| room.iter().map(capacity).collect());
-        Some(Provisioner { class: Arc::new(from_value(class).expect("a class")), room })
+        Some(Provisioner { class: Arc::new(from_value(class).expect("a class")), capacities: room })
     }
 
     #[test]

@@ -37,12 +37,18 @@ enum NameField {
     ListKind,
 }
 
+/// A name conflicts only with others in its scope.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum NameScope {
+    Resource,
+    Kind,
+}
+
 impl NameField {
-    /// Resource names and kind names are separate namespaces.
-    fn is_kind(self) -> bool {
+    fn scope(self) -> NameScope {
         match self {
-            NameField::Plural | NameField::Singular | NameField::ShortNames => false,
-            NameField::Kind | NameField::ListKind => true,
+            NameField::Plural | NameField::Singular | NameField::ShortNames => NameScope::Resource,
+            NameField::Kind | NameField::ListKind => NameScope::Kind,
         }
     }
 
@@ -67,9 +73,9 @@ fn parts(names: &Names) -> [(NameField, &[String]); 5] {
     ]
 }
 
-/// Maps (is a kind name, name) to the CRD that owns it.
+/// Maps each name to the CRD that owns it.
 #[derive(Default)]
-struct NameOwners<'a>(HashMap<(bool, &'a str), &'a str>);
+struct NameOwners<'a>(HashMap<(NameScope, &'a str), &'a str>);
 
 impl<'a> NameOwners<'a> {
     fn record(&mut self, definition: &'a Crd) {
@@ -96,8 +102,8 @@ impl<'a> NameOwners<'a> {
 }
 
 /// Returns the map keys for `names`. Skips the empty accepted names of a new CRD.
-fn name_keys(part: NameField, names: &[String]) -> impl Iterator<Item = (bool, &str)> {
-    names.iter().filter(|name| !name.is_empty()).map(move |name| (part.is_kind(), name.as_str()))
+fn name_keys(part: NameField, names: &[String]) -> impl Iterator<Item = (NameScope, &str)> {
+    names.iter().filter(|name| !name.is_empty()).map(move |name| (part.scope(), name.as_str()))
 }
 
 fn accept_names<'a>(definition: &'a Crd, taken: &mut NameOwners<'a>, now: Timestamp) -> Option<Write> {

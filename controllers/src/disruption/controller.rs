@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{kind::SubresourceAction, meta::selector::Selector};
+use api::meta::selector::Selector;
 use client::{Change, Client, Key, NotSynced, Object, object};
-use http::Method;
+
 use jiff::Timestamp;
 use k8s_openapi::{api::policy::v1::PodDisruptionBudget, apimachinery::pkg::apis::meta::v1::OwnerReference};
-use serde_json::Value;
+
 use shared::views::pod::Pod;
 
 use crate::{
@@ -16,8 +16,9 @@ use crate::{
         builder::ControllerBuilder,
         caches::{Caches, matching},
         mappers::all_keys,
-        plan::{ObjectRef, Plan, Resource},
+        plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
+        scale::{ScaleLookup, get_scale},
         workqueue::WorkItem,
     },
 };
@@ -122,44 +123,19 @@ impl DisruptionController {
         }
         let mut sum = 0_i32;
         for controller in controllers.values() {
-            let named = (&*controller.api_version, &*controller.kind, &*controller.name);
-            match scale(&self.client, namespace, named).await? {
-                Some((_, Some(scale))) => {
+            let OwnerReference { api_version, kind, name, .. } = controller;
+            match get_scale(&self.client, namespace, api_version, kind, name).await? {
+                ScaleLookup::Found { scale, .. } => {
                     let count = scale["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok());
                     sum = sum.saturating_add(count.unwrap_or(0));
                 }
                 // The controller was deleted, so its pods will be too.
-                Some((_, None)) => {}
-                None => {
-                    return Ok(Err(format!(
-                        "{} {} does not implement the scale subresource",
-                        controller.kind, controller.name
-                    )));
+                ScaleLookup::NotFound(_) => {}
+                ScaleLookup::NotScalable => {
+                    return Ok(Err(format!("{kind} {name} does not implement the scale subresource")));
                 }
             }
         }
         Ok(Ok(sum))
-    }
-}
-
-/// Reads an object's `/scale`. The outer `None` means that the kind has no such subresource, the inner that the object
-/// is gone.
-pub(crate) async fn scale(
-    client: &Client,
-    namespace: &str,
-    (version, kind, name): (&str, &str, &str),
-) -> client::Result<Option<(ObjectRef, Option<Value>)>> {
-    let catalog = client.catalog().borrow().clone();
-    let kind = catalog.by_kind(version, kind);
-    let Some(kind) =
-        kind.filter(|kind| kind.subresources.iter().any(|face| matches!(face.action, SubresourceAction::Scale(_))))
-    else {
-        return Ok(None);
-    };
-    let target = ObjectRef::named(Resource::of_kind(kind), namespace, name);
-    match client.call::<Value>(Method::GET, target.path() + "/scale", None).await {
-        Ok(scale) => Ok(Some((target, Some(scale)))),
-        Err(error) if error.is_not_found() => Ok(Some((target, None))),
-        Err(error) => Err(error),
     }
 }

@@ -46,7 +46,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         return Plan::nothing();
     }
     let pods = input.pods.iter().filter(|p| selector.matches(p.metadata.labels.as_ref()));
-    let (subsets, over) = subsets(service, pods.map(|p| &**p));
+    let Subsets { subsets, is_truncated } = subsets(service, pods.map(|p| &**p));
     let wanted_labels = labels(service, &[MANAGED_BY]);
     let write = match input.current {
         None => Some(Write::create(&Endpoints {
@@ -54,7 +54,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
                 name: service.metadata.name.clone(),
                 namespace: service.metadata.namespace.clone(),
                 labels: Some(wanted_labels),
-                annotations: over.then(|| [(OVER_CAPACITY.to_owned(), "truncated".to_owned())].into()),
+                annotations: is_truncated.then(|| [(OVER_CAPACITY.to_owned(), "truncated".to_owned())].into()),
                 ..ObjectMeta::default()
             },
             subsets,
@@ -63,7 +63,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
             let mut wanted = current.clone();
             wanted.metadata.labels = Some(wanted_labels);
             wanted.subsets = subsets;
-            if over {
+            if is_truncated {
                 let annotations = wanted.metadata.annotations.get_or_insert_default();
                 annotations.insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
             } else if let Some(annotations) = &mut wanted.metadata.annotations {
@@ -80,8 +80,14 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
 type Ports = Vec<(Option<String>, i32, String, Option<String>)>;
 
-/// Groups pods with the same resolved ports into subsets. Also returns whether addresses were truncated.
-fn subsets<'a>(service: &Service, pods: impl Iterator<Item = &'a Pod>) -> (Option<Vec<EndpointSubset>>, bool) {
+struct Subsets {
+    subsets: Option<Vec<EndpointSubset>>,
+    /// Whether addresses beyond [`MAX_ADDRESSES`] were dropped.
+    is_truncated: bool,
+}
+
+/// Groups pods with the same resolved ports into subsets.
+fn subsets<'a>(service: &Service, pods: impl Iterator<Item = &'a Pod>) -> Subsets {
     let family = families(service).first().copied().unwrap_or(Family::V4);
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     for pod in pods {
@@ -114,7 +120,7 @@ fn subsets<'a>(service: &Service, pods: impl Iterator<Item = &'a Pod>) -> (Optio
             });
         }
     }
-    ((!subsets.is_empty()).then_some(subsets), total > MAX_ADDRESSES)
+    Subsets { subsets: (!subsets.is_empty()).then_some(subsets), is_truncated: total > MAX_ADDRESSES }
 }
 
 fn take(mut addresses: Vec<EndpointAddress>, capacity: &mut usize) -> Option<Vec<EndpointAddress>> {

@@ -79,7 +79,7 @@ pub fn remaining(since: Timestamp, span: Duration, now: Timestamp) -> Option<Dur
 }
 
 /// Returns the pod's conditions with `DisruptionTarget` set.
-pub fn with_disruption_target(pod: &Pod, (reason, message): (&str, &str), now: Timestamp) -> Vec<PodCondition> {
+pub fn with_disruption_target(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Vec<PodCondition> {
     let mut conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default().to_vec();
     conditions.retain(|c| c.type_ != "DisruptionTarget");
     conditions.push(PodCondition {
@@ -115,7 +115,7 @@ mod tests {
         let mut pod = testing::running("a", "n", Some(1));
         pod.metadata.generation = Some(3);
         for now in [5, 6] {
-            let conditions = with_disruption_target(&pod, ("DeletionByPodGC", "its node is gone"), testing::at(now));
+            let conditions = with_disruption_target(&pod, "DeletionByPodGC", "its node is gone", testing::at(now));
             let kinds: Vec<&str> = conditions.iter().map(|it| it.type_.as_str()).collect();
             assert_eq!((kinds, conditions[1].observed_generation), (vec!["Ready", "DisruptionTarget"], Some(3)));
             pod.status.get_or_insert_default().conditions = Some(conditions.into());

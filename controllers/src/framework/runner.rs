@@ -162,7 +162,8 @@ impl Trigger {
                 Ok(change) => match AssertUnwindSafe(retry_until_synced(|| keys(&*change))).catch_unwind().await {
                     Ok(keys) => keys.into_iter().map(|key| Enqueue::Key(key, reason)).collect(),
                     Err(_) => {
-                        tracing::error!(key = %change.key(), reason, "failed to map change to keys; requeueing all keys");
+                        let key = change.key();
+                        tracing::error!(%key, reason, "failed to map change to keys; requeueing all keys");
                         vec![Enqueue::All]
                     }
                 },

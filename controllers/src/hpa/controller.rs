@@ -14,13 +14,13 @@ use serde_json::Value;
 use shared::views::pod::Pod;
 
 use crate::{
-    disruption::controller::scale,
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, matching},
         mappers::all_keys,
         plan::{Plan, Resource},
         runner::{Controller, ReconcileError, Triggers},
+        scale::{ScaleLookup, get_scale},
         workqueue::WorkItem,
     },
     hpa::{self, History, Input, PodUsage, Target},
@@ -82,7 +82,7 @@ impl Controller for HpaController {
         let mut others = Vec::new();
         for metric in autoscaler.spec.metrics.iter().flatten().filter(|_| has_selector) {
             others.push(match self.metric_path(namespace, metric, &selector) {
-                Some(place) => Some(self.fetch_metric(place).await),
+                Some((group, path)) => Some(self.fetch_metric(group, &path).await),
                 None => None,
             });
         }
@@ -108,15 +108,18 @@ impl HpaController {
     ) -> client::Result<Result<(Target, Option<Selector>), String>> {
         let named = &autoscaler.spec.scale_target_ref;
         let version = named.api_version.as_deref().unwrap_or("v1");
-        let found = scale(&self.client, object::namespace(autoscaler), (version, &named.kind, &named.name)).await?;
-        let Some((resource, found)) = found else {
-            return Ok(Err(format!("kind {:?} in {version:?} does not exist or has no scale subresource", named.kind)));
-        };
-        let Some(found) = found else {
-            let Resource { group, plural, .. } = &resource.resource;
-            let dot = if group.is_empty() { "" } else { "." };
-            return Ok(Err(format!("{plural}{dot}{group} {:?} not found", named.name)));
-        };
+        let (resource, found) =
+            match get_scale(&self.client, object::namespace(autoscaler), version, &named.kind, &named.name).await? {
+                ScaleLookup::Found { target, scale } => (target, scale),
+                ScaleLookup::NotFound(Resource { group, plural, .. }) => {
+                    let dot = if group.is_empty() { "" } else { "." };
+                    return Ok(Err(format!("{plural}{dot}{group} {:?} not found", named.name)));
+                }
+                ScaleLookup::NotScalable => {
+                    let kind = &named.kind;
+                    return Ok(Err(format!("kind {kind:?} in {version:?} does not exist or has no scale subresource")));
+                }
+            };
         let replicas = found["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0);
         let selector = Selector::parse(found["status"]["selector"].as_str().unwrap_or_default());
         let version = found["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
@@ -160,7 +163,7 @@ impl HpaController {
     }
 
     /// Fetches metric values in thousandths, each with the name of the described object.
-    async fn fetch_metric(&self, (group, path): (&str, String)) -> Result<Vec<(String, f64)>, String> {
+    async fn fetch_metric(&self, group: &str, path: &str) -> Result<Vec<(String, f64)>, String> {
         let mut found: client::Result<Value> = Ok(Value::Null);
         for version in ["v1beta2", "v1beta1"] {
             found = self.client.call(Method::GET, format!("/apis/{group}/{version}/{path}"), None).await;

@@ -88,21 +88,18 @@ struct PodMetric<'a> {
 
 type Failure = (&'static str, String);
 
-pub fn propose(
-    input: &Input<'_>,
-    target: &Target,
-    (number, metric): (usize, &MetricSpec),
-) -> Result<Proposal, Failure> {
+pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &MetricSpec) -> Result<Proposal, Failure> {
     let (tolerance, now) = (Tolerance::of(input.hpa), input.now);
-    let resource = |name: &str, container: Option<&str>, wanted: &MetricTarget| {
+    let resource = |name: &str, container: Option<&str>, metric_target: &MetricTarget| {
         let reason = if container.is_some() { "FailedGetContainerResourceMetric" } else { "FailedGetResourceMetric" };
         let failed = |why: String| (reason, format!("failed to get {name} utilization: {why}"));
         let used = input.usage.as_ref().map_err(|why| failed(why.clone()))?;
-        let measured = PodMetric { source: MetricSource::Resource(name, container), target: wanted, tolerance, now };
+        let measured =
+            PodMetric { source: MetricSource::Resource(name, container), target: metric_target, tolerance, now };
         measured.propose(used, input.pods, target.replicas).map_err(failed)
     };
     let numbers = |reason: &'static str| {
-        let found = input.custom_metrics.get(number).and_then(Option::as_ref);
+        let found = input.custom_metrics.get(index).and_then(Option::as_ref);
         let found = found.ok_or_else(|| "the metric was not fetched".to_owned());
         found.and_then(|found| found.as_ref().map_err(Clone::clone)).map_err(|why| (reason, why))
     };
@@ -123,7 +120,8 @@ pub fn propose(
         let (replicas, current) = replicas_for_total(
             numbers("FailedGetObjectMetric")?,
             &source.target,
-            (input.pods, target.replicas),
+            input.pods,
+            target.replicas,
             tolerance,
         );
         let (described_object, metric) = (source.described_object.clone(), source.metric.clone());
@@ -138,7 +136,8 @@ pub fn propose(
         let (replicas, current) = replicas_for_total(
             numbers("FailedGetExternalMetric")?,
             &source.target,
-            (input.pods, target.replicas),
+            input.pods,
+            target.replicas,
             tolerance,
         );
         let (name, metric) = (format!("external metric {}", source.metric.name), source.metric.clone());
@@ -157,7 +156,8 @@ pub fn propose(
 fn replicas_for_total(
     numbers: &[(String, f64)],
     target: &MetricTarget,
-    (pods, current): (&[Arc<Pod>], i32),
+    pods: &[Arc<Pod>],
+    current: i32,
     tolerance: Tolerance,
 ) -> (i32, MetricValueStatus) {
     let sum: f64 = numbers.iter().map(|(_, value)| value).sum();

@@ -104,24 +104,25 @@ impl PodBackoff {
 pub fn surplus(
     spec: &JobSpec,
     active: &[Arc<Pod>],
-    wanted: usize,
-    (done, lost): (&Indexes, &Indexes),
+    desired: usize,
+    completed: &Indexes,
+    failed: &Indexes,
     now: Timestamp,
 ) -> Vec<Arc<Pod>> {
     let (all, mut seen) = (i64::from(spec.completions.unwrap_or(i32::MAX)), HashSet::new());
     let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
     let mut is_of_use = |pod: &Arc<Pod>| {
-        let free = |index: &i64| *index < all && !done.contains(*index) && !lost.contains(*index);
+        let free = |index: &i64| *index < all && !completed.contains(*index) && !failed.contains(*index);
         !is_indexed || index(pod).filter(free).is_some_and(|index| seen.insert(index))
     };
     let (useful, mut surplus): (Vec<Arc<Pod>>, Vec<Arc<Pod>>) = active.iter().cloned().partition(|pod| is_of_use(pod));
-    surplus.extend(deletion_order::to_delete(&useful, useful.len().saturating_sub(wanted), &PodsPerNode::new(), now));
+    surplus.extend(deletion_order::to_delete(&useful, useful.len().saturating_sub(desired), &PodsPerNode::new(), now));
     surplus
 }
 
 /// Builds a pod. `former` supplies the failure count of its index.
-pub fn new((job, wanted): (&Job, &JobSpec), index: Option<i64>, former: &[Arc<Pod>]) -> WholePod {
-    let template = wanted.template.clone();
+pub fn new(job: &Job, job_spec: &JobSpec, index: Option<i64>, former: &[Arc<Pod>]) -> WholePod {
+    let template = job_spec.template.clone();
     let from = template.metadata.unwrap_or_default();
     let name = object::name(job);
     let mut metadata = ObjectMeta {
@@ -142,10 +143,11 @@ pub fn new((job, wanted): (&Job, &JobSpec), index: Option<i64>, former: &[Arc<Po
         metadata.labels.get_or_insert_default().insert(INDEX.to_owned(), number.clone());
         let annotations = metadata.annotations.get_or_insert_default();
         annotations.insert(INDEX.to_owned(), number);
-        if wanted.backoff_limit_per_index.is_some() {
-            let own = former.iter().filter(|pod| self::index(pod) == Some(index) && pod_util::phase(pod) == "Failed");
-            let counted =
-                own.map(|pod| failures(pod).saturating_add(i32::from(policy::failure_action(wanted, pod).counts())));
+        if job_spec.backoff_limit_per_index.is_some() {
+            let of_index =
+                former.iter().filter(|pod| self::index(pod) == Some(index) && pod_util::phase(pod) == "Failed");
+            let counted = of_index
+                .map(|pod| failures(pod).saturating_add(i32::from(policy::failure_action(job_spec, pod).counts())));
             annotations.insert(FAILURES.to_owned(), counted.max().unwrap_or(0).to_string());
         }
         spec.hostname = Some(format!("{name}-{index}"));

@@ -68,7 +68,7 @@ fn delete(pod: &Pod) -> Write {
 
 /// Marks the pod `Failed`, so that its controller can count it.
 fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> Write {
-    let conditions = pod_util::with_disruption_target(pod, ("DeletionByPodGC", message), now);
+    let conditions = pod_util::with_disruption_target(pod, "DeletionByPodGC", message, now);
     let patch = json!({
         "metadata": { "uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version },
         "status": { "phase": "Failed", "conditions": conditions },

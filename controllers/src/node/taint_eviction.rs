@@ -130,7 +130,7 @@ pub fn is_evicted(pod: &Pod, by: &Evictor) -> bool {
 
 /// Sets `DisruptionTarget` and deletes the pod.
 pub fn evict(pod: &Pod, by: &Evictor, now: Timestamp) -> Plan {
-    let conditions = pod_util::with_disruption_target(pod, (by.reason, by.message), now);
+    let conditions = pod_util::with_disruption_target(pod, by.reason, by.message, now);
     let meta = &pod.metadata;
     let patch = json!({
         "metadata": { "uid": meta.uid, "resourceVersion": meta.resource_version },

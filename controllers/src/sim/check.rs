@@ -132,19 +132,13 @@ impl Checker {
             })?;
         }
         if let Some(owner) = owner(pod) {
-            self.siblings(server, (id, &**pod), owner, origin)?;
+            self.siblings(server, id, pod, owner, origin)?;
         }
         self.readiness(pod, *is_gone, origin)
     }
 
     /// Checks the pod count of one owner.
-    fn siblings(
-        &mut self,
-        server: &SimApiServer,
-        (id, pod): (&Id, &Value),
-        owner: &str,
-        origin: Origin,
-    ) -> CheckResult {
+    fn siblings(&mut self, server: &SimApiServer, id: &Id, pod: &Value, owner: &str, origin: Origin) -> CheckResult {
         let own = server.all("pods").map(|(_, pod)| pod).filter(|pod| super::api_server::owner(pod) == Some(owner));
         let active: Vec<&Arc<Value>> = own.filter(|pod| !has_ended(pod) && !is_deleting(pod)).collect();
         if origin == Origin::Controller(ControllerKind::ReplicaSets) {

@@ -81,7 +81,7 @@ pub fn allocate(problem: &AllocationProblem, node: Node<'_>) -> Result<Vec<Alloc
     let mut search = Search { problem, accessible, is_shared, used, shares, picked: Vec::new(), tries: 0, error: None };
     if search.request(0) {
         let claims = problem.claims.iter().enumerate();
-        return Ok(claims.map(|(at, claim)| search.result((at, claim), node.name)).collect());
+        return Ok(claims.map(|(at, claim)| search.result(at, claim, node.name)).collect());
     }
     let choices = || problem.requests.iter().flat_map(|request| &request.choices);
     Err(match search.error {
@@ -91,9 +91,15 @@ pub fn allocate(problem: &AllocationProblem, node: Node<'_>) -> Result<Vec<Alloc
     })
 }
 
-struct Picked {
+/// One alternative of one request, as indexes into the problem.
+#[derive(Clone, Copy)]
+struct ChoiceId {
     request: usize,
     choice: usize,
+}
+
+struct Picked {
+    id: ChoiceId,
     item: usize,
     /// The consumed capacity, if the device is shareable.
     share: Option<Share>,
@@ -116,19 +122,19 @@ struct Search<'a> {
 impl Search<'_> {
     /// Satisfies this request and all later ones.
     fn request(&mut self, request: usize) -> bool {
-        let Some(wanted) = self.problem.requests.get(request) else { return true };
-        (0..wanted.choices.len()).any(|choice| match wanted.choices[choice].count {
-            Count::Exactly(count) => self.pick((request, choice), count, 0),
-            Count::All => self.all((request, choice)),
+        let Some(Request { choices, .. }) = self.problem.requests.get(request) else { return true };
+        (0..choices.len()).any(|choice| match choices[choice].count {
+            Count::Exactly(count) => self.pick(ChoiceId { request, choice }, count, 0),
+            Count::All => self.all(ChoiceId { request, choice }),
         })
     }
 
     /// Picks `count` more devices starting at `from`, then continues with the next request.
-    fn pick(&mut self, of: (usize, usize), count: usize, from: usize) -> bool {
+    fn pick(&mut self, id: ChoiceId, count: usize, from: usize) -> bool {
         if count == 0 {
-            return self.request(of.0 + 1);
+            return self.request(id.request + 1);
         }
-        if !self.has_room(of.0, count) {
+        if !self.has_room(id.request, count) {
             return false;
         }
         let problem = self.problem;
@@ -138,8 +144,8 @@ impl Search<'_> {
                 return false;
             }
             let item = self.accessible[at];
-            if problem.inventory.items[item].is_pool_complete && self.take(of, item) {
-                if self.pick(of, count - 1, if problem.inventory.items[item].is_shared() { at } else { at + 1 }) {
+            if problem.inventory.items[item].is_pool_complete && self.take(id, item) {
+                if self.pick(id, count - 1, if problem.inventory.items[item].is_shared() { at } else { at + 1 }) {
                     return true;
                 }
                 self.undo_pick();
@@ -149,14 +155,14 @@ impl Search<'_> {
     }
 
     /// Picks all matching devices. Fails if any is unavailable.
-    fn all(&mut self, of: (usize, usize)) -> bool {
+    fn all(&mut self, id: ChoiceId) -> bool {
         let (problem, before) = (self.problem, self.picked.len());
-        let choice = self.choice(of);
-        let wanted: Vec<usize> = self.accessible.iter().copied().filter(|item| choice.fits[*item]).collect();
+        let choice = self.choice(id);
+        let matching: Vec<usize> = self.accessible.iter().copied().filter(|item| choice.fits[*item]).collect();
         if let Some(item) =
-            wanted.iter().map(|item| &problem.inventory.items[*item]).find(|item| !item.is_pool_complete)
+            matching.iter().map(|item| &problem.inventory.items[*item]).find(|item| !item.is_pool_complete)
         {
-            let claim = &problem.claims[problem.requests[of.0].claim];
+            let claim = &problem.claims[problem.requests[id.request].claim];
             self.error = Some(format!(
                 "claim {}, request {}: asks for all devices, but resource pool {}/{} is currently being updated",
                 client::Key::of(&**claim),
@@ -166,8 +172,8 @@ impl Search<'_> {
             ));
             return false;
         }
-        let is_possible = !wanted.is_empty() && self.has_room(of.0, wanted.len());
-        if is_possible && wanted.iter().all(|item| self.take(of, *item)) && self.request(of.0 + 1) {
+        let is_possible = !matching.is_empty() && self.has_room(id.request, matching.len());
+        if is_possible && matching.iter().all(|item| self.take(id, *item)) && self.request(id.request + 1) {
             return true;
         }
         while self.picked.len() > before {
@@ -179,7 +185,7 @@ impl Search<'_> {
     /// Whether a request may get `count` more devices. Records the reason if not.
     fn has_room(&mut self, request: usize, count: usize) -> bool {
         let (problem, claim) = (self.problem, self.problem.requests[request].claim);
-        let of_claim = self.picked.iter().filter(|picked| problem.requests[picked.request].claim == claim).count();
+        let of_claim = self.picked.iter().filter(|picked| problem.requests[picked.id.request].claim == claim).count();
         let message = if count > MAX_DEVICES_PER_CLAIM - of_claim {
             format!("exceeds the claim limit of {MAX_DEVICES_PER_CLAIM} devices")
         } else if count > MAX_DEVICES_PER_POD - self.picked.len() {
@@ -191,19 +197,19 @@ impl Search<'_> {
         false
     }
 
-    fn choice(&self, (request, choice): (usize, usize)) -> &'_ Choice {
-        &self.problem.requests[request].choices[choice]
+    fn choice(&self, id: ChoiceId) -> &'_ Choice {
+        &self.problem.requests[id.request].choices[id.choice]
     }
 
     /// Picks a device if it is available.
-    fn take(&mut self, of: (usize, usize), item: usize) -> bool {
+    fn take(&mut self, id: ChoiceId, item: usize) -> bool {
         // Every search path passes here, so the limit is enforced here.
         self.tries += 1;
         if self.tries > MAX_TRIES {
             return false;
         }
-        let (problem, choice, claim) = (self.problem, self.choice(of), self.problem.requests[of.0].claim);
-        let is_here = |other: &Picked| other.item == item && problem.requests[other.request].claim == claim;
+        let (problem, choice, claim) = (self.problem, self.choice(id), self.problem.requests[id.request].claim);
+        let is_here = |other: &Picked| other.item == item && problem.requests[other.id.request].claim == claim;
         let (own, is_admin) = (&problem.inventory.items[item], choice.is_admin);
         let is_had = |item: usize| if own.is_shared() { self.is_whole_in_use(item) } else { self.is_in_use(item) };
         let is_own = !own.is_shared() && self.picked.iter().any(is_here);
@@ -216,10 +222,10 @@ impl Search<'_> {
         }
         let constraints =
             requested_devices(&problem.claims[claim]).into_iter().flat_map(|it| it.constraints.iter().flatten());
-        if !constraints.into_iter().all(|constraint| self.satisfies((constraint, claim), &choice.name, item)) {
+        if !constraints.into_iter().all(|constraint| self.satisfies(constraint, claim, &choice.name, item)) {
             return false;
         }
-        self.picked.push(Picked { request: of.0, choice: of.1, item, share: share.clone() });
+        self.picked.push(Picked { id, item, share: share.clone() });
         if is_admin {
             return true;
         }
@@ -250,7 +256,7 @@ impl Search<'_> {
 
     fn undo_pick(&mut self) {
         let Some(last) = self.picked.pop() else { return };
-        if self.choice((last.request, last.choice)).is_admin {
+        if self.choice(last.id).is_admin {
             return;
         }
         match last.share {
@@ -261,7 +267,7 @@ impl Search<'_> {
     }
 
     /// Returns whether a device satisfies a constraint together with the claim's earlier picks.
-    fn satisfies(&self, (constraint, claim): (&DeviceConstraint, usize), name: &str, item: usize) -> bool {
+    fn satisfies(&self, constraint: &DeviceConstraint, claim: usize, name: &str, item: usize) -> bool {
         let concerns = |name: &str| {
             let named = constraint.requests.as_deref().unwrap_or_default();
             named.is_empty() || named.iter().any(|it| names_request(it, name))
@@ -271,8 +277,7 @@ impl Search<'_> {
         }
         let items = &self.problem.inventory.items;
         let others = self.picked.iter().filter(|other| {
-            self.problem.requests[other.request].claim == claim
-                && concerns(&self.choice((other.request, other.choice)).name)
+            self.problem.requests[other.id.request].claim == claim && concerns(&self.choice(other.id).name)
         });
         let mut others = others.map(|other| &items[other.item]);
         let differ = |one: &DeviceEntry, other: &DeviceEntry, name: &str| one.attribute(name) != other.attribute(name);
@@ -287,14 +292,14 @@ impl Search<'_> {
     }
 
     /// Builds a claim's allocation result.
-    fn result(&self, (at, claim): (usize, &ResourceClaim), node: &str) -> AllocationResult {
-        let own: Vec<&Picked> = self.picked.iter().filter(|it| self.problem.requests[it.request].claim == at).collect();
-        let mut results = Vec::with_capacity(own.len());
+    fn result(&self, at: usize, claim: &ResourceClaim, node: &str) -> AllocationResult {
+        let picks: Vec<&Picked> =
+            self.picked.iter().filter(|it| self.problem.requests[it.id.request].claim == at).collect();
+        let mut results = Vec::with_capacity(picks.len());
         let mut config: Vec<DeviceAllocationConfiguration> = Vec::new();
         let mut names: Vec<&str> = Vec::new();
-        for (index, picked) in own.iter().enumerate() {
-            let (item, choice) =
-                (&self.problem.inventory.items[picked.item], self.choice((picked.request, picked.choice)));
+        for (index, picked) in picks.iter().enumerate() {
+            let (item, choice) = (&self.problem.inventory.items[picked.item], self.choice(picked.id));
             let device = item.device().cloned().unwrap_or_default();
             let amounts =
                 |share: &Share| share.iter().map(|(name, it)| (name.clone(), Quantity(it.to_string()))).collect();
@@ -332,7 +337,7 @@ impl Search<'_> {
                 });
             }
         }
-        let used: Vec<usize> = own.iter().map(|picked| picked.item).collect();
+        let used: Vec<usize> = picks.iter().map(|picked| picked.item).collect();
         AllocationResult {
             allocation_timestamp: None,
             devices: Some(DeviceAllocationResult {

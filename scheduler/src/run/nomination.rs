@@ -10,7 +10,7 @@ use shared::views::pod::Pod;
 
 use super::Scheduler;
 use crate::{
-    events::{self, Reporter},
+    events::{self, ConditionUpdate, Reporter},
     filter::{self, Remedy},
     pod_info::PodInfo,
     preemption::{Budget, PreemptionCandidate, find_candidate},
@@ -91,7 +91,13 @@ async fn evict(client: Client, reporter: Reporter, pod: PodInfo, node: String, v
         let Key { namespace, name } = &victim.key;
         // The condition is best effort; the deletion is required.
         let message = format!("{}: preempting to accommodate a higher priority pod", pod.profile().name);
-        events::set_condition(&client, &victim, ["DisruptionTarget", "True", "PreemptionByScheduler", &message]).await;
+        let update = ConditionUpdate {
+            type_: "DisruptionTarget",
+            status: "True",
+            reason: "PreemptionByScheduler",
+            message: &message,
+        };
+        events::set_condition(&client, &victim, &update).await;
         let deleted = client.delete::<Pod>(namespace, name, &DeleteOptions::uid(&victim.uid)).await;
         match deleted {
             Ok(()) => {
