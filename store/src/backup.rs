@@ -38,7 +38,7 @@ pub struct SnapshotSummary {
 impl SnapshotSummary {
     /// Decodes a snapshot and verifies its checksum.
     pub fn of(data: Bytes) -> Result<SnapshotSummary, String> {
-        let image = snapshot::decode(data).map_err(|error| error.to_string())?;
+        let image = snapshot::decode(data).map_err(|error| format!("cannot decode the snapshot: {error}"))?;
         Ok(SnapshotSummary::in_image(&image))
     }
 

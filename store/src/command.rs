@@ -38,8 +38,9 @@ pub struct Proposal {
     pub command: Command,
 }
 
+/// Why decoding failed. The caller names the subject: a log entry, a snapshot or a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("log entry cannot be decoded: {0}")]
+#[error("{0}")]
 pub struct DecodeError(pub(crate) &'static str);
 
 pub fn encode(proposal: &Proposal) -> Bytes {

@@ -117,7 +117,9 @@ fn read_segment(scan: &mut SegmentScan, segment: &Segment, data: &[u8]) -> Resul
             let reason = format!("batch {} where {} was expected", frame.number, scan.next_frame);
             return Err(corrupt(offset, reason));
         }
-        scan.records.extend(frame.records().map_err(|error| corrupt(offset, error.to_string()))?);
+        let records =
+            frame.records().map_err(|error| corrupt(offset, format!("cannot decode a log entry: {error}")))?;
+        scan.records.extend(records);
         scan.next_frame = frame.number + 1;
         offset += frame.size;
         frames += 1;

@@ -85,7 +85,8 @@ impl Checkpointer {
         checkpoint: Option<Checkpoint>,
         disk: Arc<dyn Disk>,
         snapshots: PathBuf,
-        (log, inbox): (Arc<Queue<writer::Job>>, Arc<Queue<Input>>),
+        log: Arc<Queue<writer::Job>>,
+        inbox: Arc<Queue<Input>>,
     ) -> (Checkpointer, Handle) {
         let jobs: Arc<Queue<Job>> = Arc::default();
         let handle = Handle { jobs: jobs.clone(), dirty: DirtyKeys::default() };

@@ -155,7 +155,7 @@ pub fn assemble(parts: MemberParts, seed: u64) -> Result<Member, Error> {
     };
     writer.update_gauges();
     let (checkpointer, handle) =
-        Checkpointer::new(parts.checkpoint, checkpoint, parts.disk, parts.snapshot_dir, (jobs.clone(), inbox.clone()));
+        Checkpointer::new(parts.checkpoint, checkpoint, parts.disk, parts.snapshot_dir, jobs.clone(), inbox.clone());
     if origin != Origin::Checkpoint {
         handle.replace(image);
     }
@@ -249,7 +249,8 @@ pub fn read_offline(config: &Config, member_id: u64) -> Result<OfflineState, Err
             state.skip(position);
             continue;
         }
-        let Proposal { at, command } = command::decode(entry.data).map_err(|error| Error::raft(&error))?;
+        let Proposal { at, command } = command::decode(entry.data)
+            .map_err(|error| Error::Fatal { reason: format!("cannot decode log entry {}: {error}", entry.index) })?;
         // A command that fails here also failed originally.
         let _ = state.apply(position, at, &command);
         state.trim(&Limits::NONE, at);

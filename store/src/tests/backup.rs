@@ -52,7 +52,7 @@ async fn restores_store_from_export() {
     let third = Config::new(dir.path().join("third"));
     assert!(matches!(restore(&third, damaged.clone().into()), Err(Error::Corrupt { .. })));
     assert!(!third.dir.exists());
-    assert!(SnapshotSummary::of(damaged.into()).is_err());
+    assert_eq!(SnapshotSummary::of(damaged.into()), Err("cannot decode the snapshot: checksum mismatch".to_owned()));
 }
 
 #[tokio::test]
