@@ -3,7 +3,7 @@
 //! - Connections: `shards` (worker threads), `connection` (one HTTP/2 connection), `stream` (write coalescing)
 //! - Calls: `method` (routing), `api` (shared context), `grpc` (framing and trailers), `status` (etcd's errors)
 //! - Services: `kv`, `txn`, `watch`, `lease`, `cluster`, `maintenance`
-//! - `messages`: the protobuf types
+//! - `messages`: the generated protobuf types
 //!
 //! Invariants:
 //! - Responses match etcd's, including error codes and messages.

@@ -7,11 +7,9 @@ use super::{
     api::{Api, ClusterChange, ClusterError, storage_version},
     grpc::{Call, frame},
     messages::{
-        Empty, HeaderOnly,
-        cluster::{
-            Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
-            MemberUpdateRequest, MembersResponse, MoveLeaderRequest, SnapshotResponse,
-        },
+        Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+        MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+        MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
     },
     status::{Code, Status},
 };
@@ -69,25 +67,25 @@ pub async fn add(api: &Api, request: MemberAddRequest) -> Result<MemberAddRespon
     Ok(MemberAddResponse { header: api.current_header(), member: Some(member), members })
 }
 
-pub async fn remove(api: &Api, request: MemberRequest) -> Result<MembersResponse, Status> {
+pub async fn remove(api: &Api, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Status> {
     let id = api.cluster.change(ClusterChange::Remove(request.id)).await?;
     let members = members(api).into_iter().filter(|member| member.id != id).collect();
-    Ok(MembersResponse { header: api.current_header(), members })
+    Ok(MemberRemoveResponse { header: api.current_header(), members })
 }
 
-pub async fn update(api: &Api, request: MemberUpdateRequest) -> Result<MembersResponse, Status> {
+pub async fn update(api: &Api, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Status> {
     api.cluster.change(ClusterChange::Update { id: request.id, peer_urls: request.peer_urls }).await?;
-    Ok(MembersResponse { header: api.current_header(), members: members(api) })
+    Ok(MemberUpdateResponse { header: api.current_header(), members: members(api) })
 }
 
-pub async fn promote(api: &Api, request: MemberRequest) -> Result<MembersResponse, Status> {
+pub async fn promote(api: &Api, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Status> {
     let id = api.cluster.change(ClusterChange::Promote(request.id)).await?;
     let mut members = members(api);
     members.iter_mut().filter(|member| member.id == id).for_each(|member| member.is_learner = false);
-    Ok(MembersResponse { header: api.current_header(), members })
+    Ok(MemberPromoteResponse { header: api.current_header(), members })
 }
 
-pub async fn move_leader(api: &Api, request: MoveLeaderRequest) -> Result<HeaderOnly, Status> {
+pub async fn move_leader(api: &Api, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
     let group = api.store.membership().borrow().clone();
     if !group.is_leader() {
         return Err(Status::precondition("etcdserver: not leader"));
@@ -96,7 +94,7 @@ pub async fn move_leader(api: &Api, request: MoveLeaderRequest) -> Result<Header
         return Err(Status::precondition("etcdserver: bad leader transferee"));
     }
     if api.store.transfer_leadership_to(request.target_id).await {
-        return Ok(HeaderOnly { header: api.current_header() });
+        return Ok(MoveLeaderResponse { header: api.current_header() });
     }
     Err(Status {
         code: Code::Unavailable,
@@ -106,7 +104,7 @@ pub async fn move_leader(api: &Api, request: MoveLeaderRequest) -> Result<Header
 
 /// Streams a snapshot, followed by the SHA-256 digest that clients verify.
 pub async fn snapshot(api: &Api, mut call: Call) {
-    match call.incoming.next::<Empty>().await {
+    match call.incoming.next::<SnapshotRequest>().await {
         Ok(Some(_)) => {}
         Ok(None) => return call.reject(&Status::TRUNCATED),
         Err(status) => return call.reject(&status),

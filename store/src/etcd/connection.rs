@@ -214,7 +214,10 @@ where
                 Some(()) = short.next() => {}
                 accepted = connection.accept() => match accepted {
                     None => return Ok(()),
-                    Some(accepted) => Call::of(accepted?).reject(&Status::STOPPED),
+                    Some(accepted) => {
+                        let (request, respond) = accepted?;
+                        Call::new(request, respond).reject(&Status::STOPPED);
+                    }
                 },
                 () = sleep(IDLE_CLOSE_TIMEOUT), if short.is_empty() => return Ok(()),
             }
@@ -224,7 +227,7 @@ where
 }
 
 impl Call {
-    fn of((request, respond): (Request<RecvStream>, SendResponse<Bytes>)) -> Call {
+    fn new(request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Call {
         Call { incoming: Incoming::new(request.into_body()), respond }
     }
 }
@@ -234,7 +237,7 @@ fn route(api: &Api, request: Request<RecvStream>, respond: SendResponse<Bytes>) 
     // With `hasleader`, a client prefers failing over to waiting for a leader.
     let leaderless = api.store.leader() == 0 && request.headers().get("hasleader").is_some_and(|value| value == "true");
     let method = if leaderless { Err(Status::NO_LEADER) } else { Method::of(request.uri().path()) };
-    let call = Call::of((request, respond));
+    let call = Call::new(request, respond);
     match method {
         Ok(method) => Some((method, call)),
         Err(status) => {

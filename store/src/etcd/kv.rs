@@ -9,11 +9,9 @@ use super::{
     api::Api,
     grpc::MAX_REQUEST_BYTES,
     messages::{
-        HeaderOnly, KeyValue,
-        kv::{
-            CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
-            RangeResponse, SortOrder, SortTarget,
-        },
+        CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest,
+        PutResponse, RangeRequest, RangeResponse,
+        range_request::{SortOrder, SortTarget},
     },
     status::Status,
 };
@@ -42,11 +40,11 @@ pub async fn delete_range(api: &Api, request: DeleteRangeRequest) -> Result<Dele
     Ok(DeleteRangeResponse { header: api.header(result.revision), ..deleted_keys(&deleted, wants_previous) })
 }
 
-pub async fn compact(api: &Api, request: CompactionRequest) -> Result<HeaderOnly, Status> {
+pub async fn compact(api: &Api, request: CompactionRequest) -> Result<CompactionResponse, Status> {
     // Compacted revisions are unreadable at once, even if still in memory, so `physical` has nothing to wait for.
     let revision = Revision::try_from(request.revision).unwrap_or(0);
     api.store.compact(revision).await?;
-    Ok(HeaderOnly { header: api.current_header() })
+    Ok(CompactionResponse { header: api.current_header() })
 }
 
 /// Serves a range request. A current read of one key runs inline; others run in their own task, so that they do not
@@ -105,9 +103,9 @@ pub fn select<'a>(range: impl Iterator<Item = &'a Arc<crate::KeyValue>>, request
             kvs.push(kv);
         }
     }
-    if let Some((target, descend)) = order {
+    if let Some((target, order)) = order {
         let compare = |a: &&Arc<crate::KeyValue>, b: &&Arc<crate::KeyValue>| compare(target, a, b);
-        kvs.sort_by(|a, b| if descend { compare(b, a) } else { compare(a, b) });
+        kvs.sort_by(|a, b| if order == SortOrder::Descend { compare(b, a) } else { compare(a, b) });
     }
     let more = kvs.len() > limit;
     kvs.truncate(limit);
@@ -126,11 +124,11 @@ fn matches_revision_filters(kv: &crate::KeyValue, request: &RangeRequest) -> boo
         && (request.max_create_revision == 0 || created <= request.max_create_revision)
 }
 
-/// Returns the sort target and whether to descend, or `None` for ascending key order.
-fn order(request: &RangeRequest) -> Option<(SortTarget, bool)> {
+/// Returns the sort target and order, or `None` for ascending key order.
+fn order(request: &RangeRequest) -> Option<(SortTarget, SortOrder)> {
     match (request.sort_target(), request.sort_order()) {
         (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => None,
-        (target, order) => Some((target, order == SortOrder::Descend)),
+        other => Some(other),
     }
 }
 

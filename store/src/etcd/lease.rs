@@ -7,11 +7,8 @@ use super::{
     grpc::{Call, frame},
     kv::lease_id,
     messages::{
-        HeaderOnly,
-        lease::{
-            LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesResponse,
-            LeaseRevokeRequest, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-        },
+        LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesResponse,
+        LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     },
     status::Status,
 };
@@ -34,9 +31,9 @@ pub async fn grant(api: &Api, request: LeaseGrantRequest) -> Result<LeaseGrantRe
     Ok(LeaseGrantResponse { header: api.current_header(), id: id as i64, ttl: seconds, error: String::new() })
 }
 
-pub async fn revoke(api: &Api, request: LeaseRevokeRequest) -> Result<HeaderOnly, Status> {
+pub async fn revoke(api: &Api, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
     api.store.lease_revoke(LeaseId(request.id as u64)).await?;
-    Ok(HeaderOnly { header: api.current_header() })
+    Ok(LeaseRevokeResponse { header: api.current_header() })
 }
 
 /// Responds to each request with the lease's TTL, or 0 if the lease does not exist.

@@ -4,24 +4,22 @@ use super::{
     api::{Api, VERSION, storage_version},
     kv,
     messages::{
-        HeaderOnly,
-        maintenance::{
-            AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse, DowngradeInfo,
-            HashKvRequest, HashKvResponse, HashResponse, HealthCheckRequest, HealthCheckResponse, StatusResponse,
-        },
+        AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthDisableResponse, AuthStatusResponse,
+        DefragmentResponse, DowngradeInfo, HashKvRequest, HashKvResponse, HashResponse, HealthCheckRequest,
+        HealthCheckResponse, StatusResponse, alarm_request::AlarmAction, health_check_response::ServingStatus,
     },
     status::Status,
 };
 use crate::{Op, Revision, Snapshot, Txn, quota, snapshot};
 
 pub async fn alarm(api: &Api, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    let raised = |id: &u64| AlarmMember { member_id: *id, alarm: AlarmType::NoSpace.into() };
+    let raised = |id: &u64| AlarmMember { member_id: *id, alarm: AlarmType::Nospace.into() };
     let is_selected = |id: &u64| request.member_id == 0 || request.member_id == *id;
-    let includes_nospace = matches!(request.alarm(), AlarmType::None | AlarmType::NoSpace);
+    let includes_nospace = matches!(request.alarm(), AlarmType::None | AlarmType::Nospace);
     let active = api.store.alarms();
     let alarms = match request.action() {
         AlarmAction::Get => active.iter().filter(|_| includes_nospace).map(raised).collect(),
-        AlarmAction::Activate if request.alarm() == AlarmType::NoSpace => {
+        AlarmAction::Activate if request.alarm() == AlarmType::Nospace => {
             api.store.txn(quota::raise(request.member_id)).await?;
             vec![raised(&request.member_id)]
         }
@@ -61,8 +59,8 @@ pub async fn status(api: &Api) -> Result<StatusResponse, Status> {
 }
 
 /// Does nothing: the store frees disk space automatically.
-pub async fn defragment(api: &Api) -> Result<HeaderOnly, Status> {
-    Ok(HeaderOnly { header: api.current_header() })
+pub async fn defragment(api: &Api) -> Result<DefragmentResponse, Status> {
+    Ok(DefragmentResponse { header: api.current_header() })
 }
 
 pub async fn hash(api: &Api) -> Result<HashResponse, Status> {
@@ -104,11 +102,10 @@ pub async fn auth_status(api: &Api) -> Result<AuthStatusResponse, Status> {
 }
 
 /// Serves `UserList`, `RoleList` and `AuthDisable`: the lists are empty, and auth is already disabled.
-pub async fn auth_noop(api: &Api) -> Result<HeaderOnly, Status> {
-    Ok(HeaderOnly { header: api.current_header() })
+pub async fn auth_noop(api: &Api) -> Result<AuthDisableResponse, Status> {
+    Ok(AuthDisableResponse { header: api.current_header() })
 }
 
 pub async fn health(_request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
-    const SERVING: i32 = 1;
-    Ok(HealthCheckResponse { status: SERVING })
+    Ok(HealthCheckResponse { status: ServingStatus::Serving.into() })
 }

@@ -16,14 +16,10 @@ use tokio::{
 use super::{
     grpc::frame,
     messages::{
-        Empty, HeaderOnly,
-        kv::{
-            CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
-            RangeResponse, RequestOp, TxnRequest, TxnResponse, request_op,
-        },
-        lease::{LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse},
-        maintenance::{HealthCheckRequest, HealthCheckResponse},
-        watch::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse, watch_request},
+        CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, HealthCheckRequest,
+        HealthCheckResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+        PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCancelRequest,
+        WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, request_op, watch_request,
     },
     status::Status,
     *,
@@ -36,14 +32,19 @@ struct Client {
     _stop: oneshot::Sender<()>,
 }
 
-/// Starts a server. Returns its address, stop signal and task.
-async fn start() -> (SocketAddr, oneshot::Sender<()>, JoinHandle<()>) {
+struct Server {
+    address: SocketAddr,
+    stop: oneshot::Sender<()>,
+    serving: JoinHandle<()>,
+}
+
+async fn start() -> Server {
     let store = Store::in_memory(Config::new("")).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
     let serving = serve((store, Arc::new(SingleMember), None), listener, || None, async { drop(stopped.await) });
-    (address, stop, tokio::spawn(serving))
+    Server { address, stop, serving: tokio::spawn(serving) }
 }
 
 /// The gRPC code and message of a failed call.
@@ -51,7 +52,7 @@ type CallError = (u16, String);
 
 impl Client {
     async fn new() -> Client {
-        let (address, stop, _) = start().await;
+        let Server { address, stop, .. } = start().await;
         let stream = TcpStream::connect(address).await.unwrap();
         // An unread stream must not block the others.
         let (mut builder, stream_window) = (h2::client::Builder::new(), 1 << 20);
@@ -143,7 +144,7 @@ impl Streaming {
     }
 
     fn create(&mut self, create: WatchCreateRequest) {
-        self.send(&WatchRequest { request: Some(watch_request::Request::Create(create)) });
+        self.send(&WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) });
     }
 }
 
@@ -173,7 +174,7 @@ async fn rejects_malformed_requests() {
         ("/etcdserverpb.KV/Put", huge.freeze(), 8, "grpc: received message larger than max (3145728 vs. 2097152)"),
         ("/etcdserverpb.KV/Put", frame(&put).slice(..6), 13, &Status::TRUNCATED.message),
         ("/etcdserverpb.KV/Put", Bytes::new(), 13, &Status::TRUNCATED.message),
-        ("/etcdserverpb.KV/Put", frame(&Empty {}), 3, "etcdserver: key is not provided"),
+        ("/etcdserverpb.KV/Put", frame(&()), 3, "etcdserver: key is not provided"),
         (
             "/etcdserverpb.KV/Txn",
             frame(&TxnRequest { success: vec![RequestOp::default()], ..Default::default() }),
@@ -186,7 +187,7 @@ async fn rejects_malformed_requests() {
             3,
             "etcdserver: invalid sort option",
         ),
-        ("/etcdserverpb.Auth/AuthEnable", frame(&Empty {}), 9, "etcdserver: root user does not exist"),
+        ("/etcdserverpb.Auth/AuthEnable", frame(&()), 9, "etcdserver: root user does not exist"),
     ] {
         assert_eq!(client.raw(path, body).await, Err((code, message.to_owned())), "{path}");
     }
@@ -195,7 +196,7 @@ async fn rejects_malformed_requests() {
 
 #[tokio::test]
 async fn shutdown_does_not_wait_for_idle_clients() {
-    let (address, stop, serving) = start().await;
+    let Server { address, stop, serving } = start().await;
     let _silent = TcpStream::connect(address).await.unwrap();
     // This client sends the HTTP/2 preface and then ignores pings.
     let mut unresponsive = TcpStream::connect(address).await.unwrap();
@@ -218,7 +219,7 @@ async fn nested_transactions() {
     client.put("a", "1").await;
     let op = |request| RequestOp { request: Some(request) };
     let put = |key: &'static str| {
-        op(request_op::Request::Put(PutRequest {
+        op(request_op::Request::RequestPut(PutRequest {
             key: key.into(),
             value: "2".into(),
             prev_kv: true,
@@ -226,21 +227,24 @@ async fn nested_transactions() {
         }))
     };
     let older = RangeRequest { key: "a".into(), range_end: b"\0"[..].into(), revision: 2, ..Default::default() };
-    let inner = TxnRequest { success: vec![put("b"), op(request_op::Request::Range(older))], ..Default::default() };
-    let deep = TxnRequest { success: vec![put("a"), op(request_op::Request::Txn(inner))], ..Default::default() };
+    let inner =
+        TxnRequest { success: vec![put("b"), op(request_op::Request::RequestRange(older))], ..Default::default() };
+    let deep = TxnRequest { success: vec![put("a"), op(request_op::Request::RequestTxn(inner))], ..Default::default() };
     let response: TxnResponse = client.call("/etcdserverpb.KV/Txn", &deep).await.unwrap();
     assert_eq!(response.header.as_ref().map(|header| header.revision), Some(3));
-    use super::messages::kv::response_op::Response;
+    use super::messages::response_op::Response;
     let [put, inner] = &response.responses[..] else { panic!("{response:?}") };
-    let Some(Response::Put(put)) = &put.response else { panic!("{response:?}") };
+    let Some(Response::ResponsePut(put)) = &put.response else { panic!("{response:?}") };
     assert_eq!(put.prev_kv.as_ref().map(|kv| &kv.value[..]), Some(&b"1"[..]));
-    let Some(Response::Txn(inner)) = &inner.response else { panic!("{response:?}") };
-    let Some(Response::Range(older)) = &inner.responses[1].response else { panic!("{response:?}") };
+    let Some(Response::ResponseTxn(inner)) = &inner.response else { panic!("{response:?}") };
+    let Some(Response::ResponseRange(older)) = &inner.responses[1].response else { panic!("{response:?}") };
     assert_eq!(older.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..])).collect::<Vec<_>>(), [(&b"a"[..], &b"1"[..])]);
 
     let future = RangeRequest { key: "a".into(), revision: 99, ..Default::default() };
-    let refused =
-        TxnRequest { success: vec![self::put_op("x"), op(request_op::Request::Range(future))], ..Default::default() };
+    let refused = TxnRequest {
+        success: vec![self::put_op("x"), op(request_op::Request::RequestRange(future))],
+        ..Default::default()
+    };
     let response: Result<TxnResponse, _> = client.call("/etcdserverpb.KV/Txn", &refused).await;
     assert_eq!(response, Err((11, Status::FUTURE.message.into_owned())));
     let x = RangeRequest { key: "x".into(), ..Default::default() };
@@ -249,7 +253,7 @@ async fn nested_transactions() {
 }
 
 fn put_op(key: &'static str) -> RequestOp {
-    RequestOp { request: Some(request_op::Request::Put(PutRequest { key: key.into(), ..Default::default() })) }
+    RequestOp { request: Some(request_op::Request::RequestPut(PutRequest { key: key.into(), ..Default::default() })) }
 }
 
 #[tokio::test]
@@ -287,13 +291,15 @@ async fn watches_share_a_stream() {
     assert_eq!(summary(&both[1]), (1, 4, vec![&b"a/1"[..]]), "this watch filters out puts");
     assert_eq!(both[1].events[0].prev_kv.as_ref().map(|kv| kv.mod_revision), Some(2));
     let last = both[1].events[0].kv.as_ref().unwrap();
-    assert_eq!((both[1].events[0].kind, last.create_revision, &last.value[..]), (1, 0, &b""[..]));
+    assert_eq!((both[1].events[0].r#type, last.create_revision, &last.value[..]), (1, 0, &b""[..]));
 
     client.put("x", "v").await;
-    stream.send(&WatchRequest { request: Some(watch_request::Request::Progress(Empty {})) });
+    stream.send(&WatchRequest {
+        request_union: Some(watch_request::RequestUnion::ProgressRequest(WatchProgressRequest {})),
+    });
     assert_eq!(summary(&stream.watch().await), (-1, 5, vec![]), "progress covers all watches");
     let cancel = WatchCancelRequest { watch_id: 7 };
-    stream.send(&WatchRequest { request: Some(watch_request::Request::Cancel(cancel)) });
+    stream.send(&WatchRequest { request_union: Some(watch_request::RequestUnion::CancelRequest(cancel)) });
     let canceled = stream.watch().await;
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.compact_revision), (7, true, 0));
     client.put("b/2", "v").await;
@@ -310,7 +316,7 @@ async fn watches_from_past_revisions() {
         assert_eq!(client.put(if n == 5 { "other" } else { "a" }, "v").await, n);
     }
     let compact = CompactionRequest { revision: 4, physical: true };
-    let _: HeaderOnly = client.call("/etcdserverpb.KV/Compact", &compact).await.unwrap();
+    let _: CompactionResponse = client.call("/etcdserverpb.KV/Compact", &compact).await.unwrap();
     let mut stream = client.stream("/etcdserverpb.Watch/Watch").await;
     for (from, compacted) in [(3, true), (4, false), (6, false), (9, false)] {
         stream.create(WatchCreateRequest { start_revision: from, ..prefix("a", "") });
@@ -340,7 +346,7 @@ async fn large_revisions_come_in_fragments() {
         let op = |n: usize| {
             let key = format!("a{n:02}").into();
             let put = PutRequest { key, value: value.clone().into(), ..Default::default() };
-            RequestOp { request: Some(request_op::Request::Put(put)) }
+            RequestOp { request: Some(request_op::Request::RequestPut(put)) }
         };
         let txn = TxnRequest { success: (0..12).map(op).collect(), ..Default::default() };
         let _: TxnResponse = client.call("/etcdserverpb.KV/Txn", &txn).await.unwrap();

@@ -4,12 +4,11 @@ use super::{
     api::Api,
     kv,
     messages::{
-        ResponseHeader,
-        kv::{
-            Compare, CompareResult, CompareTarget, DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse,
-            RequestOp, ResponseOp, TxnRequest, TxnResponse, compare::Target, request_op::Request,
-            response_op::Response,
-        },
+        Compare, DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
+        TxnRequest, TxnResponse,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+        response_op::Response,
     },
     status::Status,
 };
@@ -42,10 +41,10 @@ fn check(request: &TxnRequest, limit: usize) -> Result<(), Status> {
     }
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
-            Some(Request::Range(range)) => kv::check_range(range)?,
-            Some(Request::Put(put)) => kv::check_put(put)?,
-            Some(Request::DeleteRange(delete)) => kv::check_delete(delete)?,
-            Some(Request::Txn(txn)) => check(txn, limit - longest)?,
+            Some(Request::RequestRange(range)) => kv::check_range(range)?,
+            Some(Request::RequestPut(put)) => kv::check_put(put)?,
+            Some(Request::RequestDeleteRange(delete)) => kv::check_delete(delete)?,
+            Some(Request::RequestTxn(txn)) => check(txn, limit - longest)?,
             None => return Err(Status::KEY_NOT_FOUND),
         }
     }
@@ -73,13 +72,13 @@ fn plan(api: &Api, op: &RequestOp) -> Result<Plan, Status> {
     Ok(match &op.request {
         // Members retain different history, so it must not affect how a transaction is applied. Resolve the revision
         // here instead.
-        Some(Request::Range(range)) if range.revision > 0 => {
+        Some(Request::RequestRange(range)) if range.revision > 0 => {
             Plan::Historical(range.clone(), kv::snapshot(api, range.revision)?.1)
         }
-        Some(Request::Range(range)) => Plan::Range(range.clone()),
-        Some(Request::Put(put)) => Plan::Put { wants_previous: put.prev_kv },
-        Some(Request::DeleteRange(delete)) => Plan::Delete { wants_previous: delete.prev_kv },
-        Some(Request::Txn(txn)) => {
+        Some(Request::RequestRange(range)) => Plan::Range(range.clone()),
+        Some(Request::RequestPut(put)) => Plan::Put { wants_previous: put.prev_kv },
+        Some(Request::RequestDeleteRange(delete)) => Plan::Delete { wants_previous: delete.prev_kv },
+        Some(Request::RequestTxn(txn)) => {
             let plans = |ops: &[RequestOp]| ops.iter().map(|op| plan(api, op)).collect::<Result<_, _>>();
             Plan::Txn { success: plans(&txn.success)?, failure: plans(&txn.failure)? }
         }
@@ -98,11 +97,11 @@ fn store_txn(request: TxnRequest) -> store::Txn {
 fn store_op(op: RequestOp) -> Option<Op> {
     Some(match op.request? {
         // A placeholder that keeps the results in order. The actual read uses the older state.
-        Request::Range(range) if range.revision > 0 => Op::Range { start: range.key, end: None },
-        Request::Range(range) => Op::Range { end: kv::range_end(&range.range_end), start: range.key },
-        Request::Put(put) => kv::put_op(put),
-        Request::DeleteRange(delete) => kv::delete_op(delete),
-        Request::Txn(txn) => Op::Txn(store_txn(txn)),
+        Request::RequestRange(range) if range.revision > 0 => Op::Range { start: range.key, end: None },
+        Request::RequestRange(range) => Op::Range { end: kv::range_end(&range.range_end), start: range.key },
+        Request::RequestPut(put) => kv::put_op(put),
+        Request::RequestDeleteRange(delete) => kv::delete_op(delete),
+        Request::RequestTxn(txn) => Op::Txn(store_txn(txn)),
     })
 }
 
@@ -115,15 +114,15 @@ fn store_compare(compare: Compare) -> store::Compare {
         CompareResult::NotEqual => Relation::NotEqual,
     };
     let operand = match (compare.target(), compare.target_union) {
-        (CompareTarget::Version, Some(Target::Version(version))) => Operand::Version(version),
+        (CompareTarget::Version, Some(TargetUnion::Version(version))) => Operand::Version(version),
         (CompareTarget::Version, _) => Operand::Version(0),
-        (CompareTarget::Create, Some(Target::CreateRevision(revision))) => Operand::CreateRevision(revision),
+        (CompareTarget::Create, Some(TargetUnion::CreateRevision(revision))) => Operand::CreateRevision(revision),
         (CompareTarget::Create, _) => Operand::CreateRevision(0),
-        (CompareTarget::Mod, Some(Target::ModRevision(revision))) => Operand::ModRevision(revision),
+        (CompareTarget::Mod, Some(TargetUnion::ModRevision(revision))) => Operand::ModRevision(revision),
         (CompareTarget::Mod, _) => Operand::ModRevision(0),
-        (CompareTarget::Value, Some(Target::Value(value))) => Operand::Value(value),
+        (CompareTarget::Value, Some(TargetUnion::Value(value))) => Operand::Value(value),
         (CompareTarget::Value, _) => Operand::Value(bytes::Bytes::new()),
-        (CompareTarget::Lease, Some(Target::Lease(lease))) => Operand::Lease(lease),
+        (CompareTarget::Lease, Some(TargetUnion::Lease(lease))) => Operand::Lease(lease),
         (CompareTarget::Lease, _) => Operand::Lease(0),
     };
     store::Compare::Keys { start: compare.key, end: kv::range_end(&compare.range_end), relation, operand }
@@ -138,23 +137,23 @@ fn op_response(plan: Plan, result: OpResult, revision: Revision) -> ResponseOp {
     let header = Some(ResponseHeader { revision: revision as i64, ..ResponseHeader::default() });
     let response = match (plan, result) {
         (Plan::Historical(range, snapshot), _) => {
-            Response::Range(RangeResponse { header, ..kv::read_from(&snapshot, &range) })
+            Response::ResponseRange(RangeResponse { header, ..kv::read_from(&snapshot, &range) })
         }
         (Plan::Range(range), OpResult::Range { items }) => {
-            Response::Range(RangeResponse { header, ..kv::select(items.iter(), &range) })
+            Response::ResponseRange(RangeResponse { header, ..kv::select(items.iter(), &range) })
         }
         (Plan::Put { wants_previous }, OpResult::Put { previous, .. }) => {
             let prev_kv = previous.filter(|_| wants_previous).map(|kv| kv::key_value(&kv));
-            Response::Put(PutResponse { header, prev_kv })
+            Response::ResponsePut(PutResponse { header, prev_kv })
         }
         (Plan::Delete { wants_previous }, OpResult::Delete { deleted }) => {
             let deleted = kv::deleted_keys(&deleted, wants_previous);
-            Response::DeleteRange(DeleteRangeResponse { header, ..deleted })
+            Response::ResponseDeleteRange(DeleteRangeResponse { header, ..deleted })
         }
         (Plan::Txn { success, failure }, OpResult::Txn { succeeded, results }) => {
             let responses = op_responses(if succeeded { success } else { failure }, results, revision);
             // etcd leaves this header empty.
-            Response::Txn(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
+            Response::ResponseTxn(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
         }
         (
             Plan::Range(_) | Plan::Put { .. } | Plan::Delete { .. } | Plan::Txn { .. },
@@ -169,7 +168,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::{
-        super::messages::kv::{DeleteRangeRequest, PutRequest},
+        super::messages::{DeleteRangeRequest, PutRequest},
         *,
     };
 
@@ -177,7 +176,7 @@ mod tests {
     fn is_accepted(request: Request) -> bool {
         let only = |request| vec![RequestOp { request: Some(request) }];
         let inner = TxnRequest { failure: only(request), ..TxnRequest::default() };
-        check(&TxnRequest { success: only(Request::Txn(inner)), ..TxnRequest::default() }, MAX_OPS).is_ok()
+        check(&TxnRequest { success: only(Request::RequestTxn(inner)), ..TxnRequest::default() }, MAX_OPS).is_ok()
     }
 
     #[test]
@@ -186,12 +185,12 @@ mod tests {
         let is_internal = |key: &str| key.starts_with("/minik8s/");
         for key in words {
             let put = PutRequest { key: Bytes::from(key), ..PutRequest::default() };
-            assert_eq!(is_accepted(Request::Put(put)), !is_internal(key), "{key:?}");
+            assert_eq!(is_accepted(Request::RequestPut(put)), !is_internal(key), "{key:?}");
             for end in words.into_iter().filter(|end| *end > key || *end == "\0") {
                 let reaches =
                     words.iter().any(|word| is_internal(word) && key <= *word && (*word < end || end == "\0"));
                 let delete = DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
-                assert_eq!(is_accepted(Request::DeleteRange(delete)), !reaches, "{key:?} to {end:?}");
+                assert_eq!(is_accepted(Request::RequestDeleteRange(delete)), !reaches, "{key:?} to {end:?}");
             }
         }
     }

@@ -22,7 +22,9 @@ use super::{
     api::Api,
     grpc::{Call, Disconnected, Incoming, Outgoing, frame},
     kv::range_end,
-    messages::watch::{FilterType, WatchCreateRequest, WatchRequest, WatchResponse, watch_request::Request},
+    messages::{
+        WatchCreateRequest, WatchRequest, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion,
+    },
     status::{Code, Status},
 };
 use crate::{Batch, Error, Revision, WatchError, Watcher};
@@ -109,10 +111,10 @@ impl Stream {
                     Err(error) => return Err(Status { code: Code::Unknown, message: error.to_string().into() }),
                 },
             };
-            let done = match request.map(|request| request.request) {
-                Some(Some(Request::Create(create))) => self.create(create).await,
-                Some(Some(Request::Cancel(cancel))) => self.cancel(cancel.watch_id).await,
-                Some(Some(Request::Progress(_))) => self.progress().await,
+            let done = match request.map(|request| request.request_union) {
+                Some(Some(RequestUnion::CreateRequest(create))) => self.create(create).await,
+                Some(Some(RequestUnion::CancelRequest(cancel))) => self.cancel(cancel.watch_id).await,
+                Some(Some(RequestUnion::ProgressRequest(_))) => self.progress().await,
                 // etcd also ignores unknown request types.
                 Some(None) => Ok(()),
                 // The client closed its side but still reads. The writer detects when it disconnects.
@@ -179,8 +181,8 @@ impl Stream {
             id,
             start,
             end,
-            puts: !filters(FilterType::NoPut),
-            deletes: !filters(FilterType::NoDelete),
+            puts: !filters(FilterType::Noput),
+            deletes: !filters(FilterType::Nodelete),
             previous: request.prev_kv,
             progress: request.progress_notify,
             fragment: request.fragment,

@@ -9,10 +9,7 @@ use crate::{
         api::Api,
         grpc::MAX_REQUEST_BYTES,
         kv::key_value,
-        messages::{
-            KeyValue,
-            watch::{Event, WatchResponse},
-        },
+        messages::{Event, KeyValue, WatchResponse, event::EventType},
     },
 };
 
@@ -44,11 +41,11 @@ impl Events {
     pub fn add(&mut self, batch: &Batch, options: &Options) {
         self.revision = batch.revision;
         for event in &batch.events {
-            let (wanted, kind) = match event.kind {
-                EventKind::Put => (options.puts, 0),
-                EventKind::Delete => (options.deletes, 1),
+            let (is_selected, event_type) = match event.kind {
+                EventKind::Put => (options.puts, EventType::Put),
+                EventKind::Delete => (options.deletes, EventType::Delete),
             };
-            if !wanted {
+            if !is_selected {
                 continue;
             }
             let kv = match event.kind {
@@ -61,7 +58,7 @@ impl Events {
                 },
             };
             let prev_kv = event.previous.as_ref().filter(|_| options.previous).map(|kv| key_value(kv));
-            let event = Event { kind, kv: Some(kv), prev_kv };
+            let event = Event { r#type: event_type.into(), kv: Some(kv), prev_kv };
             self.bytes += event.encoded_len();
             self.events.push(event);
         }
