@@ -2,15 +2,13 @@
 //! <https://github.com/container-storage-interface/spec>
 //!
 //! - `drivers`: registered drivers and the CSINode
-//! - `messages`: the gRPC messages
 //!
 //! Invariant: a volume is recorded on disk before its driver is called, so it can always be torn down.
 
 mod drivers;
-mod messages;
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     time::Duration,
@@ -31,16 +29,21 @@ use crate::{
     host::mounts,
     image::hex,
     paths::{KubeletDirs, component},
-    plugins::grpc::{Empty, GrpcClient},
+    plugins::{
+        grpc::GrpcClient,
+        messages::csi::{
+            CapacityRange, NodeExpandVolumeRequest, NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse,
+            NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
+            VolumeCapability,
+            node_service_capability::{self, rpc::Type as NodeCapability},
+            volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume, access_mode::Mode},
+        },
+    },
     podenv::{
         env::{BoundClaim, Sources, TokenKey},
         token_request::token,
     },
     util::fs_tree,
-};
-use messages::{
-    AccessMode, Capabilities, CapacityRange, EXPAND_VOLUME, Expand, Mount, Publish, SINGLE_NODE_MULTI_WRITER,
-    STAGE_UNSTAGE_VOLUME, Stage, TeardownRequest, VOLUME_MOUNT_GROUP, VolumeCapability,
 };
 use shared::storage::{attachment_name, csi_source, is_block, unique_volume_name};
 
@@ -60,8 +63,8 @@ struct CsiVolume {
     handle: String,
     /// The name of its directory.
     name: String,
-    attributes: HashMap<String, String>,
-    mount: Mount,
+    attributes: BTreeMap<String, String>,
+    mount: MountVolume,
     access_modes: Vec<String>,
     read_only: bool,
     stage_secret: Option<SecretReference>,
@@ -79,7 +82,8 @@ struct VolumeRecord {
     volume_handle: String,
     /// The node-wide staging path, as the driver sees it.
     staging_path: Option<String>,
-    /// Set from before the mount until `fsGroup` is applied. The modes of the files cannot show that: the pod may change them.
+    /// Set from before the mount until `fsGroup` is applied. The modes of the files cannot show that: the pod may
+    /// change them.
     #[serde(default)]
     fs_group_pending: bool,
 }
@@ -110,8 +114,8 @@ impl CsiVolume {
                 driver: source.driver.clone(),
                 handle: format!("csi-{}", hex(&Sha256::digest([object::uid(pod), &volume.name].concat()))),
                 name: volume.name.clone(),
-                attributes: source.volume_attributes.clone().unwrap_or_default().into_iter().collect(),
-                mount: Mount { fs_type: source.fs_type.clone().unwrap_or_default(), ..Mount::default() },
+                attributes: source.volume_attributes.clone().unwrap_or_default(),
+                mount: MountVolume { fs_type: source.fs_type.clone().unwrap_or_default(), ..MountVolume::default() },
                 access_modes: vec!["ReadWriteOnce".to_owned()],
                 read_only: source.read_only == Some(true),
                 stage_secret: None,
@@ -129,11 +133,11 @@ impl CsiVolume {
             driver: source.driver,
             handle: source.volume_handle,
             name: object::name(&*found).to_owned(),
-            attributes: source.volume_attributes.unwrap_or_default().into_iter().collect(),
-            mount: Mount {
+            attributes: source.volume_attributes.unwrap_or_default(),
+            mount: MountVolume {
                 fs_type: source.fs_type.unwrap_or_default(),
-                flags: spec.mount_options.unwrap_or_default(),
-                ..Mount::default()
+                mount_flags: spec.mount_options.unwrap_or_default(),
+                ..MountVolume::default()
             },
             access_modes: spec.access_modes.unwrap_or_default(),
             read_only: claim_read_only || source.read_only == Some(true),
@@ -147,13 +151,13 @@ impl CsiVolume {
     /// Maps the access mode to the CSI enum.
     fn access_mode(&self, multi_writer_aware: bool) -> AccessMode {
         let mode = match (self.access_modes.first().map(String::as_str), multi_writer_aware) {
-            (Some("ReadOnlyMany"), _) => 3,
-            (Some("ReadWriteMany"), _) => 5,
-            (Some("ReadWriteOncePod"), true) => 6,
-            (_, true) => 7,
-            (_, false) => 1,
+            (Some("ReadOnlyMany"), _) => Mode::MultiNodeReaderOnly,
+            (Some("ReadWriteMany"), _) => Mode::MultiNodeMultiWriter,
+            (Some("ReadWriteOncePod"), true) => Mode::SingleNodeSingleWriter,
+            (_, true) => Mode::SingleNodeMultiWriter,
+            (_, false) => Mode::SingleNodeWriter,
         };
-        AccessMode { mode }
+        AccessMode { mode: mode.into() }
     }
 }
 
@@ -165,137 +169,156 @@ pub async fn mount_volumes(
     mut stops: watch::Receiver<bool>,
 ) -> Result<(), String> {
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        let Some(wanted) = CsiVolume::of(pod, volume, sources) else { continue };
+        let Some(volume) = CsiVolume::of(pod, volume, sources) else { continue };
         let done = tokio::select! {
-            done = tokio::time::timeout(OPERATION_TIMEOUT, mount_volume((client, drivers), pod, &wanted)) => done,
+            done = tokio::time::timeout(OPERATION_TIMEOUT, mount_volume(client, drivers, pod, &volume)) => done,
             _ = stops.wait_for(|stops| *stops) => return Err("the pod is terminating".to_owned()),
         };
         let done =
-            done.unwrap_or_else(|_| Err(format!("driver {} timed out after {OPERATION_TIMEOUT:?}", wanted.driver)));
-        done.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", wanted.name))?;
+            done.unwrap_or_else(|_| Err(format!("driver {} timed out after {OPERATION_TIMEOUT:?}", volume.driver)));
+        done.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))?;
     }
     Ok(())
 }
 
-async fn mount_volume((client, drivers): (&Client, &Drivers), pod: &Pod, wanted: &CsiVolume) -> Result<(), String> {
-    let _guard = drivers.volume_locks.acquire(&wanted.handle).await;
-    let driver = drivers.find(&wanted.driver)?;
-    let driver_spec = match client.get::<CSIDriver>("", &wanted.driver).await {
+async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &CsiVolume) -> Result<(), String> {
+    let _guard = drivers.volume_locks.acquire(&volume.handle).await;
+    let driver = drivers.find(&volume.driver)?;
+    let driver_spec = match client.get::<CSIDriver>("", &volume.driver).await {
         Ok(driver_spec) => driver_spec.spec,
         Err(error) if error.is_not_found() => CSIDriverSpec::default(),
         Err(error) => return Err(with_causes(&error)),
     };
-    let place = mount_point(&drivers.kubelet, pod, &wanted.name)?;
-    let mounted = mounts::is_mounted(&place);
+    let target = mount_point(&drivers.kubelet, pod, &volume.name)?;
+    let mounted = mounts::is_mounted(&target);
     let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
-    let group = group.and_then(|group| u32::try_from(group).ok()).filter(|_| applies_fs_group(wanted, &driver_spec));
-    let was_set_up = place.parent().and_then(read).is_some_and(|record| !record.fs_group_pending);
+    let group = group.and_then(|group| u32::try_from(group).ok()).filter(|_| applies_fs_group(volume, &driver_spec));
+    let was_set_up = target.parent().and_then(read).is_some_and(|record| !record.fs_group_pending);
     let needs_group = group.is_some() && !(mounted && was_set_up);
-    if mounted && !needs_group && driver_spec.requires_republish != Some(true) && !needs_expansion(wanted) {
+    if mounted && !needs_group && driver_spec.requires_republish != Some(true) && !needs_expansion(volume) {
         return Ok(());
     }
     let mut grpc = driver.connect().await.map_err(|error| error.to_string())?;
-    let can: Capabilities =
-        grpc.call("/csi.v1.Node/NodeGetCapabilities", &Empty {}).await.map_err(|error| error.to_string())?;
-    let can = |kind| can.all.iter().any(|it| it.rpc.as_ref().is_some_and(|rpc| rpc.kind == kind));
-    let mut mount = wanted.mount.clone();
-    if can(VOLUME_MOUNT_GROUP) {
-        mount.group = group.map(|group| group.to_string()).unwrap_or_default();
+    let capabilities = node_capabilities(&mut grpc).await?;
+    let supports = |capability| capabilities.contains(&capability);
+    let mut mount = volume.mount.clone();
+    if supports(NodeCapability::VolumeMountGroup) {
+        mount.volume_mount_group = group.map(|group| group.to_string()).unwrap_or_default();
     }
-    let is_block = wanted.claimed.as_ref().is_some_and(|claimed| is_block(&claimed.volume));
-    let (block, mount) = if is_block { (Some(Empty {}), None) } else { (None, Some(mount)) };
-    let access_mode = Some(wanted.access_mode(can(SINGLE_NODE_MULTI_WRITER)));
-    let capability = Some(VolumeCapability { block, mount, access_mode });
-    let staging_path = (wanted.claimed.is_some() && can(STAGE_UNSTAGE_VOLUME)).then(|| staging_path(wanted));
+    let is_block = volume.claimed.as_ref().is_some_and(|claimed| is_block(&claimed.volume));
+    let access_type = Some(if is_block { AccessType::Block(BlockVolume {}) } else { AccessType::Mount(mount) });
+    let access_mode = Some(volume.access_mode(supports(NodeCapability::SingleNodeMultiWriter)));
+    let capability = Some(VolumeCapability { access_type, access_mode });
+    let staging_path =
+        (volume.claimed.is_some() && supports(NodeCapability::StageUnstageVolume)).then(|| staging_path(volume));
     let mut record = VolumeRecord {
-        driver_name: wanted.driver.clone(),
-        volume_handle: wanted.handle.clone(),
+        driver_name: volume.driver.clone(),
+        volume_handle: volume.handle.clone(),
         staging_path: staging_path.clone(),
         fs_group_pending: needs_group,
     };
     let save = |record: &VolumeRecord| {
-        write_record(&place, record)
-            .map_err(|error| format!("failed to record the mount at {}: {error}", place.display()))
+        write_record(&target, record)
+            .map_err(|error| format!("failed to record the mount at {}: {error}", target.display()))
     };
     save(&record)?;
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
-    let publish_context = match wanted.claimed {
+    let publish_context = match volume.claimed {
         Some(_) if driver_spec.attach_required != Some(false) => {
             // From here on, the attach/detach controller will not detach it.
-            wait_reported_in_use((client, drivers), wanted, node).await?;
-            wait_attached(client, wanted, node).await?
+            wait_reported_in_use(client, drivers, volume, node).await?;
+            wait_attached(client, volume, node).await?
         }
-        _ => HashMap::new(),
+        _ => BTreeMap::new(),
     };
-    let (volume_id, staging_path) = (wanted.handle.clone(), staging_path.unwrap_or_default());
+    let (volume_id, staging_path) = (volume.handle.clone(), staging_path.unwrap_or_default());
     if !staging_path.is_empty() && !mounted {
         let dir = drivers.kubelet.resolve(Path::new(&staging_path));
         fs::create_dir_all(&dir).map_err(|error| format!("create {}: {error}", dir.display()))?;
-        let stage = Stage {
+        let stage = NodeStageVolumeRequest {
             volume_id: volume_id.clone(),
             publish_context: publish_context.clone(),
-            staging_path: staging_path.clone(),
-            capability: capability.clone(),
-            secrets: secrets(client, wanted.stage_secret.as_ref()).await?,
-            volume_context: wanted.attributes.clone(),
+            staging_target_path: staging_path.clone(),
+            volume_capability: capability.clone(),
+            secrets: secrets(client, volume.stage_secret.as_ref()).await?,
+            volume_context: volume.attributes.clone(),
         };
         call_node(&mut grpc, "NodeStageVolume", &stage).await?;
     }
-    let mut volume_context = wanted.attributes.clone();
+    let mut volume_context = volume.attributes.clone();
     if driver_spec.pod_info_on_mount == Some(true) {
-        volume_context.extend(pod_info(pod, wanted));
+        volume_context.extend(pod_info(pod, volume));
     }
     let tokens = tokens(client, pod, &driver_spec).await?;
-    let mut publish_secrets = secrets(client, wanted.publish_secret.as_ref()).await?;
+    let mut publish_secrets = secrets(client, volume.publish_secret.as_ref()).await?;
     let for_tokens = if driver_spec.service_account_token_in_secrets == Some(true) {
         &mut publish_secrets
     } else {
         &mut volume_context
     };
     for_tokens.extend(tokens.map(|tokens| ("csi.storage.k8s.io/serviceAccount.tokens".to_owned(), tokens)));
-    let target_path = format!("{}/{}/mount", volumes_dir(object::uid(pod)), wanted.name);
-    let publish = Publish {
+    let target_path = format!("{}/{}/mount", volumes_dir(object::uid(pod)), volume.name);
+    let publish = NodePublishVolumeRequest {
         volume_id: volume_id.clone(),
         publish_context,
-        staging_path: staging_path.clone(),
+        staging_target_path: staging_path.clone(),
         target_path: target_path.clone(),
-        capability: capability.clone(),
-        read_only: wanted.read_only,
+        volume_capability: capability.clone(),
+        readonly: volume.read_only,
         secrets: publish_secrets,
         volume_context,
     };
     call_node(&mut grpc, "NodePublishVolume", &publish).await?;
     if let Some(group) = group.filter(|_| needs_group) {
         // A driver that publishes without a mount point is called at each refresh.
-        let is_refresh = was_set_up && !mounts::is_mounted(&place);
-        if !is_refresh && !can(VOLUME_MOUNT_GROUP) {
-            apply_fs_group(pod, &place, group).await?;
+        let is_refresh = was_set_up && !mounts::is_mounted(&target);
+        if !is_refresh && !supports(NodeCapability::VolumeMountGroup) {
+            apply_fs_group(pod, &target, group).await?;
         }
         record.fs_group_pending = false;
         save(&record)?;
     }
-    if needs_expansion(wanted) && can(EXPAND_VOLUME) {
-        let sizes = Some(CapacityRange { required: sizes(wanted).map_or(0, |(wanted, _)| wanted) });
-        let secrets = secrets(client, wanted.expand_secret.as_ref()).await?;
-        let expand = Expand { volume_id, path: target_path, sizes, staging_path, capability, secrets };
+    if needs_expansion(volume) && supports(NodeCapability::ExpandVolume) {
+        let required_bytes = capacities(volume).map_or(0, |capacities| capacities.volume);
+        let secrets = secrets(client, volume.expand_secret.as_ref()).await?;
+        let expand = NodeExpandVolumeRequest {
+            volume_id,
+            volume_path: target_path,
+            capacity_range: Some(CapacityRange { required_bytes }),
+            staging_target_path: staging_path,
+            volume_capability: capability,
+            secrets,
+        };
         call_node(&mut grpc, "NodeExpandVolume", &expand).await?;
-        update_claim_capacity(client, wanted).await?;
+        update_claim_capacity(client, volume).await?;
     }
     Ok(())
 }
 
-async fn call_node(grpc: &mut GrpcClient, method: &str, message: &impl prost::Message) -> Result<(), String> {
-    let done = grpc.call::<Empty>(&format!("/csi.v1.Node/{method}"), message).await;
-    done.map(drop).map_err(|error| format!("{method}: {error}"))
+async fn node_capabilities(grpc: &mut GrpcClient) -> Result<Vec<NodeCapability>, String> {
+    let response = grpc.call("/csi.v1.Node/NodeGetCapabilities", &NodeGetCapabilitiesRequest {}).await;
+    let NodeGetCapabilitiesResponse { capabilities } = response.map_err(|error| error.to_string())?;
+    let types = capabilities.into_iter().filter_map(|capability| capability.r#type);
+    Ok(types.map(|node_service_capability::Type::Rpc(rpc)| rpc.r#type()).collect())
+}
+
+/// Calls a method of the Node service, and ignores the fields of its response.
+async fn call_node(
+    grpc: &mut GrpcClient,
+    method: &str,
+    request: &(impl prost::Message + Clone + 'static),
+) -> Result<(), String> {
+    grpc.call(&format!("/csi.v1.Node/{method}"), request).await.map_err(|error| format!("{method}: {error}"))
 }
 
 /// Waits until the volume is listed in the Node's `volumesInUse`.
 async fn wait_reported_in_use(
-    (client, drivers): (&Client, &Drivers),
-    wanted: &CsiVolume,
+    client: &Client,
+    drivers: &Drivers,
+    volume: &CsiVolume,
     node: &str,
 ) -> Result<(), String> {
-    let (name, mut pause) = (unique_volume_name(&wanted.driver, &wanted.handle), POLL_MIN);
+    let (name, mut pause) = (unique_volume_name(&volume.driver, &volume.handle), POLL_MIN);
     loop {
         let known: Node = client.get("", node).await.map_err(|error| with_causes(&error))?;
         let known = known.status.and_then(|status| status.volumes_in_use).unwrap_or_default();
@@ -314,9 +337,9 @@ async fn back_off(pause: &mut Duration) {
 }
 
 /// Waits for the VolumeAttachment and returns its publish context.
-async fn wait_attached(client: &Client, wanted: &CsiVolume, node: &str) -> Result<HashMap<String, String>, String> {
+async fn wait_attached(client: &Client, volume: &CsiVolume, node: &str) -> Result<BTreeMap<String, String>, String> {
     let mut pause = POLL_MIN;
-    let source = wanted.claimed.as_ref().and_then(|claimed| csi_source(&claimed.volume));
+    let source = volume.claimed.as_ref().and_then(|claimed| csi_source(&claimed.volume));
     let name = source.map(|source| attachment_name(source, node)).unwrap_or_default();
     loop {
         let status = match client.get::<VolumeAttachment>("", &name).await {
@@ -327,7 +350,7 @@ async fn wait_attached(client: &Client, wanted: &CsiVolume, node: &str) -> Resul
             Err(error) => return Err(with_causes(&error)),
         };
         if status.attached {
-            return Ok(status.attachment_metadata.unwrap_or_default().into_iter().collect());
+            return Ok(status.attachment_metadata.unwrap_or_default());
         }
         if let Some(reason) = status.attach_error.and_then(|error| error.message) {
             return Err(format!("failed to attach the volume to this node: {reason}"));
@@ -337,35 +360,35 @@ async fn wait_attached(client: &Client, wanted: &CsiVolume, node: &str) -> Resul
 }
 
 /// Returns the staging path, unique per driver and volume.
-fn staging_path(wanted: &CsiVolume) -> String {
-    let digest = hex(&Sha256::digest(&wanted.handle));
-    format!("/var/lib/kubelet/plugins/kubernetes.io/csi/{}/{digest}/globalmount", wanted.driver)
+fn staging_path(volume: &CsiVolume) -> String {
+    let digest = hex(&Sha256::digest(&volume.handle));
+    format!("/var/lib/kubelet/plugins/kubernetes.io/csi/{}/{digest}/globalmount", volume.driver)
 }
 
-fn write_record(place: &Path, record: &VolumeRecord) -> io::Result<()> {
-    let dir = place.parent().unwrap_or(place);
+fn write_record(target: &Path, record: &VolumeRecord) -> io::Result<()> {
+    let dir = target.parent().unwrap_or(target);
     fs::create_dir_all(dir)?;
-    let (new, own) = (dir.join(".new"), dir.join(RECORD));
-    fs::write(&new, serde_json::to_vec(record)?)?;
-    fs::rename(new, own)
+    let (draft, path) = (dir.join(".new"), dir.join(RECORD));
+    fs::write(&draft, serde_json::to_vec(record)?)?;
+    fs::rename(draft, path)
 }
 
-async fn secrets(client: &Client, of: Option<&SecretReference>) -> Result<HashMap<String, String>, String> {
-    let Some(SecretReference { name: Some(name), namespace }) = of else { return Ok(HashMap::new()) };
+async fn secrets(client: &Client, of: Option<&SecretReference>) -> Result<BTreeMap<String, String>, String> {
+    let Some(SecretReference { name: Some(name), namespace }) = of else { return Ok(BTreeMap::new()) };
     let found = client.get::<Secret>(namespace.as_deref().unwrap_or_default(), name).await;
     let data = found.map_err(|error| with_causes(&error))?.data.unwrap_or_default();
     Ok(data.into_iter().map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned())).collect())
 }
 
 /// Returns the volume context for `podInfoOnMount`.
-fn pod_info(pod: &Pod, wanted: &CsiVolume) -> HashMap<String, String> {
+fn pod_info(pod: &Pod, volume: &CsiVolume) -> BTreeMap<String, String> {
     let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone()).unwrap_or_default();
     let all = [
         ("pod.name", object::name(pod).to_owned()),
         ("pod.namespace", object::namespace(pod).to_owned()),
         ("pod.uid", object::uid(pod).to_owned()),
         ("serviceAccount.name", account),
-        ("ephemeral", wanted.claimed.is_none().to_string()),
+        ("ephemeral", volume.claimed.is_none().to_string()),
     ];
     all.into_iter().map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value)).collect()
 }
@@ -373,55 +396,64 @@ fn pod_info(pod: &Pod, wanted: &CsiVolume) -> HashMap<String, String> {
 /// Requests the driver's service account tokens and encodes them by audience.
 async fn tokens(client: &Client, pod: &Pod, driver_spec: &CSIDriverSpec) -> Result<Option<String>, String> {
     let mut tokens = serde_json::Map::new();
-    for wanted in driver_spec.token_requests.iter().flatten() {
-        let life = wanted.expiration_seconds.unwrap_or(DEFAULT_TOKEN_TTL_SECONDS);
-        let audience = Some(wanted.audience.clone()).filter(|audience| !audience.is_empty());
+    for request in driver_spec.token_requests.iter().flatten() {
+        let life = request.expiration_seconds.unwrap_or(DEFAULT_TOKEN_TTL_SECONDS);
+        let audience = Some(request.audience.clone()).filter(|audience| !audience.is_empty());
         let key = TokenKey { audience, expiration_seconds: life };
         let ends = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(life);
         let token = token(client, pod, &key).await.map_err(|error| with_causes(&error))?;
         let token = token.ok_or("no token was issued for the pod's service account")?;
-        tokens.insert(wanted.audience.clone(), json!({"token": token, "expirationTimestamp": ends.to_string()}));
+        tokens.insert(request.audience.clone(), json!({"token": token, "expirationTimestamp": ends.to_string()}));
     }
     Ok((!tokens.is_empty()).then(|| serde_json::Value::from(tokens).to_string()))
 }
 
 /// Whether `fsGroup` applies to the volume.
-fn applies_fs_group(wanted: &CsiVolume, driver_spec: &CSIDriverSpec) -> bool {
+fn applies_fs_group(volume: &CsiVolume, driver_spec: &CSIDriverSpec) -> bool {
     match driver_spec.fs_group_policy.as_deref() {
-        _ if wanted.read_only || wanted.claimed.as_ref().is_some_and(|claimed| is_block(&claimed.volume)) => false,
+        _ if volume.read_only || volume.claimed.as_ref().is_some_and(|claimed| is_block(&claimed.volume)) => false,
         Some("File") => true,
         Some("None") => false,
-        _ => !wanted.mount.fs_type.is_empty() && wanted.access_modes == ["ReadWriteOnce"],
+        _ => !volume.mount.fs_type.is_empty() && volume.access_modes == ["ReadWriteOnce"],
     }
 }
 
-async fn apply_fs_group(pod: &Pod, place: &Path, group: u32) -> Result<(), String> {
+async fn apply_fs_group(pod: &Pod, target: &Path, group: u32) -> Result<(), String> {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let only_root = context.and_then(|it| it.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
-    let place = place.to_owned();
-    let result = tokio::task::spawn_blocking(move || match only_root && fs_tree::has_group_ownership(&place, group)? {
-        true => Ok(()),
-        false => fs_tree::set_group_ownership(&place, group),
-    });
+    let target = target.to_owned();
+    let result =
+        tokio::task::spawn_blocking(move || match only_root && fs_tree::has_group_ownership(&target, group)? {
+            true => Ok(()),
+            false => fs_tree::set_group_ownership(&target, group),
+        });
     let result: io::Result<()> = result.await.map_err(|error| error.to_string())?;
     result.map_err(|error| format!("failed to apply fsGroup {group}: {error}"))
 }
 
-/// Returns the PV's capacity and the capacity in the PVC's status.
-fn sizes(wanted: &CsiVolume) -> Option<(i64, i64)> {
-    let claimed = wanted.claimed.as_ref()?;
-    let has = claimed.volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?;
-    let known = claimed.claim.status.as_ref()?.capacity.as_ref()?.get("storage")?;
-    Some((quantity::units(has), quantity::units(known)))
+/// A claimed volume's size in bytes.
+struct Capacities {
+    /// In the PV's spec.
+    volume: i64,
+    /// In the PVC's status.
+    claim: i64,
+}
+
+fn capacities(volume: &CsiVolume) -> Option<Capacities> {
+    let claimed = volume.claimed.as_ref()?;
+    Some(Capacities {
+        volume: quantity::units(claimed.volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?),
+        claim: quantity::units(claimed.claim.status.as_ref()?.capacity.as_ref()?.get("storage")?),
+    })
 }
 
 /// Whether the filesystem needs expansion.
-fn needs_expansion(wanted: &CsiVolume) -> bool {
-    sizes(wanted).is_some_and(|(has, known)| has > known)
+fn needs_expansion(volume: &CsiVolume) -> bool {
+    capacities(volume).is_some_and(|capacities| capacities.volume > capacities.claim)
 }
 
-async fn update_claim_capacity(client: &Client, wanted: &CsiVolume) -> Result<(), String> {
-    let Some(BoundClaim { claim, volume }) = &wanted.claimed else { return Ok(()) };
+async fn update_claim_capacity(client: &Client, volume: &CsiVolume) -> Result<(), String> {
+    let Some(BoundClaim { claim, volume }) = &volume.claimed else { return Ok(()) };
     let capacity = volume.spec.as_ref().and_then(|spec| spec.capacity.clone());
     let conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let left: Vec<_> = conditions.filter(|it| !it.type_.contains("Resiz")).collect();
@@ -444,7 +476,7 @@ pub async fn release(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
     for dir in children(&here) {
         let Some(record) = read(&dir) else { continue };
         let _guard = drivers.volume_locks.acquire(&record.volume_handle).await;
-        let work = release_one(drivers, (&home, &dir), &record);
+        let work = release_one(drivers, &home, &dir, &record);
         let done = tokio::time::timeout(OPERATION_TIMEOUT, work).await;
         let done = done
             .unwrap_or_else(|_| Err(format!("driver {} timed out after {OPERATION_TIMEOUT:?}", record.driver_name)));
@@ -457,17 +489,18 @@ pub async fn release(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
     Ok(())
 }
 
-async fn release_one(drivers: &Drivers, (home, dir): (&str, &Path), record: &VolumeRecord) -> Result<(), String> {
+async fn release_one(drivers: &Drivers, home: &str, dir: &Path, record: &VolumeRecord) -> Result<(), String> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let mut grpc = drivers.find(&record.driver_name)?.connect().await.map_err(|error| error.to_string())?;
-    let undo = |path: String| TeardownRequest { volume_id: record.volume_handle.clone(), path };
-    call_node(&mut grpc, "NodeUnpublishVolume", &undo(format!("{home}/{name}/mount"))).await?;
-    let place = dir.join("mount");
-    if mounts::is_mounted(&place) {
+    let target_path = format!("{home}/{name}/mount");
+    let unpublish = NodeUnpublishVolumeRequest { volume_id: record.volume_handle.clone(), target_path };
+    call_node(&mut grpc, "NodeUnpublishVolume", &unpublish).await?;
+    let target = dir.join("mount");
+    if mounts::is_mounted(&target) {
         return Err(format!("driver {} has left it mounted", record.driver_name));
     }
     // A raw block volume's target is a file.
-    let _ = fs::remove_dir(&place).or_else(|_| fs::remove_file(&place));
+    let _ = fs::remove_dir(&target).or_else(|_| fs::remove_file(&target));
     let others = records(&drivers.kubelet).into_iter().filter(|(other, _)| other != dir);
     let is_staged = |other: &VolumeRecord| {
         (&other.volume_handle, &other.driver_name) == (&record.volume_handle, &record.driver_name)
@@ -475,7 +508,9 @@ async fn release_one(drivers: &Drivers, (home, dir): (&str, &Path), record: &Vol
     if let Some(path) = &record.staging_path
         && !others.map(|(_, other)| other).any(|other| is_staged(&other))
     {
-        call_node(&mut grpc, "NodeUnstageVolume", &undo(path.clone())).await?;
+        let unstage =
+            NodeUnstageVolumeRequest { volume_id: record.volume_handle.clone(), staging_target_path: path.clone() };
+        call_node(&mut grpc, "NodeUnstageVolume", &unstage).await?;
         let staging = drivers.kubelet.resolve(Path::new(path));
         let _ = fs::remove_dir(&staging).and_then(|()| fs::remove_dir(staging.parent().unwrap_or(&staging)));
     }

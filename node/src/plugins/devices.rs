@@ -1,7 +1,6 @@
 //! The device manager. Device plugins advertise extended resources such as `vendor.com/gpu` and say what a container
 //! needs to use them. <https://kubernetes.io/docs/concepts/extend-kubernetes/compute-storage-net/device-plugins/>
 //!
-//! - `messages`: the gRPC messages
 //! - `checkpoint`: per-pod allocation records
 //! - `allocate`, pure: device selection
 //! - `cdi`: Container Device Interface specs
@@ -14,7 +13,6 @@ mod allocate;
 mod cdi;
 mod checkpoint;
 pub mod dra;
-mod messages;
 
 use std::{
     collections::BTreeMap,
@@ -34,19 +32,26 @@ use tokio::{
     sync::{mpsc, watch},
     task::{AbortHandle, JoinSet},
 };
+use tonic::Code;
 
 use crate::{
     paths::{KubeletDirs, Paths, component},
-    plugins::grpc::{self, Empty, GrpcClient, server},
+    plugins::{
+        grpc::{self, GrpcClient, server},
+        messages::{
+            device_plugin::{
+                AllocateRequest, AllocateResponse, ContainerAllocateRequest, ContainerAllocateResponse,
+                ContainerPreferredAllocationRequest, DevicePluginOptions, DeviceSpec, Empty, ListAndWatchResponse,
+                Mount, PreStartContainerRequest, PreStartContainerResponse, PreferredAllocationRequest,
+                PreferredAllocationResponse, RegisterRequest, TopologyInfo,
+            },
+            pod_resources::{self, ContainerDevices},
+        },
+    },
     runtime::{CdiMount, DeviceNode, Edits},
     util::{keyed_mutex::KeyedMutex, state_files},
 };
 use allocate::{DeviceAllocation, PodAllocations, choose, offer};
-pub use messages::ContainerDevices;
-use messages::{
-    AllocateResponse, Choice, ContainerAllocateResponse, Ids, Options, PerContainer, PreferredAllocationRequest,
-    Register, Topology,
-};
 
 pub const WATCHDOG_TIMEOUT: Duration = watchdog::CONTROLLER_STALL_TIMEOUT;
 /// The directory of the kubelet's and the plugins' sockets.
@@ -74,23 +79,22 @@ const RESOURCES_FILE: &str = "device-plugins.json";
 pub struct Plugin {
     /// `None` while disconnected.
     socket: Option<PathBuf>,
-    options: Options,
+    options: DevicePluginOptions,
     /// Health by device ID.
     devices: BTreeMap<String, bool>,
     /// NUMA topology by device ID, where reported.
-    topologies: BTreeMap<String, Topology>,
+    topologies: BTreeMap<String, TopologyInfo>,
     /// Counts the plugin's registrations.
     generation: u64,
 }
 
 impl Plugin {
     /// Describes one device for the PodResources API.
-    fn counted(&self, resource: &str, id: &str) -> ContainerDevices {
-        ContainerDevices {
-            resource: resource.to_owned(),
-            ids: vec![id.to_owned()],
-            topology: self.topologies.get(id).cloned(),
-        }
+    fn describe(&self, resource: &str, id: &str) -> ContainerDevices {
+        let topology = self.topologies.get(id).map(|topology| pod_resources::TopologyInfo {
+            nodes: topology.nodes.iter().map(|node| pod_resources::NumaNode { id: node.id }).collect(),
+        });
+        ContainerDevices { resource_name: resource.to_owned(), device_ids: vec![id.to_owned()], topology }
     }
 }
 
@@ -104,6 +108,22 @@ pub struct DeviceEdits {
 
 /// Capacity and allocatable count by resource.
 pub type Amounts = BTreeMap<String, (usize, usize)>;
+
+#[derive(Debug, thiserror::Error)]
+enum AllocateError {
+    /// Too few devices are free and healthy, which may change while the container waits.
+    #[error("requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}")]
+    Unavailable { resource: String, requested: usize, available: usize },
+    /// The plugin or the checkpoint failed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<String> for AllocateError {
+    fn from(message: String) -> AllocateError {
+        AllocateError::Failed(message)
+    }
+}
 
 pub struct Devices {
     pub claims: Arc<dra::Drivers>,
@@ -165,14 +185,14 @@ impl Devices {
             tokio::select! {
                 () = &mut serve => {}
                 Some(plugin) = registrations.recv() => {
-                    let generation = match generations.get(&plugin.resource) {
+                    let generation = match generations.get(&plugin.resource_name) {
                         Some((generation, before)) => {
                             before.abort();
                             generation + 1
                         }
                         None => 1,
                     };
-                    let resource = plugin.resource.clone();
+                    let resource = plugin.resource_name.clone();
                     let task = following.spawn(Arc::clone(&self).follow(plugin, generation));
                     generations.insert(resource, (generation, task));
                 }
@@ -195,8 +215,8 @@ impl Devices {
         UnixListener::bind(dir.join(SOCKET))
     }
 
-    async fn follow(self: Arc<Self>, plugin: Register, generation: u64) {
-        let resource = plugin.resource.clone();
+    async fn follow(self: Arc<Self>, plugin: RegisterRequest, generation: u64) {
+        let resource = plugin.resource_name.clone();
         tracing::info!(resource, "device plugin registered");
         let ended = self.list_and_watch(plugin, generation).await;
         tracing::warn!(resource, error = ended.err().map(|error| with_causes(&error)), "device plugin disconnected");
@@ -208,7 +228,7 @@ impl Devices {
         });
     }
 
-    async fn list_and_watch(&self, plugin: Register, generation: u64) -> Result<(), grpc::Error> {
+    async fn list_and_watch(&self, plugin: RegisterRequest, generation: u64) -> Result<(), grpc::Error> {
         let socket = self.kubelet.resolve(Path::new(PLUGIN_DIR)).join(&plugin.endpoint);
         let deadline = tokio::time::Instant::now() + CONNECT_TIMEOUT;
         let mut client = loop {
@@ -217,14 +237,15 @@ impl Devices {
                 met => break met?,
             }
         };
-        let mut lists = client.call_streaming::<messages::Devices>(&method("ListAndWatch"), &Empty {}).await?;
+        let mut lists = client.call_streaming::<ListAndWatchResponse>(&method("ListAndWatch"), &Empty {}).await?;
         while let Some(list) = lists.next().await? {
-            let devices = list.all.iter().map(|device| (device.id.clone(), device.health == "Healthy")).collect();
-            let topologies = list.all.into_iter().filter_map(|device| Some((device.id, device.topology?))).collect();
+            let devices = list.devices.iter().map(|device| (device.id.clone(), device.health == "Healthy")).collect();
+            let topologies =
+                list.devices.into_iter().filter_map(|device| Some((device.id, device.topology?))).collect();
             let options = plugin.options.unwrap_or_default();
             let now = Plugin { socket: Some(socket.clone()), options, devices, topologies, generation };
             let mut is_new = false;
-            self.plugins.send_modify(|plugins| is_new = plugins.insert(plugin.resource.clone(), now).is_none());
+            self.plugins.send_modify(|plugins| is_new = plugins.insert(plugin.resource_name.clone(), now).is_none());
             if is_new {
                 self.persist_resources();
             }
@@ -251,10 +272,10 @@ impl Devices {
             if count == 0 || !self.plugins.borrow().contains_key(resource) {
                 continue;
             }
-            let allocation = self.allocate_or_wait(pod, (&container.name, resource), count).await?;
+            let allocation = self.allocate_or_wait(pod, &container.name, resource, count).await?;
             if allocation.is_asked {
-                let ids = Ids { ids: allocation.ids.clone() };
-                self.call::<Empty>(resource, "PreStartContainer", &ids).await?;
+                let request = PreStartContainerRequest { devices_ids: allocation.ids.clone() };
+                self.call::<PreStartContainerResponse>(resource, "PreStartContainer", &request).await?;
             }
             provided.env.extend(allocation.env);
             provided.edits.extend(allocation.edits);
@@ -268,7 +289,7 @@ impl Devices {
     pub fn usable(&self) -> Vec<ContainerDevices> {
         let healthy = |(resource, plugin): (&String, &Plugin)| -> Vec<ContainerDevices> {
             let healthy = plugin.devices.iter().filter(|(_, healthy)| **healthy);
-            healthy.map(|(id, _)| plugin.counted(resource, id)).collect()
+            healthy.map(|(id, _)| plugin.describe(resource, id)).collect()
         };
         self.plugins.borrow().iter().flat_map(healthy).collect()
     }
@@ -276,13 +297,17 @@ impl Devices {
     /// Returns a pod's allocated devices by container.
     pub fn held(&self, pod_uid: &str) -> BTreeMap<String, Vec<ContainerDevices>> {
         let dir = self.paths.pod(pod_uid).map_err(|error| error.to_string());
-        let own: PodAllocations = dir.and_then(|dir| checkpoint::read(&dir, CHECKPOINT_FILE)).unwrap_or_default();
+        let allocations: PodAllocations =
+            dir.and_then(|dir| checkpoint::read(&dir, CHECKPOINT_FILE)).unwrap_or_default();
         let (plugins, unknown) = (self.plugins.borrow(), Plugin::default());
-        let counted = |(resource, allocation): (String, DeviceAllocation)| -> Vec<ContainerDevices> {
+        let describe = |(resource, allocation): (String, DeviceAllocation)| -> Vec<ContainerDevices> {
             let plugin = plugins.get(&resource).unwrap_or(&unknown);
-            allocation.ids.iter().map(|id| plugin.counted(&resource, id)).collect()
+            allocation.ids.iter().map(|id| plugin.describe(&resource, id)).collect()
         };
-        own.into_iter().map(|(container, all)| (container, all.into_iter().flat_map(counted).collect())).collect()
+        allocations
+            .into_iter()
+            .map(|(container, all)| (container, all.into_iter().flat_map(describe).collect()))
+            .collect()
     }
 
     /// Releases a pod's devices after its containers are gone, and wakes waiters.
@@ -297,92 +322,103 @@ impl Devices {
         self.claims.release(pod_uid).await
     }
 
-    async fn allocate_or_wait(&self, pod: &Pod, of: (&str, &str), count: usize) -> Result<DeviceAllocation, String> {
+    async fn allocate_or_wait(
+        &self,
+        pod: &Pod,
+        container: &str,
+        resource: &str,
+        count: usize,
+    ) -> Result<DeviceAllocation, String> {
         let mut changes = self.plugins.subscribe();
         let deadline = tokio::time::Instant::now() + ALLOCATE_WAIT;
         loop {
             changes.mark_unchanged();
-            match self.try_allocate(pod, of, count).await? {
-                Ok(allocation) => return Ok(allocation),
-                Err(short) => match tokio::time::timeout_at(deadline, changes.changed()).await {
-                    Ok(_) => {}
-                    Err(_) => return Err(short),
-                },
+            match self.try_allocate(pod, container, resource, count).await {
+                Err(AllocateError::Unavailable { .. })
+                    if tokio::time::timeout_at(deadline, changes.changed()).await.is_ok() => {}
+                result => return result.map_err(|error| error.to_string()),
             }
         }
     }
 
-    /// Selects devices and calls `Allocate`. The inner error reports a shortage.
+    /// Selects devices and calls `Allocate`.
     async fn try_allocate(
         &self,
         pod: &Pod,
-        (container, resource): (&str, &str),
+        container: &str,
+        resource: &str,
         count: usize,
-    ) -> Result<Result<DeviceAllocation, String>, String> {
+    ) -> Result<DeviceAllocation, AllocateError> {
         let _guard = self.resource_locks.acquire(resource).await;
         let dir = self.paths.pod(object::uid(pod)).map_err(|error| error.to_string())?;
-        let own: PodAllocations = checkpoint::read(&dir, CHECKPOINT_FILE)?;
-        if let Some(allocation) = own.get(container).and_then(|all| all.get(resource)) {
-            return Ok(Ok(allocation.clone()));
+        let allocations: PodAllocations = checkpoint::read(&dir, CHECKPOINT_FILE)?;
+        if let Some(allocation) = allocations.get(container).and_then(|all| all.get(resource)) {
+            return Ok(allocation.clone());
         }
         let others: Vec<PodAllocations> = checkpoint::others(&self.paths.pods(), &dir, CHECKPOINT_FILE)?;
         let plugin = self.plugins.borrow().get(resource).cloned().unwrap_or_default();
         let spec = pod.spec.clone().unwrap_or_default();
         let healthy = plugin.devices.iter().filter(|(_, fit)| **fit).map(|(id, _)| id);
-        let offer = offer((&spec, container, resource), healthy, &own, &others);
+        let offer = offer(&spec, container, resource, healthy, &allocations, &others);
         let mut preferred = Vec::new();
-        let available_count = offer.own.len() + offer.free.len();
-        if plugin.options.has_preference && available_count > count {
-            let available = offer.own.iter().chain(&offer.free).cloned().collect();
-            let must_include = offer.own.iter().take(count).cloned().collect();
-            let choice = Choice { available, must_include, count: i32::try_from(count).unwrap_or(i32::MAX) };
-            let request = PreferredAllocationRequest { containers: vec![choice] };
-            let response: PerContainer = self.call(resource, "GetPreferredAllocation", &request).await?;
-            preferred = response.containers.into_iter().flat_map(|container| container.ids).collect();
+        let available_count = offer.reusable.len() + offer.free.len();
+        if plugin.options.get_preferred_allocation_available && available_count > count {
+            let container_request = ContainerPreferredAllocationRequest {
+                available_device_ids: offer.reusable.iter().chain(&offer.free).cloned().collect(),
+                must_include_device_ids: offer.reusable.iter().take(count).cloned().collect(),
+                allocation_size: i32::try_from(count).unwrap_or(i32::MAX),
+            };
+            let request = PreferredAllocationRequest { container_requests: vec![container_request] };
+            let response: PreferredAllocationResponse = self.call(resource, "GetPreferredAllocation", &request).await?;
+            preferred = response.container_responses.into_iter().flat_map(|container| container.device_ids).collect();
         }
         let Some(ids) = choose(&offer, count, &preferred) else {
-            let reason = format!("requested number of devices unavailable for {resource}");
-            return Ok(Err(format!("{reason}. Requested: {count}, Available: {available_count}")));
+            return Err(AllocateError::Unavailable {
+                resource: resource.to_owned(),
+                requested: count,
+                available: available_count,
+            });
         };
-        let wanted = PerContainer { containers: vec![Ids { ids: ids.clone() }] };
-        let response: AllocateResponse = self.call(resource, "Allocate", &wanted).await?;
-        let response = response.containers.into_iter().next();
+        let request =
+            AllocateRequest { container_requests: vec![ContainerAllocateRequest { devices_ids: ids.clone() }] };
+        let response: AllocateResponse = self.call(resource, "Allocate", &request).await?;
+        let response = response.container_responses.into_iter().next();
         let response =
             response.ok_or_else(|| format!("the device plugin of {resource} returned an empty Allocate response"))?;
         let allocation =
             DeviceAllocation { ids, is_asked: plugin.options.pre_start_required, ..self.convert_response(response) };
         let _recording = lock(&self.recording);
         // Reread: the pod may have got other allocations meanwhile.
-        let mut own: PodAllocations = checkpoint::read(&dir, CHECKPOINT_FILE)?;
-        own.entry(container.to_owned()).or_default().insert(resource.to_owned(), allocation.clone());
-        checkpoint::write(&dir, CHECKPOINT_FILE, &own)?;
-        Ok(Ok(allocation))
+        let mut allocations: PodAllocations = checkpoint::read(&dir, CHECKPOINT_FILE)?;
+        allocations.entry(container.to_owned()).or_default().insert(resource.to_owned(), allocation.clone());
+        checkpoint::write(&dir, CHECKPOINT_FILE, &allocations)?;
+        Ok(allocation)
     }
 
-    async fn call<A: Message + Default>(
+    async fn call<R: Message + Default + 'static>(
         &self,
         resource: &str,
-        what: &str,
-        message: &impl Message,
-    ) -> Result<A, String> {
+        rpc: &str,
+        request: &(impl Message + Clone + 'static),
+    ) -> Result<R, String> {
         let socket = self.plugins.borrow().get(resource).and_then(|plugin| plugin.socket.clone());
         let socket = socket.ok_or_else(|| format!("the device plugin of {resource} is not connected"))?;
-        let work = async { GrpcClient::connect_unix(&socket).await?.call(&method(what), message).await };
+        let work = async { GrpcClient::connect_unix(&socket).await?.call(&method(rpc), request).await };
         let done = tokio::time::timeout(CALL_TIMEOUT, work).await;
         let done =
-            done.map_err(|_| format!("the device plugin of {resource} timed out on {what} after {CALL_TIMEOUT:?}"))?;
-        done.map_err(|error: grpc::Error| format!("the device plugin of {resource}, {what}: {error}"))
+            done.map_err(|_| format!("the device plugin of {resource} timed out on {rpc} after {CALL_TIMEOUT:?}"))?;
+        done.map_err(|error: grpc::Error| format!("the device plugin of {resource}, {rpc}: {error}"))
     }
 
     /// Converts an `Allocate` response to CDI edits.
     fn convert_response(&self, response: ContainerAllocateResponse) -> DeviceAllocation {
-        let node = |node: messages::Node| DeviceNode {
+        let node = |node: DeviceSpec| DeviceNode {
             path: node.container_path.into(),
             host_path: Some(node.host_path.into()),
             permissions: Some(node.permissions),
             ..DeviceNode::default()
         };
-        let mount = |mount: messages::Mount| CdiMount {
+        let mount = |mount: Mount| CdiMount {
             host_path: self.kubelet.resolve(Path::new(&mount.host_path)),
             container_path: mount.container_path.into(),
             options: ["rbind", "rprivate", if mount.read_only { "ro" } else { "rw" }].map(str::to_owned).into(),
@@ -393,14 +429,14 @@ impl Devices {
             response.annotations.into_iter().partition(|(key, _)| key.starts_with("cdi.k8s.io/"));
         let noted = noted.values().flat_map(|names| names.split(',')).map(str::to_owned);
         DeviceAllocation {
-            env: response.env.into_iter().collect(),
+            env: response.envs,
             edits: Edits {
-                device_nodes: response.nodes.into_iter().map(node).collect(),
+                device_nodes: response.devices.into_iter().map(node).collect(),
                 mounts: response.mounts.into_iter().map(mount).collect(),
                 annotations,
                 ..Edits::default()
             },
-            named: response.named.into_iter().map(|device| device.name).chain(noted).collect(),
+            named: response.cdi_devices.into_iter().map(|device| device.name).chain(noted).collect(),
             ..DeviceAllocation::default()
         }
     }
@@ -411,24 +447,24 @@ fn method(name: &str) -> String {
 }
 
 /// Handles `v1beta1.Registration/Register`.
-async fn register(registered: mpsc::Sender<Register>, message: Bytes) -> Result<Vec<u8>, grpc::Error> {
+async fn register(registered: mpsc::Sender<RegisterRequest>, message: Bytes) -> Result<Vec<u8>, grpc::Error> {
     let refused = |code, message: String| grpc::Error::Status { code, message };
-    let plugin = Register::decode(message).map_err(|error| refused(grpc::INVALID, error.to_string()))?;
-    check(&plugin).map_err(|reason| refused(grpc::INVALID, reason))?;
-    let gone = |_| refused(grpc::UNAVAILABLE, "the node is stopping".to_owned());
+    let plugin = RegisterRequest::decode(message).map_err(|error| refused(Code::InvalidArgument, error.to_string()))?;
+    check(&plugin).map_err(|reason| refused(Code::InvalidArgument, reason))?;
+    let gone = |_| refused(Code::Unavailable, "the node is stopping".to_owned());
     registered.send(plugin).await.map_err(gone)?;
     Ok(Empty {}.encode_to_vec())
 }
 
-fn check(plugin: &Register) -> Result<(), String> {
+fn check(plugin: &RegisterRequest) -> Result<(), String> {
     if plugin.version != VERSION {
         return Err(format!(
             "requested API version {:?} is not supported: this node supports {VERSION}",
             plugin.version
         ));
     }
-    if let Some(reason) = names::extended_resource(&plugin.resource).first() {
-        return Err(format!("the ResourceName {:?} is invalid: it {reason}", plugin.resource));
+    if let Some(reason) = names::extended_resource(&plugin.resource_name).first() {
+        return Err(format!("the ResourceName {:?} is invalid: it {reason}", plugin.resource_name));
     }
     component(&plugin.endpoint).map(drop).map_err(|error| error.to_string())
 }

@@ -8,12 +8,17 @@ use client::{Cache, object};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use prost::Message;
 use tokio::net::UnixListener;
+use tonic::Code;
 
 use crate::{
     paths::KubeletDirs,
     plugins::{
-        devices::{ContainerDevices, Devices, dra},
-        grpc::{Error, INVALID, UNKNOWN, server},
+        devices::{Devices, dra},
+        grpc::{Error, server},
+        messages::pod_resources::{
+            AllocatableResourcesResponse, CdiDevice, ClaimResource, ContainerResources, DynamicResource,
+            GetPodResourcesRequest, GetPodResourcesResponse, ListPodResourcesResponse, PodResources,
+        },
     },
     util::pod_object::is_terminal,
 };
@@ -21,85 +26,9 @@ use crate::{
 const SOCKET: &str = "/var/lib/kubelet/pod-resources/kubelet.sock";
 const LIST: &str = "/v1.PodResourcesLister/List";
 const GET: &str = "/v1.PodResourcesLister/Get";
-const ALL: &str = "/v1.PodResourcesLister/GetAllocatableResources";
+const GET_ALLOCATABLE: &str = "/v1.PodResourcesLister/GetAllocatableResources";
 /// The delay after failing to bind the socket.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ListResponse {
-    #[prost(message, repeated, tag = 1)]
-    pods: Vec<PodResources>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct GetRequest {
-    #[prost(string, tag = 1)]
-    name: String,
-    #[prost(string, tag = 2)]
-    namespace: String,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct GetResponse {
-    #[prost(message, optional, tag = 1)]
-    pod: Option<PodResources>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct AllocatableResponse {
-    #[prost(message, repeated, tag = 1)]
-    devices: Vec<ContainerDevices>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct PodResources {
-    #[prost(string, tag = 1)]
-    name: String,
-    #[prost(string, tag = 2)]
-    namespace: String,
-    #[prost(message, repeated, tag = 3)]
-    containers: Vec<ContainerResources>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ContainerResources {
-    #[prost(string, tag = 1)]
-    name: String,
-    #[prost(message, repeated, tag = 2)]
-    counted: Vec<ContainerDevices>,
-    #[prost(message, repeated, tag = 5)]
-    claimed: Vec<DynamicResource>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct DynamicResource {
-    #[prost(string, tag = 2)]
-    name: String,
-    #[prost(string, tag = 3)]
-    namespace: String,
-    #[prost(message, repeated, tag = 4)]
-    devices: Vec<Device>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Device {
-    #[prost(message, repeated, tag = 1)]
-    names: Vec<Named>,
-    #[prost(string, tag = 2)]
-    driver: String,
-    #[prost(string, tag = 3)]
-    pool: String,
-    #[prost(string, tag = 4)]
-    device: String,
-    #[prost(string, optional, tag = 5)]
-    share: Option<String>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Named {
-    #[prost(string, tag = 1)]
-    name: String,
-}
 
 pub struct PodResourcesServer {
     pub kubelet: KubeletDirs,
@@ -123,7 +52,7 @@ impl PodResourcesServer {
             let service = Arc::clone(&service);
             async move { service.respond(method, message) }
         };
-        server::serve(listener, &[LIST, GET, ALL], handler).await;
+        server::serve(listener, &[LIST, GET, GET_ALLOCATABLE], handler).await;
     }
 
     fn listen(&self) -> io::Result<UnixListener> {
@@ -144,17 +73,21 @@ impl PodResourcesServer {
                     .filter(|pod| !pod.status.as_ref().is_some_and(is_terminal))
                     .map(|pod| self.pod(pod))
                     .collect();
-                Ok(ListResponse { pods }.encode_to_vec())
+                Ok(ListPodResourcesResponse { pod_resources: pods }.encode_to_vec())
             }
             GET => {
-                let invalid = |error: prost::DecodeError| Error::Status { code: INVALID, message: error.to_string() };
-                let GetRequest { name, namespace } = GetRequest::decode(message).map_err(invalid)?;
+                let invalid = |error: prost::DecodeError| Error::Status {
+                    code: Code::InvalidArgument,
+                    message: error.to_string(),
+                };
+                let GetPodResourcesRequest { pod_name: name, pod_namespace: namespace } =
+                    GetPodResourcesRequest::decode(message).map_err(invalid)?;
                 let pod = self.pods.get(&namespace, &name);
                 let missing = || format!("pod {name} in namespace {namespace} not found");
-                let pod = pod.ok_or_else(|| Error::Status { code: UNKNOWN, message: missing() })?;
-                Ok(GetResponse { pod: Some(self.pod(&pod)) }.encode_to_vec())
+                let pod = pod.ok_or_else(|| Error::Status { code: Code::Unknown, message: missing() })?;
+                Ok(GetPodResourcesResponse { pod_resources: Some(self.pod(&pod)) }.encode_to_vec())
             }
-            _ => Ok(AllocatableResponse { devices: self.devices.usable() }.encode_to_vec()),
+            _ => Ok(AllocatableResourcesResponse { devices: self.devices.usable() }.encode_to_vec()),
         }
     }
 
@@ -166,9 +99,16 @@ impl PodResourcesServer {
             spec.flat_map(|spec| spec.init_containers.iter().flatten().filter(is_sidecar).chain(&spec.containers));
         let containers = containers.map(|container| ContainerResources {
             name: container.name.clone(),
-            counted: held.remove(&container.name).unwrap_or_default(),
+            devices: held.remove(&container.name).unwrap_or_default(),
             // Unprepared claims have no devices yet.
-            claimed: self.devices.claims.held(pod, container).unwrap_or_default().into_iter().map(claimed).collect(),
+            dynamic_resources: self
+                .devices
+                .claims
+                .held(pod, container)
+                .unwrap_or_default()
+                .into_iter()
+                .map(dynamic_resource)
+                .collect(),
         });
         PodResources {
             containers: containers.collect(),
@@ -178,18 +118,18 @@ impl PodResourcesServer {
     }
 }
 
-fn claimed(held: dra::ClaimDevices) -> DynamicResource {
-    let device = |it: dra::Device| Device {
-        names: it.names.into_iter().map(|name| Named { name }).collect(),
-        driver: it.driver,
-        pool: it.pool,
-        device: it.device,
-        share: it.share,
+fn dynamic_resource(claim: dra::ClaimDevices) -> DynamicResource {
+    let claim_resource = |device: dra::Device| ClaimResource {
+        cdi_devices: device.names.into_iter().map(|name| CdiDevice { name }).collect(),
+        driver_name: device.driver,
+        pool_name: device.pool,
+        device_name: device.device,
+        share_id: device.share,
     };
     DynamicResource {
-        name: held.name,
-        namespace: held.namespace,
-        devices: held.devices.into_iter().map(device).collect(),
+        claim_name: claim.name,
+        claim_namespace: claim.namespace,
+        claim_resources: claim.devices.into_iter().map(claim_resource).collect(),
     }
 }
 
@@ -200,7 +140,10 @@ mod tests {
     use super::*;
     use crate::{
         paths::Paths,
-        plugins::grpc::{Empty, GrpcClient},
+        plugins::{
+            grpc::GrpcClient,
+            messages::pod_resources::{AllocatableResourcesRequest, ListPodResourcesRequest},
+        },
     };
 
     /// Returns a pod cache that lists `items` and never changes.
@@ -235,8 +178,8 @@ mod tests {
         pods.synced().await;
         let dir = paths.pod("a").expect("a directory");
         fs::create_dir_all(&dir).expect("made");
-        let given = json!({"c": {"v.com/gpu": {"ids": ["0", "1"]}}});
-        fs::write(dir.join("devices.json"), given.to_string()).expect("written");
+        let allocations = json!({"c": {"v.com/gpu": {"ids": ["0", "1"]}}});
+        fs::write(dir.join("devices.json"), allocations.to_string()).expect("written");
         let device = json!({"names": ["v.com/nic=x"], "driver": "v.com", "pool": "p", "device": "x"});
         let ready = json!([{"claim": "nic", "namespace": "n", "name": "nic-1", "devices": [device]}]);
         fs::write(dir.join("claims.json"), ready.to_string()).expect("written");
@@ -250,22 +193,29 @@ mod tests {
                     Err(_) => tokio::task::yield_now().await,
                 }
             };
-            let ListResponse { pods } = client.call(LIST, &Empty {}).await.expect("pods");
+            let ListPodResourcesResponse { pod_resources: pods } =
+                client.call(LIST, &ListPodResourcesRequest {}).await.expect("pods");
             let [PodResources { name, containers, .. }] = &pods[..] else { panic!("{pods:?}") };
             let [side, main] = &containers[..] else { panic!("{containers:?}") };
             assert_eq!(side, &ContainerResources { name: "side".to_owned(), ..ContainerResources::default() });
-            let ids: Vec<&str> = main.counted.iter().map(|it| &*it.ids[0]).collect();
-            let claimed = &main.claimed[0];
-            assert_eq!((&**name, ids, &*claimed.name), ("a", vec!["0", "1"], "nic-1"));
-            assert_eq!((&*claimed.devices[0].device, &*claimed.devices[0].names[0].name), ("x", "v.com/nic=x"));
-            let wanted = |name: &str| GetRequest { name: name.to_owned(), namespace: "n".to_owned() };
-            let found: GetResponse = client.call(GET, &wanted("a")).await.expect("a pod");
-            assert_eq!(found.pod.as_ref(), pods.first());
-            let missing = client.call::<GetResponse>(GET, &wanted("z")).await.expect_err("nobody").to_string();
+            let ids: Vec<&str> = main.devices.iter().map(|it| &*it.device_ids[0]).collect();
+            let claimed = &main.dynamic_resources[0];
+            assert_eq!((&**name, ids, &*claimed.claim_name), ("a", vec!["0", "1"], "nic-1"));
+            let device = &claimed.claim_resources[0];
+            assert_eq!((&*device.device_name, &*device.cdi_devices[0].name), ("x", "v.com/nic=x"));
+            let request =
+                |name: &str| GetPodResourcesRequest { pod_name: name.to_owned(), pod_namespace: "n".to_owned() };
+            let found: GetPodResourcesResponse = client.call(GET, &request("a")).await.expect("a pod");
+            assert_eq!(found.pod_resources.as_ref(), pods.first());
+            let missing =
+                client.call::<GetPodResourcesResponse>(GET, &request("z")).await.expect_err("nobody").to_string();
             assert_eq!(missing, "gRPC status 2: pod z in namespace n not found");
             assert_eq!(
-                client.call::<AllocatableResponse>(ALL, &Empty {}).await.expect("devices"),
-                AllocatableResponse::default()
+                client
+                    .call::<AllocatableResourcesResponse>(GET_ALLOCATABLE, &AllocatableResourcesRequest {})
+                    .await
+                    .expect("devices"),
+                AllocatableResourcesResponse::default()
             );
         };
         tokio::select! {

@@ -1,7 +1,7 @@
 //! The plugin watcher: registers CSI and DRA drivers that put a socket in `plugins_registry`.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs, io,
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
@@ -10,13 +10,18 @@ use std::{
 };
 
 use client::{Client, Heartbeat, watchdog::CONTROLLER_STALL_TIMEOUT};
+use tokio::{
+    task::{JoinError, JoinSet},
+    time::{Instant, timeout_at},
+};
 
 use crate::{
     paths::KubeletDirs,
     plugins::{
         csi,
         devices::dra,
-        grpc::{Empty, Error, GrpcClient},
+        grpc::{Error, GrpcClient},
+        messages::plugin_registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse},
     },
 };
 
@@ -24,28 +29,10 @@ pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A plugin that times out is retried.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a pass waits for registrations before it publishes the drivers. Publishing after each one would briefly
+/// remove the others from the CSINode whenever the agent restarts.
+const PUBLISH_WAIT: Duration = Duration::from_secs(1);
 const REGISTRY: &str = "/var/lib/kubelet/plugins_registry";
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Info {
-    #[prost(string, tag = 1)]
-    pub kind: String,
-    #[prost(string, tag = 2)]
-    pub name: String,
-    /// The plugin's service socket, if it differs from the registration socket.
-    #[prost(string, tag = 3)]
-    pub endpoint: String,
-    #[prost(string, repeated, tag = 4)]
-    pub versions: Vec<String>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Registered {
-    #[prost(bool, tag = 1)]
-    pub is_registered: bool,
-    #[prost(string, tag = 2)]
-    pub error: String,
-}
 
 /// A registered plugin.
 enum RegisteredPlugin {
@@ -55,8 +42,12 @@ enum RegisteredPlugin {
     Unsupported,
 }
 
-/// A socket's path and inode.
-type Socket = (PathBuf, u64);
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Socket {
+    path: PathBuf,
+    /// Changes when the plugin restarts.
+    inode: u64,
+}
 
 pub struct Plugins {
     pub client: Client,
@@ -69,36 +60,52 @@ pub struct Plugins {
 impl Plugins {
     /// Tracks plugin sockets until dropped.
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
-        let mut seen: HashMap<Socket, RegisteredPlugin> = HashMap::new();
+        let mut registered: HashMap<Socket, RegisteredPlugin> = HashMap::new();
+        // Each socket registers in its own task, so that a plugin that hangs does not delay the others.
+        let (mut tasks, mut pending) = (JoinSet::new(), HashSet::new());
         loop {
             heartbeat.beat();
             let present = sockets(&self.kubelet.resolve(Path::new(REGISTRY))).unwrap_or_default();
-            seen.retain(|socket, _| present.contains(socket));
-            for socket in present {
-                if !seen.contains_key(&socket)
-                    && let Some(found) = self.try_register(&socket.0).await
-                {
-                    seen.insert(socket, found);
+            for socket in &present {
+                if !registered.contains_key(socket) && pending.insert(socket.clone()) {
+                    let (plugins, socket) = (Arc::clone(&self), socket.clone());
+                    tasks.spawn(async move { (plugins.try_register(&socket.path).await, socket) });
                 }
             }
-            let storage = seen.values().filter_map(|known| match known {
-                RegisteredPlugin::Storage(driver) => Some(driver.clone()),
-                RegisteredPlugin::Devices(_) | RegisteredPlugin::Unsupported => None,
-            });
-            self.storage.set_drivers(storage.collect(), (&self.client, &self.node)).await;
-            let devices = seen.values().filter_map(|known| match known {
-                RegisteredPlugin::Devices(driver) => Some(driver.clone()),
-                RegisteredPlugin::Storage(_) | RegisteredPlugin::Unsupported => None,
-            });
-            self.devices.set_drivers(devices.collect(), (&self.client, &self.node)).await;
+            let deadline = Instant::now() + PUBLISH_WAIT;
+            while let Ok(Some(joined)) = timeout_at(deadline, tasks.join_next()).await {
+                let (plugin, socket) = match joined.map_err(JoinError::try_into_panic) {
+                    Ok(finished) => finished,
+                    Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                    // Only a runtime that shuts down cancels these tasks.
+                    Err(Err(_)) => return,
+                };
+                pending.remove(&socket);
+                registered.extend(plugin.map(|plugin| (socket, plugin)));
+            }
+            registered.retain(|socket, _| present.contains(socket));
+            self.publish(&registered).await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    async fn publish(&self, registered: &HashMap<Socket, RegisteredPlugin>) {
+        let (mut storage, mut devices) = (Vec::new(), Vec::new());
+        for plugin in registered.values() {
+            match plugin {
+                RegisteredPlugin::Storage(driver) => storage.push(driver.clone()),
+                RegisteredPlugin::Devices(driver) => devices.push(driver.clone()),
+                RegisteredPlugin::Unsupported => {}
+            }
+        }
+        self.storage.set_drivers(storage, &self.client, &self.node).await;
+        self.devices.set_drivers(devices, &self.client, &self.node).await;
     }
 
     /// Registers the plugin at a socket. Returns `None` to retry later.
     async fn try_register(&self, socket: &Path) -> Option<RegisteredPlugin> {
         match tokio::time::timeout(REGISTER_TIMEOUT, self.register(socket)).await {
-            Ok(Ok(known)) => Some(known),
+            Ok(Ok(plugin)) => Some(plugin),
             Ok(Err(error)) => {
                 tracing::debug!(socket = %socket.display(), %error, "a plugin is not ready yet");
                 None
@@ -109,25 +116,28 @@ impl Plugins {
 
     async fn register(&self, socket: &Path) -> Result<RegisteredPlugin, Error> {
         let mut registrar = GrpcClient::connect_unix(socket).await?;
-        let info: Info = registrar.call("/pluginregistration.Registration/GetInfo", &Empty {}).await?;
+        let info: PluginInfo = registrar.call("/pluginregistration.Registration/GetInfo", &InfoRequest {}).await?;
         let endpoint = match info.endpoint.as_str() {
             "" => socket.to_owned(),
-            known => self.kubelet.resolve(Path::new(known)),
+            endpoint => self.kubelet.resolve(Path::new(endpoint)),
         };
         let name = info.name.clone();
-        let known = match &*info.kind {
+        let plugin = match &*info.r#type {
             "CSIPlugin" => Ok(RegisteredPlugin::Storage(csi::Driver::probe(&name, endpoint).await?)),
-            "DRAPlugin" => dra::Driver::negotiate(&name, &info.versions, endpoint).map(RegisteredPlugin::Devices),
+            "DRAPlugin" => {
+                dra::Driver::negotiate(&name, &info.supported_versions, endpoint).map(RegisteredPlugin::Devices)
+            }
             _ => Err("only CSI and DRA plugins are supported".to_owned()),
         };
-        let error = known.as_ref().err().cloned().unwrap_or_default();
-        let status = Registered { is_registered: known.is_ok(), error };
-        registrar.call::<Empty>("/pluginregistration.Registration/NotifyRegistrationStatus", &status).await?;
-        match &known {
-            Ok(_) => tracing::info!(name, kind = info.kind, "registered plugin"),
-            Err(error) => tracing::warn!(name, kind = info.kind, error, "rejected plugin registration"),
+        let error = plugin.as_ref().err().cloned().unwrap_or_default();
+        let status = RegistrationStatus { plugin_registered: plugin.is_ok(), error };
+        let _: RegistrationStatusResponse =
+            registrar.call("/pluginregistration.Registration/NotifyRegistrationStatus", &status).await?;
+        match &plugin {
+            Ok(_) => tracing::info!(name, kind = info.r#type, "registered plugin"),
+            Err(error) => tracing::warn!(name, kind = info.r#type, error, "rejected plugin registration"),
         }
-        Ok(known.unwrap_or(RegisteredPlugin::Unsupported))
+        Ok(plugin.unwrap_or(RegisteredPlugin::Unsupported))
     }
 }
 
@@ -139,8 +149,45 @@ fn sockets(dir: &Path) -> io::Result<Vec<Socket>> {
         if let Ok(meta) = entry.metadata().as_ref()
             && meta.file_type().is_socket()
         {
-            sockets.push((entry.path(), meta.ino()));
+            sockets.push(Socket { path: entry.path(), inode: meta.ino() });
         }
     }
     Ok(sockets)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+    use prost::Message;
+    use tokio::net::UnixListener;
+
+    use super::*;
+    use crate::{paths::Paths, plugins::grpc::testing};
+
+    #[tokio::test]
+    async fn hanging_plugin_does_not_delay_others() {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let paths = Paths::new(tmp.path());
+        let registry = paths.kubelet().resolve(Path::new(REGISTRY));
+        fs::create_dir_all(&registry).expect("a directory");
+        let _hanging = UnixListener::bind(registry.join("hanging.sock")).expect("a socket");
+        let info = PluginInfo { r#type: "CSIPlugin".to_owned(), name: "ready".to_owned(), ..PluginInfo::default() };
+        let listener = UnixListener::bind(registry.join("ready.sock")).expect("a socket");
+        tokio::spawn(testing::serve(listener, move |method, _| {
+            stream::iter([if method == "GetInfo" { info.encode_to_vec() } else { Vec::new() }])
+        }));
+        let client = Client::in_process(axum::Router::new());
+        let heartbeat = client.watchdog().register("loop/plugins", WATCHDOG_TIMEOUT);
+        let (kubelet, storage) = (paths.kubelet(), Arc::new(csi::Drivers::new(paths.kubelet())));
+        let devices = Arc::new(dra::Drivers::new(paths));
+        let plugins = Plugins { client, node: "node".to_owned(), kubelet, storage: Arc::clone(&storage), devices };
+        tokio::spawn(Arc::new(plugins).run(heartbeat));
+        let registered = async {
+            while storage.find("ready").is_err() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let deadline = REGISTER_TIMEOUT - POLL_INTERVAL;
+        tokio::time::timeout(deadline, registered).await.expect("registered before the hanging plugin times out");
+    }
 }

@@ -13,10 +13,12 @@ use k8s_openapi::{
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::messages::NodeInfo;
 use crate::{
     paths::KubeletDirs,
-    plugins::grpc::{Empty, Error, GrpcClient},
+    plugins::{
+        grpc::{Error, GrpcClient},
+        messages::csi::{NodeGetInfoRequest, NodeGetInfoResponse},
+    },
     util::keyed_mutex::KeyedMutex,
 };
 
@@ -33,14 +35,14 @@ pub struct Driver {
 impl Driver {
     /// Queries a driver with `NodeGetInfo`.
     pub async fn probe(name: &str, endpoint: PathBuf) -> Result<Driver, Error> {
-        let info: NodeInfo =
-            GrpcClient::connect_unix(&endpoint).await?.call("/csi.v1.Node/NodeGetInfo", &Empty {}).await?;
+        let info: NodeGetInfoResponse =
+            GrpcClient::connect_unix(&endpoint).await?.call("/csi.v1.Node/NodeGetInfo", &NodeGetInfoRequest {}).await?;
         Ok(Driver {
             name: name.to_owned(),
             endpoint,
             node_id: info.node_id,
-            topology: info.topology.unwrap_or_default().segments.into_iter().collect(),
-            max_volumes: info.max_volumes,
+            topology: info.accessible_topology.unwrap_or_default().segments,
+            max_volumes: info.max_volumes_per_node,
         })
     }
 
@@ -73,7 +75,7 @@ impl Drivers {
     }
 
     /// Replaces the set of drivers and publishes it.
-    pub async fn set_drivers(&self, all: Vec<Driver>, (client, node): (&Client, &str)) {
+    pub async fn set_drivers(&self, all: Vec<Driver>, client: &Client, node: &str) {
         let known: BTreeMap<String, Driver> = all.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
         // The CSINode is deleted with the Node and undone by a restore. Both give the Node another resource version.
         let version = match known.is_empty() {

@@ -13,16 +13,17 @@ use prost::Message;
 use serde_json::from_value;
 use tokio::net::UnixListener;
 
-use super::{
-    messages::{Capability, NodeInfo, Rpc},
-    *,
-};
+use super::*;
 use crate::{
     paths::Paths,
     plugins::{
         devices::dra,
         grpc::testing,
-        watcher::{self, Info, Plugins, Registered},
+        messages::{
+            csi::{NodeGetInfoResponse, NodeServiceCapability, node_service_capability::Rpc},
+            plugin_registration::{PluginInfo, RegistrationStatus},
+        },
+        watcher::{self, Plugins},
     },
 };
 
@@ -38,8 +39,8 @@ impl FakeDriver {
     fn listen(&self, known: &str) {
         let socket = self.kubelet.resolve(Path::new(known));
         fs::create_dir_all(socket.parent().expect("a directory")).expect("made");
-        let (listener, own) = (UnixListener::bind(socket).expect("a socket"), self.clone());
-        tokio::spawn(testing::serve(listener, move |method, body| stream::iter([own.act(method, body)])));
+        let (listener, driver) = (UnixListener::bind(socket).expect("a socket"), self.clone());
+        tokio::spawn(testing::serve(listener, move |method, body| stream::iter([driver.act(method, body)])));
     }
 
     fn act(&self, method: &str, body: Bytes) -> Vec<u8> {
@@ -48,19 +49,23 @@ impl FakeDriver {
         match method {
             "GetInfo" => {
                 let endpoint = "/var/lib/kubelet/plugins/memory/csi.sock".to_owned();
-                let (kind, name) = ("CSIPlugin".to_owned(), "memory".to_owned());
-                Info { kind, name, endpoint, versions: Vec::new() }.encode_to_vec()
+                let (r#type, name) = ("CSIPlugin".to_owned(), "memory".to_owned());
+                PluginInfo { r#type, name, endpoint, supported_versions: Vec::new() }.encode_to_vec()
             }
-            "NodeGetInfo" => NodeInfo { node_id: "here".to_owned(), ..NodeInfo::default() }.encode_to_vec(),
+            "NodeGetInfo" => {
+                NodeGetInfoResponse { node_id: "here".to_owned(), ..NodeGetInfoResponse::default() }.encode_to_vec()
+            }
             "NotifyRegistrationStatus" => {
-                assert!(Registered::decode(body).expect("a status").is_registered);
+                assert!(RegistrationStatus::decode(body).expect("a status").plugin_registered);
                 Vec::new()
             }
             "NodeGetCapabilities" => {
-                Capabilities { all: vec![Capability { rpc: Some(Rpc { kind: STAGE_UNSTAGE_VOLUME }) }] }.encode_to_vec()
+                let rpc = Rpc { r#type: NodeCapability::StageUnstageVolume.into() };
+                let capability = NodeServiceCapability { r#type: Some(node_service_capability::Type::Rpc(rpc)) };
+                NodeGetCapabilitiesResponse { capabilities: vec![capability] }.encode_to_vec()
             }
             "NodePublishVolume" => {
-                let publish = Publish::decode(body).expect("a message");
+                let publish = NodePublishVolumeRequest::decode(body).expect("a message");
                 assert_eq!((&*publish.volume_id, publish.volume_context["size"].as_str()), ("h", "small"));
                 assert_eq!(publish.publish_context["at"], "now");
                 let place = path(&publish.target_path);
@@ -69,7 +74,7 @@ impl FakeDriver {
                 Vec::new()
             }
             "NodeUnpublishVolume" => {
-                let place = path(&TeardownRequest::decode(body).expect("a message").path);
+                let place = path(&NodeUnpublishVolumeRequest::decode(body).expect("a message").target_path);
                 umount2(&place, MntFlags::MNT_DETACH).expect("unmounted");
                 Vec::new()
             }
@@ -184,7 +189,7 @@ async fn fs_group_is_applied_once_per_mount() {
     let mount = async || {
         let drivers = Drivers::new(kubelet.clone());
         let driver = Driver::probe("memory", kubelet.resolve(Path::new(socket))).await.expect("a driver");
-        drivers.set_drivers(vec![driver], (&client, "node")).await;
+        drivers.set_drivers(vec![driver], &client, "node").await;
         mount_volumes((&client, &drivers), &pod, &sources, stops.clone()).await.expect("mounted");
         let meta = fs::metadata(&top).expect("a directory");
         (meta.gid(), meta.mode() & 0o7777, memory.calls().contains("NodePublishVolume"))

@@ -29,15 +29,17 @@ pub type PodAllocations = BTreeMap<String, BTreeMap<String, DeviceAllocation>>;
 pub struct Candidates {
     /// Devices reusable from containers of the same pod that never run concurrently. Used first, so the pod stays
     /// within what the scheduler counted.
-    pub own: Vec<String>,
+    pub reusable: Vec<String>,
     pub free: Vec<String>,
 }
 
 /// Computes the available devices. `others` are the allocations of other pods.
 pub fn offer<'a>(
-    (spec, container, resource): (&PodSpec, &str, &str),
+    spec: &PodSpec,
+    container: &str,
+    resource: &str,
     healthy: impl Iterator<Item = &'a String>,
-    own: &PodAllocations,
+    allocations: &PodAllocations,
     others: &[PodAllocations],
 ) -> Candidates {
     let taken = |pod: &PodAllocations, overlaps: &dyn Fn(&str) -> bool| -> BTreeSet<String> {
@@ -45,17 +47,17 @@ pub fn offer<'a>(
         allocation.flat_map(|allocation| allocation.ids.iter().cloned()).collect()
     };
     let mut busy: BTreeSet<String> = others.iter().flat_map(|pod| taken(pod, &|_| true)).collect();
-    busy.extend(taken(own, &|name| can_overlap(spec, container, name)));
-    let kept = taken(own, &|_| true);
-    let (own, free) = healthy.filter(|id| !busy.contains(*id)).cloned().partition(|id| kept.contains(id));
-    Candidates { own, free }
+    busy.extend(taken(allocations, &|name| can_overlap(spec, container, name)));
+    let kept = taken(allocations, &|_| true);
+    let (reusable, free) = healthy.filter(|id| !busy.contains(*id)).cloned().partition(|id| kept.contains(id));
+    Candidates { reusable, free }
 }
 
 /// Picks `count` devices, honoring the plugin's preference. Returns `None` if there are too few.
 pub fn choose(offer: &Candidates, count: usize, preferred: &[String]) -> Option<Vec<String>> {
-    let is_available = |id: &&String| offer.own.contains(id) || offer.free.contains(id);
+    let is_available = |id: &&String| offer.reusable.contains(id) || offer.free.contains(id);
     let mut chosen: Vec<String> = Vec::with_capacity(count);
-    for id in offer.own.iter().chain(preferred.iter().filter(is_available)).chain(&offer.free) {
+    for id in offer.reusable.iter().chain(preferred.iter().filter(is_available)).chain(&offer.free) {
         if chosen.len() < count && !chosen.contains(id) {
             chosen.push(id.clone());
         }
@@ -123,11 +125,11 @@ mod tests {
             [(container.to_owned(), [(resource.to_owned(), allocation)].into())].into()
         };
         let healthy: Vec<String> = ["0", "1", "2", "3", "4"].map(str::to_owned).into();
-        let mut own = has("first", "v.com/gpu", &["3"]);
-        own.extend(has("more", "v.com/gpu", &["4"]));
+        let mut allocations = has("first", "v.com/gpu", &["3"]);
+        allocations.extend(has("more", "v.com/gpu", &["4"]));
         let others = [has("main", "v.com/gpu", &["0"]), has("main", "v.com/nic", &["1"])];
-        let found = offer((&spec, "main", "v.com/gpu"), healthy.iter(), &own, &others);
-        assert_eq!(found, Candidates { own: vec!["3".to_owned()], free: vec!["1".to_owned(), "2".to_owned()] });
+        let found = offer(&spec, "main", "v.com/gpu", healthy.iter(), &allocations, &others);
+        assert_eq!(found, Candidates { reusable: vec!["3".to_owned()], free: vec!["1".to_owned(), "2".to_owned()] });
         let chosen = |count, preferred: &str| choose(&found, count, &[preferred.to_owned()]).map(|ids| ids.join(" "));
         assert_eq!(chosen(1, "2").as_deref(), Some("3"));
         assert_eq!(chosen(2, "2").as_deref(), Some("3 2"));

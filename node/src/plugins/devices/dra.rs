@@ -18,15 +18,23 @@ use k8s_openapi::api::{
     core::v1::{Container, Pod},
     resource::v1::{DeviceRequestAllocationResult, ResourceClaim, ResourceSlice},
 };
+use prost::Message;
 use serde::{Deserialize, Serialize};
 use shared::resource_claim::{is_reserved_for, name_of};
 use tokio::time::Instant;
 
-use super::{
-    checkpoint,
-    messages::{self, Claims, Prepared, Unprepared},
+use super::checkpoint;
+use crate::{
+    paths::Paths,
+    plugins::{
+        grpc::{self, GrpcClient},
+        messages::dra::{
+            self as messages, NodePrepareResourcesRequest, NodePrepareResourcesResponse, NodeUnprepareResourcesRequest,
+            NodeUnprepareResourcesResponse,
+        },
+    },
+    util::keyed_mutex::KeyedMutex,
 };
-use crate::{paths::Paths, plugins::grpc::GrpcClient, util::keyed_mutex::KeyedMutex};
 
 /// The checkpoint of prepared claims in a pod's directory.
 const CHECKPOINT_FILE: &str = "claims.json";
@@ -94,10 +102,8 @@ pub struct ClaimDevices {
 }
 
 impl PreparedClaim {
-    fn message(&self) -> Claims {
-        let claim =
-            messages::Claim { namespace: self.namespace.clone(), uid: self.uid.clone(), name: self.name.clone() };
-        Claims { all: vec![claim] }
+    fn message(&self) -> messages::Claim {
+        messages::Claim { namespace: self.namespace.clone(), uid: self.uid.clone(), name: self.name.clone() }
     }
 }
 
@@ -120,7 +126,7 @@ impl Drivers {
     }
 
     /// Replaces the set of drivers, and deletes the ResourceSlices of those that stay away.
-    pub async fn set_drivers(&self, all: Vec<Driver>, (client, node): (&Client, &str)) {
+    pub async fn set_drivers(&self, all: Vec<Driver>, client: &Client, node: &str) {
         if !self.seeded.load(Ordering::Acquire) {
             match node_slices(client, node).await {
                 Ok(slices) => {
@@ -175,7 +181,7 @@ impl Drivers {
                 return Err(failed(format!("resource claim {name} is not reserved for the pod")));
             }
             let results = results(&found);
-            let own = PreparedClaim {
+            let prepared = PreparedClaim {
                 claim: claim.name.clone(),
                 namespace: object::namespace(&found).to_owned(),
                 name: name.to_owned(),
@@ -187,17 +193,17 @@ impl Drivers {
             for driver in drivers_for(results, PREPARE) {
                 self.find(&driver).map_err(failed)?;
             }
-            let _guard = self.claim_locks.acquire(&own.uid).await;
+            let _guard = self.claim_locks.acquire(&prepared.uid).await;
             let mut ready = read(&dir)?;
-            ready.retain(|other| other.claim != own.claim);
-            ready.push(own.clone());
+            ready.retain(|other| other.claim != prepared.claim);
+            ready.push(prepared.clone());
             checkpoint::write(&dir, CHECKPOINT_FILE, &ready)?;
             let mut devices = Vec::new();
             for driver in drivers_for(results, PREPARE) {
-                devices.extend(self.prepare_one(&driver, &own).await.map_err(failed)?);
+                devices.extend(self.prepare_one(&driver, &prepared).await.map_err(failed)?);
             }
-            if let Some(own) = ready.last_mut() {
-                own.devices = devices;
+            if let Some(prepared) = ready.last_mut() {
+                prepared.devices = devices;
             }
             checkpoint::write(&dir, CHECKPOINT_FILE, &ready)?;
         }
@@ -205,30 +211,37 @@ impl Drivers {
     }
 
     async fn prepare_one(&self, driver: &str, claim: &PreparedClaim) -> Result<Vec<Device>, String> {
-        let response: Prepared = self.call(driver, PREPARE, &claim.message()).await?;
-        let own = response.claims.get(&claim.uid);
-        let own = own.ok_or_else(|| format!("DRA driver {driver} returned no result for claim {}", claim.name))?;
-        if !own.error.is_empty() {
-            return Err(format!("{PREPARE} failed for ResourceClaim {}: {}", claim.name, own.error));
+        let request = NodePrepareResourcesRequest { claims: vec![claim.message()] };
+        let response: NodePrepareResourcesResponse = self.call(driver, PREPARE, &request).await?;
+        let result = response.claims.get(&claim.uid);
+        let result =
+            result.ok_or_else(|| format!("DRA driver {driver} returned no result for claim {}", claim.name))?;
+        if !result.error.is_empty() {
+            return Err(format!("{PREPARE} failed for ResourceClaim {}: {}", claim.name, result.error));
         }
-        let device = |it: &messages::PreparedDevice| Device {
-            requests: it.requests.clone(),
-            names: it.names.clone(),
+        let device = |it: &messages::Device| Device {
+            requests: it.request_names.clone(),
+            names: it.cdi_device_ids.clone(),
             driver: driver.to_owned(),
-            pool: it.pool.clone(),
-            device: it.device.clone(),
-            share: it.share.clone(),
+            pool: it.pool_name.clone(),
+            device: it.device_name.clone(),
+            share: it.share_id.clone(),
         };
-        Ok(own.devices.iter().map(device).collect())
+        Ok(result.devices.iter().map(device).collect())
     }
 
-    async fn call<A: prost::Message + Default>(&self, driver: &str, what: &str, claims: &Claims) -> Result<A, String> {
+    async fn call<R: Message + Default + 'static>(
+        &self,
+        driver: &str,
+        rpc: &str,
+        request: &(impl Message + Clone + 'static),
+    ) -> Result<R, String> {
         let Driver { endpoint, service, .. } = self.find(driver)?;
         let work =
-            async { GrpcClient::connect_unix(&endpoint).await?.call(&format!("{service}/{what}"), claims).await };
+            async { GrpcClient::connect_unix(&endpoint).await?.call(&format!("{service}/{rpc}"), request).await };
         let done = tokio::time::timeout(CALL_TIMEOUT, work).await;
-        let done = done.map_err(|_| format!("DRA driver {driver} timed out on {what} after {CALL_TIMEOUT:?}"))?;
-        done.map_err(|error: crate::plugins::grpc::Error| format!("DRA driver {driver}, {what}: {error}"))
+        let done = done.map_err(|_| format!("DRA driver {driver} timed out on {rpc} after {CALL_TIMEOUT:?}"))?;
+        done.map_err(|error: grpc::Error| format!("DRA driver {driver}, {rpc}: {error}"))
     }
 
     /// Returns the CDI device names of a container's claims.
@@ -239,17 +252,17 @@ impl Drivers {
 
     /// Returns a container's devices by claim.
     pub fn held(&self, pod: &Pod, container: &Container) -> Result<Vec<ClaimDevices>, String> {
-        let wanted = container.resources.as_ref().and_then(|it| it.claims.as_deref()).unwrap_or_default();
-        if wanted.is_empty() {
+        let references = container.resources.as_ref().and_then(|it| it.claims.as_deref()).unwrap_or_default();
+        if references.is_empty() {
             return Ok(Vec::new());
         }
         let ready = read(&self.paths.pod(object::uid(pod)).map_err(|error| error.to_string())?)?;
         let mut held = Vec::new();
-        for wanted in wanted {
-            let claim = ready.iter().find(|ready| ready.claim == wanted.name);
-            let claim = claim.ok_or_else(|| format!("claim {} has not been prepared", wanted.name))?;
+        for reference in references {
+            let claim = ready.iter().find(|ready| ready.claim == reference.name);
+            let claim = claim.ok_or_else(|| format!("claim {} has not been prepared", reference.name))?;
             let is_meant = |device: &&Device| {
-                let is_it = |request: &String| wanted.request.as_ref().is_none_or(|it| base(request) == base(it));
+                let is_it = |request: &String| reference.request.as_ref().is_none_or(|it| base(request) == base(it));
                 device.requests.is_empty() || device.requests.iter().any(is_it)
             };
             let devices = claim.devices.iter().filter(is_meant).cloned().collect();
@@ -270,8 +283,9 @@ impl Drivers {
             let others = checkpoint::others::<Vec<PreparedClaim>>(&self.paths.pods(), &dir, CHECKPOINT_FILE)?;
             let is_used = others.iter().flatten().any(|other| other.uid == claim.uid);
             for driver in claim.drivers.iter().filter(|_| !is_used) {
-                let response: Unprepared = self.call(driver, UNPREPARE, &claim.message()).await?;
-                let error = response.claims.get(&claim.uid).map(|own| own.error.clone()).unwrap_or_default();
+                let request = NodeUnprepareResourcesRequest { claims: vec![claim.message()] };
+                let response: NodeUnprepareResourcesResponse = self.call(driver, UNPREPARE, &request).await?;
+                let error = response.claims.get(&claim.uid).map(|result| result.error.clone()).unwrap_or_default();
                 if !error.is_empty() {
                     return Err(format!("{UNPREPARE} failed for ResourceClaim {}: {error}", claim.name));
                 }
@@ -294,9 +308,9 @@ fn results(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
 }
 
 /// Returns the drivers to call for an operation, honoring `skipNodeOperations`.
-fn drivers_for(results: &[DeviceRequestAllocationResult], what: &str) -> BTreeSet<String> {
+fn drivers_for(results: &[DeviceRequestAllocationResult], rpc: &str) -> BTreeSet<String> {
     let skips = |it: &&DeviceRequestAllocationResult| {
-        it.skip_node_operations.iter().flatten().any(|skipped| skipped == "*" || skipped == what)
+        it.skip_node_operations.iter().flatten().any(|skipped| skipped == "*" || skipped == rpc)
     };
     results.iter().filter(|result| !skips(result)).map(|result| result.driver.clone()).collect()
 }
@@ -307,8 +321,8 @@ fn read(dir: &Path) -> Result<Vec<PreparedClaim>, String> {
 
 /// Lists this node's ResourceSlices.
 async fn node_slices(client: &Client, node: &str) -> client::Result<Vec<ResourceSlice>> {
-    let own = ListParams::fields(format!("spec.nodeName={node}"));
-    Ok(client.list::<ResourceSlice>("", &own).await?.items)
+    let params = ListParams::fields(format!("spec.nodeName={node}"));
+    Ok(client.list::<ResourceSlice>("", &params).await?.items)
 }
 
 /// Deletes a driver's ResourceSlices on this node.

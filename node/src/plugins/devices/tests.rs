@@ -5,12 +5,14 @@ use std::sync::Mutex as Shared;
 use futures_util::{StreamExt, stream};
 use serde_json::{from_value, json};
 
-use super::{
-    dra,
-    messages::{CdiDevice, Device, Mount, Node, NumaNode},
-    *,
+use super::*;
+use crate::plugins::{
+    grpc::testing,
+    messages::{
+        self,
+        device_plugin::{ContainerPreferredAllocationResponse, Device, NumaNode},
+    },
 };
-use crate::plugins::grpc::testing;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const RESOURCE: &str = "v.com/gpu";
@@ -33,56 +35,63 @@ fn listen(socket: &Path, calls: CallLog) -> JoinSet<()> {
 }
 
 /// The topology of device `b`.
-fn second_half() -> Topology {
-    Topology { nodes: vec![NumaNode { id: 1 }] }
+fn numa_topology() -> TopologyInfo {
+    TopologyInfo { nodes: vec![NumaNode { id: 1 }] }
 }
 
 fn respond(method: &str, body: Bytes) -> (Vec<u8>, String) {
     let device = |(id, health): (&str, &str)| {
-        let topology = (id == "b").then(second_half);
+        let topology = (id == "b").then(numa_topology);
         Device { id: id.to_owned(), health: health.to_owned(), topology }
     };
     match method {
         "ListAndWatch" => {
-            let all = [("a", "Healthy"), ("b", "Healthy"), ("c", "Unhealthy")].map(device).into();
-            (messages::Devices { all }.encode_to_vec(), String::new())
+            let devices = [("a", "Healthy"), ("b", "Healthy"), ("c", "Unhealthy")].map(device).into();
+            (ListAndWatchResponse { devices }.encode_to_vec(), String::new())
         }
         "GetPreferredAllocation" => {
-            let request = PreferredAllocationRequest::decode(body).expect("a wish").containers.remove(0);
-            let response = PerContainer { containers: vec![Ids { ids: vec!["b".to_owned()] }] };
-            (response.encode_to_vec(), format!("{} of {}", request.count, request.available.join(",")))
+            let request = PreferredAllocationRequest::decode(body).expect("a request").container_requests.remove(0);
+            let container = ContainerPreferredAllocationResponse { device_ids: vec!["b".to_owned()] };
+            let response = PreferredAllocationResponse { container_responses: vec![container] };
+            (
+                response.encode_to_vec(),
+                format!("{} of {}", request.allocation_size, request.available_device_ids.join(",")),
+            )
         }
         "Allocate" => {
-            let ids = PerContainer::decode(body).expect("devices").containers.remove(0).ids.join(",");
+            let ids =
+                AllocateRequest::decode(body).expect("devices").container_requests.remove(0).devices_ids.join(",");
             let text = |text: &str| text.to_owned();
             let container = ContainerAllocateResponse {
-                env: [(text("GPU"), ids.clone())].into(),
+                envs: [(text("GPU"), ids.clone())].into(),
                 mounts: vec![Mount {
                     container_path: text("/gpu"),
                     host_path: text("/var/lib/kubelet/plugins/gpu"),
                     read_only: true,
                 }],
-                nodes: vec![Node {
+                devices: vec![DeviceSpec {
                     container_path: text("/dev/gpu"),
                     host_path: text("/dev/null"),
                     permissions: text("rw"),
                 }],
                 annotations: [(text("v.com/note"), text("x"))].into(),
-                named: Vec::<CdiDevice>::new(),
+                cdi_devices: Vec::new(),
             };
-            (AllocateResponse { containers: vec![container] }.encode_to_vec(), ids)
+            (AllocateResponse { container_responses: vec![container] }.encode_to_vec(), ids)
         }
-        "PreStartContainer" => (Vec::new(), Ids::decode(body).expect("devices").ids.join(",")),
+        "PreStartContainer" => {
+            (Vec::new(), PreStartContainerRequest::decode(body).expect("devices").devices_ids.join(","))
+        }
         _ => (Vec::new(), String::new()),
     }
 }
 
 async fn register(node: &Path, resource: &str) -> Result<Empty, grpc::Error> {
-    let plugin = Register {
+    let plugin = RegisterRequest {
         version: VERSION.to_owned(),
         endpoint: "gpu.sock".to_owned(),
-        resource: resource.to_owned(),
-        options: Some(Options { pre_start_required: true, has_preference: true }),
+        resource_name: resource.to_owned(),
+        options: Some(DevicePluginOptions { pre_start_required: true, get_preferred_allocation_available: true }),
     };
     GrpcClient::connect_unix(node).await?.call("/v1beta1.Registration/Register", &plugin).await
 }
@@ -111,15 +120,15 @@ async fn provide(devices: &Devices, pod: &Pod) -> Result<DeviceEdits, String> {
 async fn begin(paths: &Paths) -> (Arc<Devices>, JoinSet<()>) {
     let (devices, mut running) = (Arc::new(Devices::new(paths.clone())), JoinSet::new());
     let pulse = client::Watchdog::default().register("loop/devices", WATCHDOG_TIMEOUT);
-    let (own, socket) = (Arc::clone(&devices), paths.kubelet().resolve(Path::new(PLUGIN_DIR)).join(SOCKET));
+    let (manager, socket) = (Arc::clone(&devices), paths.kubelet().resolve(Path::new(PLUGIN_DIR)).join(SOCKET));
     let _ = fs::remove_file(&socket);
-    running.spawn(async move { own.run(pulse).await });
-    let answers = async {
+    running.spawn(async move { manager.run(pulse).await });
+    let listening = async {
         while GrpcClient::connect_unix(&socket).await.is_err() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(DEADLINE, answers).await.expect("the node listens");
+    tokio::time::timeout(DEADLINE, listening).await.expect("the node listens");
     (devices, running)
 }
 
@@ -160,9 +169,13 @@ async fn allocations_survive_agent_restart() {
     assert_eq!(provided, DeviceEdits { env: vec![("GPU".to_owned(), "b".to_owned())], edits });
     assert_eq!(provide(&devices, &second).await.expect("a device").env[0].1, "a");
     take_calls();
-    let counted =
-        |id: &str, topology| ContainerDevices { resource: RESOURCE.to_owned(), ids: vec![id.to_owned()], topology };
-    let (a, b) = (counted("a", None), counted("b", Some(second_half())));
+    let describe = |id: &str, topology| ContainerDevices {
+        resource_name: RESOURCE.to_owned(),
+        device_ids: vec![id.to_owned()],
+        topology,
+    };
+    let topology = pod_resources::TopologyInfo { nodes: vec![pod_resources::NumaNode { id: 1 }] };
+    let (a, b) = (describe("a", None), describe("b", Some(topology)));
     assert_eq!(devices.held("1"), [("c".to_owned(), vec![b.clone()])].into());
     assert_eq!(devices.usable(), [a, b]);
 
@@ -192,17 +205,23 @@ fn serve_dra(socket: &Path, calls: CallLog) -> JoinSet<()> {
     let listener = UnixListener::bind(socket).expect("a socket");
     let mut driver = JoinSet::new();
     driver.spawn(testing::serve(listener, move |method, body| {
-        let claim = messages::Claims::decode(body).expect("claims").all.remove(0);
+        // Both requests have the same fields.
+        let claim = messages::dra::NodePrepareResourcesRequest::decode(body).expect("claims").claims.remove(0);
         calls.lock().expect("unbroken").push(format!("{method} {}", claim.name));
-        let device = |name: &str| messages::PreparedDevice {
-            requests: vec![name.to_owned()],
-            names: vec![format!("v.com/gpu={name}")],
-            ..messages::PreparedDevice::default()
+        let device = |name: &str| messages::dra::Device {
+            request_names: vec![name.to_owned()],
+            cdi_device_ids: vec![format!("v.com/gpu={name}")],
+            ..messages::dra::Device::default()
         };
-        let ready = messages::ClaimResult { devices: ["one", "two"].map(device).into(), error: String::new() };
+        let ready = messages::dra::NodePrepareResourceResponse {
+            devices: ["one", "two"].map(device).into(),
+            error: String::new(),
+        };
         let reply = match method {
-            "NodePrepareResources" => messages::Prepared { claims: [(claim.uid, ready)].into() }.encode_to_vec(),
-            _ => messages::Unprepared::default().encode_to_vec(),
+            "NodePrepareResources" => {
+                messages::dra::NodePrepareResourcesResponse { claims: [(claim.uid, ready)].into() }.encode_to_vec()
+            }
+            _ => messages::dra::NodeUnprepareResourcesResponse::default().encode_to_vec(),
         };
         stream::iter([reply])
     }));
@@ -233,7 +252,7 @@ async fn unprepares_claim_after_last_pod() {
 
     let _driver = serve_dra(&tmp.path().join("dra.sock"), Arc::clone(&calls));
     let driver = dra::Driver::negotiate("v.com", &["v1.DRAPlugin".to_owned()], tmp.path().join("dra.sock"));
-    drivers.set_drivers(vec![driver.expect("a driver")], (&client, "node")).await;
+    drivers.set_drivers(vec![driver.expect("a driver")], &client, "node").await;
     for uid in ["1", "2"] {
         drivers.prepare(&client, &pod(uid)).await.expect("ready");
         assert_eq!(take_calls(), "NodePrepareResources c");

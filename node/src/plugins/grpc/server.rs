@@ -7,15 +7,16 @@ use std::{
     time::Duration,
 };
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loona_hpack::Decoder;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::UnixListener,
     task::JoinSet,
 };
+use tonic::Code;
 
-use super::{Error, UNIMPLEMENTED, UNKNOWN, framed, unframed};
+use super::{Error, failed};
 
 /// Limits on connections and their lifetime. Clients make few calls.
 const MAX_CONNECTIONS: usize = 64;
@@ -23,6 +24,8 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// The delay after a failed accept, typically from running out of descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// The gRPC message prefix: compression flag and length.
+const PREFIX_BYTES: usize = 5;
 /// The client connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The maximum frame size and the initial flow control window.
@@ -117,7 +120,9 @@ where
                 if let Some((method, message)) = calls.on_data(flags, id, &body)? {
                     let result = match (method, message) {
                         (Some(method), Ok(message)) => handler(method, message).await,
-                        (None, _) => Err(Error::Status { code: UNIMPLEMENTED, message: "unknown method".to_owned() }),
+                        (None, _) => {
+                            Err(Error::Status { code: Code::Unimplemented, message: "unknown method".to_owned() })
+                        }
                         (_, Err(error)) => Err(error),
                     };
                     responses.add(id, result);
@@ -189,7 +194,7 @@ impl Calls {
         }
         let message = match unframed(&mut self.bodies.remove(&id).unwrap_or_default(), WINDOW) {
             Ok(Some(message)) => Ok(message),
-            Ok(None) => Err(super::failed("empty request")),
+            Ok(None) => Err(failed("empty request")),
             Err(error) => Err(error),
         };
         Ok(Some((self.called.remove(&id).flatten(), message)))
@@ -233,9 +238,9 @@ impl ResponseQueue {
             Err(error) => {
                 let (code, message) = match error {
                     Error::Status { code, message } => (code, message),
-                    Error::Connection(message) => (UNKNOWN, message),
+                    Error::Connection(message) => (Code::Unknown, message),
                 };
-                header(&mut end, "grpc-status", &code.to_string());
+                header(&mut end, "grpc-status", &i32::from(code).to_string());
                 header(&mut end, "grpc-message", &encoded(&message));
                 Bytes::new()
             }
@@ -287,6 +292,29 @@ impl ResponseQueue {
     }
 }
 
+/// Adds the gRPC prefix to a message.
+pub(super) fn framed(message: &[u8]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + message.len());
+    bytes.put_u8(0);
+    bytes.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
+    bytes.put_slice(message);
+    bytes.freeze()
+}
+
+/// Takes the first message if it is complete.
+pub(super) fn unframed(read: &mut BytesMut, max_bytes: usize) -> Result<Option<Bytes>, Error> {
+    let Some(&[_, a, b, c, d]) = read.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+    let length = u32::from_be_bytes([a, b, c, d]) as usize;
+    if length > max_bytes {
+        return Err(failed(format!("a message of {length} bytes is too long")));
+    }
+    if read.len() < PREFIX_BYTES + length {
+        return Ok(None);
+    }
+    read.advance(PREFIX_BYTES);
+    Ok(Some(read.split_to(length).freeze()))
+}
+
 fn frame(kind: u8, flags: u8, id: u32, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(9 + body.len());
     out.put_uint(body.len() as u64, 3);
@@ -326,41 +354,35 @@ mod tests {
     use super::*;
     use crate::plugins::grpc::GrpcClient;
 
-    #[derive(Clone, PartialEq, prost::Message)]
-    struct Text {
-        #[prost(string, tag = 1)]
-        text: String,
-    }
-
     /// Longer than a frame may be.
     const LONG: usize = 50_000;
     const METHODS: &[&str] = &["/v1.PodResourcesLister/List", "/v1.PodResourcesLister/Get"];
 
     #[tokio::test]
     async fn serves_sequential_calls() {
-        let (own, other) = tokio::io::duplex(1 << 16);
+        let (server_end, client_end) = tokio::io::duplex(1 << 16);
         let handler = |method: &'static str, message: Bytes| async move {
-            match <Text as prost::Message>::decode(message) {
-                Ok(Text { text }) if text.starts_with("no") => Err(Error::Status { code: 3, message: text }),
-                Ok(Text { text }) => Ok(prost::Message::encode_to_vec(&Text { text: text.repeat(LONG) + method })),
-                Err(error) => Err(super::super::failed(error)),
+            match <String as prost::Message>::decode(message) {
+                Ok(text) if text.starts_with("no") => Err(Error::Status { code: Code::InvalidArgument, message: text }),
+                Ok(text) => Ok(prost::Message::encode_to_vec(&(text.repeat(LONG) + method))),
+                Err(error) => Err(failed(error)),
             }
         };
         let calls = async {
-            let mut client = GrpcClient::over(other, "x", 1 << 20).await.expect("a connection");
+            let mut client = GrpcClient::over(client_end, "x", 1 << 20).await.expect("a connection");
             let refused = format!("no {}ä%", "x".repeat(300));
             for (method, text) in [(0, "a"), (1, "b"), (1, &*refused)] {
-                let response = client.call::<Text>(METHODS[method], &Text { text: text.to_owned() }).await;
-                let response = response.map_or_else(|error| error.to_string(), |it| it.text);
+                let response = client.call::<String>(METHODS[method], &text.to_owned()).await;
+                let response = response.unwrap_or_else(|error| error.to_string());
                 let expected = [text.repeat(LONG) + METHODS[method], format!("gRPC status 3: {text}")];
                 assert!(expected.contains(&response), "{response}");
             }
-            let unknown = client.call::<Text>("/v1.PodResourcesLister/Other", &Text { text: String::new() }).await;
+            let unknown = client.call::<String>("/v1.PodResourcesLister/Other", &String::new()).await;
             let unknown = unknown.expect_err("a refusal").to_string();
             assert_eq!(unknown, "gRPC status 12: unknown method");
         };
         tokio::select! {
-            ended = serve_connection(own, METHODS, handler) => panic!("{ended:?}"),
+            ended = serve_connection(server_end, METHODS, handler) => panic!("{ended:?}"),
             () = calls => {}
         }
     }
@@ -389,7 +411,7 @@ mod tests {
         // The message has a five-byte prefix.
         assert_eq!(sent(&mut responses), 5);
         responses.update_window(0, &[0, 0, 1, 0]);
-        assert_eq!(sent(&mut responses), 0, "the connection may have more, and this answer may not");
+        assert_eq!(sent(&mut responses), 0, "the stream window is still exhausted");
         responses.update_window(1, &[0, 0, 0, 5]);
         assert_eq!(sent(&mut responses), 5);
         responses.update_window(1, &[0, 0, 1, 0]);

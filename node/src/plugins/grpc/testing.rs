@@ -14,7 +14,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::{net::UnixListener, task::JoinSet};
 
-use super::{framed, unframed};
+use super::server::{framed, unframed};
 
 /// Serves calls until dropped. `handler` maps a method name and request to a stream of responses.
 pub async fn serve<S>(listener: UnixListener, handler: impl Fn(&str, Bytes) -> S + Clone + Send + Sync + 'static)
