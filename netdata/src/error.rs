@@ -23,6 +23,8 @@ pub enum Error {
     System { operation: &'static str, subject: String, source: Arc<io::Error> },
     #[error("{operation} {path}")]
     File { operation: &'static str, path: PathBuf, source: Arc<io::Error> },
+    #[error("network interface {name} was not found; another program may have deleted it")]
+    NoInterface { name: String },
     #[error("no free pod address in {cidr}: {used} are in use")]
     NoAddress { cidr: Cidr, used: usize },
     #[error("the node has no pod network yet: its podCIDR was not assigned within {seconds} s")]

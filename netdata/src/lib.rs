@@ -5,6 +5,7 @@
 //! - `policy`: NetworkPolicy enforcement.
 //! - `sync`: the control loop that applies the Service rules.
 //! - `nft`: nftables commands, encodings and netlink queries.
+//! - `netlink`: the request and dump client for netfilter and WireGuard.
 //! - `dns`: cluster DNS.
 //! - `l2`: ARP and NDP announcement of load balancer IPs.
 //! - `host`: sysctls, listening ports and netlink notifications.
@@ -30,6 +31,7 @@ pub mod host;
 mod l2;
 pub mod last_known;
 pub mod names;
+mod netlink;
 pub mod nft;
 pub mod podnet;
 pub mod policy;

@@ -28,7 +28,7 @@ use crate::{
     error::{Error, Result},
     host::monitor,
     names::Names,
-    nft::{self, batch::Table, counters, netlink::Layer},
+    nft::{self, batch::Table, counters, netlink::AddressFamily},
     podnet::cni::NetworkMode,
     status::{NetworkComponent, NetworkHealth},
     trace::Packet,
@@ -184,7 +184,7 @@ impl PolicyController {
         let mut all = dropped.before.clone();
         for (family, counters) in &dropped.now {
             // A missing table has dropped nothing.
-            let counted = counters::counters(Layer::Of(*family), &self.names.policies()).unwrap_or_default();
+            let counted = counters::counters(AddressFamily::Ip(*family), &self.names.policies()).unwrap_or_default();
             for (name, (direction, policies)) in counters {
                 let packets = counted.get(name).copied().unwrap_or_default();
                 for policy in policies {

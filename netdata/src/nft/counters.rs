@@ -1,111 +1,109 @@
-//! Reads nftables counters over netlink (linux/netfilter/nf_tables.h), which is far cheaper than running `nft` on each
-//! scrape.
+//! Reads nftables counters over netlink, which is far cheaper than running `nft` on each scrape.
+//!
+//! `netlink-packet-netfilter` drops the data of a set element's expression, which is the counter, and has no types for
+//! named objects. So responses are read by attribute type, with the constants of linux/netfilter/nf_tables.h.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    net::{IpAddr, SocketAddr},
-};
+use std::{collections::BTreeMap, io, net::SocketAddr};
 
 use api::net::ip_family::Family;
+use netlink_packet_netfilter::nftables::{NfTablesMessage, SetElementList, SetElementMessage};
+use rtnetlink::{
+    packet_core::{DefaultNla, parse_ip, parse_string, parse_u16_be, parse_u64_be},
+    sys::protocols::NETLINK_NETFILTER,
+};
 
 use crate::{
     error::{Error, Result},
+    netlink::{Socket, attributes, find_attribute},
     nft::{
         batch::Table,
         frontend::Protocol,
-        netlink::{self, Layer, Netfilter, attribute, each_attribute},
+        netlink::{AddressFamily, request},
     },
 };
 
-const SUBSYSTEM: u16 = 10 << 8;
-const GET_ELEMENTS: u16 = SUBSYSTEM | 13;
-const GET_OBJECTS: u16 = SUBSYSTEM | 19;
+const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const NFTA_SET_ELEM_KEY: u16 = 1;
+const NFTA_SET_ELEM_EXPR: u16 = 7;
+const NFTA_DATA_VALUE: u16 = 1;
+const NFTA_EXPR_DATA: u16 = 2;
 
-const ELEMENTS_TABLE: u16 = 1;
-const ELEMENTS_SET: u16 = 2;
-const ELEMENTS: u16 = 3;
-const ELEMENT_KEY: u16 = 1;
-const ELEMENT_EXPRESSION: u16 = 7;
-const DATA_VALUE: u16 = 1;
-const EXPRESSION_DATA: u16 = 2;
+const NFTA_OBJ_TABLE: u16 = 1;
+const NFTA_OBJ_NAME: u16 = 2;
+const NFTA_OBJ_TYPE: u16 = 3;
+const NFTA_OBJ_DATA: u16 = 4;
+const NFT_OBJECT_COUNTER: u32 = 1;
 
-const OBJECT_TABLE: u16 = 1;
-const OBJECT_NAME: u16 = 2;
-const OBJECT_TYPE: u16 = 3;
-const OBJECT_DATA: u16 = 4;
-/// The type of objects that are counters.
-const COUNTER: u32 = 1;
-
-const COUNTER_PACKETS: u16 = 2;
+const NFTA_COUNTER_PACKETS: u16 = 2;
 
 /// The protocol and destination of a connection.
 pub type Destination = (Protocol, SocketAddr);
 
 /// Returns a set's packet counts by destination. A missing set is empty.
 pub fn set_counters(table: Table<'_>, set: &str) -> Result<Vec<(Destination, u64)>> {
-    let of = [netlink::text(ELEMENTS_TABLE, table.name), netlink::text(ELEMENTS_SET, set)].concat();
-    let mut all = Vec::new();
-    let read = |message: &[u8]| {
-        let elements = attribute(message, ELEMENTS).unwrap_or_default();
-        all.extend(each_attribute(elements).filter_map(|(_, element, _)| parse_element(element, table.family)));
-    };
-    dump(Layer::Of(table.family), GET_ELEMENTS, &of, read)?;
-    Ok(all)
+    let filter = vec![SetElementList::Table(table.name.to_owned()), SetElementList::Set(set.to_owned())];
+    let query = NfTablesMessage::GetSetElement(SetElementMessage { attributes: filter });
+    let mut counts = Vec::new();
+    dump(AddressFamily::Ip(table.family), query, |message| {
+        let elements = find_attribute(message, &[NFTA_SET_ELEM_LIST_ELEMENTS]).unwrap_or_default();
+        counts.extend(attributes(elements).filter_map(|element| parse_element(element.value(), table.family)));
+    })?;
+    Ok(counts)
 }
 
-/// Returns the packet counts of a table's named counters.
-pub fn counters(layer: Layer, table: &str) -> Result<BTreeMap<String, u64>> {
-    let of = [netlink::text(OBJECT_TABLE, table), netlink::value(OBJECT_TYPE, &COUNTER.to_be_bytes())].concat();
-    let mut all = BTreeMap::new();
-    dump(layer, GET_OBJECTS, &of, |object| all.extend(parse_counter(object, table)))?;
-    Ok(all)
+/// Returns the packet counts of a table's named counters. A missing table has none.
+pub fn counters(family: AddressFamily, table: &str) -> Result<BTreeMap<String, u64>> {
+    let query = NfTablesMessage::GetObject(vec![
+        DefaultNla::new(NFTA_OBJ_TABLE, [table.as_bytes(), &[0]].concat()),
+        DefaultNla::new(NFTA_OBJ_TYPE, NFT_OBJECT_COUNTER.to_be_bytes().to_vec()),
+    ]);
+    let mut counts = BTreeMap::new();
+    dump(family, query, |object| counts.extend(parse_counter(object, table)))?;
+    Ok(counts)
 }
 
-fn dump(layer: Layer, kind: u16, of: &[u8], read: impl FnMut(&[u8])) -> Result<()> {
-    let result = Netfilter::open().and_then(|netfilter| netfilter.list(layer, kind, of, read));
-    result.map_err(|error| Error::system("read", "nftables counters")(io::Error::from(error)))
+fn dump(family: AddressFamily, query: NfTablesMessage, mut on_attributes: impl FnMut(&[u8])) -> Result<()> {
+    let result = Socket::open(NETLINK_NETFILTER)
+        .and_then(|socket| socket.dump(request(family, query), |message| on_attributes(message.attributes())));
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result.map_err(Error::system("read", "nftables counters")),
+    }
 }
 
 fn parse_element(element: &[u8], family: Family) -> Option<(Destination, u64)> {
-    // Key fields are aligned to four bytes.
-    let key = attribute(attribute(element, ELEMENT_KEY)?, DATA_VALUE)?;
+    // The key is `address . protocol . port`, with each field aligned to four bytes.
+    let key = find_attribute(element, &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE])?;
     let (ip, rest) = key.split_at_checked(usize::from(family.bits() / 8))?;
-    let ip = match family {
-        Family::V4 => IpAddr::from(<[u8; 4]>::try_from(ip).ok()?),
-        Family::V6 => IpAddr::from(<[u8; 16]>::try_from(ip).ok()?),
-    };
     let protocol = Protocol::numbered(*rest.first()?)?;
-    let port = u16::from_be_bytes(rest.get(4..6)?.try_into().ok()?);
-    let packets = packets(attribute(attribute(element, ELEMENT_EXPRESSION)?, EXPRESSION_DATA)?)?;
-    Some(((protocol, SocketAddr::new(ip, port)), packets))
+    let address = SocketAddr::new(parse_ip(ip).ok()?, parse_u16_be(rest.get(4..6)?).ok()?);
+    let packets = find_attribute(element, &[NFTA_SET_ELEM_EXPR, NFTA_EXPR_DATA, NFTA_COUNTER_PACKETS])?;
+    Some(((protocol, address), parse_u64_be(packets).ok()?))
 }
 
-fn parse_counter(object: &[u8], of: &str) -> Option<(String, u64)> {
-    let name = |kind| Some(String::from_utf8_lossy(attribute(object, kind)?).trim_end_matches('\0').to_owned());
+fn parse_counter(object: &[u8], table: &str) -> Option<(String, u64)> {
+    let string = |kind| parse_string(find_attribute(object, &[kind])?).ok();
     // Not every kernel filters by table.
-    name(OBJECT_TABLE).filter(|table| table == of)?;
-    Some((name(OBJECT_NAME)?, packets(attribute(object, OBJECT_DATA)?)?))
-}
-
-fn packets(counter: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(attribute(counter, COUNTER_PACKETS)?.try_into().ok()?))
+    string(NFTA_OBJ_TABLE).filter(|name| name == table)?;
+    let packets = find_attribute(object, &[NFTA_OBJ_DATA, NFTA_COUNTER_PACKETS])?;
+    Some((string(NFTA_OBJ_NAME)?, parse_u64_be(packets).ok()?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nft::netlink::{text, value};
+    use crate::netlink::tests::attribute;
 
-    fn counted(packets: u64) -> Vec<u8> {
-        [value(1, &[0; 8]), value(COUNTER_PACKETS, &packets.to_be_bytes())].concat()
+    fn counter(packets: u64) -> Vec<u8> {
+        [attribute(1, &[0; 8]), attribute(NFTA_COUNTER_PACKETS, &packets.to_be_bytes())].concat()
     }
 
     #[test]
     fn parses_elements_and_counters() {
         let element = |key: &[u8]| {
-            let expression = [text(1, "counter"), value(EXPRESSION_DATA, &counted(3))].concat();
-            [value(ELEMENT_KEY, &value(DATA_VALUE, key)), value(ELEMENT_EXPRESSION, &expression)].concat()
+            let expression = [attribute(1, b"counter\0"), attribute(NFTA_EXPR_DATA, &counter(3))].concat();
+            let key = attribute(NFTA_DATA_VALUE, key);
+            [attribute(NFTA_SET_ELEM_KEY, &key), attribute(NFTA_SET_ELEM_EXPR, &expression)].concat()
         };
         let v4 = [10, 96, 0, 2, 6, 0, 0, 0, 0, 80, 0, 0];
         let web: SocketAddr = "10.96.0.2:80".parse().unwrap();
@@ -115,7 +113,8 @@ mod tests {
         assert_eq!(parse_element(&element(&v6), Family::V6), Some(((Protocol::Udp, dns), 3)));
         assert_eq!(parse_element(&element(&v4), Family::V6), None);
 
-        let object = [text(OBJECT_TABLE, "t"), text(OBJECT_NAME, "invalid"), value(OBJECT_DATA, &counted(9))].concat();
+        let names = [attribute(NFTA_OBJ_TABLE, b"t\0"), attribute(NFTA_OBJ_NAME, b"invalid\0")].concat();
+        let object = [names, attribute(NFTA_OBJ_DATA, &counter(9))].concat();
         assert_eq!(parse_counter(&object, "t"), Some(("invalid".to_owned(), 9)));
         assert_eq!(parse_counter(&object, "u"), None);
     }

@@ -131,6 +131,11 @@ impl Links {
         Ok(self.find(name).await?.map(|link| link.header.index))
     }
 
+    /// Returns the index of an interface that must exist.
+    pub(crate) async fn require_index(&self, name: &str) -> Result<u32> {
+        self.index(name).await?.ok_or_else(|| Error::NoInterface { name: name.to_owned() })
+    }
+
     /// Deletes an interface, if it is there.
     pub async fn delete(&self, name: &str) -> Result<()> {
         match self.index(name).await? {
@@ -234,7 +239,7 @@ impl Links {
             Err(e) if !is_errno(&e, nix::libc::EEXIST) => return Err(Error::netlink("create bridge", name)(e)),
             _ => {}
         }
-        let index = self.index(name).await?.ok_or(Error::Thread { task: "keeps the bridge" })?;
+        let index = self.require_index(name).await?;
         // Do this early, before a pod can send a router advertisement.
         sysctl::prepare_bridge(name, pods.families())?;
         let change = LinkMessageBuilder::<LinkUnspec>::new().index(index).address(mac.to_vec()).mtu(mtu).up().build();
@@ -417,9 +422,8 @@ impl Links {
         let subject = || pod.netns.display().to_string();
         let lo = LinkMessageBuilder::<LinkUnspec>::new().index(LOOPBACK).up().build();
         self.handle.link().change(lo).execute().await.map_err(Error::netlink("set up lo in", subject()))?;
-        let Some(index) = self.index(POD_LINK).await? else {
-            return Err(Error::netlink("find eth0 in", subject())(rtnetlink::Error::RequestFailed));
-        };
+        let missing = || Error::NoInterface { name: format!("{POD_LINK} in {}", subject()) };
+        let index = self.index(POD_LINK).await?.ok_or_else(missing)?;
         // A veth end cannot be created up, because its peer does not exist yet.
         let eth0 = LinkMessageBuilder::<LinkUnspec>::new().index(index).up().build();
         self.handle.link().change(eth0).execute().await.map_err(Error::netlink("set up eth0 in", subject()))?;

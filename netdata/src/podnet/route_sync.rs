@@ -287,9 +287,7 @@ async fn ensure_vxlan(links: &Links, network: &FamilyNetwork, (gateway, fits): (
         Err(e) if !is_errno(&e, libc::EEXIST) => return Err(Error::netlink("create", vxlan)(e)),
         _ => {}
     }
-    let Some(index) = links.index(vxlan).await? else {
-        return Err(Error::netlink("find", vxlan)(rtnetlink::Error::RequestFailed));
-    };
+    let index = links.require_index(vxlan).await?;
     // Set the MTU first: a previous agent may have left it too small for IPv6.
     let up = LinkMessageBuilder::<LinkUnspec>::new().index(index).mtu(mtu).up().build();
     links.handle.link().change(up).execute().await.map_err(Error::netlink("set up", vxlan))?;

@@ -2,7 +2,7 @@
 //!
 //! Everything is on the host side of the veth, where a pod with `NET_ADMIN` cannot undo it. The kernel queues only
 //! egress, which there is the pod's ingress. Pod egress is redirected through an ifb device that holds the queue.
-//! Constants and layouts are from linux/pkt_sched.h, linux/pkt_cls.h and linux/tc_act/tc_mirred.h.
+//! Constants and layouts are from linux/pkt_sched.h.
 
 use api::net::{cidr::Cidr, ip_family::Dual};
 use futures_util::StreamExt;
@@ -12,14 +12,17 @@ use rtnetlink::{
     packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload},
     packet_route::{
         RouteNetlinkMessage::{self, DelQueueDiscipline, NewQueueDiscipline, NewTrafficFilter},
-        tc::{TcAttribute, TcHandle, TcMessage},
+        tc::{
+            TcAction, TcActionAttribute, TcActionMirror, TcActionMirrorOption, TcActionOption, TcActionType,
+            TcAttribute, TcFilterU32, TcFilterU32Option, TcHandle, TcMessage, TcMirror, TcMirrorActionType, TcOption,
+            TcU32Selector, TcU32SelectorFlags,
+        },
     },
 };
 
 use crate::{
     error::{Error, Result},
     names::Names,
-    nft::netlink::{text, value},
     podnet::{
         bandwidth::{Bandwidth, Rate},
         ipam,
@@ -34,16 +37,15 @@ const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: 0 };
 /// Applies the limits to a pod's veth. The `ifb` device is created only for an egress limit.
 pub async fn limit(links: &Links, (link, ifb): (&str, &str), bandwidth: Bandwidth) -> Result<()> {
     let failed = || Error::netlink("limit the bandwidth (needs kernel modules tbf, ifb, u32 and mirred) of", link);
-    let index = async |name| links.index(name).await?.ok_or_else(|| failed()(rtnetlink::Error::RequestFailed));
     if let Some(rate) = bandwidth.ingress {
-        request(links, bucket(index(link).await?, rate)).await.map_err(failed())?;
+        request(links, bucket(links.require_index(link).await?, rate)).await.map_err(failed())?;
     }
     let Some(rate) = bandwidth.egress else { return Ok(()) };
     match links.handle.link().add(LinkIfb::new(ifb).up().build()).execute().await {
         Err(error) if !is_errno(&error, libc::EEXIST) => return Err(failed()(error)),
         _ => {}
     }
-    let (link, ifb) = (index(link).await?, index(ifb).await?);
+    let (link, ifb) = (links.require_index(link).await?, links.require_index(ifb).await?);
     let mut ingress = message(link, TcHandle::INGRESS, "ingress", Vec::new());
     ingress.header.handle = INGRESS;
     // Remove a qdisc, and its filter, left by an earlier attempt.
@@ -79,49 +81,52 @@ async fn devices(links: &Links, names: &Names) -> Result<Vec<(u32, String)>> {
     Ok(own.map(|(index, name, _)| (index, name)).collect())
 }
 
-/// Builds a token bucket filter for an interface's egress, with a queue of one burst.
+/// Builds a token bucket filter for an interface's egress, with a queue of one burst. `netlink-packet-route` has no
+/// types for its options.
 fn bucket(interface: u32, rate: Rate) -> RouteNetlinkMessage {
-    const PARMS: u16 = 1;
-    const RATE64: u16 = 4;
-    const BURST: u16 = 6;
+    const TCA_TBF_PARMS: u16 = 1;
+    const TCA_TBF_RATE64: u16 = 4;
+    const TCA_TBF_BURST: u16 = 6;
     /// Naming the link layer spares the kernel a rate table.
-    const ETHERNET: u8 = 1;
+    const TC_LINKLAYER_ETHERNET: u8 = 1;
     let (bytes, burst) = (rate.bytes_per_second(), rate.burst().to_ne_bytes());
-    let narrow = u32::try_from(bytes).unwrap_or(u32::MAX).to_ne_bytes();
+    let rate32 = u32::try_from(bytes).unwrap_or(u32::MAX).to_ne_bytes();
     // `tc_tbf_qopt`: the rate, no peak rate, the queue's length, and two times that follow from the burst.
-    let parms = [&[0, ETHERNET, 0, 0, 0, 0, 0, 0][..], &narrow, &[0; 12], &burst, &[0; 8]].concat();
-    let options = [value(PARMS, &parms), value(RATE64, &bytes.to_ne_bytes()), value(BURST, &burst)];
-    NewQueueDiscipline(message(interface, TcHandle::ROOT, "tbf", options.concat()))
+    let parms = [&[0, TC_LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0][..], &rate32, &[0; 12], &burst, &[0; 8]].concat();
+    let option = |kind, value: &[u8]| TcOption::Other(DefaultNla::new(kind, value.to_vec()));
+    let options = vec![
+        option(TCA_TBF_PARMS, &parms),
+        option(TCA_TBF_RATE64, &bytes.to_ne_bytes()),
+        option(TCA_TBF_BURST, &burst),
+    ];
+    NewQueueDiscipline(message(interface, TcHandle::ROOT, "tbf", options))
 }
 
 /// Builds a filter that redirects all ingress of one interface to another.
 fn redirection(from: u32, to: u32) -> RouteNetlinkMessage {
-    const SELECTOR: u16 = 5;
-    const ACTIONS: u16 = 7;
-    const KIND: u16 = 1;
-    const OPTIONS: u16 = 2;
-    const PARMS: u16 = 2;
-    const TERMINAL: u8 = 1;
-    const STOLEN: u32 = 4;
-    const EGRESS_REDIRECT: u32 = 1;
-    const ALL_PROTOCOLS: u16 = 3;
-    // `tc_u32_sel` without keys: it matches every packet.
-    let selector = [&[TERMINAL][..], &[0; 15]].concat();
-    // `tc_mirred`
-    let mirred = [0, 0, STOLEN, 0, 0, EGRESS_REDIRECT, to].map(u32::to_ne_bytes).concat();
-    let action = [text(KIND, "mirred"), value(OPTIONS, &value(PARMS, &mirred))].concat();
-    let options = [value(SELECTOR, &selector), value(ACTIONS, &value(1, &action))];
-    let mut filter = message(from, INGRESS, "u32", options.concat());
-    filter.header.info = ALL_PROTOCOLS.to_be().into();
+    const ETH_P_ALL: u16 = 3;
+    // A selector without keys matches every packet.
+    let mut selector = TcU32Selector::default();
+    selector.flags = TcU32SelectorFlags::Terminal;
+    let mut mirred = TcMirror::default();
+    mirred.generic.action = TcActionType::Stolen;
+    mirred.eaction = TcMirrorActionType::EgressRedir;
+    mirred.ifindex = to;
+    let mut action = TcAction::default();
+    action.attributes = vec![
+        TcActionAttribute::Kind(TcActionMirror::KIND.to_owned()),
+        TcActionAttribute::Options(vec![TcActionOption::Mirror(TcActionMirrorOption::Parms(mirred))]),
+    ];
+    let options = [TcFilterU32Option::Selector(selector), TcFilterU32Option::Action(vec![action])].map(TcOption::U32);
+    let mut filter = message(from, INGRESS, TcFilterU32::KIND, options.into());
+    filter.header.info = ETH_P_ALL.to_be().into();
     NewTrafficFilter(filter)
 }
 
-/// The netlink crate has no type for tbf options, so all options are raw bytes.
-fn message(interface: u32, parent: TcHandle, kind: &str, options: Vec<u8>) -> TcMessage {
+fn message(interface: u32, parent: TcHandle, kind: &str, options: Vec<TcOption>) -> TcMessage {
     let mut message = TcMessage::with_index(interface.cast_signed());
     message.header.parent = parent;
-    message.attributes =
-        vec![TcAttribute::Kind(kind.to_owned()), TcAttribute::Other(DefaultNla::new(libc::TCA_OPTIONS, options))];
+    message.attributes = vec![TcAttribute::Kind(kind.to_owned()), TcAttribute::Options(options)];
     message
 }
 
@@ -138,4 +143,24 @@ async fn request(links: &Links, message: RouteNetlinkMessage) -> std::result::Re
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rtnetlink::packet_core::NLA_F_NESTED;
+
+    use super::*;
+    use crate::netlink::{encode, tests::attribute};
+
+    #[test]
+    fn encodes_redirection_in_kernel_format() {
+        // `tc_u32_sel` with TC_U32_TERMINAL, and `tc_mirred` with TC_ACT_STOLEN and TCA_EGRESS_REDIR.
+        let selector = [&[1][..], &[0; 15]].concat();
+        let mirred = [0, 0, 4, 0, 0, 1, 9].map(u32::to_ne_bytes).concat();
+        let action = [attribute(1, b"mirred\0"), attribute(2 | NLA_F_NESTED, &attribute(2, &mirred))].concat();
+        let options = [attribute(5, &selector), attribute(7, &attribute(1, &action))].concat();
+        let expected = [attribute(1, b"u32\0"), attribute(libc::TCA_OPTIONS, &options)].concat();
+        let encoded = encode(redirection(8, 9), 0);
+        assert!(encoded.ends_with(&expected), "{encoded:?}");
+    }
 }

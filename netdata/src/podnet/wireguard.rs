@@ -1,6 +1,6 @@
 //! WireGuard encryption between nodes, replacing direct routes and VXLAN (`--wireguard`).
 //!
-//! `plan` (peers and rules) and `messages` (netlink encoding) are pure; `socket` does the I/O. This file manages the
+//! `plan` (peers and rules) and `messages` (netlink requests) are pure; `socket` does the I/O. This file manages the
 //! interface.
 //!
 //! Invariants:
@@ -39,6 +39,7 @@ use crate::{
         links::{Links, is_errno, route_to},
     },
 };
+use messages::Request;
 use plan::Identity;
 use socket::Socket;
 
@@ -52,12 +53,12 @@ const ROUTE_METRIC: u32 = 2048;
 pub async fn check(names: &Names, port: u16) -> Result<()> {
     let name = names.wireguard.clone();
     let probe = move || {
-        let socket = Socket::open().map_err(|errno| match errno {
-            Errno::ENOENT => Error::Conflict(
+        let socket = Socket::open().map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => Error::Conflict(
                 "--wireguard: this kernel has no WireGuard; use one with CONFIG_WIREGUARD, such as Debian's own"
                     .to_owned(),
             ),
-            errno => failed("find WireGuard in", "the kernel")(errno),
+            _ => Error::system("find WireGuard in", "the kernel")(error),
         })?;
         // The interface outlives the agent, and keeps its port.
         if socket.get(&name).is_ok_and(|device| device.port == port) {
@@ -135,14 +136,14 @@ impl Interface {
             Err(e) if !is_errno(&e, libc::EEXIST) => return Err(Error::netlink("create", name)(e)),
             _ => {}
         }
-        let (path, port, own) = (key_file(&self.config), self.port, name.clone());
+        let (path, port, interface) = (key_file(&self.config), self.port, name.clone());
         let configure = move || {
             let key = private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
-            let set = Socket::open().and_then(|socket| socket.set(&messages::configure(&own, &key, port)));
-            set.map_err(failed("set the key and port of", &own))
+            let set = Socket::open().and_then(|socket| socket.set(Request::set_key_and_port(&interface, key, port)));
+            set.map_err(Error::system("set the key and port of", interface))
         };
         blocking(configure).await?;
-        let Some(index) = links.index(name).await? else { return Err(failed("find", name)(Errno::ENODEV)) };
+        let index = links.require_index(name).await?;
         let up = LinkMessageBuilder::<LinkUnspec>::new().index(index).mtu(mtu).up().build();
         links.handle.link().change(up).execute().await.map_err(Error::netlink("set up", name))?;
         sysctl::ignore_adverts_and_redirects(name);
@@ -166,15 +167,15 @@ impl Interface {
 /// Applies the peer diff. Returns the interface's identity and the nodes without a key.
 fn set_peers(config: &Config, others: &[Arc<Node>]) -> Result<(Identity, BTreeSet<String>)> {
     let (name, path) = (&config.names.wireguard, endpoints_file(config));
-    let socket = Socket::open().map_err(failed("read", name))?;
-    let device = socket.get(name).map_err(failed("read", name))?;
-    let key = device.key.ok_or(Errno::ENOKEY).map_err(failed("read", name))?;
+    let socket = Socket::open().map_err(Error::system("read", name))?;
+    let device = socket.get(name).map_err(Error::system("read", name))?;
+    let key = device.key.ok_or_else(|| Error::system("read", name)(Errno::ENOKEY.into()))?;
     let plan = plan::plan(&key, others.iter().map(Arc::as_ref), config.cluster_cidr.first().family());
     // Without the file, all endpoints are reset; a peer behind NAT is rediscovered at its next keepalive.
     let configured: Vec<_> =
         fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-    for message in messages::change(name, &plan.steps(&device.peers, &configured)) {
-        socket.set(&message).map_err(failed("set the peers of", name))?;
+    for request in Request::set_peers(name, &plan.steps(&device.peers, &configured)) {
+        socket.set(request).map_err(Error::system("set the peers of", name))?;
     }
     let endpoints = plan.endpoints();
     if endpoints != configured {
@@ -205,10 +206,6 @@ fn key_file(config: &Config) -> PathBuf {
 /// Path of the endpoints last configured, saved for the next agent.
 fn endpoints_file(config: &Config) -> PathBuf {
     config.run_dir.join("network/wireguard-endpoints.json")
-}
-
-fn failed(operation: &'static str, subject: &str) -> impl FnOnce(Errno) -> Error {
-    move |errno| Error::system(operation, subject)(errno.into())
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {

@@ -6,97 +6,113 @@
 use std::{
     collections::BTreeSet,
     io,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{SocketAddr, UdpSocket},
 };
 
 use api::net::ip_family::{Family, OfFamily};
+use netlink_packet_netfilter::{
+    NetfilterMessage, NetfilterMessageInner,
+    conntrack::{self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple},
+};
+use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use crate::{
     error::{Error, Result},
+    netlink::{Message, Socket},
     nft::{
         frontend::Protocol,
-        netlink::{Layer, Netfilter, attribute, each_attribute},
+        netlink::{AddressFamily, request},
     },
     proxy::ruleset::Flows,
 };
 
-const SUBSYSTEM: u16 = 1 << 8;
-const GET: u16 = SUBSYSTEM | 1;
-const DELETE: u16 = SUBSYSTEM | 2;
-
-const TUPLE_ORIGINAL: u16 = 1;
-const TUPLE_REPLY: u16 = 2;
-const TUPLE_IP: u16 = 1;
-const TUPLE_PROTOCOL: u16 = 2;
-/// By family.
-const IP_SOURCE: [u16; 2] = [1, 3];
-const IP_DESTINATION: [u16; 2] = [2, 4];
-const PROTOCOL_NUMBER: u16 = 1;
-const PROTOCOL_SOURCE: u16 = 2;
-const PROTOCOL_DESTINATION: u16 = 3;
-
-const TCP: u8 = 6;
-const UDP: u8 = 17;
-
-/// Deletes the stale flows. Blocks while it dumps the whole table.
+/// Deletes the stale flows and returns their number. Blocks while it dumps the whole table.
 pub fn delete_stale(flows: &Flows) -> Result<usize> {
-    let failed = |e: nix::Error| Error::system("read", "the connection tracking table")(io::Error::from(e));
-    let mut count = 0;
     let families: BTreeSet<Family> = flows.keys().map(|(_, destination)| Family::of(destination.ip())).collect();
-    for family in families {
-        // A new socket per family, since responses to deletions would corrupt the next dump.
-        let netfilter = Netfilter::open().map_err(failed)?;
-        let mut stale = Vec::new();
-        netfilter.list(Layer::Of(family), GET, &[], |flow| stale.extend(stale_tuple(flow, flows))).map_err(failed)?;
-        for tuple in &stale {
-            // The response is ignored: the flow may already have expired.
-            netfilter.send_request(Layer::Of(family), DELETE, tuple).map_err(failed)?;
-        }
-        count += stale.len();
-    }
+    let counts = families.into_iter().map(|family| delete_stale_in(AddressFamily::Ip(family), flows));
+    counts.sum::<io::Result<usize>>().map_err(Error::system("read", "the connection tracking table"))
+}
+
+fn delete_stale_in(family: AddressFamily, flows: &Flows) -> io::Result<usize> {
+    let socket = Socket::open(NETLINK_NETFILTER)?;
+    let mut deletions = Vec::new();
+    let list = request(family, ConntrackMessage::Get(Vec::new()));
+    socket.dump(list, |entry| deletions.extend(deletion_if_stale(&entry, flows)))?;
+    let count = deletions.len();
+    // Errors are ignored: a flow may already have expired.
+    socket.send_and_close(deletions.into_iter().map(|deletion| request(family, deletion)))?;
     Ok(count)
 }
 
-/// Returns a flow's original tuple attribute if the flow is stale.
-fn stale_tuple(attributes: &[u8], flows: &Flows) -> Option<Vec<u8>> {
-    let original = flow(attribute(attributes, TUPLE_ORIGINAL)?)?;
-    let reply = flow(attribute(attributes, TUPLE_REPLY)?)?;
-    let destination = original.destination;
-    let anywhere = SocketAddr::new(destination.ip().family().unspecified(), destination.port());
-    // A NodePort applies only to this host's addresses.
-    let of_this_host =
-        || flows.get(&(Protocol::Udp, anywhere)).filter(|_| UdpSocket::bind((destination.ip(), 0)).is_ok());
-    let is_valid = match original.protocol {
-        UDP => flows.get(&(Protocol::Udp, destination)).or_else(of_this_host)?.contains(&reply.source),
-        TCP => !flows.contains_key(&(Protocol::Tcp, destination)) || reply.source != destination,
-        _ => true,
-    };
-    if is_valid {
+/// Returns the request that deletes an entry, if it is stale. Skips unparsable entries and those without ports.
+fn deletion_if_stale(entry: &Message<'_>, flows: &Flows) -> Option<ConntrackMessage> {
+    let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = entry.parse::<NetfilterMessage>()?.inner
+    else {
         return None;
+    };
+    let (mut original, mut reply) = (None, None);
+    for attribute in attributes {
+        match attribute {
+            ConntrackAttribute::CtaTupleOrig(tuple) => original = Some(tuple),
+            ConntrackAttribute::CtaTupleReply(tuple) => reply = Some(tuple),
+            _ => {}
+        }
     }
-    let whole = each_attribute(attributes).find(|(kind, _, _)| *kind == TUPLE_ORIGINAL)?.2;
-    Some(whole.to_vec())
+    // A deletion without a tuple would flush the whole table.
+    let (original, reply) = (original?, reply?);
+    is_stale(&Flow::parse(&original)?, &Flow::parse(&reply)?, flows)
+        .then(|| ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(original)]))
 }
 
+fn is_stale(original: &Flow, reply: &Flow, flows: &Flows) -> bool {
+    let destination = original.destination;
+    match original.protocol {
+        conntrack::Protocol::Udp => {
+            let wildcard = SocketAddr::new(destination.ip().family().unspecified(), destination.port());
+            // A NodePort applies only to this host's addresses.
+            let node_port =
+                || flows.get(&(Protocol::Udp, wildcard)).filter(|_| UdpSocket::bind((destination.ip(), 0)).is_ok());
+            let endpoints = flows.get(&(Protocol::Udp, destination)).or_else(node_port);
+            endpoints.is_some_and(|endpoints| !endpoints.contains(&reply.source))
+        }
+        conntrack::Protocol::Tcp => flows.contains_key(&(Protocol::Tcp, destination)) && reply.source == destination,
+        _ => false,
+    }
+}
+
+/// One direction of a conntrack entry.
 struct Flow {
-    protocol: u8,
+    protocol: conntrack::Protocol,
     source: SocketAddr,
     destination: SocketAddr,
 }
 
-fn flow(tuple: &[u8]) -> Option<Flow> {
-    let (ip, protocol) = (attribute(tuple, TUPLE_IP)?, attribute(tuple, TUPLE_PROTOCOL)?);
-    let address = |kinds: [u16; 2]| -> Option<IpAddr> {
-        let bytes = kinds.into_iter().find_map(|kind| attribute(ip, kind))?;
-        let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-        v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-    };
-    let port = |kind| Some(u16::from_be_bytes(attribute(protocol, kind)?.get(..2)?.try_into().ok()?));
-    Some(Flow {
-        protocol: *attribute(protocol, PROTOCOL_NUMBER)?.first()?,
-        source: SocketAddr::new(address(IP_SOURCE)?, port(PROTOCOL_SOURCE)?),
-        destination: SocketAddr::new(address(IP_DESTINATION)?, port(PROTOCOL_DESTINATION)?),
-    })
+impl Flow {
+    fn parse(tuple: &[Tuple]) -> Option<Flow> {
+        let (mut source_ip, mut destination_ip) = (None, None);
+        let (mut protocol, mut source_port, mut destination_port) = (None, None, None);
+        for part in tuple {
+            match part {
+                Tuple::Ip(fields) => fields.iter().for_each(|field| match field {
+                    IPTuple::SourceAddress(ip) => source_ip = Some(*ip),
+                    IPTuple::DestinationAddress(ip) => destination_ip = Some(*ip),
+                    _ => {}
+                }),
+                Tuple::Proto(fields) => fields.iter().for_each(|field| match field {
+                    ProtoTuple::Protocol(number) => protocol = Some(*number),
+                    ProtoTuple::SourcePort(port) => source_port = Some(*port),
+                    ProtoTuple::DestinationPort(port) => destination_port = Some(*port),
+                    _ => {}
+                }),
+                _ => {}
+            }
+        }
+        Some(Flow {
+            protocol: protocol?,
+            source: SocketAddr::new(source_ip?, source_port?),
+            destination: SocketAddr::new(destination_ip?, destination_port?),
+        })
+    }
 }
 
 /// Deletes stale flows on a blocking thread. Failures are only logged, since the entries expire within minutes.
@@ -107,6 +123,65 @@ pub async fn delete_stale_in_background(flows: Flows) {
         Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
         Ok(Err(error)) => {
             tracing::warn!(error = &error as &dyn std::error::Error, "failed to delete stale conntrack entries")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use rtnetlink::packet_core::{Emitable, NLA_F_NESTED};
+
+    use super::*;
+    use crate::netlink::tests::{attribute, message};
+
+    const IPCTNL_MSG_CT_NEW: u16 = 0x100;
+    const CTA_TUPLE_ORIG: u16 = 1 | NLA_F_NESTED;
+    const CTA_TUPLE_REPLY: u16 = 2 | NLA_F_NESTED;
+    const CTA_TUPLE_ZONE: u16 = 3;
+
+    /// Encodes a tuple's value as the kernel does.
+    fn tuple(protocol: u8, source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
+        let ip = |v4_kind, address: SocketAddr| match address.ip() {
+            IpAddr::V4(ip) => attribute(v4_kind, &ip.octets()),
+            IpAddr::V6(ip) => attribute(v4_kind + 2, &ip.octets()),
+        };
+        let port = |kind, address: SocketAddr| attribute(kind, &address.port().to_be_bytes());
+        let ips = [ip(1, source), ip(2, destination)].concat();
+        let ports = [attribute(1, &[protocol]), port(2, source), port(3, destination)].concat();
+        [attribute(1 | NLA_F_NESTED, &ips), attribute(2 | NLA_F_NESTED, &ports)].concat()
+    }
+
+    #[test]
+    fn deletes_stale_entries_by_their_original_tuple() {
+        let (tcp, udp, sctp) = (6, 17, 132);
+        for addresses in [
+            ["10.244.0.9:4000", "10.96.0.2:53", "10.244.0.2:53", "10.244.0.3:53"],
+            ["[fd00::9]:4000", "[fd96::2]:53", "[fd00::2]:53", "[fd00::3]:53"],
+        ] {
+            let [client, service, endpoint, removed] = addresses.map(|text| text.parse::<SocketAddr>().unwrap());
+            let flows = [Protocol::Tcp, Protocol::Udp].map(|protocol| ((protocol, service), [endpoint].into())).into();
+            for (protocol, replier, is_stale) in [
+                (udp, endpoint, false),
+                (udp, removed, true),
+                (udp, service, true),
+                (tcp, removed, false),
+                (tcp, service, true),
+                (sctp, service, false),
+            ] {
+                let zoned = [tuple(protocol, client, service), attribute(CTA_TUPLE_ZONE, &[0, 7])].concat();
+                let original = attribute(CTA_TUPLE_ORIG, &zoned);
+                let reply = attribute(CTA_TUPLE_REPLY, &tuple(protocol, replier, client));
+                let entry = [&[0; 4][..], &original, &reply, &attribute(99, &[1])].concat();
+                let deletion = deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry), &flows).map(|deletion| {
+                    let mut bytes = vec![0; deletion.buffer_len()];
+                    deletion.emit(&mut bytes);
+                    bytes
+                });
+                assert_eq!(deletion, is_stale.then_some(original), "{protocol} {replier}");
+                assert!(deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry[..20]), &flows).is_none());
+            }
         }
     }
 }

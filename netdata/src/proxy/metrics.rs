@@ -18,7 +18,7 @@ use crate::{
         batch::{COUNT_CHAIN, DROP_CHAIN, REJECT_CHAIN, SOURCE_DENIED_CHAIN, Table},
         counters::{self, Destination},
         frontend::{Frontend, FrontendKind, Protocol},
-        netlink::Layer,
+        netlink::AddressFamily,
     },
     proxy::ruleset::{Owner, Ruleset},
 };
@@ -91,9 +91,9 @@ impl Counts {
                 .into()
         };
         let mut dropped: BTreeMap<String, u64> = BTreeMap::new();
-        let bridge = tables.first().map(|table| (Layer::Bridge, table.name));
-        let all = tables.iter().map(|table| (Layer::Of(table.family), table.name)).chain(bridge);
-        for (reason, count) in all.flat_map(|(layer, table)| counters::counters(layer, table).unwrap_or_default()) {
+        let bridge = tables.first().map(|table| (AddressFamily::Bridge, table.name));
+        let all = tables.iter().map(|table| (AddressFamily::Ip(table.family), table.name)).chain(bridge);
+        for (reason, count) in all.flat_map(|(family, table)| counters::counters(family, table).unwrap_or_default()) {
             *dropped.entry(reason).or_default() += count;
         }
         Counts { calls: tables.iter().map(calls).collect(), dropped }

@@ -8,6 +8,7 @@ mod conntrack;
 mod dns;
 mod dual_stack;
 mod links;
+mod netlink;
 mod policies;
 mod pool;
 mod probes;

@@ -1,43 +1,29 @@
-//! Encodes and parses WireGuard's generic netlink attributes (linux/wireguard.h). Pure.
+//! Builds WireGuard's generic netlink requests and reads its responses (linux/wireguard.h). Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    mem,
 };
 
-use api::net::cidr::Cidr;
+use api::net::{
+    cidr::Cidr,
+    ip_family::{Family, OfFamily},
+};
+use netlink_packet_generic::GenlMessage;
+use netlink_packet_wireguard::{
+    WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr, WireguardAttribute, WireguardCmd,
+    WireguardMessage, WireguardPeer, WireguardPeerAttribute, WireguardPeerFlags,
+};
+use rtnetlink::packet_core::NetlinkSerializable;
 
 use super::plan::{Key, Step};
-use crate::nft::netlink::{attribute, each_attribute, text, value};
-
-const DEVICE_NAME: u16 = 2;
-const DEVICE_PRIVATE_KEY: u16 = 3;
-const DEVICE_PUBLIC_KEY: u16 = 4;
-const DEVICE_PORT: u16 = 6;
-const DEVICE_PEERS: u16 = 8;
-
-const PEER_KEY: u16 = 1;
-const PEER_FLAGS: u16 = 3;
-const PEER_ENDPOINT: u16 = 4;
-const PEER_KEEPALIVE: u16 = 5;
-const PEER_RANGES: u16 = 9;
-
-const RANGE_FAMILY: u16 = 1;
-const RANGE_BASE: u16 = 2;
-const RANGE_PREFIX: u16 = 3;
-
-const REMOVE_PEER: u32 = 1;
-const REPLACE_RANGES: u32 = 2;
-
-const NESTED: u16 = 0x8000;
-const AF_INET: u16 = 2;
-const AF_INET6: u16 = 10;
 
 /// In seconds. NATs typically expire idle UDP flows after 30.
 const KEEPALIVE: u16 = 25;
 
-/// Keeps the peer list within an attribute's 64 KiB limit. An entry with one range per family takes at most 200 bytes.
-const RANGES_PER_ENTRY: usize = 2;
+/// Keeps the peer list within an attribute's 64 KiB limit, which the crate does not check. An entry with two allowed
+/// IPs takes at most 200 bytes.
+const ALLOWED_IPS_PER_ENTRY: usize = 2;
 const ENTRIES_PER_MESSAGE: usize = 256;
 
 /// The kernel's state of a WireGuard interface.
@@ -50,88 +36,132 @@ pub struct Device {
 }
 
 impl Device {
-    /// Merges one message of a dump. A peer may continue in the next message.
-    pub fn read(&mut self, message: &[u8]) {
-        self.key = fixed(message, DEVICE_PUBLIC_KEY).or(self.key);
-        self.port = fixed(message, DEVICE_PORT).map_or(self.port, u16::from_ne_bytes);
-        for peer in entries(message, DEVICE_PEERS) {
-            let Some(key) = fixed(peer, PEER_KEY) else { continue };
-            self.peers.entry(key).or_default().extend(entries(peer, PEER_RANGES).filter_map(read_range));
+    /// Merges one message of a dump, discarding the private key. A peer may continue in the next message.
+    pub fn merge(&mut self, message: WireguardMessage) {
+        for attribute in message.attributes {
+            match attribute {
+                WireguardAttribute::PublicKey(key) => self.key = Some(key),
+                WireguardAttribute::ListenPort(port) => self.port = port,
+                WireguardAttribute::Peers(peers) => peers.into_iter().for_each(|peer| self.merge_peer(peer)),
+                _ => {}
+            }
+        }
+    }
+
+    fn merge_peer(&mut self, peer: WireguardPeer) {
+        let (mut key, mut allowed_ips) = (None, Vec::new());
+        for attribute in peer.0 {
+            match attribute {
+                WireguardPeerAttribute::PublicKey(value) => key = Some(value),
+                WireguardPeerAttribute::AllowedIps(value) => allowed_ips = value,
+                _ => {}
+            }
+        }
+        if let Some(key) = key {
+            self.peers.entry(key).or_default().extend(allowed_ips.into_iter().filter_map(parse_allowed_ip));
         }
     }
 }
 
-/// Encodes the interface name.
-pub fn device(name: &str) -> Vec<u8> {
-    text(DEVICE_NAME, name)
-}
+/// A request about one interface. Not `Debug`, because the crate's types would print the private key.
+pub struct Request(WireguardMessage);
 
-/// Encodes the private key and port. Setting the same values is a no-op.
-pub fn configure(name: &str, private_key: &[u8; 32], port: u16) -> Vec<u8> {
-    [device(name), value(DEVICE_PRIVATE_KEY, private_key), value(DEVICE_PORT, &port.to_ne_bytes())].concat()
-}
+impl Request {
+    pub fn get_device(name: &str) -> Request {
+        Request::new(WireguardCmd::GetDevice, name, [])
+    }
 
-/// Encodes peer changes as one or more messages.
-pub fn change(name: &str, steps: &[Step]) -> Vec<Vec<u8>> {
-    let entries: Vec<Vec<u8>> = steps.iter().flat_map(encode_step).collect();
-    entries.chunks(ENTRIES_PER_MESSAGE).map(|chunk| [device(name), nested(DEVICE_PEERS, chunk)].concat()).collect()
-}
+    /// Sets the private key and port. Setting the same values is a no-op.
+    pub fn set_key_and_port(name: &str, private_key: [u8; 32], port: u16) -> Request {
+        let attributes = [WireguardAttribute::PrivateKey(private_key), WireguardAttribute::ListenPort(port)];
+        Request::new(WireguardCmd::SetDevice, name, attributes)
+    }
 
-fn encode_step(step: &Step) -> Vec<Vec<u8>> {
-    let flags = |flags: u32| value(PEER_FLAGS, &flags.to_ne_bytes());
-    let (key, endpoint, pods) = match step {
-        Step::Remove(key) => return vec![nested(0, &[value(PEER_KEY, key), flags(REMOVE_PEER)])],
-        Step::Set { key, endpoint, pods } => (key, endpoint, pods),
-    };
-    let mut once = vec![flags(REPLACE_RANGES), value(PEER_KEEPALIVE, &KEEPALIVE.to_ne_bytes())];
-    once.extend(endpoint.map(|endpoint| value(PEER_ENDPOINT, &sockaddr(endpoint))));
-    let entry = |chunk: &[Cidr]| {
-        let ranges: Vec<Vec<u8>> = chunk.iter().copied().map(range).collect();
-        nested(0, &[value(PEER_KEY, key), std::mem::take(&mut once).concat(), nested(PEER_RANGES, &ranges)])
-    };
-    pods.chunks(RANGES_PER_ENTRY).map(entry).collect()
-}
+    /// Changes the peers, in as many requests as the steps need.
+    pub fn set_peers(name: &str, steps: &[Step]) -> Vec<Request> {
+        let entries: Vec<WireguardPeer> = steps.iter().flat_map(peer_entries).collect();
+        let peers = entries.chunks(ENTRIES_PER_MESSAGE).map(|chunk| WireguardAttribute::Peers(chunk.to_vec()));
+        peers.map(|peers| Request::new(WireguardCmd::SetDevice, name, [peers])).collect()
+    }
 
-fn range(cidr: Cidr) -> Vec<u8> {
-    let (family, base) = match cidr.base() {
-        IpAddr::V4(ip) => (AF_INET, ip.octets().to_vec()),
-        IpAddr::V6(ip) => (AF_INET6, ip.octets().to_vec()),
-    };
-    let family = value(RANGE_FAMILY, &family.to_ne_bytes());
-    nested(0, &[family, value(RANGE_BASE, &base), value(RANGE_PREFIX, &[cidr.prefix()])])
-}
+    /// Addresses the request to the ID that the kernel assigned to WireGuard's family.
+    pub fn into_message(self, family_id: u16) -> impl NetlinkSerializable {
+        let mut message = GenlMessage::from_payload(self.0);
+        message.set_resolved_family_id(family_id);
+        message
+    }
 
-fn read_range(range: &[u8]) -> Option<Cidr> {
-    let v4 = fixed::<4>(range, RANGE_BASE).map(IpAddr::from);
-    let base = v4.or_else(|| fixed::<16>(range, RANGE_BASE).map(IpAddr::from))?;
-    Cidr::containing(base, u8::from_ne_bytes(fixed(range, RANGE_PREFIX)?))
-}
-
-/// A `sockaddr_in` or `sockaddr_in6`.
-fn sockaddr(at: SocketAddr) -> Vec<u8> {
-    let port = at.port().to_be_bytes();
-    match at.ip() {
-        IpAddr::V4(ip) => [&AF_INET.to_ne_bytes()[..], &port, &ip.octets(), &[0; 8]].concat(),
-        IpAddr::V6(ip) => [&AF_INET6.to_ne_bytes()[..], &port, &[0; 4], &ip.octets(), &[0; 4]].concat(),
+    fn new(cmd: WireguardCmd, name: &str, attributes: impl IntoIterator<Item = WireguardAttribute>) -> Request {
+        let attributes = [WireguardAttribute::IfName(name.to_owned())].into_iter().chain(attributes).collect();
+        Request(WireguardMessage { cmd, attributes })
     }
 }
 
-fn nested(kind: u16, parts: &[Vec<u8>]) -> Vec<u8> {
-    value(kind | NESTED, &parts.concat())
+fn peer_entries(step: &Step) -> Vec<WireguardPeer> {
+    use WireguardPeerAttribute::{AllowedIps, Endpoint, Flags, PersistentKeepalive, PublicKey};
+    let (key, endpoint, pods) = match step {
+        Step::Remove(key) => return vec![WireguardPeer(vec![PublicKey(*key), Flags(WireguardPeerFlags::RemoveMe)])],
+        Step::Set { key, endpoint, pods } => (key, endpoint, pods),
+    };
+    // Only the first entry replaces the allowed IPs; the others add to them.
+    let mut first_only = vec![Flags(WireguardPeerFlags::ReplaceAllowedIps), PersistentKeepalive(KEEPALIVE)];
+    first_only.extend(endpoint.map(Endpoint));
+    let entry = |cidrs: &[Cidr]| {
+        let allowed_ips = AllowedIps(cidrs.iter().copied().map(allowed_ip).collect());
+        WireguardPeer([vec![PublicKey(*key)], mem::take(&mut first_only), vec![allowed_ips]].concat())
+    };
+    pods.chunks(ALLOWED_IPS_PER_ENTRY).map(entry).collect()
 }
 
-fn entries(bytes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
-    each_attribute(attribute(bytes, kind).unwrap_or_default()).map(|(_, entry, _)| entry)
+fn allowed_ip(cidr: Cidr) -> WireguardAllowedIp {
+    let family = match cidr.family() {
+        Family::V4 => WireguardAddressFamily::Ipv4,
+        Family::V6 => WireguardAddressFamily::Ipv6,
+    };
+    WireguardAllowedIp(vec![
+        WireguardAllowedIpAttr::Family(family),
+        WireguardAllowedIpAttr::IpAddr(cidr.base()),
+        WireguardAllowedIpAttr::Cidr(cidr.prefix()),
+    ])
 }
 
-/// Returns an attribute's value if it has exactly `N` bytes.
-pub fn fixed<const N: usize>(bytes: &[u8], kind: u16) -> Option<[u8; N]> {
-    attribute(bytes, kind)?.try_into().ok()
+fn parse_allowed_ip(allowed_ip: WireguardAllowedIp) -> Option<Cidr> {
+    let (mut base, mut prefix) = (None, None);
+    for attribute in allowed_ip.0 {
+        match attribute {
+            WireguardAllowedIpAttr::IpAddr(ip) => base = Some(ip),
+            WireguardAllowedIpAttr::Cidr(length) => prefix = Some(length),
+            _ => {}
+        }
+    }
+    Cidr::containing(base?, prefix?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::netlink;
+
+    const FAMILY_ID: u16 = 33;
+
+    fn encode(request: Request) -> Vec<u8> {
+        netlink::encode(request.into_message(FAMILY_ID), 0)
+    }
+
+    /// Prepends the netlink and generic netlink headers.
+    fn with_headers(command: u8, attributes: &[&[u8]]) -> Vec<u8> {
+        let attributes = attributes.concat();
+        let length = u32::try_from(20 + attributes.len()).unwrap().to_ne_bytes();
+        [&length[..], &FAMILY_ID.to_ne_bytes(), &[1, 0], &[0; 8], &[command, 1, 0, 0], &attributes].concat()
+    }
+
+    #[test]
+    fn encodes_device_requests_in_kernel_format() {
+        let name = [7, 0, 2, 0, b'w', b'g', 0, 0];
+        assert_eq!(encode(Request::get_device("wg")), with_headers(0, &[&name]));
+        let expected = with_headers(1, &[&name, &[36, 0, 3, 0], &[9; 32], &[6, 0, 6, 0, 0x6c, 0xca, 0, 0]]);
+        assert_eq!(encode(Request::set_key_and_port("wg", [9; 32], 51820)), expected);
+    }
 
     #[test]
     fn encodes_steps_in_kernel_format() {
@@ -155,10 +185,15 @@ mod tests {
             &[8; 32],
             &[8, 0, 3, 0, 1, 0, 0, 0],
         ];
-        assert_eq!(change("wg", &steps), [expected.concat()]);
-        assert!(change("wg", &[]).is_empty());
-        let v6 = [&[10, 0, 0, 7][..], &[0; 4], &[0xfd], &[0; 14], &[2], &[0; 4]].concat();
-        assert_eq!(sockaddr("[fd00::2]:7".parse().unwrap()), v6);
+        let encode_steps = |steps: &[Step]| Request::set_peers("wg", steps).into_iter().map(encode).collect::<Vec<_>>();
+        assert_eq!(encode_steps(&steps), [with_headers(1, &expected)]);
+        assert!(encode_steps(&[]).is_empty());
+
+        let (endpoint, pods) = ("[fd00::2]:7".parse().ok(), vec!["fd01::/64".parse().unwrap()]);
+        let v6 = encode_steps(&[Step::Set { key: [7; 32], endpoint, pods }]).concat();
+        let sockaddr = [&[32, 0, 4, 0, 10, 0, 0, 7][..], &[0; 4], &[0xfd], &[0; 14], &[2], &[0; 4]].concat();
+        let list = [44, 0, 9, 0x80, 40, 0, 0, 0x80, 6, 0, 1, 0, 10, 0, 0, 0, 20, 0, 2, 0, 0xfd, 1];
+        assert!(v6.ends_with(&[&sockaddr[..], &list, &[0; 14], &[5, 0, 3, 0, 64, 0, 0, 0]].concat()));
     }
 
     #[test]
@@ -174,11 +209,15 @@ mod tests {
             endpoint,
             pods: pods.iter().copied().collect(),
         };
-        let messages = change("wg", &peers.iter().map(set).collect::<Vec<_>>());
-        assert_eq!(messages.len(), 8);
-        let mut read = Device::default();
-        read.read(&[configure("wg", &[1; 32], 7), value(DEVICE_PUBLIC_KEY, &[2; 32])].concat());
-        messages.iter().for_each(|message| read.read(message));
-        assert_eq!(read, Device { key: Some([2; 32]), port: 7, peers });
+        let requests = Request::set_peers("wg", &peers.iter().map(set).collect::<Vec<_>>());
+        assert_eq!(requests.len(), 8);
+        let mut first = Request::set_key_and_port("wg", [1; 32], 7);
+        first.0.attributes.push(WireguardAttribute::PublicKey([2; 32]));
+        let dump: Vec<u8> = [first].into_iter().chain(requests).flat_map(encode).collect();
+        let mut device = Device::default();
+        for message in netlink::messages(&dump) {
+            device.merge(message.parse::<GenlMessage<WireguardMessage>>().unwrap().payload);
+        }
+        assert_eq!(device, Device { key: Some([2; 32]), port: 7, peers });
     }
 }

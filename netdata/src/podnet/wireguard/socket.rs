@@ -1,49 +1,82 @@
 //! A blocking generic netlink client (linux/genetlink.h) for WireGuard.
 
-use std::os::fd::OwnedFd;
+use std::io;
 
-use nix::{errno::Errno, sys::socket::SockProtocol};
+use netlink_packet_generic::{
+    GenlFamily, GenlMessage,
+    ctrl::{GenlCtrl, GenlCtrlCmd, nlas::GenlCtrlAttrs},
+};
+use netlink_packet_wireguard::WireguardMessage;
+use nix::errno::Errno;
+use rtnetlink::{packet_core::Parseable, sys::protocols::NETLINK_GENERIC};
 
-use super::messages::{self, Device};
-use crate::nft::netlink::{self, ACKNOWLEDGE, DUMP, REQUEST};
-
-/// The control family, which resolves family names to IDs.
-const CONTROL: u16 = 0x10;
-const GET_FAMILY: u8 = 3;
-const FAMILY_ID: u16 = 1;
-const FAMILY_NAME: u16 = 2;
-
-const GET_DEVICE: u8 = 0;
-const SET_DEVICE: u8 = 1;
-const VERSION: u8 = 1;
+use super::messages::{Device, Request};
+use crate::netlink;
 
 /// Operates in the network namespace of the thread that opened it.
 pub struct Socket {
-    socket: OwnedFd,
-    family: u16,
+    socket: netlink::Socket,
+    family_id: u16,
 }
 
 impl Socket {
-    /// Autoloads the kernel module. Fails with `ENOENT` if it is unavailable.
-    pub fn open() -> nix::Result<Socket> {
-        let control = Socket { socket: netlink::open(SockProtocol::NetlinkGeneric)?, family: CONTROL };
-        let (name, mut family) = (netlink::text(FAMILY_NAME, "wireguard"), None);
-        control.request((GET_FAMILY, ACKNOWLEDGE), &name, |response| family = messages::fixed(response, FAMILY_ID))?;
-        Ok(Socket { family: u16::from_ne_bytes(family.ok_or(Errno::ENOENT)?), ..control })
+    /// Autoloads the kernel module. Fails with [`io::ErrorKind::NotFound`] if it is unavailable.
+    pub fn open() -> io::Result<Socket> {
+        let socket = netlink::Socket::open(NETLINK_GENERIC)?;
+        let family_id = resolve_family(&socket, WireguardMessage::family_name())?;
+        Ok(Socket { socket, family_id })
     }
 
-    pub fn get(&self, name: &str) -> nix::Result<Device> {
-        let mut device = Device::default();
-        self.request((GET_DEVICE, DUMP), &messages::device(name), |message| device.read(message))?;
-        Ok(device)
+    pub fn get(&self, name: &str) -> io::Result<Device> {
+        let (mut device, mut is_complete) = (Device::default(), true);
+        self.socket.dump(Request::get_device(name).into_message(self.family_id), |message| {
+            match message.parse::<GenlMessage<WireguardMessage>>() {
+                Some(message) => device.merge(message.payload),
+                None => is_complete = false,
+            }
+        })?;
+        // With a partial list, the peer of a deleted node might never be removed.
+        if is_complete { Ok(device) } else { Err(Errno::EBADMSG.into()) }
     }
 
-    pub fn set(&self, message: &[u8]) -> nix::Result<()> {
-        self.request((SET_DEVICE, ACKNOWLEDGE), message, |_| ())
+    pub fn set(&self, request: Request) -> io::Result<()> {
+        self.socket.request(request.into_message(self.family_id), |_| ())
     }
+}
 
-    fn request(&self, (command, flags): (u8, u16), attributes: &[u8], read: impl FnMut(&[u8])) -> nix::Result<()> {
-        netlink::send(&self.socket, (self.family, REQUEST | flags), [command, VERSION, 0, 0], attributes)?;
-        netlink::receive(&self.socket, read)?.map_or(Ok(()), Err)
+fn resolve_family(socket: &netlink::Socket, name: &str) -> io::Result<u16> {
+    let query = GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas: vec![GenlCtrlAttrs::FamilyName(name.to_owned())] };
+    let mut family_id = None;
+    socket.request(GenlMessage::from_payload(query), |response| {
+        // Parsing the whole response would fail on any attribute that a later kernel adds.
+        for attribute in netlink::attributes(response.attributes()) {
+            if let Ok(GenlCtrlAttrs::FamilyId(id)) = GenlCtrlAttrs::parse(&attribute) {
+                family_id = Some(id);
+            }
+        }
+    })?;
+    family_id.ok_or_else(|| Errno::ENOENT.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+
+    /// Uses the control family, since the kernel may lack WireGuard.
+    #[test]
+    fn resolves_family_ids() {
+        let test = || {
+            if unshare(CloneFlags::CLONE_NEWNET).is_err() {
+                return eprintln!("skipped: creating a network namespace needs root");
+            }
+            let socket = netlink::Socket::open(NETLINK_GENERIC).unwrap();
+            assert_eq!(resolve_family(&socket, "no-such-family").unwrap_err().kind(), io::ErrorKind::NotFound);
+            assert_eq!(resolve_family(&socket, GenlCtrl::family_name()).unwrap(), 0x10);
+        };
+        thread::spawn(test).join().unwrap();
     }
 }
