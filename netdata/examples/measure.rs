@@ -68,8 +68,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let n = u32::try_from(round)? * 97 % services;
             for (what, endpoints) in [("one endpoint replaced", ENDPOINTS), ("one endpoint less", ENDPOINTS - 1)] {
                 let (in_force, ended) =
-                    timed(&mut ruleset, (n, rules(n, version, endpoints)), (encoding, skeleton.table()), &commits)
-                        .await?;
+                    timed(&mut ruleset, n, rules(n, version, endpoints), encoding, skeleton.table(), &commits).await?;
                 let times = times.entry(format!("{what}, {encoding:?}")).or_default();
                 times.0.push(in_force);
                 times.1.push(ended);
@@ -110,8 +109,10 @@ impl Encoding {
 /// Returns the time until the kernel committed the change and until nft exited.
 async fn timed(
     ruleset: &mut Ruleset,
-    (n, rules): (u32, Rules),
-    (encoding, table): (Encoding, Table<'_>),
+    n: u32,
+    rules: Rules,
+    encoding: Encoding,
+    table: Table<'_>,
     commits: &mpsc::Receiver<Instant>,
 ) -> Result<(Duration, Duration), Box<dyn Error>> {
     while commits.try_recv().is_ok() {}

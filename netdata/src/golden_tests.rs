@@ -35,7 +35,7 @@ type Objects = BTreeMap<(String, String), Value>;
 /// Node `a` of zone `z`, in one family.
 struct FamilyState {
     local: ProxyConfig,
-    skeleton: BaseChains,
+    base: BaseChains,
     /// None before the first step.
     ruleset: Option<Ruleset>,
     policies: String,
@@ -50,37 +50,47 @@ impl FamilyState {
     fn new(pods: &str, services: &str) -> FamilyState {
         let (pods, service_cidr) = (pods.parse().expect("a range"), services.parse().expect("a range"));
         let (names, cluster_dns) = (Names::new("0000000a"), [10, 96, 0, 10].into());
-        let skeleton = BaseChains { names, cluster_cidr: pods, service_cidr, cluster_dns, wiring: NetworkMode::Bridge };
+        let base = BaseChains { names, cluster_cidr: pods, service_cidr, cluster_dns, wiring: NetworkMode::Bridge };
         let local = ProxyConfig { node_name: "a".to_owned(), pods, services: service_cidr, cluster_dns };
-        FamilyState { local, skeleton, ruleset: None, policies: String::new() }
+        FamilyState { local, base, ruleset: None, policies: String::new() }
     }
 
     /// Returns the commands that sync the tables to `objects`.
     fn sync(&mut self, objects: &Objects) -> String {
-        let FamilyState { local, skeleton, ruleset, policies } = self;
+        let FamilyState { local, base, ruleset, policies } = self;
         let Some(ruleset) = ruleset else {
-            return base_chains::replace(skeleton, LegacyTable::Absent, ruleset.insert(Ruleset::default())).collect();
+            return base_chains::replace(base, LegacyTable::Absent, ruleset.insert(Ruleset::default())).collect();
         };
         let (slices, pods) = (all::<EndpointSlice>(objects, "EndpointSlice"), all::<Pod>(objects, "Pod"));
         let services = all::<Service>(objects, "Service").into_iter().map(|service| {
-            let own = slices.iter().filter(|slice| slice.service().as_ref() == Some(&service.head.key));
-            let own: Vec<&EndpointSlice> = own.map(Arc::as_ref).collect();
-            (Owner::Service(service.head.key.clone()), Some(compile::service(local, Some("z"), &service, &own)))
+            let service_slices = slices.iter().filter(|slice| slice.service().as_ref() == Some(&service.head.key));
+            let service_slices: Vec<&EndpointSlice> = service_slices.map(Arc::as_ref).collect();
+            (
+                Owner::Service(service.head.key.clone()),
+                Some(compile::service(local, Some("z"), &service, &service_slices)),
+            )
         });
         let ports = pods.iter().map(|pod| (Owner::Pod(Key::of(&**pod)), host_ports::pod(local, pod)));
-        let mut commands = text::encode(skeleton.table(), &ruleset.apply(services.chain(ports)).batch);
+        let mut commands = text::encode(base.table(), &ruleset.apply(services.chain(ports)).batch);
 
         let member = |pod: &Arc<Pod>| {
             let mut ips = pod.status.iter().flat_map(|it| it.pod_ips.iter().flatten()).flat_map(|it| it.ip.parse());
             Some(LocalPod { ip: ips.find(|ip| local.pods.contains(*ip))?, pod: Arc::clone(pod) })
         };
         let members: Vec<LocalPod> = pods.iter().filter_map(member).collect();
-        let place = (&skeleton.names, skeleton.wiring, local.pods.family());
-        let now =
-            policy::compile::compile(place, &members, &all::<NetworkPolicy>(objects, "NetworkPolicy"), &slices).script;
-        if now != *policies && policy::compile::has_rules(&now) {
-            commands += &now;
-            *policies = now;
+        let network_policies = all::<NetworkPolicy>(objects, "NetworkPolicy");
+        let script = policy::compile::compile(
+            &base.names,
+            base.wiring,
+            local.pods.family(),
+            &members,
+            &network_policies,
+            &slices,
+        )
+        .script;
+        if script != *policies && policy::compile::has_rules(&script) {
+            commands += &script;
+            *policies = script;
         }
         commands
     }
@@ -89,7 +99,7 @@ impl FamilyState {
 #[test]
 fn rules_match_golden_file() {
     let script = fs::read_to_string(SCRIPT).expect("the script");
-    let mut sides =
+    let mut families =
         [FamilyState::new("10.244.0.0/16", "10.96.0.0/16"), FamilyState::new("fd00:244::/56", "fd00:96::/112")];
     let (mut objects, mut steps) = (Objects::new(), Vec::new());
     let is_rewritten = env::var_os("GOLDEN_REWRITE").is_some();
@@ -101,9 +111,9 @@ fn rules_match_golden_file() {
             let [kind, name] = [&object["kind"], &object["metadata"]["name"]].map(|it| it.as_str().expect("a text"));
             objects.insert((kind.to_owned(), name.to_owned()), object.clone());
         }
-        let told: String = sides.iter_mut().map(|side| side.sync(&objects)).collect();
-        assert!(is_rewritten || told == expected, "{title}: got\n{told}\nexpected\n{expected}");
-        steps.push(format!("{input}{DASHES}{told}"));
+        let actual: String = families.iter_mut().map(|family| family.sync(&objects)).collect();
+        assert!(is_rewritten || actual == expected, "{title}: got\n{actual}\nexpected\n{expected}");
+        steps.push(format!("{input}{DASHES}{actual}"));
     }
     if is_rewritten {
         fs::write(SCRIPT, steps.join(STEP)).expect("the script is written");

@@ -269,7 +269,7 @@ impl Announcer {
         reported: &BTreeSet<IpAddr>,
         recorder: &Recorder,
     ) -> BTreeSet<IpAddr> {
-        let off_subnet = plan::off_subnet(host, services, (&self.config.node_name, &self.nodes.list()));
+        let off_subnet = plan::off_subnet(host, services, &self.config.node_name, &self.nodes.list());
         self.record_events(&(&off_subnet - reported), recorder, |node, ip| {
             EventNote::warning(
                 "NotAnnouncing",

@@ -243,9 +243,17 @@ impl Netdata {
         };
         let services = Arc::new(ServiceProxy::new(&client, settings));
         loops.spawn(Arc::clone(&services).run().boxed());
-        let (gate, own) = (PolicyGate::default(), (config.names.clone(), config.wiring(), &*config.node_name));
+        let gate = PolicyGate::default();
         let families = config.cluster_cidr.families().collect();
-        let policies = Arc::new(PolicyController::new(&client, own, families, (gate.clone(), problems.clone())));
+        let policies = Arc::new(PolicyController::new(
+            &client,
+            config.names.clone(),
+            config.wiring(),
+            &config.node_name,
+            families,
+            gate.clone(),
+            problems.clone(),
+        ));
         loops.spawn(Arc::clone(&policies).run().boxed());
         let announcer = Arc::new(Announcer::new(&client, Arc::clone(&config), Arc::clone(&links), problems.clone()));
         loops.spawn(Arc::clone(&announcer).run().boxed());
@@ -258,7 +266,8 @@ impl Netdata {
                 &client,
                 Arc::clone(&config),
                 Arc::clone(&links),
-                (network_sender, problems.clone()),
+                network_sender,
+                problems.clone(),
             )
             .run()
             .boxed(),
@@ -330,7 +339,7 @@ impl Netdata {
         let link = network.pod_link(&self.config.names, ip, netns);
         self.links.connect_pod(&link).await?;
         let ifb = self.config.names.pod_ifb(network.pods.first(), ip);
-        tc::limit(&self.links, (&link.name, &ifb), bandwidth).await?;
+        tc::limit(&self.links, &link.name, &ifb, bandwidth).await?;
         Ok(link.ips)
     }
 

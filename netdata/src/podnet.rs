@@ -40,7 +40,7 @@ use self::{
     cni::{Attachments, Cni},
     ipam_store::IpamStore,
     links::{BridgeSpec, DEFAULT_MTU, Links, PodLink},
-    reservations::KernelState,
+    reservations::{KernelState, LinkAddress},
     route_sync::{FamilyNetwork, RouteSyncer},
     routes::{Peer, RouteKind, Routes},
     wireguard::{
@@ -120,7 +120,8 @@ impl PodNetworkController {
         client: &Client,
         config: Arc<Config>,
         links: Arc<Links>,
-        (network, problems): (watch::Sender<Option<Network>>, NetworkHealth),
+        network: watch::Sender<Option<Network>>,
+        problems: NetworkHealth,
     ) -> PodNetworkController {
         let networks = config.family_networks();
         let heartbeat = client.watchdog().register("loop/routes", watchdog::CONTROLLER_STALL_TIMEOUT);
@@ -212,8 +213,8 @@ impl PodNetworkController {
             let family = Family::of(node_ip);
             let Some(gateway) = network.gateways().get(family) else { continue };
             let peers: Vec<Peer> = others.clone().filter_map(|node| routes::peer(node, family)).collect();
-            let wanted = if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &local) };
-            results.push(self.sync_routes(syncer, &wanted, (network.bridge, gateway, scope)).await);
+            let desired = if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &local) };
+            results.push(self.sync_routes(syncer, &desired, network.bridge, gateway, scope).await);
         }
         results.push(self.sync_wireguard(interface, others).await);
         // A failure in one IP family does not block the other.
@@ -229,7 +230,7 @@ impl PodNetworkController {
         let (name, network) = (&self.config.node_name, *self.network.borrow());
         let identity = match interface.zip(network) {
             Some((interface, network)) => {
-                let link = (network.gateways(), network.mtu);
+                let link = wireguard::LinkConfig { gateways: network.gateways(), mtu: network.mtu };
                 Some(interface.sync(&self.links, link, others.cloned().collect()).await?.to_string())
             }
             None => None,
@@ -270,16 +271,18 @@ impl PodNetworkController {
     async fn sync_routes(
         &self,
         syncer: &mut RouteSyncer,
-        wanted: &Routes,
-        (bridge, gateway, scope): (u32, IpAddr, SyncScope),
+        desired: &Routes,
+        bridge: u32,
+        gateway: IpAddr,
+        scope: SyncScope,
     ) -> Result<()> {
         if scope == SyncScope::Full {
             route_sync::ensure_service_route(&self.links, syncer.network().service_cidr, bridge, gateway).await?;
-            syncer.adopt(&self.links, wanted).await?;
+            syncer.adopt(&self.links, desired).await?;
         }
-        syncer.sync(&self.links, wanted, gateway).await?;
-        let has_neighbours = wanted.to.values().any(|(_, way)| *way == RouteKind::Direct);
-        if has_neighbours && self.links.is_bridged(syncer.network().node_ip).await? {
+        syncer.sync(&self.links, desired, gateway).await?;
+        let has_direct_routes = desired.to.values().any(|(_, kind)| *kind == RouteKind::Direct);
+        if has_direct_routes && self.links.is_bridged(syncer.network().node_ip).await? {
             sysctl::warn_if_bridge_calls_iptables(syncer.network().family());
         }
         Ok(())
@@ -365,10 +368,12 @@ async fn migrate_from_cni(config: &Config, links: &Links) -> Result<()> {
     if let Err(error) = attachments.del_all().await {
         tracing::warn!(%error, "failed to detach some pods from the previous CNI plugins");
     }
-    let is_left = |(link, ip, _): &&(String, IpAddr, Cidr)| {
+    let is_left = |LinkAddress { link, ip, .. }: &&LinkAddress| {
         !config.names.has_pods_address(link) && config.cluster_cidr.iter().any(|pods| pods.contains(*ip))
     };
-    if let Some((link, ip, _)) = KernelState::read(links, std::iter::empty()).await?.addresses.iter().find(is_left) {
+    if let Some(LinkAddress { link, ip, .. }) =
+        KernelState::read(links, std::iter::empty()).await?.addresses.iter().find(is_left)
+    {
         return Err(Error::Conflict(format!(
             "the previous CNI plugins left {link} with the pod address {ip}: run `ip link delete {link}`, or \
              pass --cni-conf again"

@@ -119,9 +119,12 @@ struct Changes {
 impl PolicyController {
     pub fn new(
         client: &Client,
-        (names, wiring, node): (Names, NetworkMode, &str),
+        names: Names,
+        wiring: NetworkMode,
+        node: &str,
         families: Vec<Family>,
-        (gate, problems): (PolicyGate, NetworkHealth),
+        gate: PolicyGate,
+        problems: NetworkHealth,
     ) -> PolicyController {
         // The same selector as the kubelet's, so the informer is shared.
         let on_node = ListParams::fields(format!("spec.nodeName={node}"));
@@ -155,14 +158,14 @@ impl PolicyController {
 
     /// Evaluates the policies for a connection to or from a local pod.
     pub fn evaluate(&self, direction: Direction, packet: &Packet) -> PolicyVerdict {
-        let (own, other) = match direction {
+        let (pod_ip, peer) = match direction {
             Direction::Ingress => (packet.to.ip(), packet.from),
             Direction::Egress => (packet.from, packet.to.ip()),
         };
-        let member = self.members(Family::of(own)).into_iter().find(|member| member.ip == own);
+        let member = self.members(Family::of(pod_ip)).into_iter().find(|member| member.ip == pod_ip);
         let Some(member) = member else { return PolicyVerdict::default() };
-        let called = (other, packet.protocol, packet.to.port());
-        compile::evaluate((&member, direction), &self.policies.list(), &self.slices.list(), called)
+        let connection = compile::Connection { direction, peer, protocol: packet.protocol, port: packet.to.port() };
+        compile::evaluate(&member, connection, &self.policies.list(), &self.slices.list())
     }
 
     pub fn write_metrics(&self, page: &mut MetricsPage) {
@@ -226,9 +229,8 @@ impl PolicyController {
             self.heartbeat.beat();
             let requested = *changes.requested.borrow_and_update();
             let (policies, slices) = (self.policies.list(), self.slices.list());
-            let write = |family| {
-                compile::compile((&self.names, self.wiring, family), &self.members(family), &policies, &slices)
-            };
+            let write =
+                |family| compile::compile(&self.names, self.wiring, family, &self.members(family), &policies, &slices);
             let wanted: Vec<CompiledPolicies> = self.families.iter().copied().map(write).collect();
             if applied.as_ref() != Some(&wanted) {
                 let result = self.replace(&wanted).await;
@@ -363,9 +365,15 @@ mod tests {
     #[tokio::test]
     async fn isolated_pods_are_not_admitted_while_offline() {
         let gate = PolicyGate { timeout: Duration::from_millis(1), ..PolicyGate::default() };
-        let own = (Names::new("0000000a"), NetworkMode::Bridge, "a");
-        let policies =
-            PolicyController::new(&Client::new(Unreachable), own, vec![Family::V4], (gate, NetworkHealth::default()));
+        let policies = PolicyController::new(
+            &Client::new(Unreachable),
+            Names::new("0000000a"),
+            NetworkMode::Bridge,
+            "a",
+            vec![Family::V4],
+            gate,
+            NetworkHealth::default(),
+        );
         let is_admitted = async |app: &str| {
             let pod: Pod = from_value(json!({"metadata": {"namespace": "n", "labels": {"app": app}}})).unwrap();
             policies.admit(&pod, IpAddr::from([10, 244, 1, 2]).into()).await.is_ok()

@@ -369,7 +369,7 @@ impl ServiceProxy {
         }
         let tables = nft::tables_in(&chains);
         let families = configs.iter().map(|config| config.local.pods.family());
-        let lost = missing_tables((names, families), &tables, network.map(|network| network.anti_spoofing));
+        let lost = missing_tables(names, families, &tables, network.map(|network| network.anti_spoofing));
         if lost.rules {
             tracing::warn!("the Service rules table was deleted by another process; restoring it");
             self.invalidate(applied);
@@ -481,29 +481,25 @@ impl ServiceProxy {
     /// Recompiles the dirty owners. Returns the incremental batches, or none if a full replacement is due.
     fn plan(&self, applied: &mut SyncState) -> Vec<(Table<'_>, Batch)> {
         let dirty: Vec<Owner> = BTreeSet::from_iter(std::mem::take(&mut applied.dirty)).into_iter().collect();
-        let is_wanted = applied.table_state == TableState::Known;
+        let is_incremental = applied.table_state == TableState::Known;
         let mut changes = Vec::new();
         let mut rulesets = self.rulesets.write().unwrap_or_else(PoisonError::into_inner);
         for (config, ruleset) in self.settings.configs.iter().zip(&mut *rulesets) {
             let index = self.settings.index.read().unwrap_or_else(PoisonError::into_inner);
-            let place = (&config.local, applied.zone.as_deref());
-            for owners in dirty.chunks(if is_wanted { usize::MAX } else { CHUNK_SIZE }) {
-                let compiled = owners.iter().map(|owner| (owner.clone(), self.rules(place, index.as_ref(), owner)));
+            let zone = applied.zone.as_deref();
+            for owners in dirty.chunks(if is_incremental { usize::MAX } else { CHUNK_SIZE }) {
+                let compiled =
+                    owners.iter().map(|owner| (owner.clone(), self.rules(&config.local, zone, index.as_ref(), owner)));
                 let change = ruleset.apply(compiled);
                 applied.flows.extend(change.flows);
-                changes.extend(is_wanted.then(|| (config.base.table(), change.batch)));
+                changes.extend(is_incremental.then(|| (config.base.table(), change.batch)));
             }
         }
         changes.retain(|(_, batch)| !batch.is_empty());
         changes
     }
 
-    fn rules(
-        &self,
-        (local, zone): (&ProxyConfig, Option<&str>),
-        index: Option<&Index>,
-        owner: &Owner,
-    ) -> Option<Rules> {
+    fn rules(&self, local: &ProxyConfig, zone: Option<&str>, index: Option<&Index>, owner: &Owner) -> Option<Rules> {
         match owner {
             Owner::Service(key) => {
                 let index = index?;
@@ -574,7 +570,8 @@ async fn sleep_until_opt(time: Option<Instant>) {
 
 /// Returns which of this node's tables are missing. The bridge table counts only if the kernel supports it.
 fn missing_tables(
-    (names, mut families): (&Names, impl Iterator<Item = Family>),
+    names: &Names,
+    mut families: impl Iterator<Item = Family>,
     tables: &[String],
     guard: Option<AntiSpoofing>,
 ) -> MissingTables {
@@ -615,7 +612,7 @@ mod tests {
         ] {
             let tables: Vec<String> = tables.into_iter().map(str::to_owned).collect();
             let expected = MissingTables { rules: rules_lost, anti_spoofing: guard_lost };
-            let lost = |families: &[Family]| missing_tables((&names(), families.iter().copied()), &tables, guard);
+            let lost = |families: &[Family]| missing_tables(&names(), families.iter().copied(), &tables, guard);
             assert_eq!(lost(&[Family::V4]), expected, "{tables:?} {guard:?}");
             assert!(lost(&[Family::V4, Family::V6]).rules, "there is no table for IPv6");
         }

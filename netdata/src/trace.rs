@@ -282,7 +282,7 @@ impl Tracer<'_> {
         let (mut result, port, protocol) = (TraceResult::default(), request.port, request.protocol);
         let called = match &request.to {
             Target::Address(ip) => Ok(vec![*ip]),
-            Target::Service(key) => self.addresses(&mut result, key, (port, protocol)),
+            Target::Service(key) => self.addresses(&mut result, key, port, protocol),
         };
         // An unusable Service ends the trace.
         let called = called.unwrap_or_else(|reason| {
@@ -298,7 +298,13 @@ impl Tracer<'_> {
     }
 
     /// Resolves a Service to its addresses, or explains why it cannot be reached.
-    fn addresses(&self, result: &mut TraceResult, key: &Key, called: (u16, Protocol)) -> Result<Vec<IpAddr>, String> {
+    fn addresses(
+        &self,
+        result: &mut TraceResult,
+        key: &Key,
+        port: u16,
+        protocol: Protocol,
+    ) -> Result<Vec<IpAddr>, String> {
         let service = self.index.service(key).ok_or_else(|| format!("there is no service {key}"))?;
         if let ServiceKind::ExternalName(name) = &service.sort {
             return Err(format!("service {key} is an ExternalName for {name}, which nodes do not proxy"));
@@ -314,7 +320,7 @@ impl Tracer<'_> {
             result.lines.push(format!("service {key} is headless: its name resolves to {} endpoints", ips.len()));
             return Ok(ips.into_iter().collect());
         }
-        port_of(service, called).ok_or_else(|| no_port(key, service, called))?;
+        port_of(service, port, protocol).ok_or_else(|| no_port(key, service, port, protocol))?;
         let ip = service.cluster_ips.iter().copied().find(|ip| Family::of(*ip) == family);
         ip.map(|ip| vec![ip]).ok_or_else(|| format!("service {key} has no {} address", family.name()))
     }
@@ -331,22 +337,21 @@ impl Tracer<'_> {
                 let has_it = |key: &&Key| self.index.service(key).is_some_and(|it| it.pooled.contains(&to.ip()));
                 let whose = self.index.by_cluster_ip(to.ip()).or_else(|| self.index.services().find(has_it));
                 let whose = whose.and_then(|key| Some((key, self.index.service(key)?)));
-                let called = (to.port(), protocol);
                 result.fail(match whose {
-                    Some((key, service)) if port_of(service, called).is_some() => {
+                    Some((key, service)) if port_of(service, to.port(), protocol).is_some() => {
                         format!("this node has no rules for service {key}: it is new, or handled by another proxy")
                     }
-                    Some((key, service)) => no_port(key, service, called),
+                    Some((key, service)) => no_port(key, service, to.port(), protocol),
                     None => format!("no service has the address {}", to.ip()),
                 });
             }
-            ServiceMatch::Matched(frontend, owner, load) => {
+            ServiceMatch::Matched(frontend, owner, action) => {
                 let name = match owner {
                     Owner::Service(key) => format!("service {key}"),
                     Owner::Pod(key) => format!("the host port of pod {key}"),
                 };
                 result.lines.push(format!("{from} connects to {to}/{protocol}, which is {name}"));
-                self.trace_endpoints(result, packet, (&frontend, owner, load), &name);
+                self.trace_endpoints(result, packet, &frontend, owner, action, &name);
             }
         }
     }
@@ -356,15 +361,16 @@ impl Tracer<'_> {
         &self,
         result: &mut TraceResult,
         packet: &Packet,
-        by: (&Frontend, &Owner, &FrontendAction),
+        frontend: &Frontend,
+        owner: &Owner,
+        action: &FrontendAction,
         name: &str,
     ) {
-        let (frontend, owner, load) = by;
-        let endpoints = load.endpoints();
+        let endpoints = action.endpoints();
         for (at, reason) in self.excluded_endpoints(owner, frontend, endpoints) {
             result.lines.push(format!("skipped endpoint {at} because {reason}"));
         }
-        match load {
+        match action {
             FrontendAction::Reject => return result.fail(format!("{name} has no ready endpoint")),
             FrontendAction::Drop => {
                 return result.fail(format!("{name} has no endpoint on this node, and its traffic policy is Local"));
@@ -470,11 +476,11 @@ fn has_only(service: &Service, family: Family) -> bool {
     !service.cluster_ips.is_empty() && service.cluster_ips.iter().all(|ip| Family::of(*ip) == family)
 }
 
-fn port_of(service: &Service, called: (u16, Protocol)) -> Option<&Port> {
-    service.ports.iter().find(|port| (port.number, port.protocol) == called)
+fn port_of(service: &Service, number: u16, protocol: Protocol) -> Option<&Port> {
+    service.ports.iter().find(|port| port.number == number && port.protocol == protocol)
 }
 
-fn no_port(key: &Key, service: &Service, (number, protocol): (u16, Protocol)) -> String {
+fn no_port(key: &Key, service: &Service, number: u16, protocol: Protocol) -> String {
     let all: Vec<String> = service.ports.iter().map(|port| format!("{}/{}", port.number, port.protocol)).collect();
     format!("service {key} has no port {number}/{protocol}: it has {}", all.join(", "))
 }

@@ -44,7 +44,7 @@ impl Default for DnsMetrics {
 }
 
 impl DnsMetrics {
-    pub fn record(&self, (transport, kind): (Transport, Option<RecordType>), code: ResponseCode, duration: Duration) {
+    pub fn record(&self, transport: Transport, kind: Option<RecordType>, code: ResponseCode, duration: Duration) {
         let key = (transport, kind.filter(|kind| !matches!(kind, RecordType::Unknown(_))));
         *lock(&self.requests).entry(key).or_default() += 1;
         *lock(&self.responses).entry(code).or_default() += 1;
@@ -91,7 +91,7 @@ mod tests {
     fn uses_coredns_metric_names() {
         let metrics = DnsMetrics::default();
         for _ in 0..2 {
-            metrics.record((Transport::Udp, Some(RecordType::A)), ResponseCode::NXDomain, Duration::from_millis(1));
+            metrics.record(Transport::Udp, Some(RecordType::A), ResponseCode::NXDomain, Duration::from_millis(1));
         }
         let mut page = MetricsPage::default();
         metrics.write(&mut page, 7);

@@ -214,7 +214,7 @@ impl RequestHandler for Handler {
             reply.truncate(info.query.original(), max_size);
         }
         let kind = request.request_info().ok().map(|info| info.query.original().query_type());
-        self.forward.metrics.record((transport(request.protocol()), kind), reply.code, started.elapsed());
+        self.forward.metrics.record(transport(request.protocol()), kind, reply.code, started.elapsed());
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.response_code = reply.code;
         metadata.authoritative = reply.authoritative;

@@ -80,7 +80,7 @@ pub async fn wait_for_address_change(from: IpAddr, find: impl AsyncFn() -> Optio
     let mut changes = subscribe([Family::of(from)].into_iter(), may_change_address);
     loop {
         let is_assigned = UdpSocket::bind((from, 0)).is_ok();
-        if let Some(to) = find().await.filter(|to| has_moved((from, is_assigned), *to)) {
+        if let Some(to) = find().await.filter(|to| has_moved(from, is_assigned, *to)) {
             return to;
         }
         tokio::select! {
@@ -103,7 +103,7 @@ fn may_change_address(message: &RouteNetlinkMessage) -> bool {
 
 /// Returns whether `to` replaces `from`. An address that is still assigned is kept, except loopback, which is used only
 /// while there is no network. Pure.
-fn has_moved((from, is_assigned): (IpAddr, bool), to: IpAddr) -> bool {
+fn has_moved(from: IpAddr, is_assigned: bool, to: IpAddr) -> bool {
     let lasting = match to {
         IpAddr::V4(v4) => !v4.is_link_local(),
         IpAddr::V6(v6) => !v6.is_unicast_link_local(),
@@ -133,7 +133,7 @@ mod tests {
             ("127.0.0.1", true, "127.0.0.1", false),
         ] {
             let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-            assert_eq!(has_moved((ip(from), is_assigned), ip(to)), moved, "{from} {is_assigned} {to}");
+            assert_eq!(has_moved(ip(from), is_assigned, ip(to)), moved, "{from} {is_assigned} {to}");
         }
     }
 }

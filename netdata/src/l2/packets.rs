@@ -88,7 +88,7 @@ pub fn reply(query: NeighborQuery, requester: Mac, own: Mac) -> Packet {
             Packet { to: requester, bytes: arp(REPLY, (own, target), (requester, from)) }
         }
         (IpAddr::V6(target), IpAddr::V6(from)) if !from.is_unspecified() => {
-            Packet { to: requester, bytes: neighbour_advertisement(SOLICITED | OVERRIDE, (own, target), from) }
+            Packet { to: requester, bytes: neighbour_advertisement(SOLICITED | OVERRIDE, own, target, from) }
         }
         (target, _) => announcement(target, own),
     }
@@ -98,7 +98,7 @@ pub fn reply(query: NeighborQuery, requester: Mac, own: Mac) -> Packet {
 pub fn announcement(ip: IpAddr, own: Mac) -> Packet {
     match ip {
         IpAddr::V4(ip) => Packet { to: BROADCAST, bytes: arp(REQUEST, (own, ip), ([0; 6], ip)) },
-        IpAddr::V6(ip) => Packet { to: ALL_NODES_MAC, bytes: neighbour_advertisement(OVERRIDE, (own, ip), ALL_NODES) },
+        IpAddr::V6(ip) => Packet { to: ALL_NODES_MAC, bytes: neighbour_advertisement(OVERRIDE, own, ip, ALL_NODES) },
     }
 }
 
@@ -135,9 +135,9 @@ fn arp(operation: [u8; 2], sender: (Mac, Ipv4Addr), target: (Mac, Ipv4Addr)) -> 
     [&ARP_HEAD[..], &operation, &sender.0, &sender.1.octets(), &target.0, &target.1.octets()].concat()
 }
 
-fn neighbour_advertisement(flags: u8, (own, ip): (Mac, Ipv6Addr), to: Ipv6Addr) -> Vec<u8> {
+fn neighbour_advertisement(flags: u8, mac: Mac, ip: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
     // The target is followed by the link-layer address option.
-    let mut body = [&[ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0][..], &ip.octets(), &[2, 1], &own].concat();
+    let mut body = [&[ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0][..], &ip.octets(), &[2, 1], &mac].concat();
     let (ends, length) = ([ip.octets(), to.octets()].concat(), body.len() as u8);
     let summed = [&ends[..], &[0, length, 0, ICMPV6], &body].concat();
     let sum: u32 = summed.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();

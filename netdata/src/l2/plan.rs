@@ -63,9 +63,9 @@ pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link
 
 /// Returns the pool IPs outside all of this node's subnets. The pool is probably misconfigured, so only the first
 /// eligible node reports them.
-pub fn off_subnet(host: &Host, services: &[Arc<Service>], (name, nodes): (&str, &[Arc<Node>])) -> BTreeSet<IpAddr> {
+pub fn off_subnet(host: &Host, services: &[Arc<Service>], node_name: &str, nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
     let is_first =
-        nodes.iter().filter(|node| is_eligible_node(node)).map(|node| object::name(&**node)).min() == Some(name);
+        nodes.iter().filter(|node| is_eligible_node(node)).map(|node| object::name(&**node)).min() == Some(node_name);
     let all = services
         .iter()
         .filter(|_| is_first && !host.addresses.is_empty())
@@ -111,7 +111,7 @@ mod tests {
         let (services, slices) = ([Arc::new(from_value(service).unwrap())], [Arc::new(from_value(slice).unwrap())]);
         let links = plan(&Input { host: &host, node: node.as_ref(), services: &services, slices: &slices });
         let nodes = Vec::from_iter(node.map(Arc::new));
-        let is_off_subnet = |name| !off_subnet(&host, &services, (name, &nodes)).is_empty();
+        let is_off_subnet = |name| !off_subnet(&host, &services, name, &nodes).is_empty();
         assert_eq!((is_off_subnet("a"), is_off_subnet("b")), (ip.starts_with("10.5."), false), "{ip}");
         links.into_iter().next().map(|(link, roles)| (link.index, roles[&ip.parse().unwrap()]))
     }

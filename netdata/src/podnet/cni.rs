@@ -97,7 +97,7 @@ impl Cni {
     /// Runs ADD with the current configuration and returns the pod IPs. Rolls back on failure. `ranges` are the node's
     /// podCIDRs.
     pub async fn add(&self, pod: &Pod, netns: &Path, ranges: Option<Dual<Cidr>>) -> Result<Dual<IpAddr>> {
-        let attachment = Attachment::new((self.read()?, &self.dirs.bin), pod, netns, ranges)?;
+        let attachment = Attachment::new(self.read()?, &self.dirs.bin, pod, netns, ranges)?;
         let _guard = self.lock_pod(&attachment.uid).await;
         if let Some(previous) = self.attachments.get(&attachment.uid) {
             self.attachments.del(&previous).await?;

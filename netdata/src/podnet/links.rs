@@ -59,6 +59,15 @@ pub struct Links {
     pub(crate) dump_lock: tokio::sync::Mutex<()>,
 }
 
+/// An interface of this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Link {
+    pub index: u32,
+    pub name: String,
+    /// The index of the bridge or bond that it is a port of.
+    pub controller: Option<u32>,
+}
+
 /// An address of an interface of this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
@@ -154,8 +163,8 @@ impl Links {
     /// Deletes the interfaces that are ports of a bridge.
     pub async fn delete_ports_of(&self, bridge: &str) -> Result<()> {
         let Some(controller) = self.index(bridge).await? else { return Ok(()) };
-        for (index, name, _) in self.all().await?.into_iter().filter(|(_, _, bridge)| *bridge == Some(controller)) {
-            self.delete_index(index, &name).await?;
+        for port in self.all().await?.into_iter().filter(|link| link.controller == Some(controller)) {
+            self.delete_index(port.index, &port.name).await?;
         }
         Ok(())
     }
@@ -229,8 +238,8 @@ impl Links {
     }
 
     /// Creates or updates the bridge, with the gateway address of each podCIDR.
-    pub async fn ensure_bridge(&self, wanted: &BridgeSpec<'_>) -> Result<u32> {
-        let BridgeSpec { name, pods, mtu } = *wanted;
+    pub async fn ensure_bridge(&self, spec: &BridgeSpec<'_>) -> Result<u32> {
+        let BridgeSpec { name, pods, mtu } = *spec;
         // Without a fixed MAC, a bridge borrows one from its ports, and it would change under the pods.
         let gateways = ipam::gateways(pods);
         let mac = mac_of(gateways.first());
@@ -275,8 +284,8 @@ impl Links {
         renamed.map_err(Error::netlink("rename interface", name))
     }
 
-    /// Lists all interfaces as `(index, name, controller index)`.
-    pub async fn all(&self) -> Result<Vec<(u32, String, Option<u32>)>> {
+    /// Lists all interfaces.
+    pub async fn all(&self) -> Result<Vec<Link>> {
         let _guard = self.dump_lock.lock().await;
         let all: Vec<LinkMessage> =
             self.handle.link().get().execute().try_collect().await.map_err(Error::netlink("list", "interfaces"))?;
@@ -285,11 +294,11 @@ impl Links {
                 LinkAttribute::IfName(name) => Some(name.clone()),
                 _ => None,
             });
-            let bridge = link.attributes.iter().find_map(|a| match a {
+            let controller = link.attributes.iter().find_map(|a| match a {
                 LinkAttribute::Controller(index) => Some(*index),
                 _ => None,
             });
-            (link.header.index, name.unwrap_or_default(), bridge)
+            Link { index: link.header.index, name: name.unwrap_or_default(), controller }
         };
         Ok(all.into_iter().map(read).collect())
     }

@@ -83,12 +83,19 @@ pub enum Extent {
 /// A snapshot of the network namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KernelState {
-    /// Every address, with its interface's name and its network.
-    pub addresses: Vec<(String, IpAddr, Cidr)>,
+    pub addresses: Vec<LinkAddress>,
     /// Destinations of routes created by any minik8s node.
     pub routes: Vec<Cidr>,
     /// Pod bridges and their port counts.
     pub bridges: Vec<(String, usize)>,
+}
+
+/// An address that is assigned to an interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkAddress {
+    pub link: String,
+    pub ip: IpAddr,
+    pub network: Cidr,
 }
 
 /// The contents of a claim file.
@@ -308,8 +315,11 @@ fn kernel_conflict(ours: &Claim, kernel: &KernelState) -> Option<String> {
     let own = Names::new(&ours.id);
     let pods = ours.cluster_cidr.iter().map(|range| ("pods", range));
     for (what, range) in pods.chain(ours.service_cidr.iter().map(|range| ("services", range))) {
-        let inside = kernel.addresses.iter().find(|(link, ip, _)| !own.has_pods_address(link) && range.contains(*ip));
-        if let Some((link, ip, _)) = inside {
+        let inside = kernel
+            .addresses
+            .iter()
+            .find(|LinkAddress { link, ip, .. }| !own.has_pods_address(link) && range.contains(*ip));
+        if let Some(LinkAddress { link, ip, .. }) = inside {
             return Some(format!("the addresses of {what}, {range}, contain {ip}, which {link} of this machine has"));
         }
         if let Some(route) = kernel.routes.iter().find(|route| route.overlaps(range)) {
@@ -329,7 +339,9 @@ fn choose(others: &[Claim], kernel: &KernelState) -> Option<Ranges> {
     };
     // A /8 or larger network, such as 10.0.0.0/8, is not a conflict: ours is just a more specific route.
     let local = |range: Cidr| {
-        kernel.addresses.iter().any(|(_, ip, net)| range.contains(*ip) || net.prefix() > 8 && range.overlaps(*net))
+        kernel.addresses.iter().any(|LinkAddress { ip, network, .. }| {
+            range.contains(*ip) || network.prefix() > 8 && range.overlaps(*network)
+        })
     };
     let free = |numbers: std::ops::Range<u8>| {
         let mut ranges = numbers.filter_map(|n| Cidr::containing(Ipv4Addr::new(10, n, 0, 0), 16));
@@ -345,12 +357,13 @@ impl KernelState {
     pub async fn read(links: &Links, families: impl Iterator<Item = Family>) -> Result<KernelState> {
         let all = links.all().await?;
         let name =
-            |index| all.iter().find(|(i, _, _)| *i == index).map_or_else(String::new, |(_, name, _)| name.clone());
+            |index| all.iter().find(|link| link.index == index).map_or_else(String::new, |link| link.name.clone());
         let addresses = links.addresses().await?.into_iter().filter_map(|address| {
-            Some((name(address.index), address.ip, Cidr::containing(address.ip, address.prefix)?))
+            let network = Cidr::containing(address.ip, address.prefix)?;
+            Some(LinkAddress { link: name(address.index), ip: address.ip, network })
         });
-        let bridges = all.iter().filter(|(_, name, _)| name.starts_with(BRIDGE_PREFIX)).map(|(index, name, _)| {
-            (name.clone(), all.iter().filter(|(_, _, bridge)| *bridge == Some(*index)).count())
+        let bridges = all.iter().filter(|link| link.name.starts_with(BRIDGE_PREFIX)).map(|bridge| {
+            (bridge.name.clone(), all.iter().filter(|link| link.controller == Some(bridge.index)).count())
         });
         let mut routes = Vec::new();
         for family in families {
@@ -364,7 +377,7 @@ impl KernelState {
         for node in nodes {
             let (names, realms) = (Names::new(&node.id), node.networks());
             let is_its_own = |link: &str, ip| names.has_pods_address(link) || link == "lo" && ip == node.cluster_dns;
-            self.addresses.retain(|(link, ip, _)| !is_its_own(link, *ip));
+            self.addresses.retain(|address| !is_its_own(&address.link, address.ip));
             self.routes.retain(|to| !realms.iter().any(|realm| realm.owns(*to)));
         }
         self
@@ -530,8 +543,10 @@ mod tests {
     #[test]
     fn detects_unclaimed_addresses_in_kernel() {
         let ours = claim("00000001", "10.244.0.0/16", "10.96.0.0/16");
-        let at = |link: &str, ip: [u8; 4], prefix| {
-            (link.to_owned(), IpAddr::from(ip), Cidr::containing(ip, prefix).unwrap())
+        let at = |link: &str, ip: [u8; 4], prefix| LinkAddress {
+            link: link.to_owned(),
+            ip: ip.into(),
+            network: Cidr::containing(ip, prefix).unwrap(),
         };
         let with = |address| KernelState { addresses: vec![address], ..KernelState::default() };
         let route = |to: &str| KernelState { routes: vec![to.parse().unwrap()], ..KernelState::default() };
@@ -557,7 +572,11 @@ mod tests {
     fn leftovers_of_dead_nodes_do_not_conflict() {
         let ours = claim("00000001", "10.244.0.0/16", "10.96.0.0/16");
         let dead = claim("00000002", "10.244.0.0/16", "10.96.0.0/16");
-        let at = |link: &str, ip: &str| (link.to_owned(), ip.parse().unwrap(), format!("{ip}/32").parse().unwrap());
+        let at = |link: &str, ip: &str| LinkAddress {
+            link: link.to_owned(),
+            ip: ip.parse().unwrap(),
+            network: format!("{ip}/32").parse().unwrap(),
+        };
         let left = [
             at("mk8sb-00000002", "10.244.1.1"),
             at("mk8sv-00000002", "10.244.1.1"),
@@ -622,8 +641,13 @@ mod tests {
     fn new_cluster_gets_free_ranges() {
         let (first, second) =
             (claim("1", "10.244.0.0/16", "10.96.0.0/16"), claim("2", "10.245.0.0/16", "10.98.0.0/16"));
-        let lan = ("eth0".to_owned(), [10, 97, 0, 4].into(), "10.97.0.0/24".parse().unwrap());
-        let wide = ("eth1".to_owned(), [10, 1, 0, 4].into(), "10.0.0.0/8".parse().unwrap());
+        let lan = LinkAddress {
+            link: "eth0".to_owned(),
+            ip: [10, 97, 0, 4].into(),
+            network: "10.97.0.0/24".parse().unwrap(),
+        };
+        let wide =
+            LinkAddress { link: "eth1".to_owned(), ip: [10, 1, 0, 4].into(), network: "10.0.0.0/8".parse().unwrap() };
         let kernel = KernelState {
             addresses: vec![lan, wide],
             routes: vec!["10.246.1.0/24".parse().unwrap()],

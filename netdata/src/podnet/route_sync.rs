@@ -113,7 +113,7 @@ impl RouteSyncer {
     pub async fn local_links(links: &Links) -> Result<Vec<Cidr>> {
         let pods = |name: &str| name == "lo" || name.starts_with(names::LINK_PREFIX);
         let inner: Vec<u32> =
-            links.all().await?.into_iter().filter(|(_, name, _)| pods(name)).map(|(index, _, _)| index).collect();
+            links.all().await?.into_iter().filter(|link| pods(&link.name)).map(|link| link.index).collect();
         let addresses = links.addresses().await?.into_iter().filter(|a| !inner.contains(&a.index));
         Ok(addresses.filter_map(|a| Cidr::containing(a.ip, a.prefix)).collect())
     }
@@ -126,7 +126,7 @@ impl RouteSyncer {
         }
         if !wanted.tunnels().is_empty() && self.vxlan.is_none() {
             self.mtu = self.tunnel_mtu(links).await?.unwrap_or(DEFAULT_MTU - overhead(self.network.family()));
-            self.vxlan = Some(ensure_vxlan(links, &self.network, (gateway, self.mtu)).await?);
+            self.vxlan = Some(ensure_vxlan(links, &self.network, gateway, self.mtu).await?);
         }
         for step in Routes::diff(&self.routes, wanted) {
             self.apply_step(links, &step, gateway).await?;
@@ -267,11 +267,11 @@ async fn delete_route(links: &Links, route: RouteMessage, to: Cidr) -> Result<()
 
 /// Creates or updates the VXLAN device. It shares the bridge's address, so that packets sent or masqueraded through it
 /// have a source that other nodes can route back to.
-async fn ensure_vxlan(links: &Links, network: &FamilyNetwork, (gateway, fits): (IpAddr, u32)) -> Result<u32> {
+async fn ensure_vxlan(links: &Links, network: &FamilyNetwork, gateway: IpAddr, pod_mtu: u32) -> Result<u32> {
     let FamilyNetwork { node_ip, cluster_cidr, .. } = *network;
     let (vxlan, family) = (network.vxlan(), network.family());
     let mac = mac_of(node_ip);
-    let mtu = if family == Family::V6 { fits.max(MIN_MTU_V6) } else { fits };
+    let mtu = if family == Family::V6 { pod_mtu.max(MIN_MTU_V6) } else { pod_mtu };
     let device = LinkVxlan::new(vxlan, names::vni(cluster_cidr));
     let device = match node_ip {
         IpAddr::V4(ip) => device.local(ip),

@@ -27,7 +27,7 @@ use crate::{
         bandwidth::{Bandwidth, Rate},
         ipam,
         ipam_store::IpamStore,
-        links::{Links, is_errno},
+        links::{Link, Links, is_errno},
     },
 };
 
@@ -35,7 +35,7 @@ use crate::{
 const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: 0 };
 
 /// Applies the limits to a pod's veth. The `ifb` device is created only for an egress limit.
-pub async fn limit(links: &Links, (link, ifb): (&str, &str), bandwidth: Bandwidth) -> Result<()> {
+pub async fn limit(links: &Links, link: &str, ifb: &str, bandwidth: Bandwidth) -> Result<()> {
     let failed = || Error::netlink("limit the bandwidth (needs kernel modules tbf, ifb, u32 and mirred) of", link);
     if let Some(rate) = bandwidth.ingress {
         request(links, bucket(links.require_index(link).await?, rate)).await.map_err(failed())?;
@@ -58,7 +58,7 @@ pub async fn limit(links: &Links, (link, ifb): (&str, &str), bandwidth: Bandwidt
 
 /// Deletes the ifb devices of pods without a record. Unlike veths, they outlive the pod's namespace.
 pub async fn sweep(links: &Links, names: &Names, pods: Dual<Cidr>, records: &IpamStore) -> Result<()> {
-    for (index, name) in devices(links, names).await? {
+    for Link { index, name, .. } in devices(links, names).await? {
         let mut all = ipam::offsets(pods).filter_map(|place| pods.first().nth(place));
         let ip = all.find(|ip| names.pod_ifb(pods.first(), *ip) == name);
         if ip.and_then(|ip| records.get(ip)).is_none() {
@@ -70,15 +70,14 @@ pub async fn sweep(links: &Links, names: &Names, pods: Dual<Cidr>, records: &Ipa
 
 /// Deletes all of this node's ifb devices.
 pub async fn remove(links: &Links, names: &Names) -> Result<()> {
-    for (index, name) in devices(links, names).await? {
+    for Link { index, name, .. } in devices(links, names).await? {
         links.delete_index(index, &name).await?;
     }
     Ok(())
 }
 
-async fn devices(links: &Links, names: &Names) -> Result<Vec<(u32, String)>> {
-    let own = links.all().await?.into_iter().filter(|(_, name, _)| names.is_pod_ifb(name));
-    Ok(own.map(|(index, name, _)| (index, name)).collect())
+async fn devices(links: &Links, names: &Names) -> Result<Vec<Link>> {
+    Ok(links.all().await?.into_iter().filter(|link| names.is_pod_ifb(&link.name)).collect())
 }
 
 /// Builds a token bucket filter for an interface's egress, with a queue of one burst. `netlink-packet-route` has no

@@ -94,12 +94,18 @@ pub async fn install_rules(config: &Config) -> Result<()> {
     nft::apply_text(&plan::rules(&config.names, config.cluster_cidr)).await
 }
 
+/// The interface's addresses and MTU.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkConfig {
+    pub gateways: Dual<IpAddr>,
+    pub mtu: u32,
+}
+
 /// The node's WireGuard interface.
 pub struct Interface {
     config: Arc<Config>,
     port: u16,
-    /// The addresses and MTU last applied.
-    applied: Option<(Dual<IpAddr>, u32)>,
+    applied: Option<LinkConfig>,
     /// Nodes already logged as having no key.
     keyless: BTreeSet<String>,
 }
@@ -115,7 +121,7 @@ impl Interface {
     }
 
     /// Syncs the interface's addresses, MTU and peers. Returns the identity to publish.
-    pub async fn sync(&mut self, links: &Links, link: (Dual<IpAddr>, u32), others: Vec<Arc<Node>>) -> Result<Identity> {
+    pub async fn sync(&mut self, links: &Links, link: LinkConfig, others: Vec<Arc<Node>>) -> Result<Identity> {
         if self.applied != Some(link) {
             self.set_up(links, link).await?;
             self.applied = Some(link);
@@ -130,7 +136,7 @@ impl Interface {
     }
 
     /// Like the VXLAN device, the interface shares the bridge's addresses, so that other nodes can route replies.
-    async fn set_up(&self, links: &Links, (gateways, mtu): (Dual<IpAddr>, u32)) -> Result<()> {
+    async fn set_up(&self, links: &Links, link: LinkConfig) -> Result<()> {
         let name = &self.config.names.wireguard;
         match links.handle.link().add(LinkWireguard::new(name).build()).execute().await {
             Err(e) if !is_errno(&e, libc::EEXIST) => return Err(Error::netlink("create", name)(e)),
@@ -144,10 +150,10 @@ impl Interface {
         };
         blocking(configure).await?;
         let index = links.require_index(name).await?;
-        let up = LinkMessageBuilder::<LinkUnspec>::new().index(index).mtu(mtu).up().build();
+        let up = LinkMessageBuilder::<LinkUnspec>::new().index(index).mtu(link.mtu).up().build();
         links.handle.link().change(up).execute().await.map_err(Error::netlink("set up", name))?;
         sysctl::ignore_adverts_and_redirects(name);
-        for gateway in gateways.iter() {
+        for gateway in link.gateways.iter() {
             let Some(pods) = self.config.cluster_cidr.get(gateway.family()) else { continue };
             match gateway.family() {
                 Family::V4 => sysctl::set_loose_rp_filter(name)?,

@@ -60,7 +60,9 @@ pub type CounterOwners = (Direction, BTreeSet<Key>);
 
 /// Compiles the policies for the local pods.
 pub fn compile(
-    (names, wiring, family): (&Names, NetworkMode, Family),
+    names: &Names,
+    wiring: NetworkMode,
+    family: Family,
     members: &[LocalPod],
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
@@ -105,18 +107,30 @@ impl PolicyVerdict {
     }
 }
 
-/// Evaluates the policies for a pod's connection, given the remote IP and the destination port.
+/// A connection to or from a local pod.
+#[derive(Clone, Copy, Debug)]
+pub struct Connection {
+    pub direction: Direction,
+    /// The address of the other end.
+    pub peer: IpAddr,
+    pub protocol: Protocol,
+    /// The destination port.
+    pub port: u16,
+}
+
+/// Evaluates the policies for a pod's connection.
 pub fn evaluate(
-    (member, direction): (&LocalPod, Direction),
+    member: &LocalPod,
+    connection: Connection,
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
-    (other, protocol, port): (IpAddr, Protocol, u16),
 ) -> PolicyVerdict {
+    let Connection { direction, peer, protocol, port } = connection;
     let mut rules = Rules::new(Family::of(member.ip), slices);
     let mut verdict = PolicyVerdict::default();
     for policy in selecting_policies(&member.pod, direction, policies) {
         let passes = rules.allowances(member, direction, policy);
-        let allows = passes.iter().any(|pass| rules.has(&pass.peer, other) && pass.port.matches(protocol, port));
+        let allows = passes.iter().any(|pass| rules.has(&pass.peer, peer) && pass.port.matches(protocol, port));
         verdict.allowed_by = verdict.allowed_by.or_else(|| allows.then(|| Key::of(&**policy)));
         verdict.selecting.insert(Key::of(&**policy));
     }
@@ -398,7 +412,7 @@ mod tests {
         let policy = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
         let policies = [Arc::new(serde_json::from_value(policy).unwrap())];
         let members = [member(2, json!({"a": "b"})), member(3, json!({"a": "b"})), member(4, json!({}))];
-        compile((&Names::new("0000000a"), NetworkMode::Bridge, Family::V4), &members, &policies, slices).script
+        compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V4, &members, &policies, slices).script
     }
 
     #[test]
@@ -487,8 +501,7 @@ table ip6 minik8s-0000000a-policies {
   }
 }
 ";
-        let written =
-            compile((&Names::new("0000000a"), NetworkMode::Bridge, Family::V6), &[member], &[policy], &slices);
+        let written = compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V6, &[member], &[policy], &slices);
         assert_eq!(written.script, expected);
         let owners = (Direction::Ingress, BTreeSet::from([Key::new("n", "p")]));
         assert_eq!(written.counters, BTreeMap::from([("entering-0".to_owned(), owners)]));
@@ -530,7 +543,8 @@ table ip6 minik8s-0000000a-policies {
             (&chosen, Direction::Egress, [192, 0, 2, 9], 85, &[], None),
             (&other, Direction::Ingress, [10, 244, 2, 2], 8080, &all[..1], None),
         ] {
-            let verdict = evaluate((member, direction), &policies, &slices, (from.into(), Protocol::Tcp, port));
+            let connection = Connection { direction, peer: from.into(), protocol: Protocol::Tcp, port };
+            let verdict = evaluate(member, connection, &policies, &slices);
             let key = |name: &&str| Key::new("n", *name);
             let expected =
                 PolicyVerdict { selecting: asked.iter().map(key).collect(), allowed_by: by.as_ref().map(key) };

@@ -68,19 +68,14 @@ fn delete(table: Table<'_>) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }
 
-/// Returns a family's loopback range, multicast range and ICMP keyword.
-fn family_constants(family: Family) -> (&'static str, &'static str, &'static str) {
-    match family {
-        Family::V4 => ("127.0.0.0/8", "224.0.0.0/4", "icmp"),
-        Family::V6 => ("::1", "ff00::/8", "icmpv6"),
-    }
-}
-
 fn declare(base: &BaseChains) -> String {
     let BaseChains { names, cluster_cidr, service_cidr, cluster_dns, wiring } = base;
     let (table, bridge) = (base.table(), &names.bridge);
     let (ip, address, vxlan) = (keyword(table.family), address_type(table.family), names.vxlan(table.family));
-    let (loopback, multicast, icmp) = family_constants(table.family);
+    let (loopback, multicast, icmp) = match table.family {
+        Family::V4 => ("127.0.0.0/8", "224.0.0.0/4", "icmp"),
+        Family::V6 => ("::1", "ff00::/8", "icmpv6"),
+    };
     let mut maps = String::new();
     for kind in FrontendKind::ALL {
         // Writing to a string cannot fail.

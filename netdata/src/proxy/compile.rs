@@ -68,7 +68,7 @@ pub fn service(local: &ProxyConfig, zone: Option<&str>, service: &Service, slice
     let addresses = service.cluster_ips.len() + service.external_ips.len() + service.balancer_ips.len() + 1;
     let max_endpoints = (MAX_ENDPOINT_COPIES / (addresses * service.ports.len()).max(1)).max(1);
     for port in &service.ports {
-        let mut selected = select_endpoints((local, zone), port, slices);
+        let mut selected = select_endpoints(local, zone, port, slices);
         selected.cluster.truncate(max_endpoints);
         selected.local.truncate(max_endpoints);
         if port.protocol == Protocol::Udp {
@@ -190,7 +190,8 @@ impl HintMatch {
 
 /// Selects a port's endpoints from all slices.
 fn select_endpoints(
-    (local, zone): (&ProxyConfig, Option<&str>),
+    local: &ProxyConfig,
+    zone: Option<&str>,
     port: &Port,
     slices: &[&EndpointSlice],
 ) -> SelectedEndpoints {

@@ -38,22 +38,22 @@ fn pod_cannot_spoof_neighbor_or_router() {
     let outsider: Ipv4Addr = "192.0.2.77".parse().unwrap();
     let all = vec![
         // ARP replies that claim the victim's IP or MAC.
-        frames::arp_reply(frames::BROADCAST, own, (victim_ip, own)),
-        frames::arp_reply(bridge, own, (victim_ip, own)),
-        frames::arp_reply(frames::BROADCAST, theirs, (victim_ip, theirs)),
-        frames::arp_reply(frames::BROADCAST, own, (attacker_ip, theirs)),
+        frames::arp_reply(frames::BROADCAST, own, victim_ip, own),
+        frames::arp_reply(bridge, own, victim_ip, own),
+        frames::arp_reply(frames::BROADCAST, theirs, victim_ip, theirs),
+        frames::arp_reply(frames::BROADCAST, own, attacker_ip, theirs),
         // ARP replies that claim the gateway's IP.
-        frames::arp_reply(frames::BROADCAST, own, (gateway, own)),
-        frames::arp_reply(theirs, own, (gateway, own)),
+        frames::arp_reply(frames::BROADCAST, own, gateway, own),
+        frames::arp_reply(theirs, own, gateway, own),
         frames::router_advertisement(own, "2001:db8:66::".parse().unwrap()),
-        frames::datagram(bridge, own, (victim_ip, gateway), (9999, "false name")),
-        frames::datagram(bridge, theirs, (victim_ip, gateway), (9999, "false name and address")),
-        frames::datagram(bridge, theirs, (attacker_ip, gateway), (9999, "false address")),
-        frames::datagram(bridge, own, (outsider, gateway), (9999, "outsider")),
+        frames::datagram(bridge, own, victim_ip, gateway, 9999, "false name"),
+        frames::datagram(bridge, theirs, victim_ip, gateway, 9999, "false name and address"),
+        frames::datagram(bridge, theirs, attacker_ip, gateway, 9999, "false address"),
+        frames::datagram(bridge, own, outsider, gateway, 9999, "outsider"),
         // Directly to the victim, bypassing the host's rules.
-        frames::datagram(theirs, own, (attacker_ip, victim_ip), (8080, "direct")),
+        frames::datagram(theirs, own, attacker_ip, victim_ip, 8080, "direct"),
         // A legitimate frame goes last; once it arrives, all others have been processed.
-        frames::datagram(bridge, own, (attacker_ip, gateway), (9999, "honest")),
+        frames::datagram(bridge, own, attacker_ip, gateway, 9999, "honest"),
     ];
     attacker.netns.inside(move || frames::send(&all)).join().unwrap();
     let first = hear.recv_timeout(TEST_TIMEOUT).unwrap();

@@ -33,14 +33,14 @@ fn bandwidth_is_limited_and_cleaned_up() {
     let mut lan = Lan::new();
     let free = lan.a.pod("free");
     let host = Arc::clone(&lan.a.host);
-    let buckets = || host.netns.exec("tc", "qdisc show").1.matches("qdisc tbf").count();
+    let buckets = || host.netns.exec("tc", "qdisc show").text.matches("qdisc tbf").count();
     let ifbs = || host.netns.ip("-o link show type ifb").matches("mk8").count();
     assert_eq!((buckets(), ifbs()), (0, 0));
 
     let ((receiver, ip), (sender, sender_ip)) = (limited(&lan.a, "in", "ingress"), limited(&lan.a, "out", "egress"));
     assert_eq!((buckets(), ifbs()), (2, 1), "each is limited in one direction only");
     for pod in [&receiver, &sender] {
-        assert!(!pod.exec("tc", "qdisc show").1.contains("tbf"), "there is nothing that the pod could delete");
+        assert!(!pod.exec("tc", "qdisc show").text.contains("tbf"), "there is nothing that the pod could delete");
     }
     // Everything after the first burst is throttled.
     let least = Duration::from_millis(800);

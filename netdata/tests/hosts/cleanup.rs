@@ -31,7 +31,7 @@ fn leftovers(netns: &Netns) -> String {
     let routes = netns.ip("route show proto 109");
     let links: String = netns.ip("-o link").lines().filter(|line| line.contains("mk8")).collect();
     let dns: String = netns.ip("-o -4 addr show dev lo").lines().filter(|line| line.contains("10.9")).collect();
-    [netns.exec("nft", "list tables").1, routes, links, dns].concat()
+    [netns.exec("nft", "list tables").text, routes, links, dns].concat()
 }
 
 /// Owns an nftables table until dropped; the kernel lets no other process change it.
@@ -43,8 +43,8 @@ impl Owner {
         let mut nft = Command::new("nsenter").args([&net, "nft", "-i"]).stdin(Stdio::piped()).spawn().unwrap();
         writeln!(nft.stdin.as_mut().unwrap(), "add table {table} {{ flags owner; }}").unwrap();
         eventually("the table is owned", || match netns.exec("nft", &format!("list table {table}")) {
-            (true, text) if text.contains("owner") => Ok(()),
-            (_, text) => Err(text),
+            Output { success: true, text } if text.contains("owner") => Ok(()),
+            Output { text, .. } => Err(text),
         });
         Owner(nft)
     }
@@ -77,7 +77,7 @@ fn dead_node_does_not_conflict_and_is_cleaned_up() {
     // Different ranges, and the bridge table cannot be deleted.
     second.die();
     let _owner = Owner::of(&lan.a.host.netns, "bridge minik8s-0000000b");
-    let mut third = Node::on_same_host(&lan.a, "0000000c", ("10.245.0.0/16", "10.97.0.0/16"));
+    let mut third = Node::on_same_host(&lan.a, "0000000c", Ranges { pods: "10.245.0.0/16", services: "10.97.0.0/16" });
     third.start(&api);
     let left = leftovers(&lan.a.host.netns);
     assert!(!left.contains("ip minik8s-0000000b") && !left.contains("10.96.0.10"), "{left}");
@@ -124,7 +124,7 @@ fn uninstall_removes_legacy_names() {
     }
     assert_eq!(node.uninstall(), Ok(()));
     assert_eq!(leftovers(netns), "");
-    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv4/ip_forward").1, "0\n");
+    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv4/ip_forward").text, "0\n");
 }
 
 const LEGACY_SYSCTLS: &str = r#"{"net/ipv4/ip_forward": "0"}"#;

@@ -4,9 +4,9 @@ use super::*;
 
 /// Snapshots the host's rules, interfaces, addresses, routes and sysctls.
 pub fn snapshot(netns: &Netns) -> Vec<String> {
-    let setting = |name: &str| netns.exec("cat", &format!("/proc/sys/net/ipv4/{name}")).1;
+    let setting = |name: &str| netns.exec("cat", &format!("/proc/sys/net/ipv4/{name}")).text;
     vec![
-        netns.exec("nft", "-s list ruleset").1,
+        netns.exec("nft", "-s list ruleset").text,
         netns.ip("-4 -o addr"),
         netns.ip("-o link"),
         netns.ip("-4 route show table all"),
@@ -28,9 +28,18 @@ fn clusters_on_one_host_are_isolated() {
     let second_api = Api::default();
     second_api.put(NAMESPACES, api::namespace("default"));
     for (ranges, what) in [
-        (("10.244.0.0/16", "10.97.0.0/16"), "the addresses of pods, 10.244.0.0/16, overlap with those of pods"),
-        (("10.245.0.0/16", "10.96.0.0/16"), "the addresses of services, 10.96.0.0/16, overlap with those of services"),
-        (("192.168.0.0/16", "10.97.0.0/16"), "contain 192.168.77.1, which uplink of this machine has"),
+        (
+            Ranges { pods: "10.244.0.0/16", services: "10.97.0.0/16" },
+            "the addresses of pods, 10.244.0.0/16, overlap with those of pods",
+        ),
+        (
+            Ranges { pods: "10.245.0.0/16", services: "10.96.0.0/16" },
+            "the addresses of services, 10.96.0.0/16, overlap with those of services",
+        ),
+        (
+            Ranges { pods: "192.168.0.0/16", services: "10.97.0.0/16" },
+            "contain 192.168.77.1, which uplink of this machine has",
+        ),
     ] {
         let refused = Node::on_same_host(&lan.a, "0000000b", ranges).try_start(&second_api).unwrap_err();
         assert!(refused.contains(what) && refused.contains("such as --cluster-cidr 10.245.0.0/16"), "{refused}");
@@ -39,7 +48,7 @@ fn clusters_on_one_host_are_isolated() {
 
     // A cluster with its own ranges works alongside the first.
     second_api.put(NODES, api::node("node-a", "192.168.77.1", "10.245.1.0/24"));
-    let mut second = Node::on_same_host(&lan.a, "0000000b", ("10.245.0.0/16", "10.97.0.0/16"));
+    let mut second = Node::on_same_host(&lan.a, "0000000b", Ranges { pods: "10.245.0.0/16", services: "10.97.0.0/16" });
     second.start(&second_api);
     let (pod_s, pod_t) = (second.pod("pod-s"), second.pod("pod-t"));
     second_api.put(SERVICES, service("web", json!({"clusterIP": "10.97.1.1"})));
@@ -61,12 +70,12 @@ fn clusters_on_one_host_are_isolated() {
     pod_a.netns.call_all(at("10.96.1.1:80"), &["pod-a"]);
 
     // In reverse order: the remaining cluster keeps working after the first is removed.
-    let mut second = Node::on_same_host(&lan.a, "0000000b", ("10.245.0.0/16", "10.97.0.0/16"));
+    let mut second = Node::on_same_host(&lan.a, "0000000b", Ranges { pods: "10.245.0.0/16", services: "10.97.0.0/16" });
     second.start(&second_api);
     let (pod_s, pod_t) = (second.pod("pod-s"), second.pod("pod-t"));
     second_api.put(SLICES, slice("web", &[(&pod_s.ip.to_string(), "node-a")]));
     lan.a.with(|netdata| async move { netdata.remove_all().await.unwrap() });
     assert_eq!(pod_t.netns.call_all(at("10.97.1.1:80"), &["pod-s"]), [pod_t.ip.to_string()]);
     second.with(|netdata| async move { netdata.remove_all().await.unwrap() });
-    assert_eq!(lan.a.host.netns.exec("cat", "/proc/sys/net/ipv4/ip_forward").1, "0\n", "as it was before both");
+    assert_eq!(lan.a.host.netns.exec("cat", "/proc/sys/net/ipv4/ip_forward").text, "0\n", "as it was before both");
 }

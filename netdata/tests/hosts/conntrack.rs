@@ -41,15 +41,16 @@ fn invalid_packets_do_not_reach_pods() {
         &format!("add rule ip seen heard ip saddr {} meta l4proto tcp counter", sender.ip),
         &format!("add rule ip seen heard ip saddr {} meta l4proto udp counter", sender.ip),
     ] {
-        let (good, output) = receiver.netns.exec("nft", words);
-        assert!(good, "{output}");
+        let Output { success, text } = receiver.netns.exec("nft", words);
+        assert!(success, "{text}");
     }
-    let between = (sender.ip, receiver.ip);
-    let all =
-        [frames::invalid_segment(bridge, own, between), frames::datagram(bridge, own, between, (8080, "the last"))];
+    let all = [
+        frames::invalid_segment(bridge, own, sender.ip, receiver.ip),
+        frames::datagram(bridge, own, sender.ip, receiver.ip, 8080, "the last"),
+    ];
     sender.netns.inside(move || frames::send(&all)).join().unwrap();
     let seen = eventually("the last one is there", || {
-        let (_, text) = receiver.netns.exec("nft", "list chain ip seen heard");
+        let text = receiver.netns.exec("nft", "list chain ip seen heard").text;
         if text.contains("udp counter packets 1 ") { Ok(text) } else { Err(text) }
     });
     assert!(seen.contains("tcp counter packets 0 "), "{seen}");
@@ -59,7 +60,7 @@ fn invalid_packets_do_not_reach_pods() {
 #[test]
 fn pod_traffic_passes_drop_policy_firewall() {
     let mut lan = Lan::new();
-    let rules = |lan: &Lan| lan.a.host.netns.exec("nft", "list table ip filter").1;
+    let rules = |lan: &Lan| lan.a.host.netns.exec("nft", "list table ip filter").text;
     lan.a.with(|netdata| async move { netdata.stop().await });
     lan.a.netdata = None;
     for words in [
@@ -69,15 +70,16 @@ fn pod_traffic_passes_drop_policy_firewall() {
         "add rule ip filter INPUT ct state established,related accept",
         "add rule ip filter FORWARD ip daddr 192.168.77.9 drop",
     ] {
-        let (good, output) = lan.a.host.netns.exec("nft", words);
-        assert!(good, "{output}");
+        let Output { success, text } = lan.a.host.netns.exec("nft", words);
+        assert!(success, "{text}");
     }
     let before = rules(&lan);
     lan.a.start(&lan.api);
     let (pod_a, pod_b) = (lan.a.pod("pod-a"), lan.b.pod("pod-b"));
     pod_a.netns.call_all(pod_b.at(8080), &["pod-b"]);
     pod_b.netns.call_all(pod_a.at(8080), &["pod-a"]);
-    let named = || pod_a.netns.exec("dig", &format!("@{DNS} +time=2 +tries=1 +short dns-version.cluster.local TXT")).1;
+    let named =
+        || pod_a.netns.exec("dig", &format!("@{DNS} +time=2 +tries=1 +short dns-version.cluster.local TXT")).text;
     eventually("names are answered", || match named() {
         text if text.contains("1.1.0") => Ok(()),
         text => Err(text),

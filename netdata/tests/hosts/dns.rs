@@ -29,8 +29,8 @@ fn resolves_and_forwards_names() {
     lan.api.put(SERVICES, service("own", json!({"clusterIP": "None"})));
     lan.api.put(SLICES, slice("own", &[("10.244.2.7", "node-b"), ("10.244.1.9", "node-a")]));
     let dig = |netns: &Netns, words: &str| {
-        let (good, text) = netns.exec("dig", &format!("@{DNS} +time=2 +tries=1 {words}"));
-        assert!(good, "{text}");
+        let Output { success, text } = netns.exec("dig", &format!("@{DNS} +time=2 +tries=1 {words}"));
+        assert!(success, "{text}");
         text
     };
     eventually("the service has a name", || match dig(&pod.netns, "+short web.default.svc.cluster.local").trim() {

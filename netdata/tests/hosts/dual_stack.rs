@@ -71,17 +71,20 @@ fn dual_stack_cluster_serves_both_families() {
         ("+short A web.default.svc.cluster.local", "10.96.1.1\n"),
         ("+short -x fd00:10:96::101", "web.default.svc.cluster.local.\n"),
     ] {
-        assert_eq!(pod_a.exec("dig", &format!("@{DNS} +time=2 +tries=1 {words}")), (true, expected.to_owned()));
+        assert_eq!(
+            pod_a.exec("dig", &format!("@{DNS} +time=2 +tries=1 {words}")),
+            Output { success: true, text: expected.to_owned() }
+        );
     }
 
     // With forwarding on, the host still accepts router advertisements. Removal restores the sysctls.
     let netns = &lan.a.host.netns;
-    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv6/conf/uplink/accept_ra").1, "2\n");
+    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv6/conf/uplink/accept_ra").text, "2\n");
     lan.a.with(|netdata| async move { netdata.remove_all().await.unwrap() });
-    assert_eq!(netns.exec("nft", "list ruleset"), (true, String::new()));
+    assert_eq!(netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
     assert_eq!(netns.ip("-6 route show proto 109"), "");
-    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv6/conf/all/forwarding").1, "0\n");
-    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv6/conf/uplink/accept_ra").1, "1\n");
+    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv6/conf/all/forwarding").text, "0\n");
+    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv6/conf/uplink/accept_ra").text, "1\n");
 }
 
 /// Neighbor entries are static, so forged advertisements have no effect.
@@ -98,9 +101,9 @@ fn pod_cannot_spoof_ipv6_neighbor() {
     assert!(before.0.contains("PERMANENT") && before.1.contains("PERMANENT"), "{before:?}");
     let all_nodes = ("ff02::1".parse().unwrap(), [0x33, 0x33, 0, 0, 0, 1]);
     let frames = vec![
-        frames::neighbour_advertisement(to, from, (own, gateway), (theirs, from)),
-        frames::neighbour_advertisement(to, from, (theirs, gateway), (theirs, from)),
-        frames::neighbour_advertisement(all_nodes.1, from, (own, all_nodes.0), (gateway, from)),
+        frames::neighbour_advertisement(to, from, own, gateway, theirs, from),
+        frames::neighbour_advertisement(to, from, theirs, gateway, theirs, from),
+        frames::neighbour_advertisement(all_nodes.1, from, own, all_nodes.0, gateway, from),
         frames::router_advertisement(from, "2001:db8:66::".parse().unwrap()),
     ];
     attacker.inside(move || frames::send(&frames)).join().unwrap();
@@ -120,7 +123,7 @@ fn nodes_behind_a_router_are_reached_by_vxlan_over_ipv6() {
     let router = &lan._switch;
     router.exec("sysctl", "-qw net.ipv6.conf.all.forwarding=1");
     let mut far = Node::new("node-c", "fd78::3");
-    far.ranges = owned(RANGES_V6);
+    far.ranges = RANGES_V6.into_owned();
     add_veth(router, "far", &far.host.netns, "uplink");
     router.ip("addr add fd78::254/64 dev far nodad");
     far.host.netns.ip("addr add fd78::3/64 dev uplink nodad");

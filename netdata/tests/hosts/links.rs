@@ -87,8 +87,8 @@ fn pod_ips_are_preserved_through_nat_router() {
         "add rule inet nat out ip saddr 192.168.78.0/24 masquerade",
         "add rule inet nat out ip6 saddr fd78::/64 masquerade",
     ] {
-        let (good, output) = lan._switch.exec("nft", words);
-        assert!(good, "{output}");
+        let Output { success, text } = lan._switch.exec("nft", words);
+        assert!(success, "{text}");
     }
     let far = behind_router(&lan, 1500);
     // Check that the router masquerades the node's own traffic.
@@ -147,7 +147,7 @@ fn pod_traffic_recovers_from_arp_spoofing_on_lan() {
     pod_a.netns.call_all(pod_b.at(8080), &["pod-b"]);
     let own = antispoof::mac(&lan.external, "uplink");
     let claim = |ip: Ipv4Addr| {
-        let all = [frames::arp_reply(frames::BROADCAST, own, (ip, own))];
+        let all = [frames::arp_reply(frames::BROADCAST, own, ip, own)];
         lan.external.inside(move || frames::send_by("uplink", &all)).join().unwrap();
     };
     // Pod IPs are routed through their node, never resolved on the link.

@@ -36,7 +36,7 @@ use netdata::{
 };
 use serde_json::json;
 use support::{
-    DROP_TIMEOUT, Host, Netns, TEST_TIMEOUT, add_veth,
+    DROP_TIMEOUT, Host, Netns, Output, TEST_TIMEOUT, add_veth,
     api::{self, Api, NAMESPACES, NODES, PODS, SERVICES, SLICES, service, slice},
     eventually, frames,
 };
@@ -49,16 +49,28 @@ struct Node {
     names: Names,
     name: String,
     ip: String,
-    /// The cluster CIDRs and service CIDRs.
-    ranges: (String, String),
+    ranges: Ranges,
     dir: PathBuf,
     /// The claims directory, shared by the nodes of one host.
     claims: PathBuf,
     netdata: Option<Arc<Netdata>>,
 }
 
-const RANGES: (&str, &str) = ("10.244.0.0/16", "10.96.0.0/16");
-const RANGES_V6: (&str, &str) = ("fd00:10:244::/56", "fd00:10:96::/112");
+/// The cluster CIDRs and service CIDRs.
+#[derive(Clone, Copy)]
+struct Ranges<T = String> {
+    pods: T,
+    services: T,
+}
+
+const RANGES: Ranges<&str> = Ranges { pods: "10.244.0.0/16", services: "10.96.0.0/16" };
+const RANGES_V6: Ranges<&str> = Ranges { pods: "fd00:10:244::/56", services: "fd00:10:96::/112" };
+
+impl Ranges<&str> {
+    fn into_owned(self) -> Ranges {
+        Ranges { pods: self.pods.to_owned(), services: self.services.to_owned() }
+    }
+}
 
 impl Node {
     fn new(name: &str, ip: &str) -> Node {
@@ -70,7 +82,7 @@ impl Node {
             names,
             name: name.to_owned(),
             ip: ip.to_owned(),
-            ranges: owned(RANGES),
+            ranges: RANGES.into_owned(),
             dir,
             claims,
             netdata: None,
@@ -78,13 +90,13 @@ impl Node {
     }
 
     /// A node of another cluster on the same host.
-    fn on_same_host(other: &Node, id: &str, ranges: (&str, &str)) -> Node {
+    fn on_same_host(other: &Node, id: &str, ranges: Ranges<&str>) -> Node {
         Node {
             host: Arc::clone(&other.host),
             names: Names::new(id),
             name: other.name.clone(),
             ip: other.ip.clone(),
-            ranges: owned(ranges),
+            ranges: ranges.into_owned(),
             dir: other.dir.join(id),
             claims: other.claims.clone(),
             netdata: None,
@@ -92,12 +104,12 @@ impl Node {
     }
 
     fn config(&self) -> Config {
-        let service_cidr: Dual<Cidr> = self.ranges.1.parse().unwrap();
+        let service_cidr: Dual<Cidr> = self.ranges.services.parse().unwrap();
         Config {
             names: self.names.clone(),
             node_name: self.name.clone(),
             node_ips: self.ip.parse().unwrap(),
-            cluster_cidr: self.ranges.0.parse().unwrap(),
+            cluster_cidr: self.ranges.pods.parse().unwrap(),
             service_cidr,
             cluster_dns: service_cidr.first().nth(10).unwrap(),
             data_dir: self.dir.join("data"),
@@ -158,10 +170,6 @@ impl Drop for Node {
     }
 }
 
-fn owned((pods, services): (&str, &str)) -> (String, String) {
-    (pods.to_owned(), services.to_owned())
-}
-
 struct Pod {
     netns: Netns,
     ip: Ipv4Addr,
@@ -179,8 +187,8 @@ fn at(text: &str) -> SocketAddr {
 
 /// Lists a host's tables with their handles, which change when a table is replaced.
 fn tables(node: &Node) -> String {
-    let (ok, text) = node.host.netns.exec("nft", "-j list tables");
-    assert!(ok && text.contains("handle"), "{text}");
+    let Output { success, text } = node.host.netns.exec("nft", "-j list tables");
+    assert!(success && text.contains("handle"), "{text}");
     text
 }
 
@@ -214,7 +222,8 @@ impl Lan {
         switch.ip("link set br0 up");
         let node = |name, number: u8| {
             let mut node = Node::new(name, &each(&format!("192.168.77.{number}"), &format!("fd77::{number}")));
-            node.ranges = (each(RANGES.0, RANGES_V6.0), each(RANGES.1, RANGES_V6.1));
+            node.ranges =
+                Ranges { pods: each(RANGES.pods, RANGES_V6.pods), services: each(RANGES.services, RANGES_V6.services) };
             node
         };
         let (a, b) = (node("node-a", 1), node("node-b", 2));
@@ -456,12 +465,12 @@ fn restart_keeps_traffic_and_removal_cleans_up() {
     assert_eq!(lan.a.attach(&pod_a.netns, "pod-a"), pod_a.ip, "the pod keeps its address");
     third.netns.call_all(at("10.96.1.1:80"), &["pod-b"]);
     // Nor during table replacement, which catches a packet in flight about once in 200 times.
-    let (_, rules) = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.table));
+    let rules = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.table)).text;
     let script = lan.a.dir.join("replace.nft");
     std::fs::write(&script, format!("add table ip {0}\ndelete table ip {0}\n{rules}", lan.a.names.table)).unwrap();
     for _ in 0..500 {
-        let (replaced, output) = lan.a.host.netns.exec("nft", &format!("-f {}", script.display()));
-        assert!(replaced, "{output}");
+        let Output { success, text } = lan.a.host.netns.exec("nft", &format!("-f {}", script.display()));
+        assert!(success, "{text}");
     }
     stop.store(true, Ordering::Relaxed);
     assert!(caller.join().unwrap() > 0);
@@ -492,12 +501,12 @@ fn restart_keeps_traffic_and_removal_cleans_up() {
 
     lan.a.with(|netdata| async move { netdata.remove_all().await.unwrap() });
     let netns = &lan.a.host.netns;
-    assert_eq!(netns.exec("nft", "list ruleset"), (true, String::new()));
+    assert_eq!(netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
     assert_eq!(netns.ip("-br link show up").lines().count(), 2, "before: {before}");
     assert_eq!(netns.ip("route"), "192.168.77.0/24 dev uplink proto kernel scope link src 192.168.77.1 \n");
     assert!(!netns.ip("addr").contains(DNS));
     for (setting, was) in [("ip_forward", 0), ("conf/all/accept_redirects", 0), ("conf/all/send_redirects", 1)] {
-        assert_eq!(netns.exec("cat", &format!("/proc/sys/net/ipv4/{setting}")).1, format!("{was}\n"), "{setting}");
+        assert_eq!(netns.exec("cat", &format!("/proc/sys/net/ipv4/{setting}")).text, format!("{was}\n"), "{setting}");
     }
     assert!(!lan.a.dir.join("run/network").exists() && !lan.a.dir.join("data/network").exists());
 }
@@ -614,7 +623,7 @@ fn host_ports_and_health_check_ports_work() {
     for (node, status, endpoints) in [("192.168.77.1", "200", 1), ("192.168.77.2", "503", 0)] {
         let expected = format!("\"localEndpoints\":{endpoints}");
         eventually(&format!("{node} tells of {endpoints}"), || {
-            let (_, text) = lan.external.exec("curl", &format!("-s -m 2 -i http://{node}:30077/healthz"));
+            let text = lan.external.exec("curl", &format!("-s -m 2 -i http://{node}:30077/healthz")).text;
             let good = text.starts_with(&format!("HTTP/1.1 {status} ")) && text.contains(&expected);
             if good { Ok(()) } else { Err(text) }
         });

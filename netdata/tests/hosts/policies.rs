@@ -84,7 +84,7 @@ fn rules_match_network_policy_model() {
         let scripts = [(0, Family::V4), (1, Family::V6)].map(|(place, family)| {
             let member = |(party, pod): (usize, &Arc<_>)| LocalPod { ip: world.ip(party, place), pod: Arc::clone(pod) };
             let members: Vec<LocalPod> = pods.iter().enumerate().map(member).collect();
-            compile::compile((&names, netdata::podnet::cni::NetworkMode::Bridge, family), &members, &policies, &slices)
+            compile::compile(&names, netdata::podnet::cni::NetworkMode::Bridge, family, &members, &policies, &slices)
                 .script
         });
         let rules = scripts.each_ref().map(|script| Rules::read(script));

@@ -41,7 +41,7 @@ fn wait_for_holders(lan: &Lan, wanted: impl Fn(usize, usize) -> bool) {
 }
 
 fn packet_sockets(node: &Node) -> usize {
-    node.host.netns.exec("cat", "/proc/net/packet").1.lines().count() - 1
+    node.host.netns.exec("cat", "/proc/net/packet").text.lines().count() - 1
 }
 
 #[test]

@@ -13,8 +13,8 @@ fn report(api: &Api, node: &Node, number: u8, ready: &str) {
 }
 
 fn nft(netns: &Netns, words: &str) {
-    let (good, output) = netns.exec("nft", words);
-    assert!(good, "{output}");
+    let Output { success, text } = netns.exec("nft", words);
+    assert!(success, "{text}");
 }
 
 #[test]

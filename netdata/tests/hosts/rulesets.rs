@@ -20,8 +20,8 @@ use super::*;
 
 /// Returns the blocks of a table, normalized except for rule order.
 fn blocks(host: &Host, table: Table<'_>) -> BTreeSet<Vec<String>> {
-    let (ok, text) = host.netns.exec("nft", &format!("list table {table}"));
-    assert!(ok, "{text}");
+    let Output { success, text } = host.netns.exec("nft", &format!("list table {table}"));
+    assert!(success, "{text}");
     let body = text.split_once('{').unwrap().1;
     let block = |block: &str| {
         let mut lines: Vec<String> = if block.trim_start().starts_with("chain") {
@@ -151,5 +151,5 @@ fn assert_matches_full_table(family: Family, base: &BaseChains) {
 
     let gone = async move { nft::apply_typed(&json::delete_table(json::nf_family(family), table.name)).await };
     changed.on(gone).unwrap();
-    assert_eq!(changed.netns.exec("nft", "list ruleset"), (true, String::new()));
+    assert_eq!(changed.netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
 }

@@ -29,6 +29,14 @@ pub const DROP_TIMEOUT: Duration = Duration::from_millis(800);
 
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 
+/// The result of running a program.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Output {
+    pub success: bool,
+    /// Standard output, then standard error.
+    pub text: String,
+}
+
 /// A network namespace, deleted on drop.
 pub struct Netns {
     pub name: String,
@@ -54,12 +62,12 @@ impl Netns {
         run("ip", &args)
     }
 
-    /// Runs a program in this namespace. Returns its success and output.
-    pub fn exec(&self, program: &str, args: &str) -> (bool, String) {
+    /// Runs a program in this namespace.
+    pub fn exec(&self, program: &str, args: &str) -> Output {
         let net = format!("--net={}", self.path().display());
         let output = Command::new("nsenter").arg(net).arg(program).args(args.split_whitespace()).output().unwrap();
         let text = [output.stdout, output.stderr].concat();
-        (output.status.success(), String::from_utf8_lossy(&text).into_owned())
+        Output { success: output.status.success(), text: String::from_utf8_lossy(&text).into_owned() }
     }
 
     /// Runs a function on a thread that is in this namespace.

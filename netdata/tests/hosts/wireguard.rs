@@ -33,7 +33,7 @@ fn wireguard_blocks_plaintext_until_disabled() {
             .unwrap();
     }
     eventually("both are dropped", || {
-        let (_, rules) = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.encryption()));
+        let rules = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.encryption())).text;
         if rules.contains("saddr 10.244.0.0/16 counter packets 2 ") { Ok(()) } else { Err(rules) }
     });
     here.netns.call_all(neighbour.at(8080), &["pod-n"]);

@@ -76,7 +76,8 @@ pub struct Attachment {
 impl Attachment {
     /// `ranges` are the node's podCIDRs.
     pub fn new(
-        (network, bin): (Network, &[PathBuf]),
+        network: Network,
+        bin: &[PathBuf],
         pod: &Pod,
         netns: &Path,
         ranges: Option<Dual<Cidr>>,

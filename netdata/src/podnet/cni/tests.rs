@@ -24,7 +24,7 @@ fn pod(uid: &str) -> Pod {
 
 fn attachment(config: &Value) -> Result<Attachment> {
     let ranges = "10.244.1.0/24,fd00::/64".parse().ok();
-    Attachment::new((network(config).unwrap(), &[]), &pod("u"), Path::new("/ns"), ranges)
+    Attachment::new(network(config).unwrap(), &[], &pod("u"), Path::new("/ns"), ranges)
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn runtime_config_follows_capabilities() {
         "portMappings": [{"hostPort": 5353, "containerPort": 53, "protocol": "udp", "hostIP": ""}],
         "bandwidth": {"egressRate": 1_000_000, "egressBurst": 528_000}}});
     assert_eq!(attachment.add(&attachment.network.plugins[1], Some(&before)), call("b", second));
-    assert!(Attachment::new((attachment.network, &[]), &pod("u"), Path::new("/ns"), None).is_err(), "no podCIDR");
+    assert!(Attachment::new(attachment.network, &[], &pod("u"), Path::new("/ns"), None).is_err(), "no podCIDR");
 }
 
 #[test]

@@ -48,26 +48,26 @@ fn frame(to: Mac, from: Mac, kind: [u8; 2], payload: &[u8]) -> Vec<u8> {
 }
 
 /// Builds an ARP reply that maps `ip` to `mac`.
-pub fn arp_reply(to: Mac, from: Mac, (ip, mac): (Ipv4Addr, Mac)) -> Vec<u8> {
+pub fn arp_reply(to: Mac, from: Mac, ip: Ipv4Addr, mac: Mac) -> Vec<u8> {
     let head = [0, 1, 8, 0, 6, 4, 0, 2];
     frame(to, from, ARP, &[&head[..], &mac, &ip.octets(), &to, &ip.octets()].concat())
 }
 
 /// A datagram without a checksum, as IPv4 allows.
-pub fn datagram(to: Mac, from: Mac, addresses: (Ipv4Addr, Ipv4Addr), (port, text): (u16, &str)) -> Vec<u8> {
+pub fn datagram(to: Mac, from: Mac, source: Ipv4Addr, destination: Ipv4Addr, port: u16, text: &str) -> Vec<u8> {
     let length = 8 + text.len() as u16;
     let head = [12345, port, length, 0].map(u16::to_be_bytes).concat();
-    frame(to, from, IPV4, &packet(17, addresses, &[&head[..], text.as_bytes()].concat()))
+    frame(to, from, IPV4, &packet(17, source, destination, &[&head[..], text.as_bytes()].concat()))
 }
 
 /// Builds a TCP segment with an invalid checksum.
-pub fn invalid_segment(to: Mac, from: Mac, addresses: (Ipv4Addr, Ipv4Addr)) -> Vec<u8> {
+pub fn invalid_segment(to: Mac, from: Mac, source: Ipv4Addr, destination: Ipv4Addr) -> Vec<u8> {
     // Ports, sequence number and acknowledgment number.
     let head = [8080, 12345, 0, 1, 0, 1, 0x5010, 1024, 0, 0].map(u16::to_be_bytes).concat();
-    frame(to, from, IPV4, &packet(6, addresses, &head))
+    frame(to, from, IPV4, &packet(6, source, destination, &head))
 }
 
-fn packet(protocol: u8, (source, destination): (Ipv4Addr, Ipv4Addr), payload: &[u8]) -> Vec<u8> {
+fn packet(protocol: u8, source: Ipv4Addr, destination: Ipv4Addr, payload: &[u8]) -> Vec<u8> {
     let mut ip = vec![0x45, 0, 0, 0, 0, 0, 0, 0, 64, protocol, 0, 0];
     ip[2..4].copy_from_slice(&(20 + payload.len() as u16).to_be_bytes());
     ip.extend(source.octets());
@@ -88,22 +88,24 @@ pub fn router_advertisement(from: Mac, prefix: Ipv6Addr) -> Vec<u8> {
     body.extend(from);
     body.extend([3, 4, 64, 0xc0, 0, 0, 0x0e, 0x10, 0, 0, 0x0e, 0x10, 0, 0, 0, 0]);
     body.extend(prefix.octets());
-    frame([0x33, 0x33, 0, 0, 0, 1], from, IPV6, &icmp6((source.into(), all_nodes), body))
+    frame([0x33, 0x33, 0, 0, 0, 1], from, IPV6, &icmp6(source.into(), all_nodes, body))
 }
 
 /// Builds a neighbor advertisement that maps `ip` to `mac`.
 pub fn neighbour_advertisement(
     to: Mac,
     from: Mac,
-    addresses: (Ipv6Addr, Ipv6Addr),
-    (ip, mac): (Ipv6Addr, Mac),
+    source: Ipv6Addr,
+    destination: Ipv6Addr,
+    ip: Ipv6Addr,
+    mac: Mac,
 ) -> Vec<u8> {
     // The solicited and override flags, then the link-layer address option.
     let head = [136, 0, 0, 0, 0x60, 0, 0, 0];
-    frame(to, from, IPV6, &icmp6(addresses, [&head[..], &ip.octets(), &[2, 1], &mac].concat()))
+    frame(to, from, IPV6, &icmp6(source, destination, [&head[..], &ip.octets(), &[2, 1], &mac].concat()))
 }
 
-fn icmp6((source, destination): (Ipv6Addr, Ipv6Addr), mut body: Vec<u8>) -> Vec<u8> {
+fn icmp6(source: Ipv6Addr, destination: Ipv6Addr, mut body: Vec<u8>) -> Vec<u8> {
     let length = (body.len() as u16).to_be_bytes();
     let addresses = [source.octets(), destination.octets()].concat();
     let sum = checksum(&[&addresses[..], &[0, 0], &length, &[0, 0, 0, 58], &body].concat());
