@@ -345,8 +345,10 @@ fn host(url: &str) -> Option<&str> {
     Some(authority.rsplit_once(':')?.0.trim_matches(['[', ']']))
 }
 
-fn describe_stalled(part: &ComponentHealth) -> serde_json::Value {
-    json!({"part": part.name, "seconds": part.heartbeat_age.as_secs(), "restarts": part.restarts})
+fn describe_stalled(component: &ComponentHealth) -> Value {
+    let ComponentHealth { name, heartbeat_age, restarts, .. } = component;
+    // `part` is the deprecated name of `component`.
+    json!({"component": name, "part": name, "seconds": heartbeat_age.as_secs(), "restarts": restarts})
 }
 
 /// Reports this server's status and the members. Peer liveness comes from the leader.
@@ -355,14 +357,18 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
     let (status, group) = (app.storage.store.raw().status(), app.storage.store.raw().membership().borrow().clone());
     let known = app.storage.store.raw().snapshot().members();
     let addresses = app.cluster.peers.addresses(&known);
+    let stalled: Vec<Value> = healthz::stalled_components(&app.metrics).iter().map(describe_stalled).collect();
     let member = |id: u64| {
         let info = known.get(&id);
+        let reachable = active.as_ref().map(|active| active.contains(&format!("{id:016x}")));
         json!({
             "id": format!("{id:016x}"),
             "name": info.map(|info| info.name.as_str()),
             "url": addresses.get(&id),
             "voter": group.voters.contains(&id),
-            "heard": active.as_ref().map(|active| active.contains(&format!("{id:016x}"))),
+            "reachable": reachable,
+            // The deprecated name, which older servers and commands read.
+            "heard": reachable,
         })
     };
     response::value(
@@ -387,7 +393,9 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
             },
             "alarms": app.storage.store.raw().alarms().iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>(),
             "ready": app.lifecycle.is_ready(),
-            "standingStill": healthz::stalled_components(&app.metrics).iter().map(describe_stalled).collect::<Vec<_>>(),
+            "stalled": stalled,
+            // The deprecated name.
+            "standingStill": stalled,
             "members": group.ids().map(member).collect::<Vec<_>>(),
         }),
     )

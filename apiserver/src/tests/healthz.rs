@@ -38,7 +38,8 @@ async fn readyz_names_stalled_component() {
         assert_eq!(cluster.get(uri, "").await.code, code, "{uri}");
     }
     let status = cluster.get("/minik8s/v1/status", "").await.body;
-    assert_eq!(status["standingStill"], json!([{"part": "cache/pods", "seconds": 300, "restarts": 1}]));
+    let stalled = json!([{"component": "cache/pods", "part": "cache/pods", "seconds": 300, "restarts": 1}]);
+    assert_eq!((&status["stalled"], &status["standingStill"]), (&stalled, &stalled));
 }
 
 #[tokio::test]

@@ -38,6 +38,7 @@ fn describe(status: &Value) -> String {
             "rotation: not in progress; {left} values do not match the current settings: run `minik8s encryption rotate`\n"
         ),
     };
+    // Older servers send `lastError` only under this name.
     if let Some(error) = status["trouble"].as_str() {
         out += &format!("error: {error}\n");
     }

@@ -1,4 +1,7 @@
 //! `minik8s status` and `minik8s remove`: lists and removes the cluster's servers.
+//!
+//! The server may be an older release, so this reads the status by the deprecated keys that every release sends:
+//! `heard` for `reachable`, and `standingStill` for `stalled`.
 
 use std::net::SocketAddr;
 

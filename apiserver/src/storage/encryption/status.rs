@@ -31,13 +31,18 @@ impl EncryptedStore {
             }
         }
         let key = |key: &super::key_ring::DataKey| json!({"id": key.id, "created": key.created, "values": values.get(&key.id).unwrap_or(&0)});
+        let remaining = rotate::outdated(&snapshot, &ring, wanted).count();
+        let last_error = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Ok(json!({
             "resources": own,
             "phase": phase,
             "primary": ring.record.primary,
             "keys": ring.record.keys.iter().map(key).collect::<Vec<_>>(),
-            "left": rotate::outdated(&snapshot, &ring, wanted).count(),
-            "trouble": *self.last_error.lock().unwrap_or_else(PoisonError::into_inner),
+            "remaining": remaining,
+            "lastError": last_error,
+            // The same values under their deprecated names.
+            "left": remaining,
+            "trouble": last_error,
         }))
     }
 }
