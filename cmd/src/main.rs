@@ -98,15 +98,17 @@ fn run(command: Command) -> anyhow::Result<()> {
 
 /// Runs a server or an agent, protected from the OOM killer so that pods are killed first.
 fn as_daemon(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    let work = Box::pin(work);
-    with_runtime(async {
-        node::host::oom::protect_self();
-        work.await
-    })
+    start_logging();
+    node::host::oom::protect_self();
+    block_on(work)
 }
 
 fn with_runtime(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     start_logging();
+    block_on(work)
+}
+
+fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     // All TLS in the process uses this crypto provider. A second provider would make rustls panic.
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         anyhow::bail!("another TLS provider was installed first");

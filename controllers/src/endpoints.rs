@@ -12,6 +12,7 @@ pub mod slices;
 pub mod subsets;
 
 use api::{
+    kinds::core::pod::is_sidecar,
     meta::selector::{Labels, Selector},
     net::ip_family::Family,
 };
@@ -89,8 +90,7 @@ fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
 pub fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     // A sidecar container may own the port.
-    let is_sidecar = |c: &&shared::views::pod::Container| c.restart_policy.as_deref() == Some("Always");
-    let sidecars = spec.init_containers.iter().flatten().filter(is_sidecar);
+    let sidecars = spec.init_containers.iter().flatten().filter(|init| is_sidecar(init.restart_policy.as_deref()));
     let ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
     let mut named = ports.filter(|p| p.name.as_deref() == Some(name));
     named.find(|p| p.protocol.as_deref().unwrap_or("TCP") == protocol).map(|p| p.container_port)

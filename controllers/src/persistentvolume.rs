@@ -5,7 +5,10 @@ pub(crate) mod controller;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use api::{meta::selector::Labels, scheduling::node_affinity, util::hollow::HOLLOW};
+use api::{
+    kinds::core::persistent_volume_claim::PROTECTION_FINALIZER as PVC_PROTECTION, meta::selector::Labels,
+    scheduling::node_affinity, util::hollow::HOLLOW,
+};
 use client::{Object, object};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -35,8 +38,6 @@ use crate::framework::{
     pod_util,
 };
 
-/// Blocks deletion of a claim while a pod uses it.
-const PVC_PROTECTION: &str = "kubernetes.io/pvc-protection";
 const HOST_NAME: &str = "kubernetes.io/hostname";
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The condition that says since when a claim has been without pods.

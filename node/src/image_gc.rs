@@ -131,7 +131,7 @@ mod tests {
                 config: crate::image::ImageConfig::default(),
                 layers: Vec::new(),
                 size: 1,
-                access: crate::image::Access::Anybody,
+                access: crate::image::Access::Public,
             };
             (image, Duration::from_secs(age))
         };

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use api::{meta::selector, scheduling::host_port::HostPort};
+use api::{kinds::core::pod::is_sidecar, meta::selector, scheduling::host_port::HostPort};
 use client::{Key, object};
 use k8s_openapi::api::core::v1::{NodeAffinity, Toleration};
 use shared::{
@@ -193,7 +193,7 @@ fn node_affinity(spec: &PodSpec) -> Option<NodeAffinity> {
 
 /// Includes the ports of sidecar containers.
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
+    let sidecars = spec.init_containers.iter().flatten().filter(|c| is_sidecar(c.restart_policy.as_deref()));
     let ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
     ports.filter_map(HostPort::of).collect()
 }

@@ -52,7 +52,9 @@ const MAX_CONNECTIONS: usize = 10_000;
 /// Serves the etcd API on `listener` until `stop` resolves. `tls` is called for each connection; without TLS, any
 /// client has full access. `peer_thread` is the thread that receives Raft messages from other members, if there is one.
 pub async fn serve(
-    (store, cluster, peer_thread): (Store, Arc<dyn Cluster>, Option<StoreThread>),
+    store: Store,
+    cluster: Arc<dyn Cluster>,
+    peer_thread: Option<StoreThread>,
     listener: TcpListener,
     tls: impl Fn() -> Option<Tls>,
     stop: impl Future<Output = ()>,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{
+    kinds::core::pod::is_sidecar,
     meta::quantity::Quantity as Amount,
     scheduling::pod_requests::{Amounts, ContainerAmounts, pod_total},
 };
@@ -27,7 +28,7 @@ fn requests(resources: Option<&whole::ResourceRequirements>) -> Resources {
 }
 
 fn share(amounts: Resources, restart_policy: Option<&str>) -> ContainerAmounts<Resources> {
-    ContainerAmounts { amounts, is_sidecar: restart_policy == Some("Always") }
+    ContainerAmounts { amounts, is_sidecar: is_sidecar(restart_policy) }
 }
 
 impl Resources {
@@ -87,7 +88,8 @@ impl Resources {
         pod_total(
             init,
             spec.containers.iter().map(container_share),
-            (&minimum, &Resources::parse(spec.overhead.as_ref())),
+            &minimum,
+            &Resources::parse(spec.overhead.as_ref()),
         )
     }
 
@@ -109,7 +111,8 @@ impl Resources {
         pod_total(
             init,
             spec.containers.iter().map(container_share),
-            (&minimum, &Resources::parse(spec.overhead.as_ref())),
+            &minimum,
+            &Resources::parse(spec.overhead.as_ref()),
         )
     }
 

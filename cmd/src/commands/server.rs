@@ -405,12 +405,13 @@ impl ControlPlane {
         }
         let (mut serving, stopping) = (JoinSet::new(), watch::Sender::new(false));
         if let Some((listener, listen)) = etcd {
-            let (served, tls) = ((store.clone(), server.etcd_cluster(), Some(server.raft_thread())), server.etcd_tls());
+            let (store, cluster, raft_thread) = (store.clone(), server.etcd_cluster(), server.raft_thread());
+            let tls = server.etcd_tls();
             let tls = move || matches!(listen, EtcdListen::Tls(_)).then(&tls);
             let mut stopping = stopping.subscribe();
             serving.spawn(async move {
                 let shutdown = async { drop(stopping.wait_for(|stopping| *stopping).await) };
-                store::etcd::serve(served, listener, tls, shutdown).await;
+                store::etcd::serve(store, cluster, Some(raft_thread), listener, tls, shutdown).await;
                 "the etcd API"
             });
         }

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use api::kinds::core::pod::is_sidecar;
 use client::object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
@@ -285,11 +286,8 @@ impl PodMetric<'_> {
         if let (None, Some(asked)) = (container, amount(spec.resources.as_deref())) {
             return Ok(asked);
         }
-        let sidecars = spec
-            .init_containers
-            .iter()
-            .flatten()
-            .filter(|candidate| candidate.restart_policy.as_deref() == Some("Always"));
+        let sidecars =
+            spec.init_containers.iter().flatten().filter(|candidate| is_sidecar(candidate.restart_policy.as_deref()));
         let all = spec.containers.iter().chain(sidecars);
         let mut selected = all.filter(|candidate| container.is_none_or(|wanted| wanted == candidate.name)).peekable();
         if let (None, Some(container)) = (selected.peek(), container) {

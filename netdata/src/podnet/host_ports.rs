@@ -7,7 +7,10 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use api::net::ip_family::{Family, OfFamily};
+use api::{
+    kinds::core::pod::is_sidecar,
+    net::ip_family::{Family, OfFamily},
+};
 use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodSpec};
 
 use crate::{
@@ -37,8 +40,7 @@ pub fn pod(local: &ProxyConfig, pod: &Pod) -> Option<Rules> {
 
 /// Returns the ports of regular and sidecar containers.
 pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
-    let is_sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
-    let sidecars = spec.init_containers.iter().flatten().filter(is_sidecar);
+    let sidecars = spec.init_containers.iter().flatten().filter(|init| is_sidecar(init.restart_policy.as_deref()));
     spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten())
 }
 

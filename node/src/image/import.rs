@@ -190,7 +190,7 @@ impl Import<'_> {
             config: file.config(),
             size: layers.iter().map(|l| l.size).sum(),
             layers: self.store.layers_to_mount(self.name, layers)?,
-            access: Access::Anybody,
+            access: Access::Public,
         };
         if names.is_empty() {
             return Ok(vec![image]);

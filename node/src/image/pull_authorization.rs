@@ -34,9 +34,10 @@ impl PullSecret {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Access {
-    /// Also the default for images recorded by older versions.
+    /// Every pod. Also the default for images recorded by older versions.
     #[default]
-    Anybody,
+    #[serde(rename = "Anybody")]
+    Public,
     /// Only pods with one of these secrets: credential digests by Secret UID.
     Secrets(BTreeMap<String, String>),
 }
@@ -44,7 +45,7 @@ pub enum Access {
 impl Access {
     /// Returns the access for an image pulled with `secret`.
     pub fn pulled_with(secret: Option<&PullSecret>) -> Access {
-        let Some(secret) = secret else { return Access::Anybody };
+        let Some(secret) = secret else { return Access::Public };
         Access::Secrets(BTreeMap::from([(secret.uid.clone(), secret.digest())]))
     }
 
@@ -56,7 +57,7 @@ impl Access {
 
     /// Merges in the access from another pull of the same image.
     pub fn merge(self, by: Access) -> Access {
-        let (Access::Secrets(mut known), Access::Secrets(new)) = (self, by) else { return Access::Anybody };
+        let (Access::Secrets(mut known), Access::Secrets(new)) = (self, by) else { return Access::Public };
         while known.len() + new.len() > MAX_SECRETS && known.pop_first().is_some() {}
         known.extend(new);
         Access::Secrets(known)
@@ -77,7 +78,7 @@ mod tests {
         let one = Access::pulled_with(Some(&secret("1", "p")));
         let both = one.clone().merge(Access::pulled_with(Some(&secret("2", "q"))));
         for (access, secrets, admitted) in [
-            (&Access::Anybody, vec![], true),
+            (&Access::Public, vec![], true),
             (&one, vec![], false),
             (&one, vec![secret("1", "p")], true),
             (&one, vec![secret("1", "changed")], true),
@@ -88,7 +89,7 @@ mod tests {
         ] {
             assert_eq!(access.allows(&secrets), admitted, "{access:?} {secrets:?}");
         }
-        assert_eq!(both.merge(Access::Anybody), Access::Anybody);
+        assert_eq!(both.merge(Access::Public), Access::Public);
     }
 
     #[test]

@@ -163,7 +163,8 @@ impl CsiVolume {
 
 /// Mounts the pod's CSI volumes that are not mounted yet. Aborts when the pod is terminating.
 pub async fn mount_volumes(
-    (client, drivers): (&Client, &Drivers),
+    client: &Client,
+    drivers: &Drivers,
     pod: &Pod,
     sources: &Sources,
     mut stops: watch::Receiver<bool>,

@@ -3,6 +3,7 @@
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
+use api::kinds::core::pod::is_sidecar;
 use bytes::Bytes;
 use client::{Cache, object};
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -94,9 +95,13 @@ impl PodResourcesServer {
     fn pod(&self, pod: &Pod) -> PodResources {
         let mut held = self.devices.held(object::uid(pod));
         let spec = pod.spec.iter();
-        let is_sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
-        let containers =
-            spec.flat_map(|spec| spec.init_containers.iter().flatten().filter(is_sidecar).chain(&spec.containers));
+        let containers = spec.flat_map(|spec| {
+            spec.init_containers
+                .iter()
+                .flatten()
+                .filter(|init| is_sidecar(init.restart_policy.as_deref()))
+                .chain(&spec.containers)
+        });
         let containers = containers.map(|container| ContainerResources {
             name: container.name.clone(),
             devices: held.remove(&container.name).unwrap_or_default(),

@@ -122,7 +122,7 @@ pub async fn volumes(
             references::sources(&context.client, &pod, services, context.node.clone(), &mut credentials).await;
         let sources = Arc::new(sources.map_err(|error| VolumeError::Other(with_causes(&error)))?);
         let dir = context.paths.pod(uid(&pod)).map_err(|error| VolumeError::Other(error.to_string()))?;
-        let mounted = csi::mount_volumes((&context.client, &context.drivers), &pod, &sources, stops.clone()).await;
+        let mounted = csi::mount_volumes(&context.client, &context.drivers, &pod, &sources, stops.clone()).await;
         // Termination cancels the mounts, which is no failure of the driver.
         mounted.map_err(if *stops.borrow() { VolumeError::Other } else { VolumeError::Csi })?;
         pull::volumes(&context, &pod, &dir, stops).await?;

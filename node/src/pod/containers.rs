@@ -1,5 +1,6 @@
 //! Container roles and restart policies, derived from the spec alone. Pure.
 
+use api::kinds::core::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod};
 
 use crate::podenv::ephemeral_containers;
@@ -43,7 +44,7 @@ pub fn pod_containers(pod: &Pod) -> Vec<PodContainer<'_>> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let init = spec.init_containers.iter().flatten().map(|c| PodContainer {
         spec: c,
-        role: if c.restart_policy.as_deref() == Some("Always") { Role::Sidecar } else { Role::Init },
+        role: if is_sidecar(c.restart_policy.as_deref()) { Role::Sidecar } else { Role::Init },
     });
     let role =
         |c: &Container| if ephemeral_containers::find(spec, &c.name).is_some() { Role::Ephemeral } else { Role::Main };

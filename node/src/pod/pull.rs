@@ -46,7 +46,7 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
     let ImageRequest { container, image, policy } = request;
     let event = |note| context.events.pod(pod, container, note);
     let found = if policy == PullPolicy::Always { None } else { context.runtime.image(image) };
-    let is_open = found.as_ref().is_some_and(|found| found.access == Access::Anybody || has_run(pod, container, found));
+    let is_open = found.as_ref().is_some_and(|found| found.access == Access::Public || has_run(pod, container, found));
     let (secrets, missing) = if is_open || found.is_none() && policy == PullPolicy::Never {
         Default::default()
     } else {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{
+    kinds::core::pod::is_sidecar,
     meta::quantity,
     scheduling::pod_requests::{ContainerAmounts, pod_total},
 };
@@ -137,11 +138,11 @@ pub fn allocated(spec: &PodSpec) -> ResourceRequirements {
     let all = |part: Part| {
         let share = |container: &Container| ContainerAmounts {
             amounts: read(container.resources.as_ref(), part),
-            is_sidecar: container.restart_policy.as_deref() == Some("Always"),
+            is_sidecar: is_sidecar(container.restart_policy.as_deref()),
         };
         let init = spec.init_containers.iter().flatten().map(share);
         let none = Amounts::new();
-        let mut all = pod_total(init, spec.containers.iter().map(share), (&none, &none));
+        let mut all = pod_total(init, spec.containers.iter().map(share), &none, &none);
         all.extend(read(spec.resources.as_ref(), part));
         let all = all.into_iter().map(|(name, amount)| (name, Quantity(amount.to_string())));
         Some(all.collect::<BTreeMap<_, _>>()).filter(|all| !all.is_empty())

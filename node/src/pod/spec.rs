@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use api::{
+    kinds::core::pod::is_sidecar,
     meta::quantity,
     scheduling::pod_requests::{ContainerAmounts, pod_total},
 };
@@ -181,7 +182,7 @@ fn aggregate(spec: &PodSpec, amounts: fn(Option<&ResourceRequirements>) -> Amoun
     let share =
         |c: &Container| ContainerAmounts { amounts: amounts(c.resources.as_ref()), is_sidecar: restarts_always(c) };
     let none = Amounts::default();
-    pod_total(spec.init_containers.iter().flatten().map(share), regular(spec).map(share), (&none, &none))
+    pod_total(spec.init_containers.iter().flatten().map(share), regular(spec).map(share), &none, &none)
 }
 
 /// The containers that are neither init containers nor ephemeral ones.
@@ -191,7 +192,7 @@ fn regular(spec: &PodSpec) -> impl Iterator<Item = &Container> {
 
 /// An init container that always restarts is a sidecar.
 fn restarts_always(container: &Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
+    is_sidecar(container.restart_policy.as_deref())
 }
 
 /// A container's inputs other than its spec.

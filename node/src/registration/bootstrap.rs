@@ -393,9 +393,9 @@ async fn certificate(
 pub async fn post_with_token(
     server: &str,
     token: &Token,
-    request: (&str, &serde_json::Value),
+    path: &str,
+    body: &serde_json::Value,
 ) -> Result<String, JoinFailure> {
-    let (path, body) = request;
     post_verified(None, server, token, path, body).await
 }
 

@@ -31,11 +31,11 @@ pub(super) async fn handle(Path((address, port)): Path<(IpAddr, u16)>, mut reque
     let mut upstream = match timeout(DIAL_TIMEOUT, TcpStream::connect((address, port))).await {
         Ok(Ok(upstream)) => upstream,
         Ok(Err(error)) => {
-            return refuse(StatusCode::BAD_GATEWAY, dial_error_message((&address.to_string(), port), &error));
+            return refuse(StatusCode::BAD_GATEWAY, dial_error_message(&address.to_string(), port, &error));
         }
         Err(_) => {
             let late = io::ErrorKind::TimedOut.into();
-            return refuse(StatusCode::GATEWAY_TIMEOUT, dial_error_message((&address.to_string(), port), &late));
+            return refuse(StatusCode::GATEWAY_TIMEOUT, dial_error_message(&address.to_string(), port, &late));
         }
     };
     tokio::spawn(async move {

@@ -43,7 +43,7 @@ async fn start() -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
-    let serving = serve((store, Arc::new(SingleMember), None), listener, || None, async { drop(stopped.await) });
+    let serving = serve(store, Arc::new(SingleMember), None, listener, || None, async { drop(stopped.await) });
     Server { address, stop, serving: tokio::spawn(serving) }
 }
 
@@ -451,7 +451,7 @@ mod tls {
         let admits = |der: &[u8]| der.windows(5).any(|part| part == b"admin");
         let tls = Tls { config: Arc::new(server), authorize: admits };
         let server =
-            serve((store, Arc::new(SingleMember), None), listener, move || Some(tls.clone()), std::future::pending());
+            serve(store, Arc::new(SingleMember), None, listener, move || Some(tls.clone()), std::future::pending());
         let serving = tokio::spawn(server);
         for (has, known, name) in
             [(true, true, "admin"), (true, true, "node"), (true, false, "admin"), (false, false, "")]

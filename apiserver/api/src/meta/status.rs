@@ -278,7 +278,7 @@ pub fn deleted(kind: &Kind, name: &str, uid: &str) -> Value {
 }
 
 /// Formats a dial error as Go does, since some clients match on the text.
-pub fn dial_error_message((host, port): (&str, u16), error: &io::Error) -> String {
+pub fn dial_error_message(host: &str, port: u16, error: &io::Error) -> String {
     let description = error.to_string();
     let detail = match (error.raw_os_error(), description.split_once(" (os error")) {
         (Some(_), Some((detail, _))) => format!("connect: {}", detail.to_lowercase()),
@@ -335,8 +335,8 @@ mod tests {
             (io::ErrorKind::TimedOut.into(), "i/o timeout"),
             (io::Error::other("no such name"), "no such name"),
         ] {
-            assert_eq!(dial_error_message(("web", 80), &error), format!("dial tcp web:80: {detail}"));
-            assert_eq!(dial_error_message(("fd00::1", 80), &error), format!("dial tcp [fd00::1]:80: {detail}"));
+            assert_eq!(dial_error_message("web", 80, &error), format!("dial tcp web:80: {detail}"));
+            assert_eq!(dial_error_message("fd00::1", 80, &error), format!("dial tcp [fd00::1]:80: {detail}"));
         }
     }
 

@@ -40,7 +40,8 @@ pub struct ContainerAmounts<A> {
 pub fn pod_total<A: Amounts>(
     init: impl Iterator<Item = ContainerAmounts<A>>,
     containers: impl Iterator<Item = ContainerAmounts<A>>,
-    (pod_level, overhead): (&A, &A),
+    pod_level: &A,
+    overhead: &A,
 ) -> A {
     let (mut sidecars, mut peak) = (A::default(), A::default());
     for ContainerAmounts { mut amounts, is_sidecar } in init {

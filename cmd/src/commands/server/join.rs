@@ -104,7 +104,7 @@ pub async fn join(
     let mut last_reported = String::new();
     let response = 'joined: loop {
         for server in servers {
-            match post_with_token(server.trim_end_matches('/'), token, (paths::SERVERS, &request)).await {
+            match post_with_token(server.trim_end_matches('/'), token, paths::SERVERS, &request).await {
                 Ok(response) => break 'joined response,
                 Err(JoinFailure::Fatal(error)) => bail!("join {server}: {error}"),
                 Err(JoinFailure::WrongCluster(why)) => bail!("join {server}: {why}"),

@@ -27,7 +27,7 @@ fn image(store: &ImageStore, reference: &str, id: &str, layers: &[&str]) -> Imag
         config: ImageConfig::default(),
         layers,
         size: 1,
-        access: Access::Anybody,
+        access: Access::Public,
     };
     store.record_with(&[(digest(id), id.as_bytes().to_vec())], image.clone()).unwrap();
     image

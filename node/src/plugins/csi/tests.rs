@@ -146,7 +146,7 @@ async fn publishes_per_pod_and_unstages_after_last() {
     let claimed = BoundClaim { claim: Arc::new(claim), volume: Arc::new(volume) };
     let sources = Sources { claimed: [("c".to_owned(), Ok(claimed))].into(), ..Sources::default() };
     let (stop, stops) = watch::channel(false);
-    let provide = async |pod: &Pod| mount_volumes((&client, &drivers), pod, &sources, stops.clone()).await;
+    let provide = async |pod: &Pod| mount_volumes(&client, &drivers, pod, &sources, stops.clone()).await;
     let (first, second) = (pod("first"), pod("second"));
     for (pod, expected) in [
         (&first, "NodeGetCapabilities NodeStageVolume NodePublishVolume"),
@@ -190,7 +190,7 @@ async fn fs_group_is_applied_once_per_mount() {
         let drivers = Drivers::new(kubelet.clone());
         let driver = Driver::probe("memory", kubelet.resolve(Path::new(socket))).await.expect("a driver");
         drivers.set_drivers(vec![driver], &client, "node").await;
-        mount_volumes((&client, &drivers), &pod, &sources, stops.clone()).await.expect("mounted");
+        mount_volumes(&client, &drivers, &pod, &sources, stops.clone()).await.expect("mounted");
         let meta = fs::metadata(&top).expect("a directory");
         (meta.gid(), meta.mode() & 0o7777, memory.calls().contains("NodePublishVolume"))
     };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::kinds::core::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +72,7 @@ fn can_overlap(spec: &PodSpec, one: &str, other: &str) -> bool {
     // The index of a run-to-completion init container; `None` for any other.
     let init_index = |name: &str| {
         let at = before.iter().position(|container| container.name == name)?;
-        (before[at].restart_policy.as_deref() != Some("Always")).then_some(at)
+        (!is_sidecar(before[at].restart_policy.as_deref())).then_some(at)
     };
     let begins = |name: &str| before.iter().position(|container| container.name == name).unwrap_or(usize::MAX);
     match (init_index(one), init_index(other)) {

@@ -148,7 +148,7 @@ impl ContainerRuntime for FakeRuntime {
         Box::pin(async move {
             let failed = |error: Error| ImageError::Pull { image: image.to_owned(), message: error.to_string() };
             drop(self.step("pull", image).map_err(failed)?);
-            Ok(image_of(Access::Anybody))
+            Ok(image_of(Access::Public))
         })
     }
 

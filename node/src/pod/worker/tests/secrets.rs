@@ -5,7 +5,7 @@ use crate::image::Auth;
 async fn repulls_private_image_for_pod_without_secret() {
     let auth = Auth::Bearer("t".to_owned());
     let theirs = Access::pulled_with(Some(&PullSecret { uid: "s".to_owned(), auth }));
-    for (access, pulls) in [(Access::Anybody, 0), (theirs.clone(), 1)] {
+    for (access, pulls) in [(Access::Public, 0), (theirs.clone(), 1)] {
         let fixture = Fixture::new(plain(), |memory, _| memory.image = Some(image_of(access)));
         fixture.ready().await;
         assert_eq!(fixture.runtime.count("pull x:1"), pulls);
@@ -29,7 +29,7 @@ async fn a_missing_config_map_is_named() {
 
 #[tokio::test]
 async fn rejects_artifact_as_container_image() {
-    let mut artifact = image_of(Access::Anybody);
+    let mut artifact = image_of(Access::Public);
     artifact.config.artifact = true;
     let fixture = Fixture::new(plain(), |memory, _| memory.image = Some(artifact));
     let message = |s: &Value| s["containerStatuses"][0]["state"]["waiting"]["message"].as_str().map(str::to_owned);

@@ -20,7 +20,7 @@ pub fn container_totals(spec: &Value, part: &str) -> Amounts {
         is_sidecar: super::is_sidecar(container["restartPolicy"].as_str()),
     };
     let (init, containers) = (items(spec, "initContainers").iter(), items(spec, "containers").iter());
-    pod_total(init.map(share), containers.map(share), (&Amounts::new(), &Amounts::new()))
+    pod_total(init.map(share), containers.map(share), &Amounts::new(), &Amounts::new())
 }
 
 /// Completes pod-level resources from the containers: their requests, and their limits if every container has one or
