@@ -59,8 +59,8 @@ fn prioritize(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
     let policy = class.and_then(|class| non_empty_str(class, "preemptionPolicy")).unwrap_or("PreemptLowerPriority");
     if let Some(explicit) = spec["priority"].as_i64().filter(|explicit| *explicit != computed) {
         return Err(format!(
-            "the integer value of priority ({explicit}) must not be provided in pod spec; priority admission controller \
-             computed {computed} from the given PriorityClass name"
+            "the integer value of priority ({explicit}) must not be provided in pod spec; priority admission \
+             controller computed {computed} from the given PriorityClass name"
         ));
     }
     if let Some(explicit) = non_empty_str(spec, "preemptionPolicy").filter(|explicit| *explicit != policy) {
