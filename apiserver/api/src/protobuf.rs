@@ -129,7 +129,7 @@ impl Decoder {
                 self.fields(inner, wire.bytes().map_err(|e| e.at(&*message.short_name))?, object, depth + 1)?;
                 continue;
             }
-            let known = if number > highest { None } else { object.get_mut(&field.name) };
+            let known = if number > highest { None } else { object.get_mut(&*field.name) };
             highest = highest.max(number);
             match known {
                 Some(known) => match self.field(message, field, wire, Some(known.take()), depth)? {

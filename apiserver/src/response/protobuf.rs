@@ -1,6 +1,6 @@
 //! Transcodes stored objects to protobuf, which typed Go clients request because it is cheaper to decode.
 
-use std::{hint::black_box, ptr::NonNull, sync::Arc};
+use std::{ptr::NonNull, sync::Arc};
 
 use api::{kind::Kind, protobuf::encode};
 use codec::{field_cache::FieldCache, protobuf};
@@ -14,9 +14,8 @@ const METADATA: u32 = 1;
 const RESOURCE_VERSION: u32 = 6;
 const ITEMS: u32 = 2;
 
-/// Typical sizes, in bytes.
+/// The usual size of a transparent huge page, in bytes.
 const HUGE_PAGE: usize = 2 << 20;
-const CACHE_LINE: usize = 64;
 
 /// Encodes a stored object with its envelope.
 pub fn object(kind: &Kind, value: &[u8], revision: u64) -> Result<Vec<u8>, codec::Error> {
@@ -39,8 +38,7 @@ pub fn items(kind: &Kind, items: &[Arc<KeyValue>]) -> Vec<u8> {
     let mut out = Vec::with_capacity(items.iter().map(|kv| kv.value.len()).sum());
     advise_huge_pages(&mut out);
     let mut repeats = FieldCache::default();
-    for (nth, kv) in items.iter().enumerate() {
-        items.get(nth + 1).inspect(|next| prefetch(&next.value));
+    for kv in items {
         let at = encode::begin(&mut out, ITEMS);
         match protobuf::fields_cached(&kind.schema, &kv.value, &mut out, &mut repeats) {
             Ok(()) => put_revision(&mut out, kv.mod_revision),
@@ -64,11 +62,6 @@ fn advise_huge_pages(out: &mut Vec<u8>) {
         // SAFETY: the vector owns the memory, and this advice does not change its content. The kernel may refuse it.
         let _ = unsafe { madvise(NonNull::from(aligned).cast(), length, MmapAdvise::MADV_HUGEPAGE) };
     }
-}
-
-/// Prefetches a whole value into the CPU cache.
-fn prefetch(value: &[u8]) {
-    black_box(value.chunks(CACHE_LINE).fold(0, |all, line| all ^ line[0]));
 }
 
 /// Encodes what precedes a list's items, given their size in bytes.

@@ -99,7 +99,7 @@ impl Decoder {
             object.iter_mut().filter(|(name, _)| *name != "metadata").for_each(|(_, value)| normalize_numbers(value));
         }
         for (name, value) in message.always() {
-            if object.get(name).is_none() {
+            if !object.contains_key(&**name) {
                 object.insert(name.to_string(), value.clone());
             }
         }

@@ -50,7 +50,7 @@ pub fn apply_defaults(message: &Message, object: &mut Value) {
         }
         let excluded = |(key, other): (&str, &str)| fields.get(key).is_some_and(|value| value == other);
         if let Some(default) = &ruled.rules.default
-            && (!may_be_there || is_unset(&ruled.ty, ruled.presence, fields.get(&ruled.name)))
+            && (!may_be_there || is_unset(&ruled.ty, ruled.presence, fields.get(&*ruled.name)))
             && !ruled.rules.not.is_some_and(excluded)
         {
             fields.insert(ruled.name.to_string(), default.clone());
@@ -58,7 +58,7 @@ pub fn apply_defaults(message: &Message, object: &mut Value) {
         }
         if may_be_there
             && let Some(message) = ruled.ty.message()
-            && let Some(value) = fields.get_mut(&ruled.name)
+            && let Some(value) = fields.get_mut(&*ruled.name)
         {
             fill_each(message, &ruled.ty, value);
         }

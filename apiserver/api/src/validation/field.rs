@@ -357,7 +357,7 @@ pub fn entries<'v>(value: &'v Value, key: &str) -> impl Iterator<Item = (&'v str
 /// Sets a field that is unset.
 pub fn set_default(value: &mut Value, key: &str, default: impl Into<Value>) {
     if let Some(fields) = value.as_object_mut()
-        && fields.get(key).is_none()
+        && !fields.contains_key(key)
     {
         fields.insert(key.to_owned(), default.into());
     }

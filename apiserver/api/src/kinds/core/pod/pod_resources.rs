@@ -8,7 +8,7 @@ use crate::{
     kinds::core::resource_names::{amount, amounts, is_pod_resource},
     meta::quantity::Quantity,
     scheduling::pod_requests::{ContainerAmounts, pod_total},
-    validation::field::{Errors, Path, items, object_mut, set_default, str_field},
+    validation::field::{Errors, Path, items, object_mut, set_default},
 };
 
 type Amounts = BTreeMap<String, Quantity>;
