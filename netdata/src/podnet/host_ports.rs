@@ -11,7 +11,7 @@ use api::{
     kinds::core::pod::is_sidecar,
     net::ip_family::{Family, OfFamily},
 };
-use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{ContainerPort, Pod, PodSpec};
 
 use crate::{
     nft::frontend::{Frontend, FrontendKind, Protocol},

@@ -6,7 +6,7 @@ use std::{fs, io, path::Path, sync::Arc, time::Duration};
 use api::kinds::core::pod::is_sidecar;
 use bytes::Bytes;
 use client::{Cache, object};
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use prost::Message;
 use tokio::net::UnixListener;
 use tonic::Code;
