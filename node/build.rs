@@ -1,7 +1,13 @@
-//! Generates the kubelet plugin APIs' messages from `proto/`.
+//! Generates the messages of the kubelet plugin APIs and of gRPC probes from `proto/`.
 
-const FILES: [&str; 5] =
-    ["csi.proto", "device_plugin.proto", "dra.proto", "plugin_registration.proto", "pod_resources.proto"];
+const FILES: [&str; 6] = [
+    "csi.proto",
+    "device_plugin.proto",
+    "dra.proto",
+    "health.proto",
+    "plugin_registration.proto",
+    "pod_resources.proto",
+];
 /// These carry Secrets and service account tokens. They do not implement `Debug`, so they cannot be logged.
 const SECRET_MESSAGES: [&str; 3] =
     [".csi.v1.NodeStageVolumeRequest", ".csi.v1.NodePublishVolumeRequest", ".csi.v1.NodeExpandVolumeRequest"];

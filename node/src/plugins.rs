@@ -3,6 +3,6 @@
 pub mod csi;
 pub mod devices;
 pub mod grpc;
-mod messages;
+pub mod messages;
 pub mod pod_resources;
 pub mod watcher;

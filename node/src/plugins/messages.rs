@@ -1,4 +1,4 @@
-//! The plugin APIs' messages, which `build.rs` generates from `proto/`.
+//! The gRPC messages of plugins and probes, which `build.rs` generates from `proto/`.
 
 // The generated code has unused helpers.
 #![allow(dead_code)]
@@ -13,6 +13,10 @@ pub mod device_plugin {
 
 pub mod dra {
     include!(concat!(env!("OUT_DIR"), "/k8s.io.kubelet.pkg.apis.dra.v1.rs"));
+}
+
+pub mod health {
+    include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
 }
 
 pub mod plugin_registration {

@@ -17,7 +17,10 @@ use super::ProbeSpec;
 use crate::{
     backend::ContainerRuntime,
     host,
-    plugins::grpc::GrpcClient,
+    plugins::{
+        grpc::GrpcClient,
+        messages::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus},
+    },
     podenv::env::{ConfigError, expansion::Arguments},
     runtime::{ContainerId, Error},
 };
@@ -221,20 +224,6 @@ async fn http_check(
     }
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckRequest {
-    #[prost(string, tag = 1)]
-    service: String,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckResponse {
-    #[prost(int32, tag = 1)]
-    status: i32,
-}
-
-const SERVING: i32 = 1;
-
 async fn grpc_check(grpc: &GRPCAction, ip: Option<IpAddr>) -> Result<(), ProbeError> {
     let port = u16::try_from(grpc.port).map_err(|_| ProbeError::Errored(format!("invalid port {}", grpc.port)))?;
     let address = Address::new(None, ip, port)?;
@@ -244,8 +233,8 @@ async fn grpc_check(grpc: &GRPCAction, ip: Option<IpAddr>) -> Result<(), ProbeEr
         let service = grpc.service.clone().unwrap_or_default();
         client.call::<HealthCheckResponse>("/grpc.health.v1.Health/Check", &HealthCheckRequest { service }).await
     };
-    match work.await.map_err(|error| ProbeError::Failed(error.to_string()))?.status {
-        SERVING => Ok(()),
+    match work.await.map_err(|error| ProbeError::Failed(error.to_string()))?.status() {
+        ServingStatus::Serving => Ok(()),
         _ => Err(ProbeError::Failed("service unhealthy (not SERVING)".to_owned())),
     }
 }
