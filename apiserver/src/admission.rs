@@ -81,7 +81,7 @@ impl AdmissionRequest<'_> {
     /// Builds the `AdmissionRequest` JSON in the version of `kind`.
     pub fn to_json(self, uid: &str, kind: &Kind) -> Value {
         let AdmissionRequest { target, user, .. } = self;
-        let described = |kind: &Kind| {
+        let kind_and_resource = |kind: &Kind| {
             let (group, version, name) = match &target.subresource_spec {
                 Some(subresource) => subresource.body_gvk(kind),
                 None => (&*kind.group, &*kind.version, &*kind.kind),
@@ -89,7 +89,8 @@ impl AdmissionRequest<'_> {
             let resource = json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
             (json!({"group": group, "version": version, "kind": name}), resource)
         };
-        let ((matched_kind, resource), (request_kind, request_resource)) = (described(kind), described(&target.kind));
+        let ((matched_kind, resource), (request_kind, request_resource)) =
+            (kind_and_resource(kind), kind_and_resource(&target.kind));
         let mut request = json!({
             "uid": uid, "kind": matched_kind, "resource": resource,
             "requestKind": request_kind, "requestResource": request_resource,
@@ -113,7 +114,7 @@ impl AdmissionRequest<'_> {
 #[derive(Debug)]
 pub struct MatchResources {
     rules: Vec<Rule>,
-    except: Vec<Rule>,
+    exclude_rules: Vec<Rule>,
     namespaces: Option<Selector>,
     objects: Option<Selector>,
     /// `matchPolicy: Exact`.
@@ -133,18 +134,19 @@ struct Rule {
 
 impl Rule {
     fn matches(&self, request: &AdmissionRequest<'_>, kind: &Kind) -> bool {
-        let has = |list: &[String], value: &str| list.iter().any(|it| it == "*" || it == value);
-        let part = request.target.subresource();
-        let is_meant = |resource: &String| {
-            let (whole, of) = resource.split_once('/').unwrap_or((resource, ""));
-            (whole == "*" || whole == kind.plural) && (of == "*" || of == part)
+        let lists = |list: &[String], value: &str| list.iter().any(|entry| entry == "*" || entry == value);
+        let subresource = request.target.subresource();
+        let matches_resource = |resource: &String| {
+            let (resource_name, rule_subresource) = resource.split_once('/').unwrap_or((resource, ""));
+            (resource_name == "*" || resource_name == kind.plural)
+                && (rule_subresource == "*" || rule_subresource == subresource)
         };
         // Namespaces are cluster-scoped.
         let scope = if kind.scope == Scope::Namespaced { "Namespaced" } else { "Cluster" };
-        has(&self.operations, request.operation)
-            && has(&self.api_groups, &kind.group)
-            && has(&self.api_versions, &kind.version)
-            && self.resources.iter().any(is_meant)
+        lists(&self.operations, request.operation)
+            && lists(&self.api_groups, &kind.group)
+            && lists(&self.api_versions, &kind.version)
+            && self.resources.iter().any(matches_resource)
             && (self.resource_names.is_empty() || self.resource_names.iter().any(|name| name == request.name))
             && (matches!(&*self.scope, "" | "*") || self.scope == scope)
     }
@@ -155,11 +157,11 @@ impl MatchResources {
     fn read(spec: &Value) -> MatchResources {
         let rules = |key: &str| serde_json::from_value(spec[key].clone()).unwrap_or_default();
         let selector = |key: &str| spec.get(key).and_then(|selector| Selector::from_json(selector).ok());
-        let (mut all, more): (Vec<Rule>, Vec<Rule>) = (rules("rules"), rules("resourceRules"));
-        all.extend(more);
+        let (mut all_rules, resource_rules): (Vec<Rule>, Vec<Rule>) = (rules("rules"), rules("resourceRules"));
+        all_rules.extend(resource_rules);
         MatchResources {
-            rules: all,
-            except: rules("excludeResourceRules"),
+            rules: all_rules,
+            exclude_rules: rules("excludeResourceRules"),
             namespaces: selector("namespaceSelector"),
             objects: selector("objectSelector"),
             is_exact: str_field(spec, "matchPolicy") == "Exact",
@@ -167,19 +169,19 @@ impl MatchResources {
     }
 
     /// Returns the matching version of the request's kind, if any.
-    pub fn kind(&self, catalog: &Catalog, request: &AdmissionRequest<'_>) -> Option<Arc<Kind>> {
+    pub fn matching_kind(&self, catalog: &Catalog, request: &AdmissionRequest<'_>) -> Option<Arc<Kind>> {
         let requested = &request.target.kind;
-        let is_about = |kind: &Kind| {
-            let any = |rules: &[Rule]| rules.iter().any(|rule| rule.matches(request, kind));
-            any(&self.rules) && !any(&self.except)
+        let matches_kind = |kind: &Kind| {
+            let any_rule_matches = |rules: &[Rule]| rules.iter().any(|rule| rule.matches(request, kind));
+            any_rule_matches(&self.rules) && !any_rule_matches(&self.exclude_rules)
         };
-        if is_about(requested) {
+        if matches_kind(requested) {
             return Some(requested.clone());
         }
         let is_same =
             |kind: &&Arc<Kind>| kind.is(requested.group_resource()) || kind.is_event() && requested.is_event();
-        let mut others = catalog.iter().filter(is_same);
-        others.find(|kind| !self.is_exact && is_about(kind)).cloned()
+        let mut equivalents = catalog.iter().filter(is_same);
+        equivalents.find(|kind| !self.is_exact && matches_kind(kind)).cloned()
     }
 
     /// Evaluates the namespace selector, and the object selector on the new and old object.
@@ -202,7 +204,7 @@ pub struct MatchConditions(Vec<Result<Program, String>>);
 impl MatchConditions {
     fn read(spec: &Value) -> MatchConditions {
         let conditions = items(spec, "matchConditions").iter();
-        MatchConditions(conditions.map(|it| Program::parse(str_field(it, "expression"))).collect())
+        MatchConditions(conditions.map(|entry| Program::parse(str_field(entry, "expression"))).collect())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -211,19 +213,19 @@ impl MatchConditions {
 
     /// Evaluates the conditions. A false condition takes precedence over an error.
     pub fn evaluate(&self, activation: &Activation) -> Result<bool, String> {
-        let mut failed = None;
+        let mut last_error = None;
         for condition in &self.0 {
             match condition.as_ref().map_err(Clone::clone).and_then(|program| activation.eval_bool(program)) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
-                Err(error) => failed = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        failed.map_or(Ok(true), Err)
+        last_error.map_or(Ok(true), Err)
     }
 }
 
-fn named(object: &Value) -> String {
+fn owned_name(object: &Value) -> String {
     meta::name(object).to_owned()
 }
 
@@ -248,7 +250,7 @@ mod tests {
     #[test]
     fn rules_match_requests() {
         let (user, catalog) = (Identity::default(), built_in());
-        let concerned = |rule: Value, target: &RequestInfo, operation| {
+        let matched_version = |rule: Value, target: &RequestInfo, operation| {
             let request = AdmissionRequest {
                 operation,
                 target,
@@ -257,14 +259,15 @@ mod tests {
                 dry_run: DryRun::No,
                 options: &Value::Null,
             };
-            let mut whole = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
-            whole.as_object_mut().unwrap().extend(rule.as_object().unwrap().clone());
-            let concern = MatchResources::read(&json!({"rules": [whole]}));
-            concern.kind(catalog, &request).map(|kind| kind.version.to_string())
+            let mut full_rule =
+                json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
+            full_rule.as_object_mut().unwrap().extend(rule.as_object().unwrap().clone());
+            let match_resources = MatchResources::read(&json!({"rules": [full_rule]}));
+            match_resources.matching_kind(catalog, &request).map(|kind| kind.version.to_string())
         };
         let (pods, status) = (target(core("pods"), ""), target(core("pods"), "status"));
-        let scaler = catalog.by_plural("autoscaling", "v1", "horizontalpodautoscalers").unwrap();
-        let scaler = target(scaler, "");
+        let hpa = catalog.by_plural("autoscaling", "v1", "horizontalpodautoscalers").unwrap();
+        let hpa = target(hpa, "");
         for (rule, target, operation, want) in [
             (json!({}), &pods, "CREATE", Some("v1")),
             (json!({}), &status, "CREATE", None),
@@ -274,9 +277,9 @@ mod tests {
             (json!({"apiGroups": ["apps"]}), &pods, "CREATE", None),
             (json!({"scope": "Cluster"}), &pods, "CREATE", None),
             (json!({"resourceNames": ["b"]}), &pods, "CREATE", None),
-            (json!({"apiVersions": ["v2"]}), &scaler, "CREATE", Some("v2")),
+            (json!({"apiVersions": ["v2"]}), &hpa, "CREATE", Some("v2")),
         ] {
-            assert_eq!(concerned(rule.clone(), target, operation).as_deref(), want, "{rule}");
+            assert_eq!(matched_version(rule.clone(), target, operation).as_deref(), want, "{rule}");
         }
     }
 
@@ -284,9 +287,15 @@ mod tests {
     fn selectors_filter_requests() {
         let labelled = |value: &str| json!({"metadata": {"labels": {"a": value}}});
         let selector = json!({"matchLabels": {"a": "b"}});
-        let concern = MatchResources::read(&json!({"namespaceSelector": selector, "objectSelector": selector}));
-        let (yes, no) = (labelled("b"), labelled("c"));
-        assert!(concern.selects(Some(&yes), [&no, &yes]) && concern.selects(None, [&yes, &Value::Null]));
-        assert!(!concern.selects(Some(&no), [&yes, &yes]) && !concern.selects(Some(&yes), [&no, &Value::Null]));
+        let match_resources = MatchResources::read(&json!({"namespaceSelector": selector, "objectSelector": selector}));
+        let (matching, non_matching) = (labelled("b"), labelled("c"));
+        assert!(
+            match_resources.selects(Some(&matching), [&non_matching, &matching])
+                && match_resources.selects(None, [&matching, &Value::Null])
+        );
+        assert!(
+            !match_resources.selects(Some(&non_matching), [&matching, &matching])
+                && !match_resources.selects(Some(&matching), [&non_matching, &Value::Null])
+        );
     }
 }

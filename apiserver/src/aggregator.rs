@@ -52,53 +52,53 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_DISCOVERY_BYTES: usize = 4 << 20;
 
-fn kind() -> &'static Arc<Kind> {
-    built_in().by_plural("apiregistration.k8s.io", "v1", "apiservices").expect("they are built in")
+fn api_service_kind() -> &'static Arc<Kind> {
+    built_in().by_plural("apiregistration.k8s.io", "v1", "apiservices").expect("APIServices are built in")
 }
 
 /// Keeps the catalog in sync with APIServices until shutdown.
 pub async fn run(app: Arc<App>) {
-    let (mut catalogs, mut group) = (app.kinds.catalog.subscribe(), app.storage.store.raw().membership());
+    let (mut catalogs, mut membership) = (app.kinds.catalog.subscribe(), app.storage.store.raw().membership());
     loop {
         catalogs.mark_unchanged();
-        group.mark_unchanged();
-        let range = keys::collection(kind(), "");
+        membership.mark_unchanged();
+        let range = keys::collection(api_service_kind(), "");
         let Ok(mut watcher) = app.storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
-        let all: Vec<Value> = {
+        let api_services: Vec<Value> = {
             let state = app.storage.store.snapshot();
             let found = state.range(&range.start, &range.end).flatten();
             found.map(|kv| (*app.storage.parse_cache.of(&kv)).clone()).collect()
         };
-        autoregister::reconcile(&app, &all).await;
-        let served: Vec<&Value> = all.iter().filter(|object| object["spec"]["service"].is_object()).collect();
+        autoregister::reconcile(&app, &api_services).await;
+        let served: Vec<&Value> = api_services.iter().filter(|object| object["spec"]["service"].is_object()).collect();
         register_pending(&app.kinds, &served);
         // Poll concurrently, so that a slow server does not delay the others.
-        let listed = join_all(served.iter().map(|object| discover(&app, &object["spec"]))).await;
+        let discovered = join_all(served.iter().map(|object| discover(&app, &object["spec"]))).await;
         let mut remotes = Vec::new();
-        for (object, listed) in served.iter().zip(listed) {
-            update_availability(&app, object, listed.as_ref().err()).await;
-            let remote = listed.unwrap_or_else(|_| unavailable_remote(&app.kinds, &object["spec"]));
+        for (object, discovered) in served.iter().zip(discovered) {
+            update_availability(&app, object, discovered.as_ref().err()).await;
+            let remote = discovered.unwrap_or_else(|_| unavailable_remote(&app.kinds, &object["spec"]));
             remotes.push(Arc::new(remote));
         }
         let period = if remotes.iter().all(|remote| remote.available) { DISCOVERY_INTERVAL } else { RETRY_INTERVAL };
         // The built-in metrics API is the fallback.
-        let own = resource_api::built_in_api();
-        let is_taken = |object: &Value| {
+        let built_in_metrics = resource_api::built_in_api();
+        let overrides_built_in = |object: &Value| {
             let spec = &object["spec"];
             spec["service"].is_object()
-                && str_field(spec, "group") == own.group
-                && str_field(spec, "version") == own.version
+                && str_field(spec, "group") == built_in_metrics.group
+                && str_field(spec, "version") == built_in_metrics.version
         };
-        if !all.iter().any(is_taken) {
-            remotes.push(Arc::new(own));
+        if !api_services.iter().any(overrides_built_in) {
+            remotes.push(Arc::new(built_in_metrics));
         }
-        if app.kinds.catalog.borrow().remotes() != remotes.as_slice() {
-            app.kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_remotes(remotes)));
+        if app.kinds.catalog.borrow().aggregated_apis() != remotes.as_slice() {
+            app.kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_aggregated_apis(remotes)));
         }
         tokio::select! {
             changed = catalogs.changed() => if changed.is_err() { return },
             // Only the leader writes, so react to leadership changes.
-            changed = group.changed() => if changed.is_err() { return },
+            changed = membership.changed() => if changed.is_err() { return },
             is_open = wait_for_change(&app.storage, &mut watcher) => if !is_open { return },
             () = tokio::time::sleep(period), if !served.is_empty() => {}
         }
@@ -107,15 +107,18 @@ pub async fn run(app: Arc<App>) {
 
 /// Registers new APIServices as unavailable before their first poll, so that requests get 503 instead of 404.
 fn register_pending(kinds: &ServedKinds, served: &[&Value]) {
-    let mut remotes = kinds.catalog.borrow().remotes().to_vec();
-    let known = remotes.len();
+    let mut remotes = kinds.catalog.borrow().aggregated_apis().to_vec();
+    let previous_count = remotes.len();
     for spec in served.iter().map(|object| &object["spec"]) {
-        if !remotes.iter().any(|it| it.group == str_field(spec, "group") && it.version == str_field(spec, "version")) {
+        if !remotes
+            .iter()
+            .any(|entry| entry.group == str_field(spec, "group") && entry.version == str_field(spec, "version"))
+        {
             remotes.push(Arc::new(unavailable_remote(kinds, spec)));
         }
     }
-    if remotes.len() > known {
-        kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_remotes(remotes)));
+    if remotes.len() > previous_count {
+        kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_aggregated_apis(remotes)));
     }
 }
 
@@ -144,8 +147,8 @@ async fn wait_for_change(storage: &Storage, watcher: &mut Watcher) -> bool {
 fn unavailable_remote(kinds: &ServedKinds, spec: &Value) -> AggregatedApi {
     let (group, version) = (str_field(spec, "group").to_owned(), str_field(spec, "version").to_owned());
     let catalog = kinds.catalog.borrow();
-    let known = catalog.remotes().iter().find(|it| it.group == group && it.version == version);
-    let resources = known.map(|it| it.resources.clone()).unwrap_or_default();
+    let existing = catalog.aggregated_apis().iter().find(|entry| entry.group == group && entry.version == version);
+    let resources = existing.map(|entry| entry.resources.clone()).unwrap_or_default();
     AggregatedApi { group, version, spec: spec.clone(), resources, available: false }
 }
 
@@ -160,8 +163,9 @@ async fn discover(app: &App, spec: &Value) -> Result<AggregatedApi, String> {
         *request.uri_mut() = path.parse().map_err(|error| format!("{path}: {error}"))?;
         set_identity_headers(request.headers_mut(), &Identity::master("system:kube-aggregator"))
             .map_err(|status| status.message)?;
-        let passed = ProxyRequest { request, upgrade: None, usage: None };
-        let response = proxy::forward(passed, stream, &service_address(spec)).await.map_err(|status| status.message)?;
+        let proxy_request = ProxyRequest { request, upgrade: None, usage: None };
+        let response =
+            proxy::forward(proxy_request, stream, &service_address(spec)).await.map_err(|status| status.message)?;
         let code = response.status();
         let body = Limited::new(response.into_body(), MAX_DISCOVERY_BYTES)
             .collect()
@@ -196,10 +200,10 @@ async fn connect(app: &App, remote: &AggregatedApi) -> Result<Box<dyn Stream>, S
     let fail = |detail: &dyn std::fmt::Display| {
         Status::service_unavailable(format!("{}: {detail}", service_address(&remote.spec)))
     };
-    let own = app.pki.front_proxy_certificate(clock::seconds()).map_err(|error| fail(&error))?;
+    let client_cert = app.pki.front_proxy_certificate(clock::seconds()).map_err(|error| fail(&error))?;
     let config = match is_true(&remote.spec, "insecureSkipTLSVerify") {
-        true => util::tls::insecure_config(Some(own)),
-        false => util::tls::bundle(&remote.spec).and_then(|bundle| util::tls::config(&bundle, Some(own))),
+        true => util::tls::insecure_config(Some(client_cert)),
+        false => util::tls::bundle(&remote.spec).and_then(|bundle| util::tls::config(&bundle, Some(client_cert))),
     };
     let name = ServerName::try_from(format!("{name}.{namespace}.svc")).map_err(|error| fail(&error))?;
     let connector = TlsConnector::from(config.map_err(|detail| fail(&detail))?);
@@ -245,19 +249,19 @@ pub async fn forward(
     if !remote.available {
         return Err(unavailable(&app.storage, remote)?);
     }
-    let mut passed = ProxyRequest::new(request);
-    let headers = passed.request.headers_mut();
+    let mut proxy_request = ProxyRequest::new(request);
+    let headers = proxy_request.request.headers_mut();
     // Strip identity headers supplied by the client.
-    let foreign: Vec<HeaderName> =
+    let client_supplied: Vec<HeaderName> =
         headers.keys().filter(|name| name.as_str().starts_with("x-remote-")).cloned().collect();
-    for name in foreign {
+    for name in client_supplied {
         headers.remove(name);
     }
     set_identity_headers(headers, user)?;
     let is_long_running = info.verb == Verb::Watch || headers.contains_key(header::UPGRADE);
     let address = service_address(&remote.spec);
     let result = async {
-        let result = proxy::forward(passed, connect(app, remote).await?, &address).await?;
+        let result = proxy::forward(proxy_request, connect(app, remote).await?, &address).await?;
         // Clients would follow it with their credentials: CVE-2022-3172.
         if result.status().is_redirection() && result.headers().contains_key(header::LOCATION) {
             return Err(Status { code: 502, ..Status::internal(format!("{address} responded with a redirect")) });
@@ -276,9 +280,9 @@ pub async fn forward(
 /// Builds a 503 from the APIService's `Available` condition.
 fn unavailable(storage: &Storage, remote: &AggregatedApi) -> Result<Status, Status> {
     let name = format!("{}.{}", remote.version, remote.group);
-    let object = storage.find(kind(), "", &name)?.unwrap_or_default();
-    let condition = items(&object["status"], "conditions").iter().find(|it| str_field(it, "type") == "Available");
-    let detail = condition.map_or("its server has not responded yet", |it| str_field(it, "message"));
+    let object = storage.find(api_service_kind(), "", &name)?.unwrap_or_default();
+    let condition = items(&object["status"], "conditions").iter().find(|entry| str_field(entry, "type") == "Available");
+    let detail = condition.map_or("its server has not responded yet", |entry| str_field(entry, "message"));
     Ok(Status::service_unavailable(format!("the APIService {name:?} is not available: {detail}")))
 }
 
@@ -289,28 +293,29 @@ async fn update_availability(app: &App, object: &Value, failure: Option<&String>
         Some(detail) => ("False", "FailedDiscoveryCheck", detail.as_str()),
     };
     let conditions = items(&object["status"], "conditions");
-    let known = conditions.iter().find(|it| str_field(it, "type") == "Available");
-    let is_current = known.is_some_and(|it| {
+    let existing = conditions.iter().find(|entry| str_field(entry, "type") == "Available");
+    let is_current = existing.is_some_and(|entry| {
         [("status", status), ("reason", reason), ("message", message)]
             .iter()
-            .all(|(key, now)| str_field(it, key) == *now)
+            .all(|(key, expected)| str_field(entry, key) == *expected)
     });
     if is_current || !app.storage.store.raw().membership().borrow().is_leader() {
         return;
     }
     let mut new = object.clone();
-    let since =
-        known.filter(|it| str_field(it, "status") == status).map(|it| str_field(it, "lastTransitionTime").to_owned());
-    let since = since.unwrap_or_else(|| time::rfc3339(clock::seconds()));
-    let condition = json!({"type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
-    let others = conditions.iter().filter(|it| str_field(it, "type") != "Available").cloned();
+    let transition_time = existing
+        .filter(|entry| str_field(entry, "status") == status)
+        .map(|entry| str_field(entry, "lastTransitionTime").to_owned());
+    let transition_time = transition_time.unwrap_or_else(|| time::rfc3339(clock::seconds()));
+    let condition = json!({"type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": transition_time});
+    let others = conditions.iter().filter(|entry| str_field(entry, "type") != "Available").cloned();
     new["status"]["conditions"] = others.chain([condition]).collect();
     let target = RequestInfo {
-        kind: kind().clone(),
+        kind: api_service_kind().clone(),
         verb: Verb::Update,
         namespace: String::new(),
         name: meta::name(object).to_owned(),
-        subresource_spec: kind().subresource("status").cloned(),
+        subresource_spec: api_service_kind().subresource("status").cloned(),
     };
     if let Err(error) = app.write(&Write::internal(target, WriteOp::Replace(Payload::Value(new)))).await {
         tracing::debug!(%error, "failed to update APIService status; retrying");

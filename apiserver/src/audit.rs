@@ -46,7 +46,7 @@ use policy::{Level, Policy, Stage};
 use webhook::{AuditWebhook, AuditWebhookConfig};
 
 /// The audit ID header.
-const ID: &str = "audit-id";
+const AUDIT_ID_HEADER: &str = "audit-id";
 /// Limits in characters, as in kube-apiserver.
 const MAX_ID_CHARS: usize = 64;
 const MAX_ANNOTATION_CHARS: usize = 10 << 10;
@@ -54,13 +54,13 @@ const MAX_ANNOTATION_CHARS: usize = 10 << 10;
 /// Correlates a request across the audit and server logs. Unless the client supplies it, it is generated on first use,
 /// and only then returned in the response.
 #[derive(Default)]
-pub struct Id(OnceLock<String>);
+pub struct AuditId(OnceLock<String>);
 
-impl Id {
-    pub fn of(headers: &HeaderMap) -> Id {
-        match header_text(headers, header::HeaderName::from_static(ID)) {
-            "" => Id::default(),
-            supplied => Id(supplied.chars().take(MAX_ID_CHARS).collect::<String>().into()),
+impl AuditId {
+    pub fn of(headers: &HeaderMap) -> AuditId {
+        match header_text(headers, header::HeaderName::from_static(AUDIT_ID_HEADER)) {
+            "" => AuditId::default(),
+            supplied => AuditId(supplied.chars().take(MAX_ID_CHARS).collect::<String>().into()),
         }
     }
 
@@ -70,7 +70,7 @@ impl Id {
 
     pub fn set_header(&self, headers: &mut HeaderMap) {
         if let Some(id) = self.0.get().and_then(|id| HeaderValue::from_str(id).ok()) {
-            headers.insert(ID, id);
+            headers.insert(AUDIT_ID_HEADER, id);
         }
     }
 }
@@ -78,38 +78,38 @@ impl Id {
 tokio::task_local! {
     /// Annotations of the current request; `None` unless it is audited. Task-local because few stages annotate and few
     /// requests are audited.
-    static NOTES: RefCell<Option<Notes>>;
+    static AUDIT_CONTEXT: RefCell<Option<AuditContext>>;
 }
 
 /// Audit details collected while handling a request.
 #[derive(Default)]
-pub struct Notes {
+pub struct AuditContext {
     annotations: Map<String, Value>,
     /// The name of the created object.
     name: Option<String>,
 }
 
-fn note(change: impl FnOnce(&mut Notes)) {
-    let _ = NOTES.try_with(|notes| notes.borrow_mut().as_mut().map(change));
+fn with_context(change: impl FnOnce(&mut AuditContext)) {
+    let _ = AUDIT_CONTEXT.try_with(|context| context.borrow_mut().as_mut().map(change));
 }
 
 /// Records a created object's name, which is not in the URL.
-pub fn name(name: &str) {
-    note(|notes| notes.name = Some(name.to_owned()).filter(|name| !name.is_empty()));
+pub fn set_object_name(name: &str) {
+    with_context(|context| context.name = Some(name.to_owned()).filter(|name| !name.is_empty()));
 }
 
 /// Runs a handler and returns its result with what [`annotate`] collected.
-pub async fn annotated<T>(handler: impl Future<Output = T>) -> (T, Notes) {
-    let both = async { (handler.await, NOTES.with(RefCell::take).unwrap_or_default()) };
-    NOTES.scope(RefCell::default(), both).await
+pub async fn annotated<T>(handler: impl Future<Output = T>) -> (T, AuditContext) {
+    let result_and_context = async { (handler.await, AUDIT_CONTEXT.with(RefCell::take).unwrap_or_default()) };
+    AUDIT_CONTEXT.scope(RefCell::default(), result_and_context).await
 }
 
 /// Adds an audit annotation to the current request. The closure runs only if the request is audited.
 pub fn annotate(annotation: impl FnOnce() -> Option<(String, String)>) {
-    note(|notes| {
-        let cut =
+    with_context(|context| {
+        let truncate =
             |(key, value): (String, String)| (key, value.chars().take(MAX_ANNOTATION_CHARS).collect::<String>().into());
-        notes.annotations.extend(annotation().map(cut));
+        context.annotations.extend(annotation().map(truncate));
     });
 }
 
@@ -161,8 +161,8 @@ impl Audit {
     /// Describes log retention and the sensitive requests that the policy never logs. Null if auditing is off.
     pub fn describe(&self) -> Value {
         let Some(options) = &self.options else { return Value::Null };
-        let missed = self.policy.current().missed();
-        json!({"log": options.log, "megabytes": options.max_bytes >> 20, "keep": options.keep, "missed": missed})
+        let missed = self.policy.current().unaudited_requests();
+        json!({"log": options.log, "megabytes": options.max_bytes >> 20, "keep": options.max_backups, "missed": missed})
     }
 
     /// Flushes pending events.
@@ -179,14 +179,14 @@ impl Audit {
     pub async fn begin(
         &self,
         head: &Parts,
-        id: &Id,
+        id: &AuditId,
         user: &Identity,
         effective_user: &Identity,
         attributes: &Attributes<'_>,
     ) -> Option<Record> {
         let backends = self.backends.as_ref()?;
         let decision = self.policy.current().evaluate(user, attributes)?;
-        let _ = NOTES.try_with(|notes| notes.replace(Some(Notes::default())));
+        let _ = AUDIT_CONTEXT.try_with(|context| context.replace(Some(AuditContext::default())));
         let address = head.extensions.get::<ClientAddress>().map_or(IpAddr::from([127, 0, 0, 1]), |it| it.0);
         let mut event = json!({
             "kind": "Event",
@@ -235,18 +235,18 @@ impl Record {
     pub fn set_decision(&self, denial: Option<&str>) {
         let decision = if denial.is_some() { "forbid" } else { "allow" };
         let reason = denial.unwrap_or_default();
-        let about = json!({"authorization.k8s.io/decision": decision, "authorization.k8s.io/reason": reason});
-        self.set("annotations", about);
+        let annotations = json!({"authorization.k8s.io/decision": decision, "authorization.k8s.io/reason": reason});
+        self.set("annotations", annotations);
     }
 
     /// Merges annotations without overwriting existing ones.
-    pub fn add(&self, Notes { annotations, name }: Notes) {
+    pub fn add(&self, AuditContext { annotations, name }: AuditContext) {
         let Ok(mut event) = self.event.lock() else { return };
-        if let Some((name, decision)) = name.zip(event.get_mut("objectRef").and_then(Value::as_object_mut)) {
-            decision.entry("name").or_insert(name.into());
+        if let Some((name, object_ref)) = name.zip(event.get_mut("objectRef").and_then(Value::as_object_mut)) {
+            object_ref.entry("name").or_insert(name.into());
         }
         for (key, value) in annotations {
-            if event.get("annotations").is_none_or(|known| known.get(&key).is_none()) {
+            if event.get("annotations").is_none_or(|existing| existing.get(&key).is_none()) {
                 event["annotations"][key] = value;
             }
         }
@@ -254,7 +254,7 @@ impl Record {
 
     /// Serializes the event for a stage, unless the policy omits it.
     fn line(&self, stage: Stage) -> Option<String> {
-        if self.decision.omitted.contains(&stage) {
+        if self.decision.omitted_stages.contains(&stage) {
             return None;
         }
         let mut event = self.event.lock().ok()?;
@@ -299,7 +299,7 @@ impl Record {
     }
 
     /// Attaches the record to an upgraded connection. The final event is written when that closes.
-    pub async fn hand_over(self, usage: &RequestUsage) {
+    pub async fn attach_to_upgrade(self, usage: &RequestUsage) {
         self.set("responseStatus", json!({"metadata": {}, "code": StatusCode::SWITCHING_PROTOCOLS.as_u16()}));
         self.write(Stage::ResponseStarted).await;
         usage.keep(self);

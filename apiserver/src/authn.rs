@@ -23,7 +23,7 @@ use self::{
     bootstrap_token::BootstrapToken,
     jwt::Jwt,
     oidc::{Issuers, TokenWebhook},
-    signing_keys::{Ring, SigningKeys},
+    signing_keys::{KeyRing, SigningKeys},
 };
 use crate::{
     config::Access,
@@ -162,10 +162,10 @@ fn has_undecodable_token(headers: &HeaderMap) -> bool {
 
 pub fn sign(key: &TokenKey, claims: &Claims) -> String {
     let header = serde_json::json!({"alg": "ES256", "kid": key.id()});
-    let part = |bytes: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(bytes);
+    let encode = |bytes: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(bytes);
     let claims = serde_json::to_vec(claims).expect("claims are plain data");
-    let message = format!("{}.{}", part(header.to_string().as_bytes()), part(&claims));
-    let signature = part(&key.sign(message.as_bytes()));
+    let message = format!("{}.{}", encode(header.to_string().as_bytes()), encode(&claims));
+    let signature = encode(&key.sign(message.as_bytes()));
     format!("{message}.{signature}")
 }
 
@@ -174,44 +174,44 @@ pub fn sign(key: &TokenKey, claims: &Claims) -> String {
 const NBF_LEEWAY_SECONDS: i64 = 24 * 3600;
 
 /// Verifies a token's signature, issuer and validity period, and narrows `aud` to `audiences`.
-fn verify(token: Jwt<'_>, audiences: &[&str], keys: &Ring, now: i64) -> Option<Claims> {
+fn verify(token: Jwt<'_>, audiences: &[&str], keys: &KeyRing, now: i64) -> Option<Claims> {
     if token.header["alg"] != "ES256" || !keys.verify(&token) {
         return None;
     }
     let mut claims: Claims = serde_json::from_value(token.claims).ok()?;
     claims.aud.retain(|audience| audiences.contains(&audience.as_str()));
-    let in_time = claims.nbf.saturating_sub(NBF_LEEWAY_SECONDS) <= now && now < claims.exp;
-    (claims.iss == ISSUER && in_time && !claims.aud.is_empty()).then_some(claims)
+    let is_within_validity = claims.nbf.saturating_sub(NBF_LEEWAY_SECONDS) <= now && now < claims.exp;
+    (claims.iss == ISSUER && is_within_validity && !claims.aud.is_empty()).then_some(claims)
 }
 
 /// Authenticates a service account token, checking that its bound objects still exist.
 fn service_account(
     token: Jwt<'_>,
     audiences: &[&str],
-    keys: &Ring,
+    keys: &KeyRing,
     store: &EncryptedStore,
     now: i64,
 ) -> Result<Option<(Identity, Vec<String>)>, Status> {
     let Some(Claims { bound, jti, aud, .. }) = verify(token, audiences, keys, now) else { return Ok(None) };
     let Bound { namespace, serviceaccount, pod, secret, node } = bound;
     let snapshot = store.snapshot();
-    let alive = |resource: &str, namespace: &str, bound: &Reference| {
-        let place = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
-        let key = format!("{REGISTRY}{resource}/{place}{}", bound.name);
+    let still_exists = |resource: &str, namespace: &str, bound: &Reference| {
+        let namespace_prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
+        let key = format!("{REGISTRY}{resource}/{namespace_prefix}{}", bound.name);
         let Some(kv) = snapshot.get(key.as_bytes())? else { return Ok(false) };
         let object: Value = serde_json::from_slice(&kv.value).unwrap_or_default();
         Ok::<_, Status>(meta::uid(&object) == bound.uid && !is_past_deletion(&object, now))
     };
-    let all = [
+    let bound_objects = [
         ("serviceaccounts", namespace.as_str(), Some(&serviceaccount)),
         ("pods", &namespace, pod.as_ref()),
         ("secrets", &namespace, secret.as_ref()),
         // In a pod-bound token the node is only informational.
         ("nodes", "", node.as_ref().filter(|_| pod.is_none())),
     ];
-    for (resource, namespace, bound) in all {
+    for (resource, namespace, bound) in bound_objects {
         if let Some(bound) = bound
-            && !alive(resource, namespace, bound)?
+            && !still_exists(resource, namespace, bound)?
         {
             return Ok(None);
         }
@@ -229,16 +229,18 @@ pub fn account(namespace: &str, name: &str) -> Identity {
 /// Builds the user's `extra` attributes from a token.
 fn extra(jti: &str, pod: Option<Reference>, node: Option<Reference>) -> Extra {
     let credential = (!jti.is_empty()).then(|| (CREDENTIAL.to_owned(), vec![format!("JTI={jti}")]));
-    let about = |what: &str, of: Option<Reference>| {
-        let entry = |part: &str, value| (format!("authentication.kubernetes.io/{what}-{part}"), vec![value]);
-        of.map(|of| [entry("name", of.name), entry("uid", of.uid)]).into_iter().flatten()
+    let entries_for = |kind: &str, reference: Option<Reference>| {
+        let entry = |suffix: &str, value| (format!("authentication.kubernetes.io/{kind}-{suffix}"), vec![value]);
+        reference.map(|reference| [entry("name", reference.name), entry("uid", reference.uid)]).into_iter().flatten()
     };
-    credential.into_iter().chain(about("node", node)).chain(about("pod", pod)).collect()
+    credential.into_iter().chain(entries_for("node", node)).chain(entries_for("pod", pod)).collect()
 }
 
 /// Whether an object has been terminating long enough to invalidate its tokens.
 fn is_past_deletion(object: &Value, now: i64) -> bool {
-    meta::deletion_timestamp(object).and_then(time::parse).is_some_and(|at| at + DELETION_LEEWAY_SECONDS < now)
+    meta::deletion_timestamp(object)
+        .and_then(time::parse)
+        .is_some_and(|timestamp| timestamp + DELETION_LEEWAY_SECONDS < now)
 }
 
 #[cfg(test)]
@@ -248,7 +250,7 @@ mod tests {
     use super::*;
     use crate::pki::PkiInputs;
 
-    fn keys(dir: &Path) -> Ring {
+    fn keys(dir: &Path) -> KeyRing {
         let subject = PkiInputs {
             cluster_name: "minik8s",
             data_dir: dir,
@@ -257,7 +259,7 @@ mod tests {
             token: None,
             now: 1_800_000_000,
         };
-        Ring::of(&Pki::load(&subject).unwrap().service_accounts)
+        KeyRing::of(&Pki::load(&subject).unwrap().service_accounts)
     }
 
     fn claims() -> Claims {
@@ -277,9 +279,9 @@ mod tests {
         assert_eq!(check(&token, 99), Some(claims()), "the clock that signed it was ahead");
         assert_eq!(check(&token, 99 - NBF_LEEWAY_SECONDS), None, "not yet valid");
         assert_eq!(check(&token, 200), None, "expired");
-        let vault = sign(keys.signer(0), &Claims { aud: vec!["vault".into(), "x".into()], ..claims() });
-        assert_eq!(check(&vault, 150), None);
-        let aud = verify(Jwt::read(&vault).unwrap(), &["a", "vault"], &keys, 150).map(|claims| claims.aud);
+        let other_audience = sign(keys.signer(0), &Claims { aud: vec!["vault".into(), "x".into()], ..claims() });
+        assert_eq!(check(&other_audience, 150), None);
+        let aud = verify(Jwt::read(&other_audience).unwrap(), &["a", "vault"], &keys, 150).map(|claims| claims.aud);
         assert_eq!(aud, Some(vec!["vault".to_owned()]));
         let (message, signature) = token.rsplit_once('.').unwrap();
         let (header, _) = message.split_once('.').unwrap();
@@ -294,19 +296,19 @@ mod tests {
         ] {
             assert_eq!(check(bad, 150), None, "{bad}");
         }
-        let (other, read) = (tempfile::tempdir().unwrap(), Jwt::read(&token).unwrap());
-        assert_eq!(verify(read, &[ISSUER], &self::keys(other.path()), 150), None, "another cluster's key");
+        let (other_dir, jwt) = (tempfile::tempdir().unwrap(), Jwt::read(&token).unwrap());
+        assert_eq!(verify(jwt, &[ISSUER], &self::keys(other_dir.path()), 150), None, "another cluster's key");
     }
 
     #[test]
     fn bound_token_expires_soon_after_deletion() {
-        let object = |at: &str| serde_json::json!({"metadata": {"deletionTimestamp": at}});
+        let object = |timestamp: &str| serde_json::json!({"metadata": {"deletionTimestamp": timestamp}});
         let now = time::parse("2030-01-01T00:02:00Z").unwrap();
         assert!(!is_past_deletion(&serde_json::json!({"metadata": {}}), now));
-        for (at, left) in
+        for (timestamp, expected) in
             [("2030-01-01T00:02:30Z", false), ("2030-01-01T00:01:00Z", false), ("2030-01-01T00:00:59Z", true)]
         {
-            assert_eq!(is_past_deletion(&object(at), now), left, "{at}");
+            assert_eq!(is_past_deletion(&object(timestamp), now), expected, "{timestamp}");
         }
     }
 }

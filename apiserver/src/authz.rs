@@ -106,7 +106,7 @@ async fn run_authorizers(
                 }
             }
             (Authorizer::Rbac, _) => {
-                if authz.rbac.check(&authz.storage.store, |rights| rights.allow(identity, attributes)).await? {
+                if authz.rbac.check(&authz.storage.store, |rbac| rbac.allows(identity, attributes)).await? {
                     return Ok(None);
                 }
             }

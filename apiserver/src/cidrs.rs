@@ -91,7 +91,7 @@ mod tests {
             pods: "10.244.0.0/16,fd00:244::/56".parse().unwrap(),
             advertised: Advertised { address: ip(server), port: 6443 },
         };
-        for (address, good) in [
+        for (address, is_valid) in [
             ("10.85.0.2", true),
             // A server can also be a node.
             ("10.85.0.1", true),
@@ -116,7 +116,7 @@ mod tests {
             ("fd00:96::1", false),
             ("fd00:244:0:1::2", false),
         ] {
-            assert_eq!(network("10.85.0.1").node_address_error(ip(address)).is_none(), good, "{address}");
+            assert_eq!(network("10.85.0.1").node_address_error(ip(address)).is_none(), is_valid, "{address}");
         }
         assert_eq!(network("127.0.0.1").node_address_error(ip("127.0.0.1")), None, "a machine without a network");
     }

@@ -9,7 +9,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family, OfFamily},
+    ip_family::{Dual, Family, HasIpFamily},
 };
 
 use crate::{audit::AuditOptions, cidrs::Ranges, cluster::peers::Peers, error::Error};
@@ -67,7 +67,7 @@ pub struct Access {
 pub fn ranges(config: &Config) -> Result<Ranges, Error> {
     let services = networks("service-cidr", &config.service_cidr)?;
     let ranges = Ranges { services, dns: config.cluster_dns };
-    let reject = |what| Err(Error::Flag { flag: "cluster-dns", value: config.cluster_dns.to_string(), what });
+    let reject = |problem| Err(Error::Flag { flag: "cluster-dns", value: config.cluster_dns.to_string(), problem });
     if !ranges.contains(config.cluster_dns) {
         reject("must be an address of --service-cidr")
     } else if config.cluster_dns == ranges.api_server() {
@@ -80,7 +80,7 @@ pub fn ranges(config: &Config) -> Result<Ranges, Error> {
 /// Validates and returns the pod CIDRs.
 pub fn pods(config: &Config, ranges: &Ranges) -> Result<Dual<Cidr>, Error> {
     let pods = networks("cluster-cidr", &config.cluster_cidr)?;
-    let reject = |what| Err(Error::Flag { flag: "cluster-cidr", value: config.cluster_cidr.clone(), what });
+    let reject = |problem| Err(Error::Flag { flag: "cluster-cidr", value: config.cluster_cidr.clone(), problem });
     if !pods.families().eq(ranges.services.families()) {
         reject("must have a range for each family of addresses that --service-cidr has, in the same order")
     } else if pods.iter().any(|pods| ranges.services.iter().any(|services| services.overlaps(pods))) {
@@ -99,20 +99,20 @@ pub fn advertised(config: &Config, ranges: &Ranges) -> Result<IpAddr, Error> {
         return Ok(address);
     }
     let flag = if config.advertise_address.is_some() { "advertise-address" } else { "bind" };
-    let what = "must be an address of the family that the first range of --service-cidr has";
-    Err(Error::Flag { flag, value: address.to_string(), what })
+    let problem = "must be an address of the family that the first range of --service-cidr has";
+    Err(Error::Flag { flag, value: address.to_string(), problem })
 }
 
 fn networks(flag: &'static str, text: &str) -> Result<Dual<Cidr>, Error> {
-    let what = "must be a range such as 10.96.0.0/16 or fd00:10:96::/112, or one of each family with a comma between them; \
+    let problem = "must be a range such as 10.96.0.0/16 or fd00:10:96::/112, or one of each family with a comma between them; \
                 prefixes are from 8 to 28, and for IPv6 from 16 to 120";
     // Smaller ranges have too few addresses; larger ones make no sense.
-    let is_good = |cidr: Cidr| match cidr.family() {
+    let has_valid_prefix = |cidr: Cidr| match cidr.family() {
         Family::V4 => (8..=28).contains(&cidr.prefix()),
         Family::V6 => (16..=120).contains(&cidr.prefix()),
     };
-    let parsed = text.parse().ok().filter(|all: &Dual<Cidr>| all.iter().all(is_good));
-    parsed.ok_or_else(|| Error::Flag { flag, value: text.to_owned(), what })
+    let parsed = text.parse().ok().filter(|cidrs: &Dual<Cidr>| cidrs.iter().all(has_valid_prefix));
+    parsed.ok_or_else(|| Error::Flag { flag, value: text.to_owned(), problem })
 }
 
 /// The cluster's IP families, primary first.
@@ -123,8 +123,9 @@ fn families(config: &Config) -> impl Iterator<Item = Family> {
 
 /// Returns the listen address. `0.0.0.0` becomes `[::]` if the cluster has IPv6.
 pub fn listen_address(config: &Config) -> SocketAddr {
-    let everywhere = config.bind.ip() == Ipv4Addr::UNSPECIFIED && families(config).any(|family| family == Family::V6);
-    if everywhere { (Ipv6Addr::UNSPECIFIED, config.bind.port()).into() } else { config.bind }
+    let needs_dual_stack =
+        config.bind.ip() == Ipv4Addr::UNSPECIFIED && families(config).any(|family| family == Family::V6);
+    if needs_dual_stack { (Ipv6Addr::UNSPECIFIED, config.bind.port()).into() } else { config.bind }
 }
 
 /// Returns the configured address, else the bind address, else the default route's source address.

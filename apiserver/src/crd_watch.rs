@@ -43,7 +43,7 @@ impl ServedKinds {
 pub struct CrdWatcher {
     store: Arc<EncryptedStore>,
     kinds: Arc<ServedKinds>,
-    defined: BTreeMap<Bytes, ServedCrd>,
+    crds: BTreeMap<Bytes, ServedCrd>,
     watcher: Watcher,
 }
 
@@ -61,16 +61,16 @@ pub fn start(store: Arc<EncryptedStore>, kinds: Arc<ServedKinds>) -> Result<CrdW
     let (range, snapshot) = (range(), store.snapshot());
     let revision = snapshot.revision();
     let watcher = store.watch(range.start.clone(), range.end.clone(), revision + 1).map_err(store_failure)?;
-    let mut defined = BTreeMap::new();
+    let mut crds = BTreeMap::new();
     for kv in snapshot.range(&range.start, &range.end) {
         match kv {
-            Ok(kv) => drop(defined.insert(kv.key.clone(), ServedCrd::read(&kv.value))),
+            Ok(kv) => drop(crds.insert(kv.key.clone(), ServedCrd::read(&kv.value))),
             Err(status) => tracing::error!(%status, "failed to read CRD; its kind is not served"),
         }
     }
     drop(snapshot);
-    let crd_watcher = CrdWatcher { store, kinds, defined, watcher };
-    if !crd_watcher.defined.is_empty() {
+    let crd_watcher = CrdWatcher { store, kinds, crds, watcher };
+    if !crd_watcher.crds.is_empty() {
         crd_watcher.publish();
     }
     crd_watcher.kinds.crd_revision.send_replace(revision);
@@ -98,16 +98,16 @@ impl CrdWatcher {
     }
 
     fn apply(&mut self, batch: &Batch) {
-        let mut is_new = false;
+        let mut changed = false;
         for event in &batch.events {
             let key = &event.kv.key;
-            is_new |= match event.kind {
-                EventKind::Delete => self.defined.remove(key).is_some(),
+            changed |= match event.kind {
+                EventKind::Delete => self.crds.remove(key).is_some(),
                 EventKind::Put => match self.read(&event.kv) {
                     // Keep an unchanged kind, so that its watches stay open.
-                    Ok(now) if self.defined.get(key) == Some(&now) => false,
-                    Ok(now) => {
-                        self.defined.insert(key.clone(), now);
+                    Ok(crd) if self.crds.get(key) == Some(&crd) => false,
+                    Ok(crd) => {
+                        self.crds.insert(key.clone(), crd);
                         true
                     }
                     Err(status) => {
@@ -117,7 +117,7 @@ impl CrdWatcher {
                 },
             };
         }
-        if is_new {
+        if changed {
             self.publish();
         }
         self.kinds.crd_revision.send_replace(batch.revision);
@@ -129,11 +129,11 @@ impl CrdWatcher {
 
     /// Replaces the catalog's custom kinds.
     fn publish(&self) {
-        let mut kinds: Vec<&Arc<Kind>> = self.defined.values().flat_map(|definition| &definition.kinds).collect();
+        let mut kinds: Vec<&Arc<Kind>> = self.crds.values().flat_map(|definition| &definition.kinds).collect();
         // Clients take a group's first version as the preferred one.
         kinds.sort_by_key(|kind| (&kind.group, Reverse(version_priority(&kind.version)), &kind.plural));
         let kinds = kinds.into_iter().cloned();
-        self.kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with(kinds)));
+        self.kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_crd_kinds(kinds)));
     }
 }
 
@@ -143,7 +143,7 @@ pub async fn catch_up(store: &EncryptedStore, kinds: &ServedKinds) -> bool {
     let snapshot = store.raw().snapshot();
     let newest: Revision =
         snapshot.range(&range.start[..]..&range.end[..]).map(|kv| kv.mod_revision).max().unwrap_or_default();
-    let mut seen = kinds.crd_revision.subscribe();
-    let is_behind = *seen.borrow_and_update() < newest;
-    is_behind && timeout(CATCH_UP_TIMEOUT, seen.wait_for(|seen| *seen >= newest)).await.is_ok()
+    let mut crd_revision = kinds.crd_revision.subscribe();
+    let is_behind = *crd_revision.borrow_and_update() < newest;
+    is_behind && timeout(CATCH_UP_TIMEOUT, crd_revision.wait_for(|crd_revision| *crd_revision >= newest)).await.is_ok()
 }

@@ -27,8 +27,8 @@ pub enum Error {
     #[error("--token {what}")]
     Token { what: String },
 
-    #[error("--{flag} {value}: {what}")]
-    Flag { flag: &'static str, value: String, what: &'static str },
+    #[error("--{flag} {value}: {problem}")]
+    Flag { flag: &'static str, value: String, problem: &'static str },
 
     #[error("--{flag} {}: {what}", path.display())]
     Settings { flag: &'static str, path: PathBuf, what: String },

@@ -117,8 +117,8 @@ pub struct Server {
     app: Arc<App>,
     address: SocketAddr,
     stop: watch::Sender<bool>,
-    accepting: JoinHandle<()>,
-    renewing: JoinHandle<()>,
+    listener_task: JoinHandle<()>,
+    cert_renewal_task: JoinHandle<()>,
     /// Background tasks, aborted on drop.
     tasks: JoinSet<()>,
     /// Keeps the Raft transport running until drop, since closing the store still exchanges messages.
@@ -159,12 +159,19 @@ impl Server {
             storage,
             pki,
         });
-        let accepting = server::start(listener, tls, app.clone(), stop);
-        let renewing = tokio::spawn(cert_rotation::renew(config, network, tls_sender).boxed());
+        let listener_task = server::start(listener, tls, app.clone(), stop);
+        let cert_renewal_task = tokio::spawn(cert_rotation::renew(config, network, tls_sender).boxed());
         // From here on, dropping the server stops the tasks, even if bootstrap fails.
         let stop = stop_sender;
-        let mut server =
-            Self { app, address, stop, accepting, renewing, tasks: JoinSet::new(), _raft_guard: raft_guard };
+        let mut server = Self {
+            app,
+            address,
+            stop,
+            listener_task,
+            cert_renewal_task,
+            tasks: JoinSet::new(),
+            _raft_guard: raft_guard,
+        };
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(
@@ -190,16 +197,16 @@ impl Server {
             url = superseded(server.app.clone()) => return Err(Error::Superseded { url }),
         }
         if !advertised.is_routable() {
-            let at = advertised.address;
+            let ip = advertised.address;
             tracing::warn!(
-                "pods cannot reach the server at {at}: this machine has no network, or was given that address"
+                "pods cannot reach the server at {ip}: this machine has no network, or was given that address"
             );
         }
         let failed =
             |status: api::meta::status::Status| Error::Bootstrap { object: "definitions".into(), what: status.message };
-        let definitions =
+        let crd_watcher =
             crd_watch::start(server.app.storage.store.clone(), server.app.kinds.clone()).map_err(failed)?;
-        server.tasks.spawn(definitions.run().boxed());
+        server.tasks.spawn(crd_watcher.run().boxed());
         server.tasks.spawn(aggregator::run(server.app.clone()).boxed());
         server.tasks.spawn(manifests::run(server.app.clone()).boxed());
         server.tasks.spawn(encryption::rotate::run(server.app.storage.store.clone()).boxed());
@@ -208,7 +215,7 @@ impl Server {
         server.tasks.spawn(join_tokens::sync_token_file(server.app.clone()).boxed());
         server.tasks.spawn(bootstrap::reconcile_forever(server.app.clone(), advertised).boxed());
         // Do not block on a full store: administrators can free it without any role.
-        if bootstrap::roles::attempt(&server.app).await.is_err() {
+        if bootstrap::roles::reconcile_once(&server.app).await.is_err() {
             server.tasks.spawn(bootstrap::roles::reconcile_until_done(server.app.clone()).boxed());
         }
         server.app.lifecycle.mark_ready();
@@ -296,7 +303,7 @@ impl Server {
     /// Ends watches, lets other requests finish, and closes the listener.
     pub async fn shutdown(&mut self) {
         self.stop.send_replace(true);
-        if let Err(error) = (&mut self.accepting).await {
+        if let Err(error) = (&mut self.listener_task).await {
             tracing::error!(%error, "the listener task failed");
         }
         self.app.audit.close().await;
@@ -308,8 +315,8 @@ impl Drop for Server {
         self.stop.send_replace(true);
         self.tasks.abort_all();
         self.app.cluster.peers.disconnect_all();
-        self.renewing.abort();
-        self.accepting.abort();
+        self.cert_renewal_task.abort();
+        self.listener_task.abort();
     }
 }
 
@@ -341,7 +348,7 @@ impl Service {
     }
 
     /// Returns the same client, with writes fenced to `term`.
-    pub fn during(&self, term: &Term) -> Service {
+    pub fn fenced_to(&self, term: &Term) -> Service {
         let identity = Identity { term: Some(term.number), ..Identity::clone(&self.identity) };
         Service { app: self.app.clone(), identity: Arc::new(identity) }
     }

@@ -15,7 +15,7 @@ use api::metrics::{ComponentHealth, MetricsPage};
 use crate::{
     metrics::{
         requests::{RequestMetrics, WebhookMetrics},
-        resource_usage::Readings,
+        resource_usage::UsageSamples,
     },
     util::clock::LogThrottle,
 };
@@ -31,7 +31,7 @@ pub struct Metrics {
     /// Set once at process startup.
     pub components: OnceLock<ComponentProbes>,
     /// For the resource metrics API.
-    node_usage: Readings,
+    node_usage: UsageSamples,
     failure_log: Mutex<LogThrottle>,
 }
 

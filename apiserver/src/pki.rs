@@ -51,7 +51,7 @@ pub const RAFT_ALPN: &[u8] = b"minik8s-wire";
 /// The user in a server's client certificate, which it shows to kubelets and peers.
 pub const SERVER_CLIENT_USER: &str = "minik8s-apiserver";
 /// The common name of the serving certificate.
-const SERVING: &str = "kube-apiserver";
+const SERVING_COMMON_NAME: &str = "kube-apiserver";
 
 const DAY: u64 = 24 * 3600;
 const CA_VALIDITY: Duration = Duration::from_secs(3652 * DAY);
@@ -187,16 +187,17 @@ impl Pki {
         create_dir(&tls)?;
 
         let (ca_pem, ca) = load_ca(&tls, inputs.now)?;
-        let ca_der = parse_certificate(&ca_pem).map_err(|what| Error::Damaged { path: tls.join("ca.crt"), what })?;
+        let ca_der =
+            parse_certificate(&ca_pem).map_err(|problem| Error::Damaged { path: tls.join("ca.crt"), what: problem })?;
         let ca_hash = hex::encode(&Sha256::digest(&ca_der));
 
         let ca_key = tls.join("ca.key");
         let derived = Derived::of(&read(&ca_key)?.unwrap_or_default());
-        let derived = derived.map_err(|what| Error::Damaged { path: ca_key, what })?;
+        let derived = derived.map_err(|problem| Error::Damaged { path: ca_key, what: problem })?;
         let issue = |source| Error::Issue { subject: "the kubelet serving CA".into(), source };
-        let nodes = derived.kubelet_serving_ca().map_err(issue)?;
+        let kubelet_ca = derived.kubelet_serving_ca().map_err(issue)?;
         let issue = |source| Error::Issue { subject: "the front-proxy CA".into(), source };
-        let front = derived.front_proxy_ca().map_err(issue)?;
+        let front_proxy_ca = derived.front_proxy_ca().map_err(issue)?;
 
         let server = leaf(&tls, "server", &ca, inputs.now, &Profile::server(inputs.sans.clone()))?;
         let admin = leaf(&tls, "admin", &ca, inputs.now, &Profile::client("minik8s-admin"))?;
@@ -217,8 +218,8 @@ impl Pki {
             ca_der,
             ca,
             derived,
-            kubelet_ca: nodes,
-            front_proxy_ca: front,
+            kubelet_ca: kubelet_ca,
+            front_proxy_ca: front_proxy_ca,
             server,
             node_client,
             service_accounts,
@@ -231,20 +232,20 @@ impl Pki {
 
     /// The listener's TLS configuration. Client certificates are optional.
     pub fn server_config(&self) -> Result<Arc<rustls::ServerConfig>, Error> {
-        let mut config = self.listener_config(Clients::Any)?;
+        let mut config = self.listener_config(ClientAuthMode::Optional)?;
         config.alpn_protocols = [RAFT_ALPN, b"h2", b"http/1.1"].map(<[u8]>::to_vec).to_vec();
         Ok(Arc::new(config))
     }
 
-    fn listener_config(&self, clients: Clients) -> Result<rustls::ServerConfig, Error> {
+    fn listener_config(&self, clients: ClientAuthMode) -> Result<rustls::ServerConfig, Error> {
         let tls = |e: &dyn std::fmt::Display| Error::Tls { what: e.to_string() };
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.ca_der.clone()).map_err(|e| tls(&e))?;
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
         let verifier = match clients {
-            Clients::Any => verifier.allow_unauthenticated(),
-            Clients::Certified => verifier,
+            ClientAuthMode::Optional => verifier.allow_unauthenticated(),
+            ClientAuthMode::Required => verifier,
         };
         let verifier = verifier.build().map_err(|e| tls(&e))?;
         let certificate = parse_certificate(&self.server.certificate).map_err(|e| tls(&e))?;
@@ -257,9 +258,9 @@ impl Pki {
             .map_err(|e| tls(&e))
     }
 
-    /// The etcd API's TLS configuration. It requires a client certificate; see also [`admits_to_etcd`].
+    /// The etcd API's TLS configuration. It requires a client certificate; see also [`is_allowed_on_etcd`].
     pub fn etcd_config(&self) -> Result<Arc<rustls::ServerConfig>, Error> {
-        let mut config = self.listener_config(Clients::Certified)?;
+        let mut config = self.listener_config(ClientAuthMode::Required)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Arc::new(config))
     }
@@ -333,16 +334,16 @@ pub fn is_node(der: &[u8], node: &str) -> bool {
 
 /// Whether a verified certificate is a server's, as opposed to an older kubelet serving certificate from the same CA.
 pub fn is_server(der: &[u8]) -> bool {
-    Identity::from_certificate(der).is_some_and(|identity| identity.user == SERVING)
+    Identity::from_certificate(der).is_some_and(|identity| identity.user == SERVING_COMMON_NAME)
 }
 
-enum Clients {
-    Any,
-    Certified,
+enum ClientAuthMode {
+    Optional,
+    Required,
 }
 
 /// Only administrators may use the etcd API, which has no finer permissions.
-pub fn admits_to_etcd(der: &[u8]) -> bool {
+pub fn is_allowed_on_etcd(der: &[u8]) -> bool {
     Identity::from_certificate(der).is_some_and(|identity| identity.in_group(MASTERS))
 }
 
@@ -357,7 +358,7 @@ struct Profile {
 impl Profile {
     fn server(sans: BTreeSet<String>) -> Self {
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        Self { common_name: SERVING.into(), organization: None, sans, usages }
+        Self { common_name: SERVING_COMMON_NAME.into(), organization: None, sans, usages }
     }
 
     fn client(name: &str) -> Self {
@@ -391,9 +392,9 @@ impl Profile {
 }
 
 fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
-    let at = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(second.max(0).unsigned_abs());
-    params.not_before = at(now) - if validity < LEAF_VALIDITY { CLOCK_SKEW } else { CLOCK_AHEAD };
-    params.not_after = at(now.max(EARLIEST_PLAUSIBLE_TIME)) + validity;
+    let to_date = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(second.max(0).unsigned_abs());
+    params.not_before = to_date(now) - if validity < LEAF_VALIDITY { CLOCK_SKEW } else { CLOCK_AHEAD };
+    params.not_after = to_date(now.max(EARLIEST_PLAUSIBLE_TIME)) + validity;
     let mut serial = util::random::bytes::<16>();
     // A serial number is a positive integer.
     serial[0] &= 0x7f;
@@ -431,19 +432,19 @@ fn load_ca(tls: &Path, now: i64) -> Result<(String, Issuer<'static, KeyPair>), E
 
 fn leaf(tls: &Path, name: &str, ca: &Issuer<'_, KeyPair>, now: i64, profile: &Profile) -> Result<Leaf, Error> {
     let (certificate_path, key_path) = (tls.join(format!("{name}.crt")), tls.join(format!("{name}.key")));
-    let mut before = None;
+    let mut previous_start = None;
     if let (Some(certificate), Some(key)) = (read(&certificate_path)?, read(&key_path)?) {
         if is_current(&certificate, &key, now, profile) {
             return Ok(Leaf { certificate, key });
         }
-        before = validity_of(&certificate).map(|(begun, _)| begun);
+        previous_start = validity_of(&certificate).map(|(not_before, _)| not_before);
     }
     let issue = |source| Error::Issue { subject: profile.common_name.clone(), source };
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue)?;
     let signed = profile.params(now).and_then(|mut params| {
         // The clock is behind the one that signed the last certificate. Make this one valid by both.
-        if let Some(begun) = before.filter(|begun| *begun > now) {
-            let later = profile.params(begun)?;
+        if let Some(not_before) = previous_start.filter(|not_before| *not_before > now) {
+            let later = profile.params(not_before)?;
             params.not_after = later.not_after;
         }
         params.signed_by(&pair, ca)
@@ -500,14 +501,14 @@ fn token_key(tls: &Path) -> Result<TokenKey, Error> {
             pem
         }
     };
-    TokenKey::from_pem(&pem).map_err(|what| Error::Damaged { path, what })
+    TokenKey::from_pem(&pem).map_err(|problem| Error::Damaged { path, what: problem })
 }
 
 /// Returns the requested token, else the one on disk, else a new one, and writes it.
-fn token(path: &Path, ca_hash: &str, wanted: Option<&str>) -> Result<JoinToken, Error> {
+fn token(path: &Path, ca_hash: &str, flag_value: Option<&str>) -> Result<JoinToken, Error> {
     let on_disk = read(path)?;
-    let secret = match (wanted, on_disk) {
-        (Some(wanted), _) => parse_token_flag(wanted, ca_hash)?,
+    let secret = match (flag_value, on_disk) {
+        (Some(flag_value), _) => parse_token_flag(flag_value, ca_hash)?,
         (None, Some(text)) => match text.trim().split('.').collect::<Vec<_>>()[..] {
             ["m8s1", _, secret] if !secret.is_empty() => secret.to_owned(),
             _ => return Err(Error::Damaged { path: path.to_owned(), what: "the file contains no token".into() }),
@@ -520,8 +521,8 @@ fn token(path: &Path, ca_hash: &str, wanted: Option<&str>) -> Result<JoinToken, 
 }
 
 /// Compares secrets by digest, so that timing reveals nothing.
-pub fn same_secret(presented: &str, wanted: &str) -> bool {
-    Sha256::digest(presented.as_bytes()) == Sha256::digest(wanted.as_bytes())
+pub fn same_secret(presented: &str, expected: &str) -> bool {
+    Sha256::digest(presented.as_bytes()) == Sha256::digest(expected.as_bytes())
 }
 
 /// Writes the agent token file, which `minik8s token` reads.
@@ -530,11 +531,13 @@ pub fn write_token(data_dir: &Path, token: &JoinToken) -> Result<(), Error> {
 }
 
 /// Validates `--token` of a server that does not join, against the data directory as it is. Writes nothing.
-pub fn check_token(data_dir: &Path, wanted: &str) -> Result<(), Error> {
+pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
     let path = data_dir.join("tls/ca.crt");
-    let ca =
-        read(&path)?.map(|pem| parse_certificate(&pem)).transpose().map_err(|what| Error::Damaged { path, what })?;
-    let secret = parse_token_flag(wanted, &ca.map(|der| hex::encode(&Sha256::digest(&der))).unwrap_or_default())?;
+    let ca = read(&path)?
+        .map(|pem| parse_certificate(&pem))
+        .transpose()
+        .map_err(|problem| Error::Damaged { path, what: problem })?;
+    let secret = parse_token_flag(flag_value, &ca.map(|der| hex::encode(&Sha256::digest(&der))).unwrap_or_default())?;
     let server_token = read(&data_dir.join(SERVER_TOKEN))?.unwrap_or_default();
     if server_token.trim().rsplit('.').next() == Some(secret.as_str()) {
         return Err(server_token_for_agents());
@@ -543,15 +546,15 @@ pub fn check_token(data_dir: &Path, wanted: &str) -> Result<(), Error> {
 }
 
 fn server_token_for_agents() -> Error {
-    let what = "is the server token, which gives access to all of the cluster's keys. Without --join, --token sets the \
+    let problem = "is the server token, which gives access to all of the cluster's keys. Without --join, --token sets the \
                 agents' join token: add --join, or omit --token";
-    Error::Token { what: what.to_owned() }
+    Error::Token { what: problem.to_owned() }
 }
 
 /// A full token must match this cluster's CA; a value without dots is the bare secret.
-fn parse_token_flag(wanted: &str, ca_hash: &str) -> Result<String, Error> {
-    let reject = |what: &str| Error::Token { what: what.to_owned() };
-    let secret = match wanted.split('.').collect::<Vec<_>>()[..] {
+fn parse_token_flag(flag_value: &str, ca_hash: &str) -> Result<String, Error> {
+    let reject = |problem: &str| Error::Token { what: problem.to_owned() };
+    let secret = match flag_value.split('.').collect::<Vec<_>>()[..] {
         [secret] => secret,
         ["m8s1", hash, secret] if hash == ca_hash => secret,
         ["m8s1", hash, _, ..] if hash != ca_hash => {
@@ -608,9 +611,9 @@ mod tests {
             let names = text.lines().filter_map(|line| line.strip_prefix("- name: ")).map(str::to_owned);
             names.collect::<BTreeSet<String>>()
         };
-        let (one, other) = (names(), names());
-        assert_eq!(one.len(), 2, "a cluster and its context, and a user: {one:?}");
-        assert!(one.is_disjoint(&other), "{one:?} {other:?}");
+        let (first, second) = (names(), names());
+        assert_eq!(first.len(), 2, "a cluster and its context, and a user: {first:?}");
+        assert!(first.is_disjoint(&second), "{first:?} {second:?}");
     }
 
     #[test]
@@ -645,7 +648,7 @@ mod tests {
     #[test]
     fn certificates_survive_clock_correction() {
         const MONTH: i64 = 30 * DAY as i64;
-        for (first, second, good) in [
+        for (first, second, valid_at) in [
             // Without an RTC the clock starts in 1970: at the first start, and at a later one.
             (
                 0,
@@ -661,7 +664,7 @@ mod tests {
             let pki = Pki::load(&inputs(dir.path(), &["a"], None, second)).unwrap();
             for pem in [&pki.ca_pem, &pki.server.certificate, &pki.node_client.certificate] {
                 let (begins, ends) = validity_of(pem).unwrap();
-                assert!(good.iter().all(|now| (begins..ends).contains(now)), "{first} {second}: {begins} {ends}");
+                assert!(valid_at.iter().all(|now| (begins..ends).contains(now)), "{first} {second}: {begins} {ends}");
             }
         }
     }
@@ -683,8 +686,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = Pki::load(&inputs(dir.path(), &[], Some("open-sesame"), NOW)).unwrap().join_token;
         assert_eq!(first.secret, "open-sesame");
-        let whole = first.to_string();
-        assert!(Pki::load(&inputs(dir.path(), &[], Some(&whole), NOW)).is_ok());
+        let full_token = first.to_string();
+        assert!(Pki::load(&inputs(dir.path(), &[], Some(&full_token), NOW)).is_ok());
         for bad in ["short", "m8s1.00.open-sesame", "a.b"] {
             let error = Pki::load(&inputs(dir.path(), &[], Some(bad), NOW)).err().unwrap();
             assert!(matches!(error, Error::Token { .. }), "{bad}: {error}");
@@ -701,14 +704,14 @@ mod tests {
         let csr = request.serialize_request(&key).unwrap().pem().unwrap();
         let node = pki.sign_node(&csr, "a", "10.0.0.7".parse().unwrap(), NOW).unwrap();
         let sans = ["a".to_owned(), "10.0.0.7".to_owned()].into();
-        for (pem, wanted, client, server) in
+        for (pem, expected, client, server) in
             [(&node.client, BTreeSet::new(), true, false), (&node.serving, sans, false, true)]
         {
             let der = parse_certificate(pem).unwrap();
             let (_, x509) = x509_parser::parse_x509_certificate(&der).unwrap();
             assert_eq!(x509.subject().to_string(), "O=system:nodes, CN=system:node:a");
             let sans = x509.subject_alternative_name().unwrap().map(|e| names(&e.value.general_names));
-            assert_eq!(sans.unwrap_or_default(), wanted);
+            assert_eq!(sans.unwrap_or_default(), expected);
             let usages = x509.extended_key_usage().unwrap().unwrap().value;
             assert_eq!((usages.client_auth, usages.server_auth, usages.any), (client, server, false));
             assert!(!x509.is_ca());
@@ -741,10 +744,10 @@ mod tests {
             let node = pki.sign_node(&csr, name, "10.85.0.1".parse().unwrap(), NOW).unwrap();
             for pem in [&node.client, &node.serving] {
                 assert!(!trusted(pem, "10.85.0.1") && !trusted(pem, name), "{name}");
-                assert!(!admits_to_etcd(&parse_certificate(pem).unwrap()), "{name}");
+                assert!(!is_allowed_on_etcd(&parse_certificate(pem).unwrap()), "{name}");
             }
         }
-        assert!(admits_to_etcd(&parse_certificate(&pki.node_client.certificate).unwrap()));
+        assert!(is_allowed_on_etcd(&parse_certificate(&pki.node_client.certificate).unwrap()));
     }
 
     #[test]

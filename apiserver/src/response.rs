@@ -88,7 +88,7 @@ impl View {
         let object = self.object(stored);
         match self.form.shape {
             Shape::Object => object,
-            Shape::Partial(version) | Shape::Partials(version) => {
+            Shape::Partial(version) | Shape::PartialList(version) => {
                 let mut partial = table::partial_object_metadata(&object);
                 partial["apiVersion"] = version.api_version().into();
                 partial
@@ -120,7 +120,7 @@ pub fn text(body: impl Into<Body>) -> Response<Body> {
 pub fn value(code: StatusCode, form: Form, value: &Value) -> Response<Body> {
     if let Format::Protobuf { .. } = form.format {
         return match codec::protobuf::encode(value) {
-            Some(written) => bytes(code, form.content_type(), written),
+            Some(encoded) => bytes(code, form.content_type(), encoded),
             None => self::value(code, Form { format: Format::Json, ..form }, value),
         };
     }
@@ -128,7 +128,7 @@ pub fn value(code: StatusCode, form: Form, value: &Value) -> Response<Body> {
 }
 
 fn write(form: Form, value: &Value) -> Vec<u8> {
-    let written = match (form.format, form.indent) {
+    let encoded = match (form.format, form.indent) {
         (Format::Json | Format::Protobuf { .. }, Indent::Compact) => serde_json::to_vec(value).ok(),
         (Format::Json | Format::Protobuf { .. }, Indent::Pretty) => {
             serde_json::to_vec_pretty(value).ok().map(|mut text| {
@@ -138,22 +138,22 @@ fn write(form: Form, value: &Value) -> Vec<u8> {
         }
         (Format::Yaml, _) => serde_saphyr::to_string(value).ok().map(String::into_bytes),
     };
-    written.unwrap_or_default()
+    encoded.unwrap_or_default()
 }
 
 /// Responds with a stored object.
 pub fn object(code: StatusCode, view: &View, value: &Bytes, revision: u64) -> Response<Body> {
-    if let Shape::Partials(_) = view.form.shape {
+    if let Shape::PartialList(_) = view.form.shape {
         return failure(&Status::not_acceptable(negotiation::RESPONSES));
     }
     if view.is_plain() {
-        let mut out = Vec::with_capacity(value.len() + storage::codec::SPLICE);
+        let mut out = Vec::with_capacity(value.len() + storage::codec::MAX_SPLICE_BYTES);
         storage::codec::splice(&mut out, value, revision);
         return bytes(code, view.form.content_type(), out);
     }
     if view.is_protobuf() {
         return match protobuf::object(&view.kind, value, revision) {
-            Ok(written) => bytes(code, view.form.content_type(), written),
+            Ok(encoded) => bytes(code, view.form.content_type(), encoded),
             Err(error) => failure(&Status::internal(error)),
         };
     }
@@ -184,8 +184,8 @@ pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists:
         let write = |items: &[Arc<KeyValue>]| protobuf::items(&view.kind, items);
         let rendered = if size > LIST_CHUNK { lists.get(items, write) } else { write(&items).into() };
         let head = protobuf::list_head(&view.kind, list_meta, rendered.len());
-        let whole = futures_util::stream::iter([head.into(), rendered].map(Ok::<Bytes, Infallible>));
-        return bytes(StatusCode::OK, view.form.content_type(), Body::from_stream(whole));
+        let body = futures_util::stream::iter([head.into(), rendered].map(Ok::<Bytes, Infallible>));
+        return bytes(StatusCode::OK, view.form.content_type(), Body::from_stream(body));
     }
     let decode =
         |kv: &Arc<KeyValue>| view.object(&storage::codec::decode(&kv.value, kv.mod_revision).unwrap_or_default());
@@ -197,7 +197,7 @@ pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists:
             table["apiVersion"] = version.api_version().into();
             table
         }
-        Shape::Partial(version) | Shape::Partials(version) => json!({
+        Shape::Partial(version) | Shape::PartialList(version) => json!({
             "kind": "PartialObjectMetadataList", "apiVersion": version.api_version(), "metadata": list_meta.to_json(),
             "items": objects.iter().map(table::partial_object_metadata).collect::<Vec<_>>(),
         }),
@@ -216,11 +216,11 @@ fn plain_list(kind: &Kind, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta) -> R
         kind.api_version(),
         list_meta.to_json()
     );
-    let size: usize = items.iter().map(|kv| kv.value.len() + storage::codec::SPLICE).sum();
+    let size: usize = items.iter().map(|kv| kv.value.len() + storage::codec::MAX_SPLICE_BYTES).sum();
     let mut chunks = Chunks { head: Some(head), items: items.into_iter().peekable(), done: false };
     if size <= LIST_CHUNK {
-        let whole = chunks.next().unwrap_or_default();
-        return bytes(StatusCode::OK, Form::JSON.content_type(), whole);
+        let body = chunks.next().unwrap_or_default();
+        return bytes(StatusCode::OK, Form::JSON.content_type(), body);
     }
     let stream = futures_util::stream::iter(chunks.map(Ok::<_, Infallible>));
     bytes(StatusCode::OK, Form::JSON.content_type(), Body::from_stream(stream))
@@ -289,8 +289,8 @@ const MAX_WARNINGS: usize = 4 << 10;
 pub fn warn(response: &mut Response<Body>, warnings: &[String]) {
     let mut remaining = MAX_WARNINGS;
     for warning in warnings {
-        let Some(left) = remaining.checked_sub(warning.len()) else { continue };
-        remaining = left;
+        let Some(rest) = remaining.checked_sub(warning.len()) else { continue };
+        remaining = rest;
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{}\"", quoted(warning)).as_bytes()) {
             response.headers_mut().append(header::WARNING, value);
         }

@@ -92,7 +92,7 @@ async fn run(listener: TcpListener, tls: watch::Receiver<TlsConfigs>, app: Arc<A
         // A rejected connection is simply closed.
         let Some(slot) = app.flow_control.admit_connection(address.ip()) else { continue };
         let (tls, stop) = (tls.borrow().serving.clone(), stop.clone());
-        let incoming = Accepted { address, tls, _counted: open_connections.subscribe(), stop, slot };
+        let incoming = Accepted { address, tls, _connection_guard: open_connections.subscribe(), stop, slot };
         tokio::spawn(incoming.connect(stream, app.clone()));
     }
     drop(listener);
@@ -109,13 +109,13 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 /// Resolves once the server is stopping and the connection is idle. A partial request counts as idle.
 async fn idle_at_shutdown(slot: &Arc<ConnectionSlot>, stop: &mut watch::Receiver<bool>) {
     stopped(stop).await;
-    let mut before = None;
+    let mut previous = None;
     loop {
         let requests = slot.idle_request_count();
-        if requests.is_some() && requests == before {
+        if requests.is_some() && requests == previous {
             return;
         }
-        before = requests;
+        previous = requests;
         tokio::time::sleep(IDLE_CLOSE_DELAY).await;
     }
 }
@@ -123,7 +123,7 @@ async fn idle_at_shutdown(slot: &Arc<ConnectionSlot>, stop: &mut watch::Receiver
 async fn accept(listener: &TcpListener, flow_control: &FlowControl) -> Option<(TcpStream, SocketAddr)> {
     match listener.accept().await {
         // A dual-stack listener reports IPv4 peers as IPv4-mapped addresses.
-        Ok((stream, from)) => Some((stream, SocketAddr::new(from.ip().to_canonical(), from.port()))),
+        Ok((stream, peer)) => Some((stream, SocketAddr::new(peer.ip().to_canonical(), peer.port()))),
         Err(error) => {
             tracing::warn!(%error, "failed to accept a connection");
             flow_control.evict_connection();
@@ -157,7 +157,7 @@ struct Accepted {
     address: SocketAddr,
     tls: Arc<ServerConfig>,
     /// Shutdown waits until all of these are dropped.
-    _counted: watch::Receiver<()>,
+    _connection_guard: watch::Receiver<()>,
     stop: watch::Receiver<bool>,
     slot: Arc<ConnectionSlot>,
 }
@@ -190,8 +190,8 @@ impl Accepted {
     async fn handshake_step<T>(&mut self, step: impl Future<Output = Result<io::Result<T>, Elapsed>>) -> Option<T> {
         let address = self.address;
         let reason = tokio::select! {
-            done = step => match done {
-                Ok(Ok(done)) => return Some(done),
+            result = step => match result {
+                Ok(Ok(result)) => return Some(result),
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "timed out".to_owned(),
             },
@@ -233,7 +233,7 @@ impl Accepted {
             }
         };
         tokio::select! {
-            ended = serve_http(stream, self.stop.clone(), reply) => if let Err(error) = ended {
+            result = serve_http(stream, self.stop.clone(), reply) => if let Err(error) = result {
                 tracing::debug!(%address, error = &*error, "connection ended");
             },
             () = self.slot.disconnected() => tracing::debug!(%address, "closed an idle or stalled connection"),
@@ -261,7 +261,7 @@ where
         pin!(builder.serve_connection(TokioIo::new(CoalescingStream::new(stream)), service).with_upgrades());
     tokio::select! {
         biased;
-        ended = &mut connection => return Ok(ended?),
+        result = &mut connection => return Ok(result?),
         () = stopped(&mut stop) => connection.as_mut().graceful_shutdown(),
     }
     Ok(connection.await?)

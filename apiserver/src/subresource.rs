@@ -126,10 +126,10 @@ pub fn bound(kind: &Kind, binding: &Value, old: &Value, now: i64) -> Result<Valu
 
 /// Sets a condition, replacing any of the same type.
 pub fn set_condition(object: &mut Value, condition: Value) {
-    let mut all = items(&object["status"], "conditions").to_vec();
-    all.retain(|other| other["type"] != condition["type"]);
-    all.push(condition);
-    object["status"]["conditions"] = all.into();
+    let mut conditions = items(&object["status"], "conditions").to_vec();
+    conditions.retain(|other| other["type"] != condition["type"]);
+    conditions.push(condition);
+    object["status"]["conditions"] = conditions.into();
 }
 
 #[cfg(test)]
@@ -141,15 +141,15 @@ mod tests {
     #[test]
     fn scales_show_counts_and_selectors() {
         let object = json!({"metadata": {"name": "a", "labels": {}}, "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}}}, "status": {"replicas": 2}});
-        let shown = scale(&Scale::STANDARD, &object);
+        let rendered = scale(&Scale::STANDARD, &object);
         assert_eq!(
-            (&shown["spec"]["replicas"], &shown["status"]),
+            (&rendered["spec"]["replicas"], &rendered["status"]),
             (&json!(3), &json!({"replicas": 2, "selector": "a=b"}))
         );
-        assert_eq!(shown["metadata"], json!({"name": "a"}));
+        assert_eq!(rendered["metadata"], json!({"name": "a"}));
         assert_eq!(selector_string(&json!({"x": "y"})).as_deref(), Some("x=y"));
-        let more = scaled(core("pods"), &Scale::STANDARD, &json!({"spec": {"replicas": 7}}), &object).unwrap();
-        assert_eq!(more["spec"]["replicas"], 7);
+        let scaled_up = scaled(core("pods"), &Scale::STANDARD, &json!({"spec": {"replicas": 7}}), &object).unwrap();
+        assert_eq!(scaled_up["spec"]["replicas"], 7);
         assert_eq!(
             scaled(core("pods"), &Scale::STANDARD, &json!({"spec": {"replicas": -1}}), &object).unwrap_err().code,
             422

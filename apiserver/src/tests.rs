@@ -90,9 +90,9 @@ impl Cluster {
         server.shutdown().await;
         store.shutdown().await.unwrap();
         drop((server, store));
-        let (mut config, mut stored) = (config(&dir), store::Config::new(dir.path().join("store")));
-        change(&mut config, &mut stored);
-        let server = Server::start(config, Store::open(stored).await.unwrap()).await.unwrap();
+        let (mut config, mut store_config) = (config(&dir), store::Config::new(dir.path().join("store")));
+        change(&mut config, &mut store_config);
+        let server = Server::start(config, Store::open(store_config).await.unwrap()).await.unwrap();
         Self { server, dir }
     }
 
@@ -142,22 +142,22 @@ impl Cluster {
     }
 
     /// Waits until a field of an object has a value.
-    async fn wait_for_field(&self, collection: &str, name: &str, pointer: &str, wanted: Value) {
+    async fn wait_for_field(&self, collection: &str, name: &str, pointer: &str, expected: Value) {
         let uri = format!("{collection}?watch=1&resourceVersion=0&fieldSelector=metadata.name%3D{name}");
         let mut watch = self.watch(&uri).await;
         loop {
-            let object = watch.next().await.expect("the watch goes on")["object"].take();
-            if object.pointer(pointer) == Some(&wanted) {
+            let object = watch.next().await.expect("the watch stays open")["object"].take();
+            if object.pointer(pointer) == Some(&expected) {
                 return;
             }
         }
     }
 
-    async fn watch(&self, uri: &str) -> Lines {
+    async fn watch(&self, uri: &str) -> WatchLines {
         let request = Request::get(uri).body(Body::empty()).unwrap();
         let response = self.send(Identity::master("tester"), request).await;
         assert_eq!(response.status(), StatusCode::OK, "{uri}");
-        Lines { stream: response.into_body().into_data_stream(), buffer: Vec::new() }
+        WatchLines { stream: response.into_body().into_data_stream(), buffer: Vec::new() }
     }
 }
 
@@ -191,12 +191,12 @@ async fn read(response: Response<Body>) -> TestResponse {
 }
 
 /// The lines of a watch.
-struct Lines {
+struct WatchLines {
     stream: BodyDataStream,
     buffer: Vec<u8>,
 }
 
-impl Lines {
+impl WatchLines {
     async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {
@@ -210,7 +210,7 @@ impl Lines {
 
     /// Type and name of the next event.
     async fn event(&mut self) -> (String, String) {
-        let event = self.next().await.expect("the watch goes on");
+        let event = self.next().await.expect("the watch stays open");
         (event["type"].as_str().unwrap().to_owned(), api::meta::name(&event["object"]).to_owned())
     }
 }
@@ -223,7 +223,7 @@ fn pod(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}})
 }
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
@@ -251,48 +251,55 @@ async fn new_cluster_has_bootstrap_objects_and_files() {
 #[tokio::test]
 async fn objects_are_created_read_and_listed() {
     let cluster = Cluster::start().await;
-    let created = cluster.call("POST", MAPS, config_map("a", "1")).await;
+    let created = cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
     assert_eq!(created.code, 201, "{}", created.body);
     assert!(!api::meta::uid(&created.body).is_empty());
-    assert_eq!(cluster.get(&format!("{MAPS}/a"), "").await.body, created.body);
-    assert_eq!(cluster.call("POST", MAPS, config_map("a", "1")).await.code, 409);
-    let missing = cluster.get(&format!("{MAPS}/b"), "").await;
+    assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/a"), "").await.body, created.body);
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await.code, 409);
+    let missing = cluster.get(&format!("{CONFIG_MAPS}/b"), "").await;
     assert_eq!((missing.code, missing.body["message"].as_str()), (404, Some("configmaps \"b\" not found")));
 
     let generated = json!({"metadata": {"generateName": "g-"}});
-    let (one, two) = (cluster.call("POST", MAPS, generated.clone()).await, cluster.call("POST", MAPS, generated).await);
-    assert!(api::meta::name(&one.body).starts_with("g-"));
-    assert_ne!(api::meta::name(&one.body), api::meta::name(&two.body));
-    let both = json!({"metadata": {"name": "a", "generateName": "g-"}});
-    assert_eq!(cluster.call("POST", MAPS, both).await.code, 409, "an explicit name overrides generateName");
+    let (first, second) = (
+        cluster.call("POST", CONFIG_MAPS, generated.clone()).await,
+        cluster.call("POST", CONFIG_MAPS, generated).await,
+    );
+    assert!(api::meta::name(&first.body).starts_with("g-"));
+    assert_ne!(api::meta::name(&first.body), api::meta::name(&second.body));
+    let name_and_prefix = json!({"metadata": {"name": "a", "generateName": "g-"}});
+    assert_eq!(
+        cluster.call("POST", CONFIG_MAPS, name_and_prefix).await.code,
+        409,
+        "an explicit name overrides generateName"
+    );
 
     let list = cluster.get("/api/v1/configmaps?labelSelector=app%3D1", "").await.body;
     assert_eq!((list["kind"].as_str(), list["items"].as_array().unwrap().len()), (Some("ConfigMapList"), 1));
-    let all = cluster.get(MAPS, "").await.body["items"].as_array().unwrap().len();
-    assert_eq!(all, 3);
-    let elsewhere = cluster.get("/api/v1/namespaces/kube-public/configmaps", "").await.body;
-    assert_eq!(elsewhere["items"], json!([]));
+    let count = cluster.get(CONFIG_MAPS, "").await.body["items"].as_array().unwrap().len();
+    assert_eq!(count, 3);
+    let other_namespace = cluster.get("/api/v1/namespaces/kube-public/configmaps", "").await.body;
+    assert_eq!(other_namespace["items"], json!([]));
 }
 
 #[tokio::test]
 async fn pages_share_one_revision() {
     let cluster = Cluster::start().await;
     for name in ["a", "b", "c", "d", "e"] {
-        cluster.call("POST", MAPS, config_map(name, "1")).await;
+        cluster.call("POST", CONFIG_MAPS, config_map(name, "1")).await;
     }
-    let first = cluster.get(&format!("{MAPS}?limit=2"), "").await.body;
+    let first = cluster.get(&format!("{CONFIG_MAPS}?limit=2"), "").await.body;
     assert_eq!(first["metadata"]["remainingItemCount"], 3);
-    cluster.call("DELETE", &format!("{MAPS}/c"), json!({})).await;
-    cluster.call("POST", MAPS, config_map("cc", "1")).await;
+    cluster.call("DELETE", &format!("{CONFIG_MAPS}/c"), json!({})).await;
+    cluster.call("POST", CONFIG_MAPS, config_map("cc", "1")).await;
     let token = first["metadata"]["continue"].as_str().unwrap();
-    let second = cluster.get(&format!("{MAPS}?limit=2&continue={token}"), "").await.body;
+    let second = cluster.get(&format!("{CONFIG_MAPS}?limit=2&continue={token}"), "").await.body;
     let names = |list: &Value| {
         list["items"].as_array().unwrap().iter().map(|i| api::meta::name(i).to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(names(&second), ["c", "d"]);
     assert_eq!(second["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
     let token = second["metadata"]["continue"].as_str().unwrap();
-    let last = cluster.get(&format!("{MAPS}?limit=2&continue={token}"), "").await.body;
+    let last = cluster.get(&format!("{CONFIG_MAPS}?limit=2&continue={token}"), "").await.body;
     assert_eq!((names(&last), last["metadata"].get("continue")), (vec!["e".to_owned()], None));
 }
 
@@ -300,25 +307,25 @@ async fn pages_share_one_revision() {
 async fn expired_continue_token_returns_a_new_one() {
     let cluster = Cluster::start().await;
     for name in ["a", "b", "c"] {
-        cluster.call("POST", MAPS, config_map(name, "1")).await;
+        cluster.call("POST", CONFIG_MAPS, config_map(name, "1")).await;
     }
-    let first = cluster.get(&format!("{MAPS}?limit=1"), "").await.body;
-    cluster.call("POST", MAPS, config_map("d", "1")).await;
+    let first = cluster.get(&format!("{CONFIG_MAPS}?limit=1"), "").await.body;
+    cluster.call("POST", CONFIG_MAPS, config_map("d", "1")).await;
     let store = cluster.server.app.storage.store.raw();
     store.compact(store.snapshot().revision()).await.unwrap();
     let token = first["metadata"]["continue"].as_str().unwrap();
-    let expired = cluster.get(&format!("{MAPS}?limit=5&continue={token}"), "").await;
+    let expired = cluster.get(&format!("{CONFIG_MAPS}?limit=5&continue={token}"), "").await;
     assert_eq!((expired.code, expired.body["reason"].as_str()), (410, Some("Expired")));
     let token = expired.body["metadata"]["continue"].as_str().unwrap();
-    let rest = cluster.get(&format!("{MAPS}?limit=5&continue={token}"), "").await.body;
+    let rest = cluster.get(&format!("{CONFIG_MAPS}?limit=5&continue={token}"), "").await.body;
     assert_eq!(rest["items"].as_array().unwrap().len(), 3, "b, c and the later d");
 }
 
 #[tokio::test]
 async fn update_with_stale_resource_version_conflicts() {
     let cluster = Cluster::start().await;
-    let created = cluster.call("POST", MAPS, config_map("a", "1")).await.body;
-    let uri = format!("{MAPS}/a");
+    let created = cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await.body;
+    let uri = format!("{CONFIG_MAPS}/a");
     let mut changed = created.clone();
     changed["data"]["x"] = "2".into();
     assert_eq!(cluster.call("PUT", &uri, changed.clone()).await.code, 200);
@@ -329,7 +336,7 @@ async fn update_with_stale_resource_version_conflicts() {
     assert_eq!(api::meta::uid(&last.body), api::meta::uid(&created));
     let same = cluster.call("PUT", &uri, config_map("a", "3")).await;
     assert_eq!(same.body["metadata"]["resourceVersion"], last.body["metadata"]["resourceVersion"], "nothing changed");
-    assert_eq!(cluster.call("PUT", &format!("{MAPS}/none"), config_map("none", "")).await.code, 404);
+    assert_eq!(cluster.call("PUT", &format!("{CONFIG_MAPS}/none"), config_map("none", "")).await.code, 404);
 }
 
 #[tokio::test]
@@ -356,8 +363,8 @@ async fn patches_of_every_kind() {
 #[tokio::test]
 async fn concurrent_patches_all_apply() {
     let cluster = Cluster::start().await;
-    cluster.call("POST", MAPS, config_map("a", "1")).await;
-    let uri = format!("{MAPS}/a");
+    cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
+    let uri = format!("{CONFIG_MAPS}/a");
     let patches = (0..16).map(|i| cluster.patch(&uri, "merge-patch", json!({"data": {format!("k{i}"): "v"}})));
     for response in futures_util::future::join_all(patches).await {
         assert_eq!(response.code, 200, "{}", response.body);
@@ -368,23 +375,23 @@ async fn concurrent_patches_all_apply() {
 #[tokio::test]
 async fn tables_and_yaml() {
     let cluster = Cluster::start().await;
-    cluster.call("POST", MAPS, config_map("a", "1")).await;
+    cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
-    let list = cluster.get(MAPS, table).await.body;
+    let list = cluster.get(CONFIG_MAPS, table).await.body;
     assert_eq!((list["kind"].as_str(), list["rows"][0]["cells"][0].as_str()), (Some("Table"), Some("a")));
     assert_eq!(list["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-    let yaml = cluster.get(&format!("{MAPS}/a"), "application/yaml").await;
+    let yaml = cluster.get(&format!("{CONFIG_MAPS}/a"), "application/yaml").await;
     assert!(std::str::from_utf8(&yaml.bytes).unwrap().contains("kind: ConfigMap"));
-    assert_eq!(cluster.get(MAPS, "application/xml").await.code, 406);
-    let written = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: written\ndata:\n  on: \"yes\"\n";
-    let created = cluster.call_as(Identity::master("t"), "POST", MAPS, "application/yaml", written).await;
+    assert_eq!(cluster.get(CONFIG_MAPS, "application/xml").await.code, 406);
+    let manifest = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: written\ndata:\n  on: \"yes\"\n";
+    let created = cluster.call_as(Identity::master("t"), "POST", CONFIG_MAPS, "application/yaml", manifest).await;
     assert_eq!((created.code, created.body["data"]["on"].as_str()), (201, Some("yes")), "{}", created.body);
-    let wrong = cluster.call_as(Identity::master("t"), "POST", MAPS, "text/plain", written).await;
-    assert_eq!(wrong.code, 415);
-    let mut watch_request = Request::get(format!("{MAPS}?watch=true")).body(Body::empty()).unwrap();
+    let unsupported = cluster.call_as(Identity::master("t"), "POST", CONFIG_MAPS, "text/plain", manifest).await;
+    assert_eq!(unsupported.code, 415);
+    let mut watch_request = Request::get(format!("{CONFIG_MAPS}?watch=true")).body(Body::empty()).unwrap();
     watch_request.headers_mut().insert("accept", table.parse().unwrap());
     let response = cluster.send(Identity::master("t"), watch_request).await;
-    let mut lines = Lines { stream: response.into_body().into_data_stream(), buffer: Vec::new() };
+    let mut lines = WatchLines { stream: response.into_body().into_data_stream(), buffer: Vec::new() };
     let first = lines.next().await.unwrap();
     assert_eq!(
         (first["object"]["kind"].as_str(), first["object"]["rows"][0]["cells"][0].as_str()),
@@ -398,29 +405,29 @@ async fn tables_and_yaml() {
 async fn field_validation_strict_warn_ignore() {
     let cluster = Cluster::start().await;
     let body = json!({"metadata": {"name": "a"}, "dat": {}});
-    let strict = cluster.call("POST", &format!("{MAPS}?fieldValidation=Strict"), body.clone()).await;
+    let strict = cluster.call("POST", &format!("{CONFIG_MAPS}?fieldValidation=Strict"), body.clone()).await;
     assert_eq!(strict.code, 400);
     assert!(strict.body["message"].as_str().unwrap().contains("unknown field \"dat\""), "{}", strict.body);
-    let warned = cluster.call("POST", MAPS, body).await;
+    let warned = cluster.call("POST", CONFIG_MAPS, body).await;
     assert_eq!((warned.code, warned.headers.get_all("warning").iter().count()), (201, 1));
-    let invalid = cluster.call("POST", MAPS, json!({"metadata": {"name": "Not_A_Name"}})).await;
+    let invalid = cluster.call("POST", CONFIG_MAPS, json!({"metadata": {"name": "Not_A_Name"}})).await;
     assert_eq!((invalid.code, invalid.body["reason"].as_str()), (422, Some("Invalid")), "{}", invalid.body);
 }
 
 #[tokio::test]
 async fn dry_run_persists_nothing() {
     let cluster = Cluster::start().await;
-    assert_eq!(cluster.call("POST", &format!("{MAPS}?dryRun=All"), config_map("a", "1")).await.code, 201);
-    assert_eq!(cluster.get(&format!("{MAPS}/a"), "").await.code, 404);
+    assert_eq!(cluster.call("POST", &format!("{CONFIG_MAPS}?dryRun=All"), config_map("a", "1")).await.code, 201);
+    assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/a"), "").await.code, 404);
     let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
     assert_eq!(cluster.call("POST", &format!("{SERVICES}?dryRun=All"), service).await.code, 201);
     assert_eq!(cluster.get(&format!("{SERVICES}/s"), "").await.code, 404);
-    cluster.call("POST", MAPS, config_map("b", "1")).await;
-    let uri = format!("{MAPS}/b?dryRun=All");
+    cluster.call("POST", CONFIG_MAPS, config_map("b", "1")).await;
+    let uri = format!("{CONFIG_MAPS}/b?dryRun=All");
     let patch = cluster.patch(&uri, "merge-patch", json!({"data": {"x": "9"}})).await;
     assert_eq!(patch.body["data"]["x"], "9");
     assert_eq!(cluster.call("DELETE", &uri, json!({})).await.code, 200);
-    assert_eq!(cluster.get(&format!("{MAPS}/b"), "").await.body["data"]["x"], "1");
+    assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/b"), "").await.body["data"]["x"], "1");
 }
 
 #[tokio::test]
@@ -432,16 +439,20 @@ async fn services_get_unique_cluster_ips() {
         .await;
     assert_eq!(created.code, 201, "{}", created.body);
     let ip = created.body["spec"]["clusterIP"].as_str().unwrap().to_owned();
-    let twice = cluster.call("POST", SERVICES, service("b", json!({"clusterIP": ip, "ports": [{"port": 80}]}))).await;
-    assert_eq!((twice.code, twice.body["details"]["causes"][0]["field"].as_str()), (422, Some("spec.clusterIPs")));
+    let duplicate =
+        cluster.call("POST", SERVICES, service("b", json!({"clusterIP": ip, "ports": [{"port": 80}]}))).await;
+    assert_eq!(
+        (duplicate.code, duplicate.body["details"]["causes"][0]["field"].as_str()),
+        (422, Some("spec.clusterIPs"))
+    );
     let port = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 30090}]});
     assert_eq!(cluster.call("POST", SERVICES, service("b", port.clone())).await.code, 422);
     cluster.call("DELETE", &format!("{SERVICES}/a"), json!({})).await;
-    let again = cluster.call("POST", SERVICES, service("b", port)).await;
-    assert_eq!(again.code, 201, "what was released can be had: {}", again.body);
-    let together =
+    let reallocated = cluster.call("POST", SERVICES, service("b", port)).await;
+    assert_eq!(reallocated.code, 201, "a released port can be reallocated: {}", reallocated.body);
+    let creates =
         (0..20).map(|i| cluster.call("POST", SERVICES, service(&format!("s{i}"), json!({"ports": [{"port": 80}]}))));
-    let responses = futures_util::future::join_all(together).await;
+    let responses = futures_util::future::join_all(creates).await;
     let ips: std::collections::BTreeSet<_> =
         responses.iter().map(|a| a.body["spec"]["clusterIP"].to_string()).collect();
     assert_eq!(ips.len(), 20);
@@ -496,10 +507,10 @@ async fn token_is_invalid_after_account_deletion() {
     let mut headers = HeaderMap::new();
     headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
     let app = &cluster.server.app;
-    let who = async || authn::authenticate(&app.authn, &authn::Peer::Tls(None), &headers).await;
-    assert_eq!(who().await.unwrap().user, "system:serviceaccount:default:a");
+    let authenticate = async || authn::authenticate(&app.authn, &authn::Peer::Tls(None), &headers).await;
+    assert_eq!(authenticate().await.unwrap().user, "system:serviceaccount:default:a");
     cluster.call("DELETE", &format!("{accounts}/a"), json!({})).await;
-    assert_eq!(who().await.unwrap_err().code, 401, "the account is gone");
+    assert_eq!(authenticate().await.unwrap_err().code, 401, "the account is gone");
 }
 
 #[tokio::test]
@@ -518,24 +529,24 @@ async fn nodes_and_anonymous_users_are_restricted() {
         let response = cluster.call_as(node(), "PATCH", &uri, content_type, status.clone()).await;
         assert_eq!(response.code, code, "{name}: {}", response.body);
     }
-    let refused = cluster.call_as(node(), "POST", PODS, "application/json", pod("x").to_string()).await;
-    assert_eq!((refused.code, refused.body["reason"].as_str()), (403, Some("Forbidden")));
+    let denied = cluster.call_as(node(), "POST", PODS, "application/json", pod("x").to_string()).await;
+    assert_eq!((denied.code, denied.body["reason"].as_str()), (403, Some("Forbidden")));
     for (name, code) in [("other", 403), ("n", 201)] {
         let body = json!({"metadata": {"name": name}}).to_string();
         let response = cluster.call_as(node(), "POST", "/api/v1/nodes", "application/json", body).await;
         assert_eq!(response.code, code, "{}", response.body);
     }
-    let nobody = cluster.call_as(Identity::anonymous(), "GET", PODS, "", "").await;
-    assert_eq!(nobody.code, 401);
+    let anonymous = cluster.call_as(Identity::anonymous(), "GET", PODS, "", "").await;
+    assert_eq!(anonymous.code, 401);
 }
 
 #[tokio::test]
 async fn rejects_oversized_or_malformed_bodies() {
     let cluster = Cluster::start().await;
-    let large = cluster.call("POST", MAPS, config_map("a", &"x".repeat(body::MAX_BODY))).await;
+    let large = cluster.call("POST", CONFIG_MAPS, config_map("a", &"x".repeat(body::MAX_BODY))).await;
     assert_eq!(large.code, 413);
     for text in ["", "{", "[]", "\"x\"", "{\"kind\": 5}", "{\"metadata\": []}", "{\"metadata\": {\"name\": 5}}"] {
-        let response = cluster.call_as(Identity::master("t"), "POST", MAPS, "application/json", text).await;
+        let response = cluster.call_as(Identity::master("t"), "POST", CONFIG_MAPS, "application/json", text).await;
         assert!(matches!(response.code, 400 | 422), "{text}: {} {}", response.code, response.body);
         assert_eq!(response.body["kind"], "Status", "{text}");
     }
@@ -551,8 +562,8 @@ async fn discovery_and_openapi() {
         (Some("APIGroupDiscoveryList"), v2)
     );
     let request = Request::get("/apis").header("accept", v2).header("if-none-match", apis.headers["etag"].clone());
-    let again = cluster.send(Identity::master("t"), request.body(Body::empty()).unwrap()).await;
-    assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
+    let revalidated = cluster.send(Identity::master("t"), request.body(Body::empty()).unwrap()).await;
+    assert_eq!(revalidated.status(), StatusCode::NOT_MODIFIED);
     assert_eq!(cluster.get("/api", "").await.body["versions"], json!(["v1"]));
     assert_eq!(cluster.get("/apis/apps/v1", "").await.body["groupVersion"], "apps/v1");
     let index = cluster.get("/openapi/v3", "").await.body;
@@ -567,19 +578,19 @@ async fn openapi_v2_has_etag() {
     let json = cluster.get("/openapi/v2", "").await;
     assert_eq!((json.code, &json.body["swagger"]), (200, &json!("2.0")));
     let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-    let ask = |tag: Option<&http::HeaderValue>| {
+    let fetch = |tag: Option<&http::HeaderValue>| {
         let request = Request::get("/openapi/v2").header("accept", protobuf);
         let request = tag.into_iter().fold(request, |r, tag| r.header("if-none-match", tag));
         cluster.send(Identity::master("t"), request.body(Body::empty()).unwrap())
     };
-    let first = ask(None).await;
+    let first = fetch(None).await;
     let valid = protobuf.replace('@', ".");
     assert_eq!((first.status(), first.headers()["content-type"].to_str().unwrap()), (StatusCode::OK, &*valid));
     let tag = first.headers()["etag"].clone();
     assert_ne!(tag, json.headers["etag"]);
     // "swagger" is the first field, and "2.0" its value.
     assert!(first.into_body().collect().await.unwrap().to_bytes().starts_with(b"\x0a\x032.0"));
-    assert_eq!(ask(Some(&tag)).await.status(), StatusCode::NOT_MODIFIED);
+    assert_eq!(fetch(Some(&tag)).await.status(), StatusCode::NOT_MODIFIED);
     assert_eq!(cluster.get("/openapi/v2", "text/html").await.code, 406);
 }
 
@@ -598,7 +609,7 @@ async fn rejects_wrong_methods() {
     let cluster = Cluster::start().await;
     let method = |m: Method| m.to_string();
     for (verb, uri, code) in [
-        (method(Method::PUT), MAPS, 405),
+        (method(Method::PUT), CONFIG_MAPS, 405),
         (method(Method::POST), "/api/v1/configmaps", 405),
         (method(Method::DELETE), "/api/v1/namespaces", 405),
         (method(Method::GET), "/api/v1/nonsense", 404),
@@ -615,9 +626,9 @@ async fn deleted_bootstrap_objects_are_recreated() {
     let mut watch = cluster.watch(&format!("{SERVICES}?watch=true&resourceVersion={since}&{name}")).await;
     assert_eq!(cluster.call("DELETE", &format!("{SERVICES}/kubernetes"), json!({})).await.code, 200);
     assert_eq!(watch.event().await.0, "DELETED");
-    let again = watch.next().await.unwrap();
+    let recreated = watch.next().await.unwrap();
     assert_eq!(
-        (again["type"].as_str(), again["object"]["spec"]["clusterIP"].as_str()),
+        (recreated["type"].as_str(), recreated["object"]["spec"]["clusterIP"].as_str()),
         (Some("ADDED"), Some("10.96.0.1"))
     );
 }

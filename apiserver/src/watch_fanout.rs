@@ -49,23 +49,26 @@ impl WatchGroups {
 
     /// Joins the group of watches with the same range and `group_key`.
     pub fn subscribe(&self, range: &keys::Range, group_key: &Arc<str>, sender: StreamSender) -> WatchSubscriber {
-        let mut known = lock(&self.0);
-        if known.groups.len() >= known.prune_at {
-            known.groups.retain(|_, group| group.strong_count() > 0);
-            known.prune_at = (2 * known.groups.len()).max(Self::MIN_PRUNE_SIZE);
+        let mut registry = lock(&self.0);
+        if registry.groups.len() >= registry.prune_at {
+            registry.groups.retain(|_, group| group.strong_count() > 0);
+            registry.prune_at = (2 * registry.groups.len()).max(Self::MIN_PRUNE_SIZE);
         }
-        let subject = GroupKey { start: range.start.clone(), end: range.end.clone(), group_key: group_key.clone() };
-        let entry = known.groups.entry(subject).or_default();
+        let key = GroupKey { start: range.start.clone(), end: range.end.clone(), group_key: group_key.clone() };
+        let entry = registry.groups.entry(key).or_default();
         let group = entry.upgrade().unwrap_or_default();
         *entry = Arc::downgrade(&group);
-        known.last_id += 1;
-        WatchSubscriber { group, id: known.last_id, sender }
+        registry.last_id += 1;
+        WatchSubscriber { group, id: registry.last_id, sender }
     }
 
     #[cfg(test)]
     pub fn parked_count(&self) -> usize {
-        let all: Vec<_> = lock(&self.0).groups.values().filter_map(Weak::upgrade).collect();
-        all.iter().map(|one| lock(&one.members).parked.values().filter(|member| member.asleep.is_some()).count()).sum()
+        let groups: Vec<_> = lock(&self.0).groups.values().filter_map(Weak::upgrade).collect();
+        groups
+            .iter()
+            .map(|group| lock(&group.members).parked.values().filter(|member| member.wake_on_drop.is_some()).count())
+            .sum()
     }
 }
 
@@ -94,7 +97,7 @@ struct Member {
     /// The revision it had reached when it parked or was woken.
     after: Revision,
     /// Dropped to wake it.
-    asleep: Option<oneshot::Sender<()>>,
+    wake_on_drop: Option<oneshot::Sender<()>>,
 }
 
 impl Members {
@@ -102,7 +105,8 @@ impl Members {
     fn deliver(&mut self, first: Revision, last: Revision, chunk: &Bytes) {
         debug_assert!(self.delivered < first && first <= last);
         if !chunk.is_empty() {
-            for member in self.parked.values_mut().filter(|member| member.asleep.is_some() && member.after < last) {
+            for member in self.parked.values_mut().filter(|member| member.wake_on_drop.is_some() && member.after < last)
+            {
                 // A member that joined mid-range already has part of it.
                 if member.after >= first || !member.sender.offer(chunk) {
                     member.wake(self.delivered);
@@ -115,7 +119,7 @@ impl Members {
 
 impl Member {
     fn wake(&mut self, delivered: Revision) {
-        if self.asleep.take().is_some() {
+        if self.wake_on_drop.take().is_some() {
             self.after = self.after.max(delivered);
         }
     }
@@ -151,7 +155,7 @@ impl WatchSubscriber {
 
     /// Parks the watch. Returns `None` if its stream is closed or it has just missed a delivery.
     fn park<'a>(&'a self, watcher: &'a mut Watcher) -> Option<(Parked<'a>, oneshot::Receiver<()>)> {
-        let (number, after) =
+        let (member_id, after) =
             (MemberId { connection: self.sender.connection()?, subscriber: self.id }, watcher.cursor());
         let mut members = lock(&self.group.members);
         if members.parked.is_empty() {
@@ -160,16 +164,18 @@ impl WatchSubscriber {
         if after < members.delivered {
             return None;
         }
-        let (asleep, woken) = oneshot::channel();
-        members.parked.insert(number, Member { sender: self.sender.clone(), after, asleep: Some(asleep) });
-        Some((Parked { group: &self.group, number, watcher }, woken))
+        let (wake_on_drop, woken) = oneshot::channel();
+        members
+            .parked
+            .insert(member_id, Member { sender: self.sender.clone(), after, wake_on_drop: Some(wake_on_drop) });
+        Some((Parked { group: &self.group, member_id, watcher }, woken))
     }
 }
 
 /// Unparks the watch on drop.
 struct Parked<'a> {
     group: &'a WatchGroup,
-    number: MemberId,
+    member_id: MemberId,
     watcher: &'a mut Watcher,
 }
 
@@ -210,7 +216,7 @@ impl Parked<'_> {
 impl Drop for Parked<'_> {
     fn drop(&mut self) {
         let mut members = lock(&self.group.members);
-        if let Some(mut member) = members.parked.remove(&self.number) {
+        if let Some(mut member) = members.parked.remove(&self.member_id) {
             member.wake(members.delivered);
             self.watcher.seek(member.after);
         }

@@ -131,18 +131,18 @@ async fn attempt(app: &App, write: &Write, deadline: Instant) -> Result<Step<Wri
     let state = app.storage.store.snapshot();
     let mut change = match Change::load(write, &state) {
         Ok(change) => change,
-        Err(unreadable) => return delete_corrupt::run(&app.storage, write, &state, unreadable).await,
+        Err(load_error) => return delete_corrupt::run(&app.storage, write, &state, load_error).await,
     };
     for stage in STAGES {
-        let passed = match stage.run {
+        let result = match stage.run {
             Run::Sync(run) => run(app, &mut change),
             Run::Async(applies, run) if applies(&change) => match timeout_at(deadline, run(app, &mut change)).await {
-                Ok(passed) => passed,
+                Ok(result) => result,
                 Err(_) => return Err(AttemptError::Final(stage_timeout(stage.name))),
             },
             Run::Async(..) => Ok(()),
         };
-        if let Err(status) = passed {
+        if let Err(status) = result {
             tracing::debug!(stage = stage.name, %status, "write rejected");
             change.audit_name();
             return Err(status.into());
@@ -164,14 +164,17 @@ fn authorize_create<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'
 
 /// Nothing has been written at this point.
 fn stage_timeout(stage: &str) -> Status {
-    let within = format!("request did not complete within {} s", WRITE_TIMEOUT.as_secs());
-    Status::new(Reason::Timeout, format!("Timeout: {within}: timed out waiting for webhooks in the {stage:?} stage"))
+    let timeout_message = format!("request did not complete within {} s", WRITE_TIMEOUT.as_secs());
+    Status::new(
+        Reason::Timeout,
+        format!("Timeout: {timeout_message}: timed out waiting for webhooks in the {stage:?} stage"),
+    )
 }
 
 impl Change<'_> {
     fn audit_name(&self) {
         if self.is_new() {
-            audit::name(meta::name(&self.new));
+            audit::set_object_name(meta::name(&self.new));
         }
     }
 
@@ -188,7 +191,7 @@ impl Change<'_> {
             }
         }
         let is_new = self.is_new();
-        let read = self.current.as_ref().map_or(0, |kv| kv.mod_revision);
+        let read_revision = self.current.as_ref().map_or(0, |kv| kv.mod_revision);
         let unchanged =
             self.outcome == WriteOutcome::Present && self.new == self.old && !self.is_stale && self.stored.is_none();
         // A deleted object is returned in its last state.
@@ -200,8 +203,8 @@ impl Change<'_> {
         };
         // Respond in the request's version.
         let converted = self.kind.converter.as_ref().filter(|_| !is_deleted).map(|_| storage::codec::encode(&self.new));
-        let (end, uid) = (self.outcome, meta::uid(&self.old).to_owned());
-        let object = |value, revision| match (end, converted.unwrap_or(value)) {
+        let (outcome, uid) = (self.outcome, meta::uid(&self.old).to_owned());
+        let object = |value, revision| match (outcome, converted.unwrap_or(value)) {
             (WriteOutcome::Present, value) => WrittenObject::Present { value, revision },
             (WriteOutcome::Deleted, value) => WrittenObject::Deleted { value, revision, uid },
         };
@@ -212,10 +215,14 @@ impl Change<'_> {
         // A no-op update still writes if the value needs re-encryption.
         if unchanged && self.state.is_current(&self.key)? || self.write.dry_run == DryRun::All {
             // A dry-run create has no revision.
-            return Ok(Step::Unchanged(WriteResult { object: object(value, read), is_new, warnings: self.warnings }));
+            return Ok(Step::Unchanged(WriteResult {
+                object: object(value, read_revision),
+                is_new,
+                warnings: self.warnings,
+            }));
         }
         let mut txn = Txn::default();
-        txn.compare.push(Compare::ModRevision { key: self.key.clone(), equals: read });
+        txn.compare.push(Compare::ModRevision { key: self.key.clone(), equals: read_revision });
         txn.compare.extend(self.claims.compare);
         txn.compare.extend(leader_fence::fence(&storage.store, &self.write.identity)?);
         match self.outcome {
@@ -240,9 +247,9 @@ impl Change<'_> {
 
 /// Applies defaults.
 fn default(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    let whole =
+    let has_full_object =
         !matches!(change.write.op, WriteOp::Delete(_)) && subresource::has_object_body(change.write.target.action());
-    if whole {
+    if has_full_object {
         change.kind.default(&mut change.new);
     }
     Ok(())
@@ -263,8 +270,8 @@ fn prepare_object(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
             // An explicit name overrides `generateName`.
             change.has_generated_name = meta::name(&body).is_empty() && !meta::generate_name_base(&body).is_empty();
             let random = if change.has_generated_name { util::random::bytes() } else { [0; meta::GENERATED_SUFFIX] };
-            let birth = prepare::Generated { uid: &util::random::uid(), random: &random };
-            prepare::create(kind, &target.namespace, body, birth, &context)?
+            let generated = prepare::Generated { uid: &util::random::uid(), random: &random };
+            prepare::create(kind, &target.namespace, body, generated, &context)?
         }
         WriteOp::Delete(options) => {
             change.warnings.extend(options.warning(kind));
@@ -311,40 +318,40 @@ fn validate(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if !change.is_validated() {
         return Ok(());
     }
-    let (kind, new, part) = (change.kind, &change.new, change.write.update_scope());
+    let (kind, new, scope) = (change.kind, &change.new, change.write.update_scope());
     // Includes `managedFields`: a deeper object could not be read back.
     if schema::depth(new, MAX_DEPTH + 1) > MAX_DEPTH {
         let message = format!("the object is too deep: {MAX_DEPTH} levels are the limit");
         return Err(Status::new(Reason::RequestEntityTooLarge, message));
     }
     let old = (!change.is_new()).then_some(&change.old);
-    let causes = validation_errors(kind, new, old, part);
+    let causes = validation_errors(kind, new, old, scope);
     if !causes.is_empty() {
         return Err(Status::invalid(kind, meta::name(new), causes));
     }
-    if part == UpdateScope::Main {
+    if scope == UpdateScope::Main {
         change.warnings.extend(kind.warnings(new, old));
     }
     Ok(())
 }
 
 /// Returns the validation errors of a create or update.
-fn validation_errors(kind: &Kind, new: &Value, old: Option<&Value>, part: UpdateScope) -> Vec<Cause> {
+fn validation_errors(kind: &Kind, new: &Value, old: Option<&Value>, scope: UpdateScope) -> Vec<Cause> {
     let Some(old) = old else {
         let mut causes = kind.validate(new);
         causes.extend(kind.validate_create(new));
         return causes;
     };
     let mut causes = kind.validate_changed(new, old);
-    let is_settled =
+    let is_create_only =
         |cause: &Cause| kind.create_only_fields.iter().any(|field| cause.field.split(['.', '[']).next() == Some(field));
-    causes.retain(|cause| !is_settled(cause));
+    causes.retain(|cause| !is_create_only(cause));
     if !causes.is_empty() {
         // Ratcheting: errors that the stored object already had must not block status updates.
-        let had = kind.validate(old);
-        causes.retain(|cause| !had.contains(cause));
+        let existing_errors = kind.validate(old);
+        causes.retain(|cause| !existing_errors.contains(cause));
     }
-    causes.extend(kind.validate_update(new, old, part));
+    causes.extend(kind.validate_update(new, old, scope));
     causes
 }
 
@@ -364,16 +371,16 @@ mod tests {
         let pods = core("pods");
         let mut old = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": spec("../a", "i")});
         pods.default(&mut old);
-        let mut ended = old.clone();
-        ended["status"] = json!({"phase": "Failed"});
-        assert_eq!(validation_errors(pods, &ended, Some(&old), UpdateScope::Status), []);
-        ended["spec"]["containers"][0]["image"] = "".into();
-        let fields: Vec<String> = validation_errors(pods, &ended, Some(&old), UpdateScope::Main)
+        let mut terminated = old.clone();
+        terminated["status"] = json!({"phase": "Failed"});
+        assert_eq!(validation_errors(pods, &terminated, Some(&old), UpdateScope::Status), []);
+        terminated["spec"]["containers"][0]["image"] = "".into();
+        let fields: Vec<String> = validation_errors(pods, &terminated, Some(&old), UpdateScope::Main)
             .into_iter()
             .map(|cause| cause.field)
             .collect();
         assert_eq!(fields, ["spec.containers[0].image"], "a new error is reported");
-        assert_eq!(validation_errors(pods, &old, None, UpdateScope::Main).len(), 1, "a new one is refused");
+        assert_eq!(validation_errors(pods, &old, None, UpdateScope::Main).len(), 1, "the same error rejects a create");
     }
 
     #[test]
@@ -392,12 +399,12 @@ mod tests {
             let mut new = old.clone();
             new["metadata"]["labels"] = json!({"-": "-"});
             new["status"] = json!({"replicas": -1, "numberReady": -1, "podIPs": [{"ip": "none"}]});
-            let (had, mut expected) = (kind.validate(&old), kind.validate(&new));
-            expected.retain(|cause| !had.contains(cause));
-            assert!(!had.is_empty() && !expected.is_empty(), "{plural}");
+            let (existing_errors, mut expected) = (kind.validate(&old), kind.validate(&new));
+            expected.retain(|cause| !existing_errors.contains(cause));
+            assert!(!existing_errors.is_empty() && !expected.is_empty(), "{plural}");
             let mut found = kind.validate_changed(&new, &old);
             assert!(found.iter().all(|cause| !cause.field.starts_with("spec")), "{plural}: {found:?}");
-            found.retain(|cause| !had.contains(cause));
+            found.retain(|cause| !existing_errors.contains(cause));
             assert_eq!(found, expected, "{plural}");
             new["spec"]["minReadySeconds"] = 1.into();
             assert_eq!(kind.validate_changed(&new, &old), kind.validate(&new), "{plural}");

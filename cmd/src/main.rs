@@ -33,9 +33,9 @@ static ALLOCATOR: node::host::allocator::PerProcessAllocator = node::host::alloc
 
 fn main() -> ExitCode {
     // The shim must stay small and single-threaded, so it branches off before the runtime and logger are created.
-    let mut words = std::env::args_os().skip(1);
-    if words.next().is_some_and(|word| word == "shim") {
-        return node::shim::main(words);
+    let mut args = std::env::args_os().skip(1);
+    if args.next().is_some_and(|arg| arg == "shim") {
+        return node::shim::main(args);
     }
     let command = match parse::parse() {
         Ok(command) => command,
@@ -79,11 +79,11 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Dev(flags) => as_daemon(dev::run(*flags)),
         Command::Status { server, json: true } => with_runtime(commands::status::status_as_json(server)),
         Command::Status { server, json: false } => with_runtime(commands::status::status(server)),
-        Command::Remove { server, which } => with_runtime(commands::status::remove(server, which)),
+        Command::Remove { server, member: which } => with_runtime(commands::status::remove(server, which)),
         Command::Trace { server, from, to } => with_runtime(trace::run(server, from, to)),
         Command::Uninstall(flags) => with_runtime(uninstall::run(flags)),
         Command::Kubeconfig(flags) => kubeconfig::run(&flags),
-        Command::Token(flags::Token { installed, action: None }) => info::token(&installed.data_dir()),
+        Command::Token(flags::Token { cluster: installed, action: None }) => info::token(&installed.data_dir()),
         Command::Token(flags::Token { action: Some(action), .. }) => with_runtime(token::run(action)),
         Command::Image(flags) => with_runtime(image::run(flags)),
         Command::Volume(action) => volume::run(action),
@@ -123,12 +123,12 @@ fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()
 fn start_logging() {
     let filter = std::env::var("MINIK8S_LOG").unwrap_or_default();
     let (targets, error) = parse_log_filter(&filter);
-    let lines = tracing_subscriber::fmt::layer()
+    let fmt_layer = tracing_subscriber::fmt::layer()
         .fmt_fields(logging::EscapedFields)
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr);
     // At `trace`, libraries log stored values and request headers, which hold Secrets and tokens.
-    tracing_subscriber::registry().with(lines.with_filter(targets).with_filter(LevelFilter::DEBUG)).init();
+    tracing_subscriber::registry().with(fmt_layer.with_filter(targets).with_filter(LevelFilter::DEBUG)).init();
     if let Some(error) = error {
         tracing::warn!(
             "ignoring invalid MINIK8S_LOG={filter:?}; expected log levels such as warn,scheduler=debug: {error}"
@@ -153,8 +153,8 @@ fn parse_log_filter(filter: &str) -> (Targets, Option<ParseError>) {
     if targets.default_level().is_none_or(|level| ![LevelFilter::WARN, LevelFilter::INFO].contains(&level)) {
         return (targets, error);
     }
-    let unnamed = NOISY_LIBRARIES.into_iter().filter(|library| !filter.contains(library));
-    (targets.with_targets(unnamed.map(|library| (library, LevelFilter::ERROR))), error)
+    let unconfigured = NOISY_LIBRARIES.into_iter().filter(|library| !filter.contains(library));
+    (targets.with_targets(unconfigured.map(|library| (library, LevelFilter::ERROR))), error)
 }
 
 #[cfg(test)]
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn routine_library_messages_are_hidden_by_default() {
         let query = "hickory_server::server::request_handler";
-        for (filter, of, level, logged) in [
+        for (filter, target, level, logged) in [
             ("", "node", Level::WARN, true),
             ("", "node", Level::INFO, false),
             ("info", "node", Level::INFO, true),
@@ -182,7 +182,7 @@ mod tests {
         ] {
             let (targets, error) = parse_log_filter(filter);
             assert!(error.is_none(), "{filter}");
-            assert_eq!(targets.would_enable(of, &level), logged, "{filter:?}: {of} at {level}");
+            assert_eq!(targets.would_enable(target, &level), logged, "{filter:?}: {target} at {level}");
         }
         assert!(parse_log_filter("node=loud").1.is_some());
     }

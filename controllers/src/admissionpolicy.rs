@@ -31,7 +31,7 @@ pub fn plan(policy: &ValidatingAdmissionPolicy) -> Plan {
     let warnings = policy.spec.as_ref().map(warnings).unwrap_or_default();
     let new = ValidatingAdmissionPolicyStatus {
         observed_generation: policy.metadata.generation,
-        type_checking: Some(TypeChecking { expression_warnings: Some(warnings).filter(|all| !all.is_empty()) }),
+        type_checking: Some(TypeChecking { expression_warnings: Some(warnings).filter(|entries| !entries.is_empty()) }),
         conditions: old.conditions.clone(),
     };
     Plan::nothing().then(Step::parallel(Write::status(policy, &value(&old), &value(&new)).into_iter().collect()))
@@ -42,50 +42,50 @@ fn warnings(spec: &ValidatingAdmissionPolicySpec) -> Vec<ExpressionWarning> {
     let params = spec.param_kind.as_ref().and_then(|params| {
         built_in().by_kind(params.api_version.as_deref()?, params.kind.as_deref()?).map(|kind| cel_schema(&kind.schema))
     });
-    let params = params.as_ref().map_or(Type::Any, |schema| Type::of_node(schema, false));
+    let params = params.as_ref().map_or(Type::Any, |schema| Type::from_schema(schema, false));
     let kinds: Vec<_> = kinds(spec).into_iter().map(|kind| (kind, cel_schema(&kind.schema))).collect();
     let mut budget = MAX_WARNING_BYTES;
     let mut check = |field: &str, text: &str| {
-        let mut all = Vec::new();
+        let mut entries = Vec::new();
         for (kind, schema) in &kinds {
-            let object = Type::of_node(schema, false);
+            let object = Type::from_schema(schema, false);
             let scope = [("object", object.clone()), ("oldObject", object), ("params", params.clone())];
-            let faults = undefined_field_errors(text, &scope).map_while(|fault| {
-                budget = budget.checked_sub(fault.len())?;
-                Some(fault)
+            let errors = undefined_field_errors(text, &scope).map_while(|error| {
+                budget = budget.checked_sub(error.len())?;
+                Some(error)
             });
-            let faults: Vec<String> = faults.collect();
-            if !faults.is_empty() {
-                all.push(format!("{}/{}, Kind={}: {}\n", kind.group, kind.version, kind.kind, faults.join("\n")));
+            let errors: Vec<String> = errors.collect();
+            if !errors.is_empty() {
+                entries.push(format!("{}/{}, Kind={}: {}\n", kind.group, kind.version, kind.kind, errors.join("\n")));
             }
         }
-        (!all.is_empty()).then(|| ExpressionWarning { field_ref: field.to_owned(), warning: all.join("\n") })
+        (!entries.is_empty()).then(|| ExpressionWarning { field_ref: field.to_owned(), warning: entries.join("\n") })
     };
     let mut warnings = Vec::new();
     for (index, validation) in spec.validations.iter().flatten().enumerate() {
-        let at = format!("spec.validations[{index}]");
-        warnings.extend(check(&format!("{at}.expression"), &validation.expression));
+        let path = format!("spec.validations[{index}]");
+        warnings.extend(check(&format!("{path}.expression"), &validation.expression));
         let message = validation.message_expression.as_deref().unwrap_or_default();
-        warnings.extend(check(&format!("{at}.messageExpression"), message));
+        warnings.extend(check(&format!("{path}.messageExpression"), message));
     }
     warnings
 }
 
 /// Returns the built-in kinds that a policy matches without wildcards. Like Kubernetes, skips custom resources.
 fn kinds(spec: &ValidatingAdmissionPolicySpec) -> Vec<&'static Arc<Kind>> {
-    let has = |names: &Option<Vec<String>>, name: &str| names.iter().flatten().any(|known| known == name);
-    let rules = || spec.match_constraints.iter().flat_map(|all| all.resource_rules.iter().flatten());
-    let is_named = |kind: &&Arc<Kind>| {
+    let includes = |names: &Option<Vec<String>>, name: &str| names.iter().flatten().any(|listed| listed == name);
+    let rules = || spec.match_constraints.iter().flat_map(|constraints| constraints.resource_rules.iter().flatten());
+    let is_matched = |kind: &&Arc<Kind>| {
         rules().any(|rule| {
-            has(&rule.api_groups, &kind.group)
-                && has(&rule.api_versions, &kind.version)
-                && has(&rule.resources, &kind.plural)
+            includes(&rule.api_groups, &kind.group)
+                && includes(&rule.api_versions, &kind.version)
+                && includes(&rule.resources, &kind.plural)
         })
     };
-    let mut kinds: Vec<&Arc<Kind>> = built_in().iter().filter(is_named).collect();
-    kinds.sort_by(|one, other| one.kind.cmp(&other.kind));
+    let mut kinds: Vec<&Arc<Kind>> = built_in().iter().filter(is_matched).collect();
+    kinds.sort_by(|left, right| left.kind.cmp(&right.kind));
     kinds.truncate(MAX_KINDS);
-    kinds.sort_by(|one, other| (&one.group, &one.version).cmp(&(&other.group, &other.version)));
+    kinds.sort_by(|left, right| (&left.group, &left.version).cmp(&(&right.group, &right.version)));
     kinds
 }
 
@@ -99,12 +99,12 @@ mod tests {
     #[test]
     fn status_tracks_observed_generation() {
         let policy = json!({"metadata": {"name": "a", "generation": 1}, "spec": {}});
-        let mut stage =
+        let mut cluster =
             TestCluster::with(&serde_json::from_value::<ValidatingAdmissionPolicy>(policy).expect("a policy"));
         for generation in [1, 2] {
-            stage.change::<ValidatingAdmissionPolicy>("a", &json!({"metadata": {"generation": generation}}));
-            stage.settle(|stage| plan(&stage.one()));
-            let status = value(&stage.one::<ValidatingAdmissionPolicy>().status);
+            cluster.change::<ValidatingAdmissionPolicy>("a", &json!({"metadata": {"generation": generation}}));
+            cluster.settle(|cluster| plan(&cluster.one()));
+            let status = value(&cluster.one::<ValidatingAdmissionPolicy>().status);
             assert_eq!(status, json!({"observedGeneration": generation, "typeChecking": {}}));
         }
     }
@@ -121,7 +121,8 @@ mod tests {
                 "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
                 "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "true"}, validation]}}))
             .expect("a policy");
-            let found = warnings(&policy.spec.expect("a spec")).into_iter().map(|it| (it.field_ref, it.warning));
+            let found =
+                warnings(&policy.spec.expect("a spec")).into_iter().map(|entry| (entry.field_ref, entry.warning));
             found.collect::<Vec<_>>()
         };
         let with_expression = |expression: &str| json!({"expression": expression});

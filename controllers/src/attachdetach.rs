@@ -36,7 +36,7 @@ pub struct Input<'a> {
     /// `None` if the node was deleted.
     pub node: Option<&'a Node>,
     /// The attachable volumes of the node's pods, each with a pod that uses it.
-    pub wanted: &'a [(Arc<PersistentVolume>, Arc<Pod>)],
+    pub desired_volumes: &'a [(Arc<PersistentVolume>, Arc<Pod>)],
     /// The attachments of all nodes.
     pub attachments: &'a [Arc<VolumeAttachment>],
     /// When this controller started. A node could not report while no server was running.
@@ -46,10 +46,11 @@ pub struct Input<'a> {
 
 pub fn plan(input: &Input<'_>) -> Plan {
     let (mut plan, mut writes, mut names) = (Plan::nothing(), Vec::new(), Vec::new());
-    for (volume, pod) in input.wanted {
+    for (volume, pod) in input.desired_volumes {
         let Some(source) = csi_source(volume) else { continue };
         let name = attachment_name(source, input.name);
-        let exists = input.attachments.iter().any(|it| object::name(&**it) == name) || names.contains(&name);
+        let exists =
+            input.attachments.iter().any(|existing| object::name(&**existing) == name) || names.contains(&name);
         names.push(name.clone());
         if exists {
             continue;
@@ -78,7 +79,9 @@ pub fn plan(input: &Input<'_>) -> Plan {
             status: None,
         }));
     }
-    for attachment in input.attachments.iter().filter(|it| it.spec.node_name == input.name && is_managed(it)) {
+    for attachment in
+        input.attachments.iter().filter(|existing| existing.spec.node_name == input.name && is_managed(existing))
+    {
         if names.iter().any(|name| name == object::name(&**attachment)) || object::is_deleting(&**attachment) {
             continue;
         }
@@ -102,9 +105,9 @@ fn is_managed(attachment: &VolumeAttachment) -> bool {
 fn is_attached_elsewhere(input: &Input<'_>, volume: &PersistentVolume) -> bool {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
     !modes.iter().any(|mode| mode.ends_with("Many"))
-        && input.attachments.iter().any(|it| {
-            it.spec.source.persistent_volume_name.as_deref() == Some(object::name(volume))
-                && it.spec.node_name != input.name
+        && input.attachments.iter().any(|existing| {
+            existing.spec.source.persistent_volume_name.as_deref() == Some(object::name(volume))
+                && existing.spec.node_name != input.name
         })
 }
 
@@ -113,13 +116,13 @@ fn is_in_use(input: &Input<'_>, attachment: &VolumeAttachment) -> bool {
     let Some(node) = input.node.filter(|node| !is_out_of_service(node)) else { return false };
     let Some(status) = &node.status else { return false };
     let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
-    let is_lost = ready.is_some_and(|ready| {
+    let is_node_lost = ready.is_some_and(|ready| {
         let since = ready.last_transition_time.as_ref().map_or(input.now, |time| time.0);
         ready.status != "True" && input.now.duration_since(since.max(input.started)) > FORCE_DETACH_TIMEOUT
     });
     // Match by attachment name, because the PersistentVolume may be gone.
-    let is_same_volume = |used: &String| {
-        let handle = used.strip_prefix(&unique_volume_name(&attachment.spec.attacher, ""));
+    let is_same_volume = |mounting_node: &String| {
+        let handle = mounting_node.strip_prefix(&unique_volume_name(&attachment.spec.attacher, ""));
         handle.is_some_and(|handle| {
             let source = k8s_openapi::api::core::v1::CSIPersistentVolumeSource {
                 driver: attachment.spec.attacher.clone(),
@@ -129,7 +132,7 @@ fn is_in_use(input: &Input<'_>, attachment: &VolumeAttachment) -> bool {
             attachment_name(&source, input.name) == object::name(attachment)
         })
     };
-    !is_lost && status.volumes_in_use.iter().flatten().any(is_same_volume)
+    !is_node_lost && status.volumes_in_use.iter().flatten().any(is_same_volume)
 }
 
 #[cfg(test)]
@@ -146,7 +149,7 @@ mod tests {
     }
 
     fn attachment(volume: &PersistentVolume, node: &str) -> Arc<VolumeAttachment> {
-        let name = attachment_name(csi_source(volume).expect("a driver's"), node);
+        let name = attachment_name(csi_source(volume).expect("a CSI source"), node);
         let spec = json!({"attacher": "d", "nodeName": node, "source": {"persistentVolumeName": "v"}});
         Arc::new(from_value(json!({"metadata": {"name": name, "uid": "u"}, "spec": spec})).expect("an attachment"))
     }
@@ -159,41 +162,55 @@ mod tests {
             from_value(json!({"metadata": {"name": "a"}, "status": {"conditions": [ready], "volumesInUse": in_use}}))
                 .expect("a node")
         };
-        let own = attachment(&volume("ReadWriteOnce"), "a");
-        let others = attachment(&volume("ReadWriteOnce"), "b");
-        let mut foreign = VolumeAttachment::clone(&own);
+        let local = attachment(&volume("ReadWriteOnce"), "a");
+        let remote = attachment(&volume("ReadWriteOnce"), "b");
+        let mut foreign = VolumeAttachment::clone(&local);
         foreign.metadata.name = Some("by-hand".to_owned());
-        let (none, used) = (node(&[], "True"), node(&["kubernetes.io/csi/d^h"], "True"));
+        let (idle_node, mounting_node) = (node(&[], "True"), node(&["kubernetes.io/csi/d^h"], "True"));
         let lost = node(&["kubernetes.io/csi/d^h"], "Unknown");
-        let mut off = lost.clone();
-        off.status
+        let mut out_of_service = lost.clone();
+        out_of_service
+            .status
             .iter_mut()
             .flat_map(|status| status.conditions.iter_mut().flatten())
             .for_each(|condition| condition.last_transition_time = None);
-        let given_up = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
-        off.spec = Some(from_value(json!({"taints": [given_up]})).expect("a spec"));
-        for (what, mode, node, wanted, attachments, expected) in [
-            ("it is attached", "ReadWriteOnce", Some(&none), true, vec![], "create"),
-            ("it stays", "ReadWriteOnce", Some(&none), true, vec![own.clone()], ""),
-            ("another node has it", "ReadWriteOnce", Some(&none), true, vec![others.clone()], ""),
-            ("several may have it", "ReadWriteMany", Some(&none), true, vec![others.clone()], "create"),
-            ("it is detached", "ReadWriteOnce", Some(&none), false, vec![own.clone()], "delete"),
-            ("it is still mounted", "ReadWriteOnce", Some(&used), false, vec![own.clone()], ""),
-            ("the node is lost", "ReadWriteOnce", Some(&lost), false, vec![own.clone()], "delete"),
-            ("the node is out of service", "ReadWriteOnce", Some(&off), false, vec![own.clone()], "delete"),
-            ("the node is gone", "ReadWriteOnce", None, false, vec![own], "delete"),
-            ("created by another client", "ReadWriteOnce", Some(&none), false, vec![Arc::new(foreign)], ""),
+        let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
+        out_of_service.spec = Some(from_value(json!({"taints": [taint]})).expect("a spec"));
+        for (case, mode, node, desired_volumes, attachments, expected) in [
+            ("a needed volume is attached", "ReadWriteOnce", Some(&idle_node), true, vec![], "create"),
+            ("an existing attachment is kept", "ReadWriteOnce", Some(&idle_node), true, vec![local.clone()], ""),
+            ("attached to another node", "ReadWriteOnce", Some(&idle_node), true, vec![remote.clone()], ""),
+            ("multi-attach is allowed", "ReadWriteMany", Some(&idle_node), true, vec![remote.clone()], "create"),
+            ("an unused volume is detached", "ReadWriteOnce", Some(&idle_node), false, vec![local.clone()], "delete"),
+            ("it is still mounted", "ReadWriteOnce", Some(&mounting_node), false, vec![local.clone()], ""),
+            ("the node is lost", "ReadWriteOnce", Some(&lost), false, vec![local.clone()], "delete"),
+            (
+                "the node is out of service",
+                "ReadWriteOnce",
+                Some(&out_of_service),
+                false,
+                vec![local.clone()],
+                "delete",
+            ),
+            ("the node is gone", "ReadWriteOnce", None, false, vec![local], "delete"),
+            ("created by another client", "ReadWriteOnce", Some(&idle_node), false, vec![Arc::new(foreign)], ""),
         ] {
-            let wanted: Vec<_> = wanted.then(|| (volume(mode), pod.clone())).into_iter().collect();
-            let input =
-                Input { name: "a", node, wanted: &wanted, attachments: &attachments, started: at(0), now: at(3600) };
+            let desired_volumes: Vec<_> = desired_volumes.then(|| (volume(mode), pod.clone())).into_iter().collect();
+            let input = Input {
+                name: "a",
+                node,
+                desired_volumes: &desired_volumes,
+                attachments: &attachments,
+                started: at(0),
+                now: at(3600),
+            };
             let plan = plan(&input);
             let actions = plan.writes().map(|write| match write.action {
                 Action::Create { .. } => "create",
                 Action::Delete { .. } => "delete",
                 _ => "another",
             });
-            assert_eq!(actions.collect::<Vec<_>>().join(" "), expected, "{what}");
+            assert_eq!(actions.collect::<Vec<_>>().join(" "), expected, "{case}");
         }
     }
 
@@ -205,7 +222,8 @@ mod tests {
         let attachments = [attachment(&volume("ReadWriteOnce"), "a")];
         for (started, detached) in [(3590, 0), (3000, 1)] {
             let (started, now) = (at(started), at(3600));
-            let input = Input { name: "a", node: Some(&node), wanted: &[], attachments: &attachments, started, now };
+            let input =
+                Input { name: "a", node: Some(&node), desired_volumes: &[], attachments: &attachments, started, now };
             assert_eq!(plan(&input).writes().count(), detached, "{started}");
         }
     }

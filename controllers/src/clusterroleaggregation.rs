@@ -16,17 +16,18 @@ pub fn is_aggregated(role: &ClusterRole) -> bool {
 }
 
 /// Updates an aggregated role with the rules of the selected roles, ordered by role name.
-pub fn plan(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Plan {
+pub fn plan(role: &ClusterRole, roles: &[Arc<ClusterRole>]) -> Plan {
     let selectors = role.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
-    let selectors: Vec<Selector> = selectors.filter_map(|one| Selector::from_json(&value(one)).ok()).collect();
-    let is_selected = |other: &&Arc<ClusterRole>| {
-        let labels = other.metadata.labels.as_ref();
-        object::name(&***other) != object::name(role) && selectors.iter().any(|selector| selector.matches(labels))
+    let selectors: Vec<Selector> =
+        selectors.filter_map(|label_selector| Selector::from_json(&value(label_selector)).ok()).collect();
+    let is_selected = |candidate: &&Arc<ClusterRole>| {
+        let labels = candidate.metadata.labels.as_ref();
+        object::name(&***candidate) != object::name(role) && selectors.iter().any(|selector| selector.matches(labels))
     };
-    let mut selected: Vec<&Arc<ClusterRole>> = all.iter().filter(is_selected).collect();
-    selected.sort_by_key(|other| object::name(&***other).to_owned());
+    let mut selected: Vec<&Arc<ClusterRole>> = roles.iter().filter(is_selected).collect();
+    selected.sort_by_key(|candidate| object::name(&***candidate).to_owned());
     let mut rules: Vec<&PolicyRule> = Vec::new();
-    for rule in selected.into_iter().flat_map(|other| other.rules.iter().flatten()) {
+    for rule in selected.into_iter().flat_map(|candidate| candidate.rules.iter().flatten()) {
         if !rules.contains(&rule) {
             rules.push(rule);
         }
@@ -59,16 +60,16 @@ mod tests {
         let labels = json!({"to-view": "true"});
         let selectors = json!({"clusterRoleSelectors": [{"matchLabels": labels}]});
         let view = role("view", labels.clone(), json!({"aggregationRule": selectors, "rules": [rule("old")]}));
-        let all = [
+        let roles = [
             role("b", labels.clone(), json!({"rules": [rule("pods"), rule("services")]})),
             role("a", labels.clone(), json!({"rules": [rule("pods")]})),
             role("c", json!({}), json!({"rules": [rule("secrets")]})),
             view.clone(),
         ];
-        let made = plan(&view, &all);
-        let Action::Merge { patch, .. } = &made.steps[0].writes[0].action else { panic!("a patch: {made:?}") };
+        let planned = plan(&view, &roles);
+        let Action::Merge { patch, .. } = &planned.steps[0].writes[0].action else { panic!("a patch: {planned:?}") };
         assert_eq!(patch["rules"], json!([rule("pods"), rule("services")]));
-        let done = role("view", labels, json!({"aggregationRule": selectors, "rules": patch["rules"]}));
-        assert_eq!(plan(&done, &all), Plan::nothing());
+        let updated = role("view", labels, json!({"aggregationRule": selectors, "rules": patch["rules"]}));
+        assert_eq!(plan(&updated, &roles), Plan::nothing());
     }
 }

@@ -95,19 +95,21 @@ impl Crd {
     /// Returns whether a storage migration is running for the current generation.
     pub fn is_migrating(&self) -> bool {
         let mut conditions = self.status.conditions.iter().flatten();
-        let is_now = |it: &Condition| it.status == "True" && it.observed_generation == self.metadata.generation;
-        conditions.any(|condition| condition.type_ == MIGRATING && is_now(condition))
+        let is_current = |candidate: &Condition| {
+            candidate.status == "True" && candidate.observed_generation == self.metadata.generation
+        };
+        conditions.any(|condition| condition.type_ == MIGRATING && is_current(condition))
     }
 
     /// Returns the write that sets `status` with these conditions, if anything changes.
     pub fn update_status(&self, mut status: Status, updates: Vec<ConditionUpdate>, now: Timestamp) -> Option<Write> {
-        let all = status.conditions.get_or_insert_default();
+        let conditions = status.conditions.get_or_insert_default();
         for ConditionUpdate { type_, is_true, reason, message } in updates {
             let state = if is_true { "True" } else { "False" };
-            let at = all.iter().position(|existing| existing.type_ == type_);
-            let same = at.map(|at| &all[at]).filter(|existing| existing.status == state);
+            let index = conditions.iter().position(|existing| existing.type_ == type_);
+            let unchanged = index.map(|index| &conditions[index]).filter(|existing| existing.status == state);
             let new = Condition {
-                last_transition_time: same
+                last_transition_time: unchanged
                     .and_then(|existing| existing.last_transition_time.clone())
                     .or(Some(Time(now))),
                 message: Some(message),
@@ -116,9 +118,9 @@ impl Crd {
                 status: state.to_owned(),
                 type_: type_.to_owned(),
             };
-            match at {
-                Some(at) => all[at] = new,
-                None => all.push(new),
+            match index {
+                Some(index) => conditions[index] = new,
+                None => conditions.push(new),
             }
         }
         Write::status(self, &value(&self.status), &value(&status))
@@ -134,23 +136,23 @@ mod tests {
     /// Checks that every field name matches the full API type.
     #[test]
     fn deserializes_crd_without_schemas() {
-        let whole = json!({
+        let full_json = json!({
             "metadata": {"name": "widgets.example.org", "annotations": {naming::APPROVAL: "u", "other": "schema"}},
             "spec": {"group": "example.org", "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"},
                 "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]},
             "status": {"conditions": [{"type": "Established", "status": "True"}], "storedVersions": ["v1"],
                 "acceptedNames": {"plural": "widgets", "kind": "Widget"}},
         });
-        let definition: Crd = serde_json::from_value(whole.clone()).expect("a definition");
-        assert!(definition.is_established());
-        let seen = serde_json::to_value(&definition).expect("JSON");
-        assert_eq!(seen["metadata"]["annotations"], json!({naming::APPROVAL: "u"}));
+        let crd: Crd = serde_json::from_value(full_json.clone()).expect("a CRD");
+        assert!(crd.is_established());
+        let serialized = serde_json::to_value(&crd).expect("JSON");
+        assert_eq!(serialized["metadata"]["annotations"], json!({naming::APPROVAL: "u"}));
         assert_eq!(
-            (&seen["spec"]["versions"], &seen["status"]),
-            (&json!([{"name": "v1", "storage": true}]), &whole["status"])
+            (&serialized["spec"]["versions"], &serialized["status"]),
+            (&json!([{"name": "v1", "storage": true}]), &full_json["status"])
         );
-        let through: Whole = serde_json::from_value(whole).expect("a whole definition");
-        let again: Crd = serde_json::from_value(serde_json::to_value(through).expect("JSON")).expect("the same");
-        assert_eq!(definition, again, "a field is missing from the full API type");
+        let full_crd: Whole = serde_json::from_value(full_json).expect("a full CRD");
+        let round_tripped: Crd = serde_json::from_value(serde_json::to_value(full_crd).expect("JSON")).expect("a CRD");
+        assert_eq!(crd, round_tripped, "a field is missing from the full API type");
     }
 }

@@ -37,9 +37,13 @@ pub struct Input<'a> {
 /// Returns a Job's terminal condition and finish time, or `None` while it runs.
 fn finished(job: &Job) -> Option<(&str, Timestamp)> {
     let status = job.status.as_ref()?;
-    let end = status.conditions.iter().flatten().find(|it| it.status == "True" && is_terminal(&it.type_))?;
-    let at = status.completion_time.as_ref().or(end.last_transition_time.as_ref())?;
-    Some((&end.type_, at.0))
+    let end = status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.status == "True" && is_terminal(&condition.type_))?;
+    let timestamp = status.completion_time.as_ref().or(end.last_transition_time.as_ref())?;
+    Some((&end.type_, timestamp.0))
 }
 
 fn is_terminal(condition: &str) -> bool {
@@ -59,20 +63,24 @@ pub fn plan(input: &Input<'_>) -> Plan {
         let message = format!("Saw a job that the controller did not create or forgot: {}", object::name(&**job));
         plan.with_event(reference(cron), EventNote::warning("UnexpectedJob", message))
     });
-    let succeeded = jobs.iter().filter_map(|job| finished(job)).filter(|(how, _)| *how == "Complete").map(|(_, at)| at);
+    let succeeded = jobs
+        .iter()
+        .filter_map(|job| finished(job))
+        .filter(|(condition_type, _)| *condition_type == "Complete")
+        .map(|(_, timestamp)| timestamp);
     status.last_successful_time = succeeded.map(Time).chain(status.last_successful_time.take()).max();
     let plan = plan.then(prune_history(cron, jobs));
-    let due = if cron.spec.suspend == Some(true) { Due::default() } else { Due::at(cron, since, now) };
+    let due = if cron.spec.suspend == Some(true) { Due::default() } else { Due::evaluate(cron, since, now) };
     let plan = due.warning.into_iter().fold(plan, |plan, note| plan.with_event(reference(cron), note));
     let (plan, new) = start_job(plan.requeue_after(due.next), input, &active, due.missed);
     if let Some(time) = due.missed.filter(|_| new != StartOutcome::Blocked) {
         status.last_schedule_time = Some(Time(time));
     }
-    let known = |job: &Job| old.active.iter().flatten().find(|known| known.uid == job.metadata.uid).cloned();
-    let stay = active.iter().filter(|_| new != StartOutcome::Replaced);
+    let recorded = |job: &Job| old.active.iter().flatten().find(|recorded| recorded.uid == job.metadata.uid).cloned();
+    let still_active = active.iter().filter(|_| new != StartOutcome::Replaced);
     // Keep the first recorded reference, so that the status does not change with every Job update.
-    let stay = stay.map(|job| known(job).unwrap_or_else(|| reference(&***job)));
-    status.active = Some(stay.collect::<Vec<_>>()).filter(|active| !active.is_empty());
+    let still_active = still_active.map(|job| recorded(job).unwrap_or_else(|| reference(&***job)));
+    status.active = Some(still_active.collect::<Vec<_>>()).filter(|active| !active.is_empty());
     let write = Write::status(cron, &value(&old), &value(&status));
     plan.then(Step::parallel(write.into_iter().collect()))
 }
@@ -84,33 +92,37 @@ fn is_scheduled(job: &Job) -> bool {
 
 /// Records events for active Jobs that have finished or been deleted since the last status write.
 fn record_finished_jobs(plan: Plan, cron: &CronJob, jobs: &[Arc<Job>]) -> Plan {
-    let before = cron.status.iter().flat_map(|status| status.active.iter().flatten());
-    before.fold(plan, |plan, known| {
-        let name = known.name.as_deref().unwrap_or_default();
-        let Some(job) = jobs.iter().find(|job| job.metadata.uid == known.uid) else {
+    let previously_active = cron.status.iter().flat_map(|status| status.active.iter().flatten());
+    previously_active.fold(plan, |plan, recorded| {
+        let name = recorded.name.as_deref().unwrap_or_default();
+        let Some(job) = jobs.iter().find(|job| job.metadata.uid == recorded.uid) else {
             let message = format!("Active job went missing: {name}");
             return plan.with_event(reference(cron), EventNote::normal("MissingJob", message));
         };
-        let Some((how, _)) = finished(job) else { return plan };
-        let message = format!("Saw completed job: {name}, condition: {how}");
+        let Some((condition_type, _)) = finished(job) else { return plan };
+        let message = format!("Saw completed job: {name}, condition: {condition_type}");
         plan.with_event(reference(cron), EventNote::normal("SawCompletedJob", message))
     })
 }
 
 /// Deletes finished Jobs beyond the history limits, oldest first.
 fn prune_history(cron: &CronJob, jobs: &[Arc<Job>]) -> Step {
-    let too_many = |kind: &'static str, limit: Option<i32>, default_limit: usize| {
+    let deletes_over_limit = |kind: &'static str, limit: Option<i32>, default_limit: usize| {
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(default_limit);
-        let mut ended: Vec<(Timestamp, &Arc<Job>)> = jobs
+        let mut finished_jobs: Vec<(Timestamp, &Arc<Job>)> = jobs
             .iter()
-            .filter_map(|job| finished(job).filter(|(how, _)| *how == kind).map(|(_, at)| (at, job)))
+            .filter_map(|job| {
+                finished(job)
+                    .filter(|(condition_type, _)| *condition_type == kind)
+                    .map(|(_, timestamp)| (timestamp, job))
+            })
             .collect();
-        ended.sort_by_key(|(at, _)| Reverse(*at));
-        ended.into_iter().skip(limit).map(|(_, job)| delete(cron, job)).collect::<Vec<Write>>()
+        finished_jobs.sort_by_key(|(timestamp, _)| Reverse(*timestamp));
+        finished_jobs.into_iter().skip(limit).map(|(_, job)| delete(cron, job)).collect::<Vec<Write>>()
     };
-    let mut all = too_many("Complete", cron.spec.successful_jobs_history_limit, 3);
-    all.extend(too_many("Failed", cron.spec.failed_jobs_history_limit, 1));
-    Step::parallel(all)
+    let mut deletes = deletes_over_limit("Complete", cron.spec.successful_jobs_history_limit, 3);
+    deletes.extend(deletes_over_limit("Failed", cron.spec.failed_jobs_history_limit, 1));
+    Step::parallel(deletes)
 }
 
 fn delete(cron: &CronJob, job: &Job) -> Write {
@@ -135,7 +147,7 @@ struct Due {
 }
 
 impl Due {
-    fn at(cron: &CronJob, since: Option<Timestamp>, now: Timestamp) -> Due {
+    fn evaluate(cron: &CronJob, since: Option<Timestamp>, now: Timestamp) -> Due {
         let Ok(schedule) = Schedule::parse(&cron.spec.schedule) else { return Due::default() };
         let zone = zone(cron);
         let last = cron.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
@@ -145,22 +157,25 @@ impl Due {
         let latest = latest(&schedule, &zone, begin, end);
         // A time past the starting deadline is skipped, but the next one is still computed from it.
         let deadline = cron.spec.starting_deadline_seconds.unwrap_or(i64::MAX);
-        let missed = latest.filter(|at| end - at < deadline).and_then(|at| Timestamp::from_second(at).ok());
-        let next = schedule.next(latest.unwrap_or(begin), &zone).and_then(|at| Timestamp::from_second(at).ok());
+        let missed = latest
+            .filter(|timestamp| end - timestamp < deadline)
+            .and_then(|timestamp| Timestamp::from_second(timestamp).ok());
+        let next =
+            schedule.next(latest.unwrap_or(begin), &zone).and_then(|timestamp| Timestamp::from_second(timestamp).ok());
         // Waking up early would waste a reconcile.
-        let left = next.and_then(|next| Duration::try_from(next.duration_since(now)).ok());
+        let delay = next.and_then(|next| Duration::try_from(next.duration_since(now)).ok());
         let warning = if next.is_none() {
             let message = format!("invalid schedule: {}: it never matches a date", cron.spec.schedule);
             Some(EventNote::warning("InvalidSchedule", message))
         } else {
             let message =
                 "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            let wanted = std::iter::successors(Some(begin.max(end.saturating_sub(deadline))), |at| {
-                schedule.next(*at, &zone).filter(|at| *at <= end)
+            let missed_times = std::iter::successors(Some(begin.max(end.saturating_sub(deadline))), |timestamp| {
+                schedule.next(*timestamp, &zone).filter(|timestamp| *timestamp <= end)
             });
-            wanted.skip(1).nth(MAX_MISSED_TIMES).map(|_| EventNote::warning("TooManyMissedTimes", message))
+            missed_times.skip(1).nth(MAX_MISSED_TIMES).map(|_| EventNote::warning("TooManyMissedTimes", message))
         };
-        Due { missed, next: left.map(|left| left.max(Duration::from_millis(1))), warning }
+        Due { missed, next: delay.map(|delay| delay.max(Duration::from_millis(1))), warning }
     }
 }
 
@@ -174,10 +189,10 @@ fn latest(schedule: &Schedule, zone: &TimeZone, begin: i64, end: i64) -> Option<
     }
     let latest = |span: i64| {
         let begin = begin.max(end.saturating_sub(span));
-        let mut all = std::iter::successors(schedule.next(begin, zone), |at| schedule.next(*at, zone));
+        let mut times = std::iter::successors(schedule.next(begin, zone), |timestamp| schedule.next(*timestamp, zone));
         let mut latest = None;
-        while let Some(at) = all.next().filter(|at| *at <= end) {
-            latest = Some(at);
+        while let Some(timestamp) = times.next().filter(|timestamp| *timestamp <= end) {
+            latest = Some(timestamp);
         }
         latest
     };
@@ -217,8 +232,8 @@ fn start_job(plan: Plan, input: &Input<'_>, active: &[&Arc<Job>], due: Option<Ti
             );
         }
         Some("Replace") if !active.is_empty() => {
-            let former = active.iter().map(|job| delete(cron, job)).collect();
-            (plan.then(Step::parallel(former)), StartOutcome::Replaced)
+            let deletes = active.iter().map(|job| delete(cron, job)).collect();
+            (plan.then(Step::parallel(deletes)), StartOutcome::Replaced)
         }
         _ => (plan, StartOutcome::Started),
     };
@@ -238,15 +253,15 @@ fn is_sub_minute(cron: &CronJob) -> bool {
 
 fn new_job(cron: &CronJob, name: String, due: Timestamp) -> Job {
     let template = cron.spec.job_template.clone();
-    let from = template.metadata.unwrap_or_default();
-    let mut annotations = from.annotations.unwrap_or_default();
+    let template_meta = template.metadata.unwrap_or_default();
+    let mut annotations = template_meta.annotations.unwrap_or_default();
     // In the CronJob's time zone.
-    let at = due.to_zoned(zone(cron)).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
-    annotations.insert(SCHEDULED_AT.to_owned(), at.replace("+00:00", "Z"));
+    let timestamp = due.to_zoned(zone(cron)).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
+    annotations.insert(SCHEDULED_AT.to_owned(), timestamp.replace("+00:00", "Z"));
     let metadata = ObjectMeta {
         name: Some(name),
         namespace: cron.metadata.namespace.clone(),
-        labels: from.labels,
+        labels: template_meta.labels,
         annotations: Some(annotations),
         owner_references: Some(vec![object::controller_reference(cron)]),
         ..ObjectMeta::default()
@@ -279,10 +294,10 @@ mod tests {
     fn job(cron: &CronJob, minute: i64, end: Option<(&str, i64)>) -> Arc<Job> {
         let mut job = new_job(cron, format!("c-{minute}"), at(minute * 60));
         job.metadata.uid = Some(format!("uid-{minute}"));
-        let condition = |(kind, at): (&str, i64)| JobCondition {
+        let condition = |(kind, timestamp): (&str, i64)| JobCondition {
             type_: kind.into(),
             status: "True".into(),
-            last_transition_time: Some(time(at)),
+            last_transition_time: Some(time(timestamp)),
             ..JobCondition::default()
         };
         job.status = Some(JobStatus { conditions: end.map(|end| vec![condition(end)]), ..JobStatus::default() });
@@ -291,14 +306,14 @@ mod tests {
 
     /// Lists created (`+`) and deleted (`-`) names.
     fn actions(plan: &Plan) -> Vec<String> {
-        let names = plan.writes().filter_map(|write| match &write.action {
+        let event = plan.writes().filter_map(|write| match &write.action {
             Action::Create { object, .. } => {
                 Some(format!("+{}", object["metadata"]["name"].as_str().unwrap_or_default()))
             }
             Action::Delete { target, .. } => Some(format!("-{}", target.name)),
             _ => None,
         });
-        names.collect()
+        event.collect()
     }
 
     #[test]
@@ -317,9 +332,9 @@ mod tests {
         }
         // A manually created Job does not block the schedule.
         let forbid = cron("Forbid");
-        let mut by_hand = job(&forbid, 1, None);
-        Arc::make_mut(&mut by_hand).metadata.annotations = None;
-        let plan = reconcile(&forbid, &[by_hand], 121);
+        let mut manual = job(&forbid, 1, None);
+        Arc::make_mut(&mut manual).metadata.annotations = None;
+        let plan = reconcile(&forbid, &[manual], 121);
         assert_eq!((actions(&plan), plan.events.len()), (vec!["+c-2".to_owned()], 1));
         // The Job was created but the status write failed.
         assert!(actions(&reconcile(&allow, &[job(&allow, 1, None)], 61)).is_empty());
@@ -328,7 +343,7 @@ mod tests {
         assert_eq!(reconcile(&suspended, &[], 61), Plan::nothing());
         let mut strict = cron("Allow");
         strict.spec.starting_deadline_seconds = Some(10);
-        assert!(actions(&reconcile(&strict, &[], 75)).is_empty(), "it is too late for that");
+        assert!(actions(&reconcile(&strict, &[], 75)).is_empty(), "the starting deadline has passed");
     }
 
     #[test]
@@ -340,26 +355,26 @@ mod tests {
             let plan = plan(&Input { cron: &cron, jobs: &[], since: None, now: at(minutes * 60) });
             (actions(&plan).join(" "), plan.after.map(|after| after.as_secs() / 60))
         };
-        for (minutes, made, left) in [(44, "", 1), (45, "+c-45", 45), (50, "", 40), (900, "+c-900", 45)] {
-            assert_eq!(reconcile(minutes), (made.to_owned(), Some(left)), "after {minutes} minutes");
+        for (minutes, expected_job, delay) in [(44, "", 1), (45, "+c-45", 45), (50, "", 40), (900, "+c-900", 45)] {
+            assert_eq!(reconcile(minutes), (expected_job.to_owned(), Some(delay)), "after {minutes} minutes");
         }
-        // Two of a minute have names of their own.
+        // Two runs within one minute get distinct names.
         cron.spec.schedule = "@every 10s".into();
-        for (now, made) in [(15, "+c-10"), (25, "+c-20")] {
-            assert_eq!(actions(&plan(&Input { cron: &cron, jobs: &[], since: None, now: at(now) })), [made]);
+        for (now, expected_job) in [(15, "+c-10"), (25, "+c-20")] {
+            assert_eq!(actions(&plan(&Input { cron: &cron, jobs: &[], since: None, now: at(now) })), [expected_job]);
         }
     }
 
     #[test]
     fn records_events_for_finished_and_missing_jobs() {
         let mut cron = cron("Allow");
-        let [done, lost] = [job(&cron, 1, Some(("Complete", 65))), job(&cron, 2, None)];
-        let active = Some([&done, &lost].map(|job| reference(&**job)).to_vec());
+        let [done, missing_job] = [job(&cron, 1, Some(("Complete", 65))), job(&cron, 2, None)];
+        let active = Some([&done, &missing_job].map(|job| reference(&**job)).to_vec());
         let last_schedule_time = Some(time(120));
         cron.status = Some(CronJobStatus { active, last_schedule_time, ..CronJobStatus::default() });
         let plan = plan(&Input { cron: &cron, jobs: &[done], since: None, now: at(130) });
-        let message: Vec<_> = plan.events.iter().filter_map(|names| Some(names.on_success.as_ref()?.reason)).collect();
-        assert_eq!(message, ["SawCompletedJob", "MissingJob"]);
+        let reasons: Vec<_> = plan.events.iter().filter_map(|event| Some(event.on_success.as_ref()?.reason)).collect();
+        assert_eq!(reasons, ["SawCompletedJob", "MissingJob"]);
     }
 
     #[test]
@@ -371,11 +386,11 @@ mod tests {
             |cron: &CronJob, job: &Arc<Job>| plan(&Input { cron, jobs: &[Arc::clone(job)], since: None, now: at(61) });
         let first = reconcile(&cron, &job);
         let Some(Action::Merge { patch, .. }) = first.writes().next().map(|write| &write.action) else {
-            panic!("a status: {first:?}")
+            panic!("expected a status patch: {first:?}")
         };
-        let named = json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": "default", "name": "c-1", "uid": "uid-1",
+        let job_ref = json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": "default", "name": "c-1", "uid": "uid-1",
             "resourceVersion": "5"});
-        assert_eq!(patch["status"]["active"], json!([named]));
+        assert_eq!(patch["status"]["active"], json!([job_ref]));
         cron.status = serde_json::from_value(patch["status"].clone()).expect("a status");
         Arc::make_mut(&mut job).metadata.resource_version = Some("6".into());
         assert_eq!(reconcile(&cron, &job).steps, []);
@@ -392,8 +407,8 @@ mod tests {
             let mut cron = cron("Allow");
             (cron.spec.schedule, cron.spec.starting_deadline_seconds) = (schedule.into(), deadline);
             let plan = plan(&Input { cron: &cron, jobs: &[], since: None, now: at(minute * 60) });
-            let message = plan.events.first().and_then(|names| Some(names.on_success.as_ref()?.reason));
-            assert_eq!(message, expected, "{schedule} {deadline:?} {minute}");
+            let reason = plan.events.first().and_then(|event| Some(event.on_success.as_ref()?.reason));
+            assert_eq!(reason, expected, "{schedule} {deadline:?} {minute}");
         }
     }
 
@@ -424,8 +439,8 @@ mod tests {
     fn prunes_jobs_beyond_history_limits() {
         let cron = cron("Allow");
         let done = |minute| job(&cron, minute, Some(("Complete", minute * 60 + 5)));
-        let lost = |minute| job(&cron, minute, Some(("Failed", minute * 60 + 5)));
-        let jobs = [done(1), done(2), lost(3), done(4), lost(5)];
+        let failed = |minute| job(&cron, minute, Some(("Failed", minute * 60 + 5)));
+        let jobs = [done(1), done(2), failed(3), done(4), failed(5)];
         let plan = plan(&Input { cron: &cron, jobs: &jobs, since: None, now: at(330) });
         assert_eq!(actions(&plan), ["-c-2", "-c-1", "-c-3"]);
     }

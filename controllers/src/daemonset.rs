@@ -130,14 +130,14 @@ pub fn plan(input: &Input<'_>) -> Plan {
     // Pods that are bound to a missing node are left to the pod garbage collector, which waits for the node to return.
     let without_node = by_node.into_iter().filter(|(node, _)| !node.is_empty()).flat_map(|(_, pods)| pods);
     changes.delete.extend(without_node.filter(|pod| pod_util::node(pod).is_empty()));
-    let ended = changes.delete.iter().filter_map(|pod| termination_event(pod));
-    let plan = ended.fold(plan, |plan, note| plan.with_event(reference(set), note));
-    let (status, next) = status(input, &entries, hash);
+    let terminated = changes.delete.iter().filter_map(|pod| termination_event(pod));
+    let plan = terminated.fold(plan, |plan, note| plan.with_event(reference(set), note));
+    let (status, next_available) = status(input, &entries, hash);
     let (creates, deletes) = changes.steps(&spec);
     let write = Write::status(set, &value(&set.status), &value(&status)).into_iter().collect();
     let prune =
         history.prune(set, |old| owned.iter().any(|pod| object::label(&**pod, HASH) == object::label(old, HASH)));
-    let (status, after) = (Step::parallel(write), earliest(changes.after, next));
+    let (status, after) = (Step::parallel(write), earliest(changes.after, next_available));
     let plan = plan.then(history.writes).requeue_after(after);
     // As for ReplicaSets, write the status first after a failure.
     let steps = match input.failure {
@@ -153,8 +153,8 @@ fn daemon_pod_spec(set: &DaemonSet) -> PodSpec {
     let defaults = if spec.host_network == Some(true) { &DEFAULT_TOLERATIONS[..] } else { &DEFAULT_TOLERATIONS[..6] };
     let tolerations = spec.tolerations.get_or_insert_default();
     for (key, effect) in defaults {
-        let is_same = |it: &Toleration| it.key.as_deref() == Some(key) && it.effect.as_deref() == Some(effect);
-        tolerations.retain(|it| !is_same(it));
+        let is_same = |item: &Toleration| item.key.as_deref() == Some(key) && item.effect.as_deref() == Some(effect);
+        tolerations.retain(|item| !is_same(item));
         tolerations.push(Toleration {
             key: Some((*key).to_owned()),
             operator: Some("Exists".to_owned()),
@@ -166,16 +166,17 @@ fn daemon_pod_spec(set: &DaemonSet) -> PodSpec {
 }
 
 fn eligibility(pod: &PodSpec, node: &Node) -> Eligibility {
-    let (name, none) = (object::name(node), BTreeMap::new());
-    let facts = node_affinity::Node { name, labels: node.metadata.labels.as_ref().unwrap_or(&none) };
+    let (name, no_labels) = (object::name(node), BTreeMap::new());
+    let candidate = node_affinity::Node { name, labels: node.metadata.labels.as_ref().unwrap_or(&no_labels) };
     let affinity = pod.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-    let is_named = pod.node_name.as_deref().is_none_or(|wanted| wanted.is_empty() || wanted == name);
-    if !is_named || !facts.satisfies(pod.node_selector.iter().flatten(), affinity) {
+    let is_named =
+        pod.node_name.as_deref().is_none_or(|requested_node| requested_node.is_empty() || requested_node == name);
+    if !is_named || !candidate.satisfies(pod.node_selector.iter().flatten(), affinity) {
         return Eligibility::Excluded;
     }
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let tolerations = pod.tolerations.as_deref().unwrap_or_default();
-    let untolerated = taints.filter(|taint| !tolerations.iter().any(|it| tolerates(it, taint)));
+    let untolerated = taints.filter(|taint| !tolerations.iter().any(|item| tolerates(item, taint)));
     let effects: BTreeSet<&str> = untolerated.map(|taint| taint.effect.as_str()).collect();
     match (effects.contains("NoExecute"), effects.contains("NoSchedule")) {
         (true, _) => Eligibility::Excluded,
@@ -191,22 +192,23 @@ fn node_of(pod: &Pod) -> &str {
         return bound;
     }
     let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.node_affinity.as_ref());
-    let terms = affinity.and_then(|it| it.required_during_scheduling_ignored_during_execution.as_ref());
+    let terms = affinity.and_then(|item| item.required_during_scheduling_ignored_during_execution.as_ref());
     let fields =
-        terms.iter().flat_map(|it| &it.node_selector_terms).flat_map(|term| term.match_fields.iter().flatten());
-    let named = fields.filter(|field| field.key == "metadata.name").find_map(|field| field.values.as_ref()?.first());
-    named.map_or("", String::as_str)
+        terms.iter().flat_map(|item| &item.node_selector_terms).flat_map(|term| term.match_fields.iter().flatten());
+    let target_node =
+        fields.filter(|field| field.key == "metadata.name").find_map(|field| field.values.as_ref()?.first());
+    target_node.map_or("", String::as_str)
 }
 
 fn by_node(pods: &[Arc<Pod>]) -> BTreeMap<String, Vec<Arc<Pod>>> {
-    let mut all: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
+    let mut grouped: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
     for pod in pods {
-        all.entry(node_of(pod).to_owned()).or_default().push(Arc::clone(pod));
+        grouped.entry(node_of(pod).to_owned()).or_default().push(Arc::clone(pod));
     }
-    for pods in all.values_mut() {
+    for pods in grouped.values_mut() {
         pods.sort_by_key(|pod| (pod.metadata.creation_timestamp.clone(), pod.metadata.name.clone()));
     }
-    all
+    grouped
 }
 
 /// Collects the pods to create and delete.
@@ -228,8 +230,8 @@ impl<'a> PodChanges<'a> {
     fn is_available(&mut self, pod: &Pod) -> bool {
         match pod_util::availability(pod, self.set.spec.min_ready_seconds.unwrap_or(0), self.now) {
             Availability::Available => !object::is_deleting(pod),
-            Availability::In(left) => {
-                self.after = earliest(self.after, Some(left));
+            Availability::In(delay) => {
+                self.after = earliest(self.after, Some(delay));
                 false
             }
             Availability::Unready => false,
@@ -238,16 +240,16 @@ impl<'a> PodChanges<'a> {
 
     /// Keeps one pod on each eligible node and none on excluded nodes.
     fn sync_node(&mut self, entry: &NodePods<'a>) {
-        let stay = |pod: &&Arc<Pod>| !object::is_deleting(&***pod);
+        let is_live = |pod: &&Arc<Pod>| !object::is_deleting(&***pod);
         if entry.eligibility == Eligibility::Excluded {
-            self.delete.extend(entry.pods.iter().filter(stay).cloned());
+            self.delete.extend(entry.pods.iter().filter(is_live).cloned());
             return;
         }
-        for ended in entry.pods.iter().filter(stay).filter(|pod| pod_util::is_finished(pod)) {
-            let made = ended.metadata.creation_timestamp.as_ref().map_or(self.now, |time| time.0);
-            match pod_util::remaining(made, FAILED_POD_MIN_AGE, self.now) {
-                Some(left) => self.after = earliest(self.after, Some(left)),
-                None => self.delete.push(Arc::clone(ended)),
+        for terminated in entry.pods.iter().filter(is_live).filter(|pod| pod_util::is_finished(pod)) {
+            let created_at = terminated.metadata.creation_timestamp.as_ref().map_or(self.now, |time| time.0);
+            match pod_util::remaining(created_at, FAILED_POD_MIN_AGE, self.now) {
+                Some(delay) => self.after = earliest(self.after, Some(delay)),
+                None => self.delete.push(Arc::clone(terminated)),
             }
         }
         if entry.pods.is_empty() {
@@ -257,9 +259,9 @@ impl<'a> PodChanges<'a> {
         // Keep the oldest. During a surge, one old and one new pod may coexist.
         let active: Vec<&Arc<Pod>> = entry.pods.iter().filter(|pod| pod_util::is_active(pod)).collect();
         for is_new in [true, false] {
-            let alike = active.iter().filter(|pod| self.is_new(pod) == is_new).skip(1);
-            let alike: Vec<Arc<Pod>> = alike.map(|pod| Arc::clone(pod)).collect();
-            self.delete.extend(alike);
+            let duplicates = active.iter().filter(|pod| self.is_new(pod) == is_new).skip(1);
+            let duplicates: Vec<Arc<Pod>> = duplicates.map(|pod| Arc::clone(pod)).collect();
+            self.delete.extend(duplicates);
         }
     }
 
@@ -270,32 +272,36 @@ impl<'a> PodChanges<'a> {
             return;
         }
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-        let wanted: Vec<&NodePods<'a>> =
+        let eligible: Vec<&NodePods<'a>> =
             entries.iter().filter(|entry| entry.eligibility == Eligibility::ShouldRun).collect();
-        let desired = i32::try_from(wanted.len()).unwrap_or(i32::MAX);
-        let share =
-            |part: Option<&IntOrString>| part.map_or(0, |part| resolve_int_or_percent(part, desired, Round::Up));
-        let surge = share(rolling.and_then(|it| it.max_surge.as_ref()));
-        // With both at zero nothing could ever move.
-        let max_unavailable = share(rolling.and_then(|it| it.max_unavailable.as_ref())).max(i32::from(surge == 0));
+        let desired = i32::try_from(eligible.len()).unwrap_or(i32::MAX);
+        let resolve = |amount: Option<&IntOrString>| {
+            amount.map_or(0, |amount| resolve_int_or_percent(amount, desired, Round::Up))
+        };
+        let surge = resolve(rolling.and_then(|item| item.max_surge.as_ref()));
+        // With both at zero the rollout could not progress.
+        let max_unavailable =
+            resolve(rolling.and_then(|item| item.max_unavailable.as_ref())).max(i32::from(surge == 0));
         let (mut unavailable, mut surging, mut old) = (0, 0, Vec::new());
-        for entry in wanted {
+        for entry in eligible {
             let active: Vec<&Arc<Pod>> = entry.pods.iter().filter(|pod| pod_util::is_active(pod)).collect();
-            let is_served = active.iter().any(|pod| self.is_available(pod));
-            let former = active.iter().find(|pod| !self.is_new(pod)).map(|pod| Arc::clone(pod));
-            let next = active.iter().find(|pod| self.is_new(pod)).map(|pod| Arc::clone(pod));
-            unavailable += i32::from(!is_served);
-            match (former, next) {
-                (Some(former), Some(next)) if self.is_available(&next) => self.delete.push(former),
+            let has_available_pod = active.iter().any(|pod| self.is_available(pod));
+            let old_pod = active.iter().find(|pod| !self.is_new(pod)).map(|pod| Arc::clone(pod));
+            let new_pod = active.iter().find(|pod| self.is_new(pod)).map(|pod| Arc::clone(pod));
+            unavailable += i32::from(!has_available_pod);
+            match (old_pod, new_pod) {
+                (Some(old_pod), Some(next_available)) if self.is_available(&next_available) => {
+                    self.delete.push(old_pod)
+                }
                 (Some(_), Some(_)) => surging += 1,
-                (Some(former), None) => old.push((entry.name, is_served, former)),
+                (Some(old_pod), None) => old.push((entry.name, has_available_pod, old_pod)),
                 _ => {}
             }
         }
-        for (node, is_served, former) in old {
-            if !is_served {
+        for (node, has_available_pod, old_pod) in old {
+            if !has_available_pod {
                 // Deleting an unavailable pod costs no availability.
-                self.delete.push(former);
+                self.delete.push(old_pod);
             } else if surge > 0 {
                 if surging < surge {
                     surging += 1;
@@ -303,17 +309,17 @@ impl<'a> PodChanges<'a> {
                 }
             } else if unavailable < max_unavailable {
                 unavailable += 1;
-                self.delete.push(former);
+                self.delete.push(old_pod);
             }
         }
     }
 
     fn steps(&self, spec: &PodSpec) -> (Step, Step) {
-        let about = reference(self.set);
+        let set_ref = reference(self.set);
         let batch = if self.create.is_empty() { 0 } else { batch_size(&self.set.spec.template, BURST) };
         let create = self.create.iter().take(batch).map(|node| {
             Write::create(&new_pod(self.set, spec, self.hash, node)).with_events(
-                about.clone(),
+                set_ref.clone(),
                 Some(EventNote::normal("SuccessfulCreate", "Created pod: {}")),
                 Some(EventNote::warning("FailedCreate", "Error creating: {}")),
             )
@@ -321,7 +327,7 @@ impl<'a> PodChanges<'a> {
         let mut seen = BTreeSet::new();
         let delete = self.delete.iter().filter(|pod| seen.insert(object::uid(&***pod))).take(BURST).map(|pod| {
             Write::delete(ObjectRef::of(&**pod), DeleteOptions::uid(object::uid(&**pod))).with_events(
-                about.clone(),
+                set_ref.clone(),
                 Some(EventNote::normal("SuccessfulDelete", format!("Deleted pod: {}", object::name(&**pod)))),
                 Some(EventNote::warning("FailedDelete", "Error deleting: {}")),
             )
@@ -333,20 +339,23 @@ impl<'a> PodChanges<'a> {
 
 /// Returns the event for a pod that is deleted because it has terminated.
 fn termination_event(pod: &Pod) -> Option<EventNote> {
-    let whose = format!("daemon pod {} on node {}", client::Key::of(pod), node_of(pod));
+    let pod_description = format!("daemon pod {} on node {}", client::Key::of(pod), node_of(pod));
     match pod_util::phase(pod) {
-        "Failed" => Some(EventNote::warning("FailedDaemonPod", format!("Found failed {whose}, will try to kill it"))),
-        "Succeeded" => {
-            Some(EventNote::normal("SucceededDaemonPod", format!("Found succeeded {whose}, will try to delete it")))
+        "Failed" => {
+            Some(EventNote::warning("FailedDaemonPod", format!("Found failed {pod_description}, will try to kill it")))
         }
+        "Succeeded" => Some(EventNote::normal(
+            "SucceededDaemonPod",
+            format!("Found succeeded {pod_description}, will try to delete it"),
+        )),
         _ => None,
     }
 }
 
 /// Builds a pod that the scheduler will bind to `node`.
 fn new_pod(set: &DaemonSet, spec: &PodSpec, hash: &str, node: &str) -> WholePod {
-    let from = set.spec.template.metadata.clone().unwrap_or_default();
-    let mut labels = from.labels.unwrap_or_default();
+    let template_meta = set.spec.template.metadata.clone().unwrap_or_default();
+    let mut labels = template_meta.labels.unwrap_or_default();
     labels.insert(HASH.to_owned(), hash.to_owned());
     if let Some(generation) = object::annotation(set, GENERATION) {
         labels.insert(POD_GENERATION.to_owned(), generation.to_owned());
@@ -355,8 +364,8 @@ fn new_pod(set: &DaemonSet, spec: &PodSpec, hash: &str, node: &str) -> WholePod 
         generate_name: Some(format!("{}-", object::name(set))),
         namespace: set.metadata.namespace.clone(),
         labels: Some(labels),
-        annotations: from.annotations,
-        finalizers: from.finalizers,
+        annotations: template_meta.annotations,
+        finalizers: template_meta.finalizers,
         owner_references: Some(vec![object::controller_reference(set)]),
         ..ObjectMeta::default()
     };
@@ -376,7 +385,7 @@ fn new_pod(set: &DaemonSet, spec: &PodSpec, hash: &str, node: &str) -> WholePod 
 
 /// Returns the status and the delay until a pod becomes available.
 fn status(input: &Input<'_>, entries: &[NodePods<'_>], hash: &str) -> (DaemonSetStatus, Option<Duration>) {
-    let (set, mut next) = (input.set, None);
+    let (set, mut next_available) = (input.set, None);
     let mut status = DaemonSetStatus {
         observed_generation: set.metadata.generation,
         collision_count: set.status.as_ref().and_then(|old| old.collision_count),
@@ -399,15 +408,15 @@ fn status(input: &Input<'_>, entries: &[NodePods<'_>], hash: &str) -> (DaemonSet
         updated += i32::from(object::label(&**pod, HASH) == Some(hash));
         match pod_util::availability(pod, set.spec.min_ready_seconds.unwrap_or(0), input.now) {
             Availability::Available => available += 1,
-            Availability::In(left) => next = earliest(next, Some(left)),
+            Availability::In(delay) => next_available = earliest(next_available, Some(delay)),
             Availability::Unready => {}
         }
     }
-    let some = |count: i32| (count != 0).then_some(count);
-    status.updated_number_scheduled = some(updated);
-    status.number_available = some(available);
-    status.number_unavailable = some(status.desired_number_scheduled - available);
-    (status, next)
+    let non_zero = |count: i32| (count != 0).then_some(count);
+    status.updated_number_scheduled = non_zero(updated);
+    status.number_available = non_zero(available);
+    status.number_unavailable = non_zero(status.desired_number_scheduled - available);
+    (status, next_available)
 }
 
 #[cfg(test)]

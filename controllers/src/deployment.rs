@@ -207,7 +207,7 @@ impl<'a> Rollout<'a> {
         self.sets.iter().enumerate().filter(|(i, _)| Some(*i) != self.new)
     }
 
-    fn new_member(&self) -> Option<&PlannedSet> {
+    fn new_planned_set(&self) -> Option<&PlannedSet> {
         self.new.map(|i| &self.sets[i])
     }
 
@@ -248,9 +248,9 @@ impl<'a> Rollout<'a> {
     }
 
     fn old_pods_left(&self, input: &Input<'_>) -> bool {
-        let old: Vec<&str> = self.old().map(|(_, m)| object::uid(&*m.observed)).collect();
-        let of_old = |p: &Pod| object::controller(p).is_some_and(|o| old.contains(&o.uid.as_str()));
-        input.pods.iter().any(|p| of_old(p) && !pod_util::is_finished(p))
+        let old: Vec<&str> = self.old().map(|(_, entry)| object::uid(&*entry.observed)).collect();
+        let is_owned_by_old = |p: &Pod| object::controller(p).is_some_and(|o| old.contains(&o.uid.as_str()));
+        input.pods.iter().any(|p| is_owned_by_old(p) && !pod_util::is_finished(p))
     }
 
     fn create_new(&mut self, input: &Input<'_>, size: i32) {
@@ -265,24 +265,25 @@ impl<'a> Rollout<'a> {
 
     /// Creates, updates and resizes, with the events that go with them.
     fn set_writes(&self) -> Vec<Write> {
-        let about = reference(self.deployment);
+        let deployment_ref = reference(self.deployment);
         let mut writes = Vec::new();
         if let Some(set) = &self.created {
-            let done = scaling_event(object::name(set), 0, replicas(set));
+            let success_event = scaling_event(object::name(set), 0, replicas(set));
             let message = format!("Failed to create new replica set {:?}: {{}}", object::name(set));
-            let refused = EventNote::warning("ReplicaSetCreateError", message);
-            writes.push(Write::create(set).with_events(about.clone(), done, Some(refused)));
+            let failure_event = EventNote::warning("ReplicaSetCreateError", message);
+            writes.push(Write::create(set).with_events(deployment_ref.clone(), success_event, Some(failure_event)));
         }
-        for member in self.sets.iter().filter(|m| *m.observed != m.set) {
-            let done = scaling_event(object::name(&member.set), replicas(&member.observed), member.planned_replicas());
-            writes.push(Write::replace(&member.set).with_events(about.clone(), done, None));
+        for planned in self.sets.iter().filter(|entry| *entry.observed != entry.set) {
+            let success_event =
+                scaling_event(object::name(&planned.set), replicas(&planned.observed), planned.planned_replicas());
+            writes.push(Write::replace(&planned.set).with_events(deployment_ref.clone(), success_event, None));
         }
         writes
     }
 
     /// Returns the new ReplicaSet's revision if the Deployment's annotation differs.
     fn revision(&self) -> Option<&str> {
-        let set = self.created.as_ref().or_else(|| self.new_member().map(|m| &m.set))?;
+        let set = self.created.as_ref().or_else(|| self.new_planned_set().map(|entry| &entry.set))?;
         let number = object::annotation(set, revision::REVISION)?;
         let is_current = object::annotation(self.deployment, revision::REVISION) == Some(number);
         (!is_current && !object::is_deleting(self.deployment)).then_some(number)
@@ -296,19 +297,21 @@ impl<'a> Rollout<'a> {
         }
         let limit = usize::try_from(limit).unwrap_or(0);
         let mut old: Vec<&PlannedSet> =
-            self.old().map(|(_, m)| m).filter(|m| !object::is_deleting(&*m.observed)).collect();
+            self.old().map(|(_, entry)| entry).filter(|entry| !object::is_deleting(&*entry.observed)).collect();
         let surplus = old.len().saturating_sub(limit);
-        old.sort_by_key(|m| revision::number(&m.set));
-        let idle = |m: &&&PlannedSet| {
-            let status = m.observed.status.as_ref();
-            let seen = status.and_then(|s| s.observed_generation) >= m.observed.metadata.generation;
-            m.planned_replicas() == 0
-                && m.observed == Arc::new(m.set.clone())
+        old.sort_by_key(|entry| revision::revision_of(&entry.set));
+        let idle = |entry: &&&PlannedSet| {
+            let status = entry.observed.status.as_ref();
+            let is_observed = status.and_then(|s| s.observed_generation) >= entry.observed.metadata.generation;
+            entry.planned_replicas() == 0
+                && entry.observed == Arc::new(entry.set.clone())
                 && status.is_none_or(|s| s.replicas == 0)
-                && seen
+                && is_observed
         };
         let removable = old.iter().take(surplus).filter(idle);
-        removable.map(|m| Write::delete(ObjectRef::of(&m.set), DeleteOptions::uid(object::uid(&m.set)))).collect()
+        removable
+            .map(|entry| Write::delete(ObjectRef::of(&entry.set), DeleteOptions::uid(object::uid(&entry.set))))
+            .collect()
     }
 }
 

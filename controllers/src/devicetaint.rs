@@ -42,15 +42,15 @@ pub fn plan(pod: &Pod, taints: &[AppliedTaint], started: Timestamp, now: Timesta
     if object::is_deleting(pod) || pod_util::is_finished(pod) || pod_util::node(pod).is_empty() {
         return Plan::nothing();
     }
-    let end = |AppliedTaint { taint, tolerations }: &AppliedTaint| {
+    let eviction_time_of = |AppliedTaint { taint, tolerations }: &AppliedTaint| {
         let time_added = taint.time_added.as_ref().map(|added| Time(added.0.max(started)));
         eviction_time(&DeviceTaint { time_added, ..taint.clone() }, tolerations, now)
     };
-    let Some(end) = taints.iter().filter_map(end).min() else {
+    let Some(evict_at) = taints.iter().filter_map(eviction_time_of).min() else {
         return Plan::nothing();
     };
-    match Duration::try_from(end.duration_since(now)).ok().filter(|left| !left.is_zero()) {
-        Some(left) => Plan::nothing().requeue_after(Some(left)),
+    match Duration::try_from(evict_at.duration_since(now)).ok().filter(|delay| !delay.is_zero()) {
+        Some(delay) => Plan::nothing().requeue_after(Some(delay)),
         None => evict(pod, &DEVICE_EVICTOR, now),
     }
 }
@@ -60,11 +60,12 @@ pub fn plan(pod: &Pod, taints: &[AppliedTaint], started: Timestamp, now: Timesta
 pub fn published_taints(slices: &[Arc<ResourceSlice>], node: &str, device: &str) -> Vec<DeviceTaint> {
     let mut taints = Vec::new();
     for slice_node in [Some(node), None] {
-        let of =
-            || slices.iter().filter(|it| it.spec.node_name.as_deref().filter(|name| !name.is_empty()) == slice_node);
-        let newest = of().map(|slice| slice.spec.pool.generation).max();
-        let current = of().filter(|slice| Some(slice.spec.pool.generation) == newest);
-        let devices = current.flat_map(|slice| slice.spec.devices.iter().flatten()).filter(|it| it.name == device);
+        let node_slices = || {
+            slices.iter().filter(|item| item.spec.node_name.as_deref().filter(|name| !name.is_empty()) == slice_node)
+        };
+        let newest = node_slices().map(|slice| slice.spec.pool.generation).max();
+        let current = node_slices().filter(|slice| Some(slice.spec.pool.generation) == newest);
+        let devices = current.flat_map(|slice| slice.spec.devices.iter().flatten()).filter(|item| item.name == device);
         taints.extend(devices.flat_map(|device| device.taints.iter().flatten()).cloned());
     }
     taints
@@ -75,9 +76,9 @@ pub struct RuleInput<'a> {
     pub rule: &'a DeviceTaintRule,
     /// The pods that the rule evicts, or would evict with `NoExecute`.
     pub pods: &'a [Arc<Pod>],
-    /// The number of matching devices that are published; `claimed` counts the allocated ones.
-    pub offered: usize,
-    pub claimed: usize,
+    /// The number of matching devices that are published; `allocated` counts the allocated ones.
+    pub published: usize,
+    pub allocated: usize,
     pub now: Timestamp,
 }
 
@@ -85,9 +86,9 @@ pub struct RuleInput<'a> {
 pub fn plan_rule(input: &RuleInput<'_>) -> Plan {
     let rule = input.rule;
     let mut conditions = rule.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-    let old = conditions.iter().position(|it| it.type_ == IN_PROGRESS).map(|at| conditions.remove(at));
+    let old = conditions.iter().position(|item| item.type_ == IN_PROGRESS).map(|index| conditions.remove(index));
     let current = old.as_ref().filter(|old| old.observed_generation == rule.metadata.generation);
-    let was = current.map_or("", |old| &old.reason);
+    let previous_reason = current.map_or("", |old| &old.reason);
     let active = input.pods.iter().filter(|pod| pod_util::is_active(pod));
     let mut namespaces: Vec<&str> = active.map(|pod| object::namespace(&**pod)).collect();
     let count = namespaces.len();
@@ -98,19 +99,24 @@ pub fn plan_rule(input: &RuleInput<'_>) -> Plan {
             ("PodsPendingEviction", format!("{count} pods need to be evicted in {} namespaces.", namespaces.len()))
         }
         NO_EXECUTE => {
-            let has_begun = matches!(was, "PodsPendingEviction" | "Completed")
+            let has_started = matches!(previous_reason, "PodsPendingEviction" | "Completed")
                 || input.pods.iter().any(|pod| is_evicted(pod, &DEVICE_EVICTOR));
-            (if has_begun { "Completed" } else { "NotStarted" }, String::new())
+            (if has_started { "Completed" } else { "NotStarted" }, String::new())
         }
         // Computed only once, as a dry run.
-        "None" if was == "NoEffect" => return Plan::nothing(),
+        "None" if previous_reason == "NoEffect" => return Plan::nothing(),
         "None" => {
-            let RuleInput { offered, claimed, .. } = input;
-            let would = format!(
+            let RuleInput { published, allocated, .. } = input;
+            let dry_run_summary = format!(
                 "With the effect {NO_EXECUTE}, {count} pods in {} namespaces would be evicted",
                 namespaces.len()
             );
-            ("NoEffect", format!("{offered} published and {claimed} allocated devices selected. {would}, as of now."))
+            (
+                "NoEffect",
+                format!(
+                    "{published} published and {allocated} allocated devices selected. {dry_run_summary}, as of now."
+                ),
+            )
         }
         _ => ("OtherEffect", format!("Pods are evicted only with the effect {NO_EXECUTE}.")),
     };
@@ -118,8 +124,8 @@ pub fn plan_rule(input: &RuleInput<'_>) -> Plan {
     if current.is_some_and(|old| (&*old.status, &*old.reason, &*old.message) == (status, reason, &*message)) {
         return Plan::nothing();
     }
-    if let Some(left) = current.and_then(|old| remaining(old.last_transition_time.0, STATUS_INTERVAL, input.now)) {
-        return Plan::nothing().requeue_after(Some(left));
+    if let Some(delay) = current.and_then(|old| remaining(old.last_transition_time.0, STATUS_INTERVAL, input.now)) {
+        return Plan::nothing().requeue_after(Some(delay));
     }
     conditions.push(Condition {
         type_: IN_PROGRESS.to_owned(),
@@ -176,17 +182,17 @@ mod tests {
 
     #[test]
     fn rule_status_reports_progress() {
-        let reason_for = |effect: &str, before: Value, pods: &[Arc<Pod>]| {
+        let reason_for = |effect: &str, previous_reason: Value, pods: &[Arc<Pod>]| {
             let spec = json!({"deviceSelector": {}, "taint": {"key": "k", "effect": effect}});
             let mut conditions = Vec::new();
-            if let Some(reason) = before.as_str() {
+            if let Some(reason) = previous_reason.as_str() {
                 conditions.push(json!({"type": IN_PROGRESS, "status": "False", "reason": reason, "message": "",
                     "observedGeneration": 1, "lastTransitionTime": time(5)}));
             }
             let rule =
                 json!({"metadata": {"name": "r", "generation": 1}, "spec": spec, "status": {"conditions": conditions}});
             let rule = from_value(rule).expect("a rule");
-            let plan = plan_rule(&RuleInput { rule: &rule, pods, offered: 2, claimed: 1, now: at(100) });
+            let plan = plan_rule(&RuleInput { rule: &rule, pods, published: 2, allocated: 1, now: at(100) });
             let patch = plan.writes().next().map(|write| match &write.action {
                 crate::framework::plan::Action::Merge { patch, .. } => {
                     patch["status"]["conditions"][0]["reason"].clone()
@@ -196,12 +202,12 @@ mod tests {
             patch.unwrap_or_default()
         };
         let pods = [Arc::new(running("p", "n", Some(1)))];
-        let mut ended = running("p", "n", None);
-        ended.status.get_or_insert_default().phase = Some("Succeeded".to_owned());
+        let mut terminated = running("p", "n", None);
+        terminated.status.get_or_insert_default().phase = Some("Succeeded".to_owned());
         assert_eq!(reason_for("NoExecute", Value::Null, &[]), "NotStarted");
         assert_eq!(reason_for("NoExecute", Value::Null, &pods), "PodsPendingEviction");
         assert_eq!(reason_for("NoExecute", json!("PodsPendingEviction"), &[]), "Completed");
-        assert_eq!(reason_for("NoExecute", json!("PodsPendingEviction"), &[Arc::new(ended)]), "Completed");
+        assert_eq!(reason_for("NoExecute", json!("PodsPendingEviction"), &[Arc::new(terminated)]), "Completed");
         assert_eq!(reason_for("None", Value::Null, &pods), "NoEffect");
         assert_eq!(reason_for("None", json!("NoEffect"), &[]), Value::Null);
         assert_eq!(reason_for("NoSchedule", Value::Null, &pods), "OtherEffect");

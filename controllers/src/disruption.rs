@@ -36,7 +36,7 @@ pub struct Input<'a> {
     pub pods: &'a [Arc<Pod>],
     /// The total scale of the pods' controllers, or why it is unknown. Unused if the budget has a
     /// [`fixed_min_available`].
-    pub wanted: Result<i32, String>,
+    pub expected_scale: Result<i32, String>,
     pub now: Timestamp,
 }
 
@@ -47,18 +47,18 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let mut next = None;
     disrupted.retain(|name, since| {
         let pod = input.pods.iter().find(|pod| object::name(&***pod) == name);
-        let left = DELETION_TIMEOUT - input.now.duration_since(since.0);
-        let is_awaited = pod.is_some_and(|pod| !object::is_deleting(&**pod)) && left.is_positive();
-        if is_awaited {
-            next = crate::framework::plan::earliest(next, Duration::try_from(left).ok());
+        let time_left = DELETION_TIMEOUT - input.now.duration_since(since.0);
+        let is_pending = pod.is_some_and(|pod| !object::is_deleting(&**pod)) && time_left.is_positive();
+        if is_pending {
+            next = crate::framework::plan::earliest(next, Duration::try_from(time_left).ok());
         }
-        is_awaited
+        is_pending
     });
-    let counted = count(input);
+    let counts = pod_counts(input);
     let healthy = healthy(input.pods, &disrupted);
-    let (expected, desired) = *counted.as_ref().unwrap_or(&(0, 0));
+    let (expected, desired) = *counts.as_ref().unwrap_or(&(0, 0));
     let allowed = if expected > 0 { (healthy - desired).max(0) } else { 0 };
-    let (status, reason, message) = match &counted {
+    let (status, reason, message) = match &counts {
         Err(error) => ("False", "SyncFailed", error.as_str()),
         Ok(_) if allowed > 0 => ("True", "SufficientPods", ""),
         Ok(_) => ("False", "InsufficientPods", ""),
@@ -81,15 +81,17 @@ pub fn plan(input: &Input<'_>) -> Plan {
 }
 
 /// Returns the expected and the desired healthy pod counts.
-fn count(input: &Input<'_>) -> Result<(i32, i32), String> {
+fn pod_counts(input: &Input<'_>) -> Result<(i32, i32), String> {
     let Some(spec) = &input.budget.spec else { return Ok((0, 0)) };
     if let Some(min) = fixed_min_available(input.budget) {
         return Ok((i32::try_from(input.pods.len()).unwrap_or(i32::MAX), min));
     }
-    let wanted = input.wanted.clone()?;
+    let expected_scale = input.expected_scale.clone()?;
     Ok(match (&spec.max_unavailable, &spec.min_available) {
-        (Some(max), _) => (wanted, (wanted - resolve_int_or_percent(max, wanted, Round::Up)).max(0)),
-        (None, Some(min)) => (wanted, resolve_int_or_percent(min, wanted, Round::Up)),
+        (Some(max), _) => {
+            (expected_scale, (expected_scale - resolve_int_or_percent(max, expected_scale, Round::Up)).max(0))
+        }
+        (None, Some(min)) => (expected_scale, resolve_int_or_percent(min, expected_scale, Round::Up)),
         (None, None) => (0, 0),
     })
 }
@@ -110,7 +112,7 @@ fn warning(input: &Input<'_>) -> Option<EventNote> {
     if fixed_min_available(input.budget).is_some() {
         return None;
     }
-    if let Err(error) = &input.wanted {
+    if let Err(error) = &input.expected_scale {
         let message = format!("Failed to calculate the number of expected pods: {error}");
         return Some(EventNote::warning("CalculateExpectedPodCountFailed", message));
     }
@@ -140,9 +142,10 @@ fn condition(
     generation: Option<i64>,
     now: Timestamp,
 ) -> Condition {
-    let had = old.conditions.iter().flatten().find(|had| had.type_ == ALLOWED && had.status == status);
+    let previous =
+        old.conditions.iter().flatten().find(|previous| previous.type_ == ALLOWED && previous.status == status);
     Condition {
-        last_transition_time: had.map_or(Time(now), |had| had.last_transition_time.clone()),
+        last_transition_time: previous.map_or(Time(now), |previous| previous.last_transition_time.clone()),
         message: message.to_owned(),
         observed_generation: generation,
         reason: reason.to_owned(),
@@ -172,7 +175,7 @@ mod tests {
         let owner = object::controller_reference(&*unmanaged);
         let managed = Arc::new(testing::owned((*unmanaged).clone(), owner));
         let (min, max) = (json!({"minAvailable": 1}), json!({"maxUnavailable": 1}));
-        for (spec, pods, wanted, expected) in [
+        for (spec, pods, expected_scale, expected) in [
             (&min, slice::from_ref(&unmanaged), Ok(0), None),
             (&min, &[], Ok(0), Some("NoPods")),
             (&max, slice::from_ref(&unmanaged), Ok(0), Some("UnmanagedPods")),
@@ -180,7 +183,7 @@ mod tests {
             (&max, slice::from_ref(&managed), Err("no scale".into()), Some("CalculateExpectedPodCountFailed")),
         ] {
             let budget = budget(spec.clone(), json!({}));
-            let plan = plan(&Input { budget: &budget, pods, wanted, now: testing::at(90) });
+            let plan = plan(&Input { budget: &budget, pods, expected_scale, now: testing::at(90) });
             let event = plan.writes().next().and_then(|write| write.events.as_ref()?.on_success.as_ref());
             assert_eq!(event.map(|note| note.reason), expected, "{spec} {pods:?}");
         }
@@ -191,7 +194,7 @@ mod tests {
         let ready = |name: &str| Arc::new(testing::running(name, "n", Some(0)));
         let pods = [ready("a"), ready("b"), ready("c"), Arc::new(testing::running("d", "n", None))];
         let evicted = json!({"disruptedPods": {"a": "1970-01-01T00:01:00Z", "gone": "1970-01-01T00:01:00Z"}});
-        for (spec, status, wanted, expected) in [
+        for (spec, status, expected_scale, expected) in [
             (json!({"minAvailable": 2}), json!({}), Ok(4), json!([3, 2, 4, 1, "SufficientPods"])),
             (json!({"minAvailable": "75%"}), json!({}), Ok(4), json!([3, 3, 4, 0, "InsufficientPods"])),
             (json!({"maxUnavailable": "30%"}), json!({}), Ok(4), json!([3, 2, 4, 1, "SufficientPods"])),
@@ -205,7 +208,7 @@ mod tests {
             (json!({"minAvailable": 2}), evicted, Ok(4), json!([2, 2, 4, 0, "InsufficientPods"])),
         ] {
             let budget = budget(spec.clone(), status);
-            let plan = plan(&Input { budget: &budget, pods: &pods, wanted, now: testing::at(90) });
+            let plan = plan(&Input { budget: &budget, pods: &pods, expected_scale, now: testing::at(90) });
             let Some(Action::Merge { patch, .. }) = plan.writes().next().map(|write| &write.action) else {
                 panic!("a patch: {plan:?}")
             };

@@ -42,14 +42,14 @@ fn service_ports(service: &Service) -> &[ServicePort] {
     service.spec.as_ref().and_then(|s| s.ports.as_deref()).unwrap_or_default()
 }
 
-/// Returns the Service's labels plus `own` and the headless label.
-fn labels(service: &Service, own: &[(&str, &str)]) -> Labels {
+/// Returns the Service's labels plus `extra` and the headless label.
+fn labels(service: &Service, extra: &[(&str, &str)]) -> Labels {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);
     if is_headless(service) {
         labels.insert(HEADLESS.to_owned(), String::new());
     }
-    labels.extend(own.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));
+    labels.extend(extra.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));
     labels
 }
 
@@ -99,9 +99,9 @@ pub fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
 /// Returns the pod's hostname if its subdomain is this Service.
 fn hostname(pod: &Pod, service: &Service) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    let same = spec.subdomain.as_deref() == Some(object::name(service))
+    let is_subdomain = spec.subdomain.as_deref() == Some(object::name(service))
         && object::namespace(pod) == object::namespace(service);
-    spec.hostname.clone().filter(|h| same && !h.is_empty())
+    spec.hostname.clone().filter(|h| is_subdomain && !h.is_empty())
 }
 
 pub fn target(pod: &Pod) -> ObjectReference {
@@ -115,7 +115,7 @@ pub fn target(pod: &Pod) -> ObjectReference {
 }
 
 /// Returns whether a pod update can affect endpoints.
-pub fn differs(old: &Pod, new: &Pod) -> bool {
+pub fn affects_endpoints(old: &Pod, new: &Pod) -> bool {
     let ips = |p: &Pod| p.status.as_ref().map(|s| (s.pod_ip.clone(), s.pod_ips.clone()));
     let state = |p: &Pod| {
         (crate::framework::pod_util::is_ready(p), crate::framework::pod_util::is_finished(p), object::is_deleting(p))
@@ -156,14 +156,14 @@ mod tests {
             (Some(IntOrString::String("dns".into())), "TCP", Some(5354)),
             (Some(IntOrString::String("none".into())), "TCP", None),
         ];
-        for (target, protocol, wanted) in cases {
+        for (target, protocol, expected) in cases {
             let port = ServicePort {
                 port: 80,
                 protocol: Some(protocol.into()),
                 target_port: target.clone(),
                 ..ServicePort::default()
             };
-            assert_eq!(target_port(&port, &pod), wanted, "{target:?} {protocol}");
+            assert_eq!(target_port(&port, &pod), expected, "{target:?} {protocol}");
         }
     }
 }

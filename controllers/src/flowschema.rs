@@ -24,12 +24,13 @@ pub fn plan(schema: &FlowSchema, has_level: bool, now: Timestamp) -> Plan {
         ("True", "NotFound", "but there is no such object")
     };
     let mut new = FlowSchemaStatus { conditions: old.conditions.clone() };
-    let all = new.conditions.get_or_insert_default();
-    let before = all.iter().position(|condition| condition.type_ == DANGLING).map(|at| all.remove(at));
-    let has_changed = before.as_ref().and_then(|before| before.status.as_deref()) != Some(status);
-    let since = before.and_then(|before| before.last_transition_time).filter(|_| !has_changed);
+    let conditions = new.conditions.get_or_insert_default();
+    let previous =
+        conditions.iter().position(|condition| condition.type_ == DANGLING).map(|index| conditions.remove(index));
+    let has_changed = previous.as_ref().and_then(|previous| previous.status.as_deref()) != Some(status);
+    let since = previous.and_then(|previous| previous.last_transition_time).filter(|_| !has_changed);
     let name = level(schema);
-    all.push(FlowSchemaCondition {
+    conditions.push(FlowSchemaCondition {
         type_: DANGLING.to_owned(),
         status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
@@ -52,10 +53,10 @@ mod tests {
     fn sets_dangling_condition() {
         let spec = json!({"matchingPrecedence": 1, "priorityLevelConfiguration": {"name": "p"}});
         let schema = json!({"metadata": {"name": "a"}, "spec": spec});
-        let mut stage = TestCluster::with(&serde_json::from_value::<FlowSchema>(schema).expect("a schema"));
+        let mut cluster = TestCluster::with(&serde_json::from_value::<FlowSchema>(schema).expect("a schema"));
         for (has_level, expected) in [(false, "True"), (true, "False")] {
-            stage.settle(|stage| plan(&stage.one(), has_level, at(60)));
-            let schema = stage.one::<FlowSchema>();
+            cluster.settle(|cluster| plan(&cluster.one(), has_level, at(60)));
+            let schema = cluster.one::<FlowSchema>();
             let conditions = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
             let statuses: Vec<_> = conditions.map(|condition| condition.status.as_deref()).collect();
             assert_eq!(statuses, [Some(expected)]);

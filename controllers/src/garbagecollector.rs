@@ -65,25 +65,25 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
 /// Deletes an object without live owners. If one remains, only removes the dangling references.
 fn collect_if_unowned(input: &Input<'_>) -> Plan {
-    let any = |state: Owner| input.owners.contains(&state);
+    let any_owner = |state: Owner| input.owners.contains(&state);
     let warnings = warn_invalid_namespace(input);
     // Leave the object alone if an owner cannot be resolved.
-    if any(Owner::Unresolvable) || any(Owner::Unknown) || input.owners.iter().all(|o| *o == Owner::Alive) {
+    if any_owner(Owner::Unresolvable) || any_owner(Owner::Unknown) || input.owners.iter().all(|o| *o == Owner::Alive) {
         return warnings;
     }
     let references = &input.metadata.owner_references;
-    if any(Owner::Alive) {
-        let living = references.iter().zip(input.owners).filter(|(_, o)| **o == Owner::Alive);
-        let kept: Vec<OwnerReference> = living.map(|(r, _)| r.clone()).collect();
-        return warnings.then(single_step(set_owners(&input.target, input.metadata, &kept)));
+    if any_owner(Owner::Alive) {
+        let alive = references.iter().zip(input.owners).filter(|(_, o)| **o == Owner::Alive);
+        let remaining: Vec<OwnerReference> = alive.map(|(r, _)| r.clone()).collect();
+        return warnings.then(single_step(set_owners(&input.target, input.metadata, &remaining)));
     }
-    let has = |finalizer: &str| input.metadata.finalizers.iter().any(|f| f == finalizer);
-    let policy = if any(Owner::Waiting) && !input.dependents.is_empty() {
+    let has_finalizer = |finalizer: &str| input.metadata.finalizers.iter().any(|f| f == finalizer);
+    let policy = if any_owner(Owner::Waiting) && !input.dependents.is_empty() {
         // Foreground deletion cascades to this object's dependents.
         Propagation::Foreground
-    } else if has(ORPHAN) {
+    } else if has_finalizer(ORPHAN) {
         Propagation::Orphan
-    } else if has(FOREGROUND) {
+    } else if has_finalizer(FOREGROUND) {
         Propagation::Foreground
     } else {
         Propagation::Background
@@ -105,7 +105,7 @@ fn collect_if_unowned(input: &Input<'_>) -> Plan {
 fn warn_invalid_namespace(input: &Input<'_>) -> Plan {
     let Metadata { namespace, name, uid, resource_version, .. } = input.metadata;
     let kind = &input.target.resource;
-    let about = ObjectReference {
+    let object_ref = ObjectReference {
         api_version: Some(kind.api_version()),
         kind: Some(kind.kind.to_string()),
         namespace: Some(namespace.clone()).filter(|n| !n.is_empty()),
@@ -121,17 +121,19 @@ fn warn_invalid_namespace(input: &Input<'_>) -> Plan {
         let message = format!(
             "ownerRef [{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}] does not exist in namespace {namespace:?}",
         );
-        plan.with_event(about.clone(), EventNote::warning("OwnerRefInvalidNamespace", message))
+        plan.with_event(object_ref.clone(), EventNote::warning("OwnerRefInvalidNamespace", message))
     })
 }
 
 /// Orphans every dependent, then removes the finalizer.
 fn orphan(input: &Input<'_>) -> Plan {
     let uid = &input.metadata.uid;
-    let release = input.dependents.iter().filter(|d| d.metadata.owner_references.iter().any(|o| o.uid == *uid));
-    let releases = release.map(|d| {
-        let kept: Vec<OwnerReference> = d.metadata.owner_references.iter().filter(|o| o.uid != *uid).cloned().collect();
-        set_owners(&d.target, &d.metadata, &kept)
+    let release =
+        input.dependents.iter().filter(|dependent| dependent.metadata.owner_references.iter().any(|o| o.uid == *uid));
+    let releases = release.map(|dependent| {
+        let remaining: Vec<OwnerReference> =
+            dependent.metadata.owner_references.iter().filter(|o| o.uid != *uid).cloned().collect();
+        set_owners(&dependent.target, &dependent.metadata, &remaining)
     });
     Plan::nothing()
         .then(Step::parallel(releases.collect()))
@@ -141,10 +143,11 @@ fn orphan(input: &Input<'_>) -> Plan {
 /// Removes the foreground finalizer once no dependent blocks deletion. Dependents are reconciled separately.
 fn finish_foreground(input: &Input<'_>) -> Plan {
     let (uid, namespace) = (&input.metadata.uid, &input.metadata.namespace);
-    let blocks = |d: &Dependent| {
+    let blocks = |dependent: &Dependent| {
         // A dependent in another namespace cannot refer to this object.
-        let in_reach = namespace.is_empty() || *namespace == d.metadata.namespace;
-        in_reach && d.metadata.owner_references.iter().any(|o| o.uid == *uid && o.block_owner_deletion == Some(true))
+        let is_in_scope = namespace.is_empty() || *namespace == dependent.metadata.namespace;
+        is_in_scope
+            && dependent.metadata.owner_references.iter().any(|o| o.uid == *uid && o.block_owner_deletion == Some(true))
     };
     if !input.dependents.iter().any(blocks) {
         return single_write(without_finalizer(input, FOREGROUND));
@@ -183,11 +186,11 @@ fn set_owners(target: &ObjectRef, metadata: &Metadata, owners: &[OwnerReference]
 }
 
 fn without_finalizer(input: &Input<'_>, finalizer: &str) -> Write {
-    let kept: Vec<&String> = input.metadata.finalizers.iter().filter(|f| *f != finalizer).collect();
+    let remaining: Vec<&String> = input.metadata.finalizers.iter().filter(|f| *f != finalizer).collect();
     let patch = json!({ "metadata": {
         "uid": input.metadata.uid,
         "resourceVersion": input.metadata.resource_version,
-        "finalizers": kept,
+        "finalizers": remaining,
     }});
     Write::merge(input.target.clone(), Subresource::Main, patch)
 }

@@ -99,31 +99,33 @@ type StatusEntry = (Value, Vec<ConditionResult>);
 pub fn certificate_refs(graph: GatewayGraph<'_>) -> BTreeSet<CertificateRef> {
     let mut certificate_refs = BTreeSet::new();
     for gateway in graph.gateways() {
-        let all = listeners(gateway);
-        let named = all.iter().flat_map(Listener::certificate_refs);
-        certificate_refs.extend(named.map(|to| ("Secret", to.namespace.to_owned(), to.name.to_owned())));
+        let gateway_listeners = listeners(gateway);
+        let references = gateway_listeners.iter().flat_map(Listener::certificate_refs);
+        certificate_refs
+            .extend(references.map(|target| ("Secret", target.namespace.to_owned(), target.name.to_owned())));
     }
-    for policy in graph.all("backendtlspolicies") {
-        let named = ca_config_maps(policy).unwrap_or_default().into_iter();
-        certificate_refs.extend(named.map(|name| ("ConfigMap", meta::namespace(policy).to_owned(), name.to_owned())));
+    for policy in graph.list_objects("backendtlspolicies") {
+        let references = ca_config_maps(policy).unwrap_or_default().into_iter();
+        certificate_refs
+            .extend(references.map(|name| ("ConfigMap", meta::namespace(policy).to_owned(), name.to_owned())));
     }
     certificate_refs
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
-    let (graph, mut found) = (input.graph, RouteIndex::default());
+    let (graph, mut route_index) = (input.graph, RouteIndex::default());
     let mut writes: Vec<Write> = classes(input);
     for route in graph.routes() {
-        writes.extend(found.route(input, route));
+        writes.extend(route_index.route(input, route));
     }
-    writes.extend(policies(input, &found));
+    writes.extend(policies(input, &route_index));
     let gateways = graph.gateways();
     let served: Vec<&Value> = gateways.iter().copied().filter(|gateway| accepted(gateway).is_ok()).collect();
-    let (addresses, of_places) = addresses::plan(&served, &input.cluster);
-    writes.extend(of_places);
+    let (addresses, address_writes) = addresses::plan(&served, &input.cluster);
+    writes.extend(address_writes);
     for gateway in gateways {
         let existing = addresses.get(meta::uid(gateway)).map(Vec::as_slice).unwrap_or_default();
-        let new = status_of_gateway(input, &found, gateway, existing);
+        let new = status_of_gateway(input, &route_index, gateway, existing);
         writes.extend(update_status(kind("gateways"), gateway, &new));
     }
     Plan::nothing().then(Step::parallel(writes))
@@ -131,16 +133,16 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
 /// Creates the default GatewayClass if it is missing, and accepts this controller's classes.
 fn classes(input: &Input<'_>) -> Vec<Write> {
-    let (all, of_class) = (input.graph.all("gatewayclasses"), kind("gatewayclasses"));
-    let exists = all.iter().any(|class| meta::name(class) == CLASS);
-    let own = json!({"metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER}});
-    let new = (!exists).then(|| Write::create_dynamic(of_class, own));
-    let ours = all.into_iter().filter(|class| str_field(&class["spec"], "controllerName") == CONTROLLER);
-    let entries = ours.filter_map(|class| {
+    let (gateway_classes, class_kind) = (input.graph.list_objects("gatewayclasses"), kind("gatewayclasses"));
+    let exists = gateway_classes.iter().any(|class| meta::name(class) == CLASS);
+    let default_class = json!({"metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER}});
+    let new = (!exists).then(|| Write::create_dynamic(class_kind, default_class));
+    let managed = gateway_classes.into_iter().filter(|class| str_field(&class["spec"], "controllerName") == CONTROLLER);
+    let entries = managed.filter_map(|class| {
         let existing = &class["status"]["conditions"];
         let features: Vec<Value> = FEATURES.iter().map(|name| json!({"name": name})).collect();
         let conditions = conditions(class, existing, &[("Accepted", Ok("Accepted"))], input.now);
-        update_status(of_class, class, &json!({"conditions": conditions, "supportedFeatures": features}))
+        update_status(class_kind, class, &json!({"conditions": conditions, "supportedFeatures": features}))
     });
     new.into_iter().chain(entries).collect()
 }
@@ -151,26 +153,26 @@ struct RouteIndex<'a> {
     /// Route counts by Gateway namespace, Gateway name and listener name.
     attached: BTreeMap<(&'a str, &'a str, &'a str), usize>,
     /// The Gateways that route to each Service, by namespace and name.
-    reached: BTreeMap<(&'a str, &'a str), BTreeSet<(&'a str, &'a str)>>,
+    gateways_by_service: BTreeMap<(&'a str, &'a str), BTreeSet<(&'a str, &'a str)>>,
 }
 
 impl<'a> RouteIndex<'a> {
     fn route(&mut self, input: &Input<'a>, route: Route<'a>) -> Option<Write> {
-        let (graph, mut entries, mut at) = (input.graph, Vec::new(), BTreeSet::new());
+        let (graph, mut entries, mut attached_listeners) = (input.graph, Vec::new(), BTreeSet::new());
         let resolved = resolved(input, route);
         for (parent, gateway) in graph.parents(route) {
             let attached = graph.attach(route, (parent, gateway));
             let gateway = (meta::namespace(gateway), meta::name(gateway));
-            at.extend(attached.iter().flatten().map(|listener| (gateway.0, gateway.1, listener.name)));
+            attached_listeners.extend(attached.iter().flatten().map(|listener| (gateway.0, gateway.1, listener.name)));
             entries
                 .push((parent.clone(), vec![("Accepted", attached.map(|_| "Accepted")), ("ResolvedRefs", resolved)]));
         }
-        for to in route.rules().iter().flat_map(|rule| items(rule, "backendRefs")) {
-            let Ok((to, _)) = graph.service(route, to) else { continue };
-            let gateways = at.iter().map(|(namespace, name, _)| (*namespace, *name));
-            self.reached.entry((to.namespace, to.name)).or_default().extend(gateways);
+        for target in route.rules().iter().flat_map(|rule| items(rule, "backendRefs")) {
+            let Ok((target, _)) = graph.service(route, target) else { continue };
+            let gateways = attached_listeners.iter().map(|(namespace, name, _)| (*namespace, *name));
+            self.gateways_by_service.entry((target.namespace, target.name)).or_default().extend(gateways);
         }
-        at.into_iter().for_each(|listener| *self.attached.entry(listener).or_default() += 1);
+        attached_listeners.into_iter().for_each(|listener| *self.attached.entry(listener).or_default() += 1);
         update_controller_entries(input, route.kind, route.object, "parents", "parentRef", entries)
     }
 }
@@ -179,19 +181,19 @@ impl<'a> RouteIndex<'a> {
 fn resolved(input: &Input<'_>, route: Route<'_>) -> Result<&'static str, &'static str> {
     for rule in route.rules() {
         let backends = items(rule, "backendRefs");
-        let filters = items(rule, "filters").iter().chain(backends.iter().flat_map(|to| items(to, "filters")));
-        let mut named: Vec<&Value> = backends.iter().collect();
+        let filters = items(rule, "filters").iter().chain(backends.iter().flat_map(|target| items(target, "filters")));
+        let mut references: Vec<&Value> = backends.iter().collect();
         for filter in filters {
             if str_field(filter, "type") == "ExtensionRef" {
                 return Err("InvalidKind");
             }
-            named.extend(filter["requestMirror"].get("backendRef"));
+            references.extend(filter["requestMirror"].get("backendRef"));
         }
-        for to in named {
-            let (to, port) = input.graph.service(route, to)?;
-            let service = (input.service)(to.namespace, to.name).ok_or("BackendNotFound")?;
+        for target in references {
+            let (target, port) = input.graph.service(route, target)?;
+            let service = (input.service)(target.namespace, target.name).ok_or("BackendNotFound")?;
             let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-            if !ports.any(|known| known.port == port) {
+            if !ports.any(|service_port| service_port.port == port) {
                 return Err("BackendNotFound");
             }
         }
@@ -200,25 +202,29 @@ fn resolved(input: &Input<'_>, route: Route<'_>) -> Result<&'static str, &'stati
 }
 
 /// Computes BackendTLSPolicy statuses. Of two policies with the same target, the older wins.
-fn policies(input: &Input<'_>, found: &RouteIndex<'_>) -> Vec<Write> {
-    let (mut taken, mut writes) = (BTreeSet::new(), Vec::new());
-    for policy in input.graph.all("backendtlspolicies") {
+fn policies(input: &Input<'_>, route_index: &RouteIndex<'_>) -> Vec<Write> {
+    let (mut claimed_targets, mut writes) = (BTreeSet::new(), Vec::new());
+    for policy in input.graph.list_objects("backendtlspolicies") {
         let namespace = meta::namespace(policy);
-        let is_first = targets(policy).filter(|target| !taken.insert((namespace, *target))).count() == 0;
+        let is_first = targets(policy).filter(|target| !claimed_targets.insert((namespace, *target))).count() == 0;
         let is_valid =
             |name: &&str| input.valid_certificates.contains(&("ConfigMap", namespace.to_owned(), (*name).to_owned()));
-        let trusts_known = non_empty_str(&policy["spec"]["validation"], "wellKnownCACertificates").is_some();
-        let (resolved, has_any) = match ca_config_maps(policy) {
+        let uses_well_known_cas = non_empty_str(&policy["spec"]["validation"], "wellKnownCACertificates").is_some();
+        let (resolved, has_valid_ca) = match ca_config_maps(policy) {
             Err(cause) => (Err(cause), false),
-            Ok(all) if all.iter().all(is_valid) => (Ok("ResolvedRefs"), trusts_known || !all.is_empty()),
-            Ok(all) => (Err("InvalidCACertificateRef"), all.iter().any(is_valid)),
+            Ok(config_maps) if config_maps.iter().all(is_valid) => {
+                (Ok("ResolvedRefs"), uses_well_known_cas || !config_maps.is_empty())
+            }
+            Ok(config_maps) => (Err("InvalidCACertificateRef"), config_maps.iter().any(is_valid)),
         };
-        let accepted = match (is_first, has_any) {
+        let accepted = match (is_first, has_valid_ca) {
             (false, _) => Err("Conflicted"),
             (true, false) => Err("NoValidCACertificate"),
             (true, true) => Ok("Accepted"),
         };
-        let gateways = targets(policy).filter_map(|(service, _)| found.reached.get(&(namespace, service))).flatten();
+        let gateways = targets(policy)
+            .filter_map(|(service, _)| route_index.gateways_by_service.get(&(namespace, service)))
+            .flatten();
         let entries =
             gateways.collect::<BTreeSet<_>>().into_iter().take(MAX_STATUS_ENTRIES).map(|(namespace, name)| {
                 let gateway = json!({"group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name});
@@ -254,11 +260,11 @@ fn accepted(gateway: &Value) -> Result<&'static str, &'static str> {
     }
 }
 
-fn status_of_gateway(input: &Input<'_>, found: &RouteIndex<'_>, gateway: &Value, addresses: &[String]) -> Value {
+fn status_of_gateway(input: &Input<'_>, route_index: &RouteIndex<'_>, gateway: &Value, addresses: &[String]) -> Value {
     let requested = items(&gateway["spec"], "addresses").iter().filter_map(|address| non_empty_str(address, "value"));
     let requested: Vec<&str> = requested.collect();
     let exists = |requested: &&str| addresses.iter().any(|address| address == requested);
-    let (programmed, shown) = match accepted(gateway) {
+    let (programmed, published) = match accepted(gateway) {
         Err(_) => (Err("Invalid"), Vec::new()),
         Ok(_) if addresses.is_empty() => (Err("AddressNotAssigned"), Vec::new()),
         Ok(_) if !requested.iter().all(exists) => (Err("AddressNotUsable"), Vec::new()),
@@ -267,24 +273,26 @@ fn status_of_gateway(input: &Input<'_>, found: &RouteIndex<'_>, gateway: &Value,
         }
         Ok(_) => (Ok("Programmed"), requested),
     };
-    let shown: Vec<Value> = shown.into_iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
+    let published: Vec<Value> =
+        published.into_iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
     let results = [("Accepted", accepted(gateway)), ("Programmed", programmed)];
-    let all = listeners(gateway);
+    let gateway_listeners = listeners(gateway);
     let mut new = gateway["status"].clone();
-    new["addresses"] = shown.into();
+    new["addresses"] = published.into();
     new["conditions"] = conditions(gateway, &gateway["status"]["conditions"], &results, input.now);
-    new["listeners"] = all.iter().map(|listener| status_of_listener(input, found, listener)).collect();
+    new["listeners"] =
+        gateway_listeners.iter().map(|listener| status_of_listener(input, route_index, listener)).collect();
     new
 }
 
-fn status_of_listener(input: &Input<'_>, found: &RouteIndex<'_>, listener: &Listener<'_>) -> Value {
+fn status_of_listener(input: &Input<'_>, route_index: &RouteIndex<'_>, listener: &Listener<'_>) -> Value {
     let gateway = listener.gateway;
     let is_valid = |reference: &Reference<'_>| {
         input.valid_certificates.contains(&("Secret", reference.namespace.to_owned(), reference.name.to_owned()))
     };
-    let certificates = input.graph.certificates(listener).and_then(|all| {
-        let is_shown = matches!(listener.protocol, Some(Protocol::Https | Protocol::TlsTerminate));
-        let is_resolved = !is_shown || !all.is_empty() && all.iter().all(is_valid);
+    let certificates = input.graph.certificates(listener).and_then(|secret_refs| {
+        let terminates_tls = matches!(listener.protocol, Some(Protocol::Https | Protocol::TlsTerminate));
+        let is_resolved = !terminates_tls || !secret_refs.is_empty() && secret_refs.iter().all(is_valid);
         if is_resolved { Ok("ResolvedRefs") } else { Err("InvalidCertificateRef") }
     });
     let resolved = if listener.has_invalid_route_kinds() { Err("InvalidRouteKinds") } else { certificates };
@@ -301,7 +309,7 @@ fn status_of_listener(input: &Input<'_>, found: &RouteIndex<'_>, listener: &List
         items(&gateway["status"], "listeners").iter().filter(|existing| str_field(existing, "name") == listener.name);
     let existing = existing.next().map_or(&Value::Null, |existing| &existing["conditions"]);
     let kinds: Vec<Value> = listener.kinds().iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
-    let attached = found.attached.get(&(meta::namespace(gateway), meta::name(gateway), listener.name));
+    let attached = route_index.attached.get(&(meta::namespace(gateway), meta::name(gateway), listener.name));
     json!({"name": listener.name, "supportedKinds": kinds, "attachedRoutes": attached.copied().unwrap_or_default(),
         "conditions": conditions(gateway, existing, &results, input.now)})
 }
@@ -309,16 +317,17 @@ fn status_of_listener(input: &Input<'_>, found: &RouteIndex<'_>, listener: &List
 /// Updates conditions. Keeps those of other types, and keeps the transition time while the status is unchanged.
 fn conditions(object: &Value, existing: &Value, results: &[ConditionResult], now: Timestamp) -> Value {
     let existing = existing.as_array().map(Vec::as_slice).unwrap_or_default();
-    let is_ours = |condition: &Value| results.iter().any(|(about, _)| str_field(condition, "type") == *about);
-    let ours = results.iter().map(|(about, cause)| {
+    let is_managed =
+        |condition: &Value| results.iter().any(|(condition_type, _)| str_field(condition, "type") == *condition_type);
+    let managed = results.iter().map(|(condition_type, cause)| {
         let state = if cause.is_ok() { "True" } else { "False" };
-        let before = existing.iter().find(|condition| (str_field(condition, "type"), str_field(condition, "status")) == (*about, state));
-        let since = before.map_or_else(|| value(&Time(now)), |before| before["lastTransitionTime"].clone());
+        let previous = existing.iter().find(|condition| (str_field(condition, "type"), str_field(condition, "status")) == (*condition_type, state));
+        let since = previous.map_or_else(|| value(&Time(now)), |previous| previous["lastTransitionTime"].clone());
         let (Ok(reason) | Err(reason)) = cause;
-        json!({"type": about, "status": state, "reason": reason, "message": message_for(reason), "lastTransitionTime": since,
+        json!({"type": condition_type, "status": state, "reason": reason, "message": message_for(reason), "lastTransitionTime": since,
             "observedGeneration": meta::generation(object)})
     });
-    existing.iter().filter(|condition| !is_ours(condition)).cloned().chain(ours).collect()
+    existing.iter().filter(|condition| !is_managed(condition)).cloned().chain(managed).collect()
 }
 
 /// Returns the message for a reason.
@@ -351,20 +360,20 @@ fn update_controller_entries(
     entries: Vec<StatusEntry>,
 ) -> Option<Write> {
     let existing = items(&object["status"], list_field);
-    let is_ours = |entry: &Value| str_field(entry, "controllerName") == CONTROLLER;
-    if entries.is_empty() && !existing.iter().any(is_ours) {
+    let is_managed = |entry: &Value| str_field(entry, "controllerName") == CONTROLLER;
+    if entries.is_empty() && !existing.iter().any(is_managed) {
         return None;
     }
-    let ours = entries.iter().map(|(of, results)| {
-        let before = existing
+    let managed = entries.iter().map(|(reference, results)| {
+        let previous = existing
             .iter()
-            .find(|entry| is_ours(entry) && entry[ref_field] == *of)
+            .find(|entry| is_managed(entry) && entry[ref_field] == *reference)
             .map_or(&Value::Null, |entry| &entry["conditions"]);
-        let conditions = conditions(object, before, results, input.now);
-        json!({ref_field: of, "controllerName": CONTROLLER, "conditions": conditions})
+        let conditions = conditions(object, previous, results, input.now);
+        json!({ref_field: reference, "controllerName": CONTROLLER, "conditions": conditions})
     });
-    let all: Vec<Value> = existing.iter().filter(|entry| !is_ours(entry)).cloned().chain(ours).collect();
-    update_status(kind, object, &json!({list_field: all}))
+    let merged: Vec<Value> = existing.iter().filter(|entry| !is_managed(entry)).cloned().chain(managed).collect();
+    update_status(kind, object, &json!({list_field: merged}))
 }
 
 /// Returns the write that sets an object's status, or `None` if it is unchanged.

@@ -73,27 +73,27 @@ pub struct History {
     /// Replica deltas.
     changes: Vec<(Timestamp, i32)>,
     /// The size before the last change, until its result is observed.
-    before: Option<i32>,
+    previous_size: Option<i32>,
 }
 
 impl History {
     fn within(list: &[(Timestamp, i32)], now: Timestamp, seconds: i32) -> impl Iterator<Item = i32> {
         let span = SignedDuration::from_secs(seconds.into());
-        list.iter().filter(move |(at, _)| now.duration_since(*at) < span).map(|(_, number)| *number)
+        list.iter().filter(move |(time, _)| now.duration_since(*time) < span).map(|(_, number)| *number)
     }
 
     /// Drops expired entries. The first observed size counts as a recommendation.
-    fn prune(&mut self, now: Timestamp, found: i32) {
-        if self.before.take() == Some(found) {
+    fn prune(&mut self, now: Timestamp, observed_size: i32) {
+        if self.previous_size.take() == Some(observed_size) {
             // The last change failed and must not count against the rate limit.
             self.changes.pop();
         }
         // One hour is the longest allowed window.
-        let is_young = |(at, _): &(Timestamp, i32)| now.duration_since(*at) < SignedDuration::from_hours(1);
-        self.recommendations.retain(is_young);
-        self.changes.retain(is_young);
+        let is_recent = |(time, _): &(Timestamp, i32)| now.duration_since(*time) < SignedDuration::from_hours(1);
+        self.recommendations.retain(is_recent);
+        self.changes.retain(is_recent);
         if self.recommendations.is_empty() {
-            self.recommendations.push((now, found));
+            self.recommendations.push((now, observed_size));
         }
     }
 }
@@ -110,7 +110,7 @@ impl StatusBuilder<'_> {
     fn is_scaled_to_zero(&self) -> bool {
         let find = |kind: &str| self.status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
         match (find(SCALED_TO_ZERO), find("ScalingActive")) {
-            (Some(asleep), _) => asleep.status == "True",
+            (Some(scaled_to_zero), _) => scaled_to_zero.status == "True",
             (None, Some(active)) => {
                 self.status.desired_replicas == 0 && active.reason.as_deref() != Some("ScalingDisabled")
             }
@@ -138,9 +138,9 @@ impl StatusBuilder<'_> {
     fn set_condition(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
         let conditions = self.status.conditions.get_or_insert_default();
         let status = if is_true { "True" } else { "False" };
-        let at = conditions.iter().position(|it| it.type_ == kind);
-        let since = at.map(|at| &conditions[at]).filter(|it| it.status == status);
-        let since = since.and_then(|it| it.last_transition_time.clone()).unwrap_or(Time(self.input.now));
+        let index = conditions.iter().position(|item| item.type_ == kind);
+        let since = index.map(|index| &conditions[index]).filter(|item| item.status == status);
+        let since = since.and_then(|item| item.last_transition_time.clone()).unwrap_or(Time(self.input.now));
         let condition = HorizontalPodAutoscalerCondition {
             last_transition_time: Some(since),
             message: Some(message.to_owned()),
@@ -149,8 +149,8 @@ impl StatusBuilder<'_> {
             status: status.to_owned(),
             type_: kind.to_owned(),
         };
-        match at {
-            Some(at) => conditions[at] = condition,
+        match index {
+            Some(index) => conditions[index] = condition,
             None => conditions.push(condition),
         }
     }
@@ -158,11 +158,13 @@ impl StatusBuilder<'_> {
     /// Applies the stabilization windows, scaling policies and replica bounds.
     fn normalize(&mut self, history: &History, current: i32, desired: i32, min: i32, max: i32) -> i32 {
         let (behavior, now) = (self.input.hpa.spec.behavior.as_ref(), self.input.now);
-        let rules = |grows: bool| {
-            behavior.and_then(|behavior| if grows { behavior.scale_up.as_ref() } else { behavior.scale_down.as_ref() })
+        let rules = |scales_up: bool| {
+            behavior
+                .and_then(|behavior| if scales_up { behavior.scale_up.as_ref() } else { behavior.scale_down.as_ref() })
         };
-        let recent = |grows: bool, default_window: i32| {
-            let window = rules(grows).and_then(|rules| rules.stabilization_window_seconds).unwrap_or(default_window);
+        let recent = |scales_up: bool, default_window: i32| {
+            let window =
+                rules(scales_up).and_then(|rules| rules.stabilization_window_seconds).unwrap_or(default_window);
             History::within(&history.recommendations, now, window).chain([desired])
         };
         // A single high or low reading must not change the size.
@@ -181,13 +183,15 @@ impl StatusBuilder<'_> {
             ),
         };
         self.set_condition("AbleToScale", true, reason, detail);
-        let furthest = scale_limit(rules(stabilized > current), history, current, now, stabilized > current);
+        let rate_limit = scale_limit(rules(stabilized > current), history, current, now, stabilized > current);
         let (bounded, reason, detail) = match stabilized > current {
-            true if stabilized > furthest && furthest < max => {
-                (furthest, "ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
-            }
-            false if stabilized < furthest && furthest > min => (
-                furthest,
+            true if stabilized > rate_limit && rate_limit < max => (
+                rate_limit,
+                "ScaleUpLimit",
+                "the desired replica count is increasing faster than the maximum scale rate",
+            ),
+            false if stabilized < rate_limit && rate_limit > min => (
+                rate_limit,
                 "ScaleDownLimit",
                 "the desired replica count is decreasing faster than the maximum scale rate",
             ),
@@ -273,8 +277,9 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
         let (desired, detail) = match (highest, failures.first()) {
             // Never scale down while a metric is missing.
             (Some(highest), failed) if failed.is_none() || highest.replicas >= target.replicas => {
-                let found = format!("the HPA was able to successfully calculate a replica count from {}", highest.name);
-                builder.set_condition("ScalingActive", true, "ValidMetricFound", &found);
+                let active_message =
+                    format!("the HPA was able to successfully calculate a replica count from {}", highest.name);
+                builder.set_condition("ScalingActive", true, "ValidMetricFound", &active_message);
                 (highest.replicas, highest.reason(target.replicas))
             }
             (_, failed) => {
@@ -282,8 +287,9 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
                     failed.map_or(("InvalidMetricSourceType", "no metric"), |(r, detail)| (*r, detail));
                 let message = format!("the HPA was unable to compute the replica count: {detail}");
                 builder.set_condition("ScalingActive", false, reason, &message);
-                let (some, all) = (failures.len(), metrics.len());
-                let message = format!("invalid metrics ({some} invalid out of {all}), first error is: {detail}");
+                let (failed_count, metric_count) = (failures.len(), metrics.len());
+                let message =
+                    format!("invalid metrics ({failed_count} invalid out of {metric_count}), first error is: {detail}");
                 let plan = fail(plan, "FailedComputeMetricsReplicas", &message);
                 builder.status.desired_replicas = target.replicas;
                 return builder.finish(plan);
@@ -297,7 +303,7 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
         return builder.finish(plan);
     }
     history.changes.push((now, bounded - target.replicas));
-    history.before = Some(target.replicas);
+    history.previous_size = Some(target.replicas);
     let message = format!("the HPA controller was able to update the target scale to {bounded}");
     builder.set_condition("AbleToScale", true, "SucceededRescale", &message);
     builder.set_scaled_to_zero(bounded == 0 && can_scale_from_zero);
@@ -314,28 +320,35 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
 }
 
 /// Returns the furthest size that the scaling policies allow now.
-fn scale_limit(rules: Option<&HPAScalingRules>, history: &History, current: i32, now: Timestamp, grows: bool) -> i32 {
+fn scale_limit(
+    rules: Option<&HPAScalingRules>,
+    history: &History,
+    current: i32,
+    now: Timestamp,
+    scales_up: bool,
+) -> i32 {
     if rules.and_then(|rules| rules.select_policy.as_deref()) == Some("Disabled") {
         return current;
     }
     let policy = |kind: &str, amount: i32, seconds: i32| {
-        let before = History::within(&history.changes, now, seconds).fold(current, i32::saturating_sub);
-        let by = match kind {
-            "Percent" => (f64::from(before) * f64::from(amount) / 100.0).ceil() as i32,
+        let previous_size = History::within(&history.changes, now, seconds).fold(current, i32::saturating_sub);
+        let step = match kind {
+            "Percent" => (f64::from(previous_size) * f64::from(amount) / 100.0).ceil() as i32,
             _ => amount,
         };
-        if grows { before.saturating_add(by) } else { before.saturating_sub(by) }
+        if scales_up { previous_size.saturating_add(step) } else { previous_size.saturating_sub(step) }
     };
     let configured = rules.and_then(|rules| rules.policies.as_deref()).filter(|policies| !policies.is_empty());
-    let all: Vec<i32> = match configured {
-        Some(policies) => policies.iter().map(|it| policy(&it.type_, it.value, it.period_seconds)).collect(),
-        None if grows => vec![policy("Pods", 4, 15), policy("Percent", 100, 15)],
+    let limits: Vec<i32> = match configured {
+        Some(policies) => policies.iter().map(|item| policy(&item.type_, item.value, item.period_seconds)).collect(),
+        None if scales_up => vec![policy("Pods", 4, 15), policy("Percent", 100, 15)],
         None => vec![policy("Percent", 100, 15)],
     };
     let selects_min = rules.and_then(|rules| rules.select_policy.as_deref()) == Some("Min");
-    let far = if selects_min == grows { all.into_iter().min() } else { all.into_iter().max() }.unwrap_or(current);
+    let limit =
+        if selects_min == scales_up { limits.into_iter().min() } else { limits.into_iter().max() }.unwrap_or(current);
     // Never reverse direction after an external resize. Allow at least 1, because any percentage of zero is zero.
-    if grows { far.max(current).max(1) } else { far.clamp(0, current) }
+    if scales_up { limit.max(current).max(1) } else { limit.clamp(0, current) }
 }
 
 #[cfg(test)]

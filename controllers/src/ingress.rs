@@ -96,9 +96,10 @@ fn rules(ingress: &Ingress) -> impl Iterator<Item = &IngressRule> {
 }
 
 fn backend_names(ingress: &Ingress) -> BTreeSet<&str> {
-    let of_paths = rules(ingress).flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend);
+    let path_backends =
+        rules(ingress).flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend);
     let default = ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
-    of_paths
+    path_backends
         .chain(default)
         .filter_map(|backend| backend.service.as_ref())
         .map(|service| service.name.as_str())
@@ -107,13 +108,13 @@ fn backend_names(ingress: &Ingress) -> BTreeSet<&str> {
 
 fn update_status(ingress: &Ingress, addresses: &[String]) -> Plan {
     let old = ingress.status.clone().unwrap_or_default();
-    let all = addresses
+    let entries = addresses
         .iter()
         .map(|ip| IngressLoadBalancerIngress { ip: Some(ip.clone()), ..IngressLoadBalancerIngress::default() });
-    let all = Some(all.collect::<Vec<_>>()).filter(|all| !all.is_empty());
-    let new = IngressStatus { load_balancer: Some(IngressLoadBalancerStatus { ingress: all }) };
-    let is_same = |status: &IngressStatus| status.load_balancer.clone().unwrap_or_default();
-    if is_same(&old) == is_same(&new) {
+    let entries = Some(entries.collect::<Vec<_>>()).filter(|entries| !entries.is_empty());
+    let new = IngressStatus { load_balancer: Some(IngressLoadBalancerStatus { ingress: entries }) };
+    let load_balancer_of = |status: &IngressStatus| status.load_balancer.clone().unwrap_or_default();
+    if load_balancer_of(&old) == load_balancer_of(&new) {
         return Plan::nothing();
     }
     Plan::nothing().then(Step::parallel(Write::status(ingress, &value(&old), &value(&new)).into_iter().collect()))
@@ -153,11 +154,11 @@ mod tests {
                 _ => None,
             })
         };
-        let at = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}});
+        let published = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}});
         for (class, expected) in [
-            (None, Some(&at)),
-            (Some("minik8s"), Some(&at)),
-            (Some("public"), Some(&at)),
+            (None, Some(&published)),
+            (Some("minik8s"), Some(&published)),
+            (Some("public"), Some(&published)),
             (Some("nginx"), None),
             (Some("other"), None),
         ] {
@@ -169,7 +170,7 @@ mod tests {
 
     #[test]
     fn warns_about_invalid_paths_and_auth_urls() {
-        for (name, value, path, wanted) in [
+        for (name, value, path, expected) in [
             ("use-regex", "true", "/(?!x)", Some("InvalidPath")),
             ("use-regex", "false", "/(?!x)", None),
             ("auth-url", "http://proxy.auth/check", "/", Some("UnknownAuthHost")),
@@ -183,7 +184,7 @@ mod tests {
             let recorded = plan(&ingresses[0], &IngressContext { ingresses, ..IngressContext::default() }).events;
             let reasons: Vec<_> =
                 recorded.into_iter().filter_map(|recorded| Some(recorded.on_success?.reason)).collect();
-            assert_eq!(reasons, wanted.as_slice(), "{name}: {value}");
+            assert_eq!(reasons, expected.as_slice(), "{name}: {value}");
         }
     }
 
@@ -192,7 +193,7 @@ mod tests {
         let prefix = "nginx.ingress.kubernetes.io";
         let refused = format!("All its requests are refused: the annotation {prefix}/auth-type is not supported");
         let ignored = format!("It is ignored: the annotation {prefix}/proxy-read-timeout must be a number of seconds");
-        for (name, value, wanted) in [
+        for (name, value, expected) in [
             ("auth-type", "basic", vec![EventNote::warning("UnsupportedAnnotation", refused)]),
             ("proxy-read-timeout", "long", vec![EventNote::warning("InvalidAnnotation", ignored)]),
             ("proxy-read-timeout", "60", vec![]),
@@ -200,7 +201,7 @@ mod tests {
             let mut metadata = meta("web");
             metadata.annotations = Some([(format!("{prefix}/{name}"), value.to_owned())].into());
             let recorded = plan(&Ingress { metadata, ..Ingress::default() }, &IngressContext::default()).events;
-            assert_eq!(recorded.into_iter().filter_map(|recorded| recorded.on_success).collect::<Vec<_>>(), wanted);
+            assert_eq!(recorded.into_iter().filter_map(|recorded| recorded.on_success).collect::<Vec<_>>(), expected);
         }
     }
 
@@ -221,7 +222,7 @@ mod tests {
             let recorded = plan(&Ingress { metadata, ..Ingress::default() }, &IngressContext::default()).events;
             let events = format!("{recorded:?}");
             assert!(
-                recorded.len() == 1 && [name, reason, part].iter().all(|it| events.contains(it)),
+                recorded.len() == 1 && [name, reason, part].iter().all(|fragment| events.contains(fragment)),
                 "{name}: {events}"
             );
         }

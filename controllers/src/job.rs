@@ -65,7 +65,7 @@ fn is_tracked(pod: &Pod) -> bool {
 }
 
 /// Selects pods by the job name label.
-pub fn named(name: &str) -> Selector {
+pub fn name_selector(name: &str) -> Selector {
     Selector::from_map(&BTreeMap::from([(JOB_NAME_LABEL.to_owned(), name.to_owned())]))
 }
 
@@ -76,12 +76,13 @@ pub fn remove_finalizers<'p>(pods: impl IntoIterator<Item = &'p Arc<Pod>>) -> St
 }
 
 /// Adds or removes the tracking finalizer.
-fn set_finalizer(pod: &Pod, is_wanted: bool) -> Write {
+fn set_finalizer(pod: &Pod, is_present: bool) -> Write {
     let others = pod.metadata.finalizers.iter().flatten().filter(|finalizer| *finalizer != FINALIZER);
-    let own = is_wanted.then(|| FINALIZER.to_owned());
-    let all: Vec<String> = others.cloned().chain(own).collect();
+    let tracking = is_present.then(|| FINALIZER.to_owned());
+    let finalizers: Vec<String> = others.cloned().chain(tracking).collect();
     let meta = &pod.metadata;
-    let patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": all}});
+    let patch =
+        json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": finalizers}});
     Write::merge(ObjectRef::of(pod), Subresource::Main, patch)
 }
 
@@ -98,8 +99,8 @@ pub fn plan(base: Plan, input: &Input<'_>) -> Plan {
     if object::is_deleting(job) {
         return plan.then(remove_finalizers(owned.iter().filter(|pod| !pod_util::is_active(pod))));
     }
-    if let Some(end) = conditions(&job.status, &["Complete", "Failed"]) {
-        let since = end.last_transition_time.as_ref().map_or(input.now, |time| time.0);
+    if let Some(outcome) = true_condition(&job.status, &["Complete", "Failed"]) {
+        let since = outcome.last_transition_time.as_ref().map_or(input.now, |time| time.0);
         return expire(plan.then(remove_finalizers(&owned)), job, spec, since, input.now);
     }
     let mut sync = JobSync::new(input, spec, owned);
@@ -110,24 +111,24 @@ pub fn plan(base: Plan, input: &Input<'_>) -> Plan {
     let write = write.map(|write| if note.is_some() { write.with_events(reference(job), note, None) } else { write });
     let status = Step::parallel(write.into_iter().collect());
     // A terminated pod's finalizer can be removed once the status lists it.
-    let ended = remove_finalizers(owned.iter().filter(|pod| pods::has_ended(spec, pod)));
-    let counted = vec![status, ended];
+    let terminated = remove_finalizers(owned.iter().filter(|pod| pods::has_ended(spec, pod)));
+    let counting_steps = vec![status, terminated];
     // After a failure do these first, so that rejected creates cannot block finalizer removal.
-    let (first, last) = if input.failure.is_some() { (counted, steps) } else { (steps, counted) };
+    let (first, last) = if input.failure.is_some() { (counting_steps, steps) } else { (steps, counting_steps) };
     first.into_iter().chain(last).fold(plan.requeue_after(after), Plan::then)
 }
 
 /// Returns the first true condition of one of these types.
-fn conditions<'s>(status: &'s Option<JobStatus>, kinds: &[&str]) -> Option<&'s JobCondition> {
-    let all = status.as_ref()?.conditions.as_ref()?.iter();
-    all.filter(|condition| condition.status == "True").find(|condition| kinds.contains(&&*condition.type_))
+fn true_condition<'s>(status: &'s Option<JobStatus>, kinds: &[&str]) -> Option<&'s JobCondition> {
+    let listed = status.as_ref()?.conditions.as_ref()?.iter();
+    listed.filter(|condition| condition.status == "True").find(|condition| kinds.contains(&&*condition.type_))
 }
 
 /// Deletes a finished Job after `ttlSecondsAfterFinished`.
 fn expire(plan: Plan, job: &Job, spec: &JobSpec, since: Timestamp, now: Timestamp) -> Plan {
     let Some(ttl) = spec.ttl_seconds_after_finished else { return plan };
     match pod_util::remaining(since, Duration::from_secs(ttl.unsigned_abs().into()), now) {
-        Some(left) => plan.requeue_after(Some(left)),
+        Some(remaining) => plan.requeue_after(Some(remaining)),
         None => {
             let options = DeleteOptions {
                 propagation_policy: Some(Propagation::Foreground),
@@ -163,7 +164,7 @@ struct JobSync<'a> {
     backoff: &'a PodBackoff,
     owned: Vec<Arc<Pod>>,
     status: JobStatus,
-    /// The succeeded indexes, and below the failed ones.
+    /// The indexes that succeeded.
     completed_indexes: Indexes,
     failed_indexes: Indexes,
     /// A Job failure caused by the pod failure policy.
@@ -179,17 +180,17 @@ impl<'a> JobSync<'a> {
         let status = input.job.status.clone().unwrap_or_default();
         let read =
             |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), i64::MAX).unwrap_or_default();
-        let (done, lost) = (read(&status.completed_indexes), read(&status.failed_indexes));
-        let Input { job, now, backoff: ends, .. } = *input;
+        let (completed, failed_set) = (read(&status.completed_indexes), read(&status.failed_indexes));
+        let Input { job, now, backoff: pod_backoff, .. } = *input;
         JobSync {
             job,
             spec,
             now,
-            backoff: ends,
+            backoff: pod_backoff,
             owned,
             status,
-            completed_indexes: done,
-            failed_indexes: lost,
+            completed_indexes: completed,
+            failed_indexes: failed_set,
             policy_failure: None,
             steps: Vec::new(),
             note: None,
@@ -209,25 +210,26 @@ impl<'a> JobSync<'a> {
     fn count(&mut self) {
         let tracked: HashSet<&str> = self.owned.iter().filter(|p| is_tracked(p)).map(|p| object::uid(&**p)).collect();
         let mut uncounted = self.status.uncounted_terminated_pods.take().unwrap_or_default();
-        let settle = |pods: &mut Option<Vec<String>>, total: &mut Option<i32>| {
-            let mut named = pods.take().unwrap_or_default();
-            let before = named.len();
-            named.retain(|uid| tracked.contains(uid.as_str()));
-            *total = non_zero(total.unwrap_or(0).saturating_add(number(before - named.len())));
-            named
+        let move_to_counter = |pods: &mut Option<Vec<String>>, total: &mut Option<i32>| {
+            let mut uids = pods.take().unwrap_or_default();
+            let before = uids.len();
+            uids.retain(|uid| tracked.contains(uid.as_str()));
+            *total = non_zero(total.unwrap_or(0).saturating_add(saturating_i32(before - uids.len())));
+            uids
         };
-        let mut succeeded = settle(&mut uncounted.succeeded, &mut self.status.succeeded);
-        let mut failed = settle(&mut uncounted.failed, &mut self.status.failed);
+        let mut succeeded = move_to_counter(&mut uncounted.succeeded, &mut self.status.succeeded);
+        let mut failed = move_to_counter(&mut uncounted.failed, &mut self.status.failed);
         let (spec, is_indexed) = (self.spec, self.is_indexed());
         // Pods deleted because the Job is finishing do not fail their index.
-        let is_over = self.recorded_outcome().is_some();
-        let ended = self.owned.iter().filter(|pod| is_tracked(pod) && pods::has_ended(spec, pod));
-        for pod in ended {
+        let is_finishing = self.recorded_outcome().is_some();
+        let terminated = self.owned.iter().filter(|pod| is_tracked(pod) && pods::has_ended(spec, pod));
+        for pod in terminated {
             let uid = object::uid(&**pod).to_owned();
             if succeeded.contains(&uid) || failed.contains(&uid) {
                 continue;
             }
-            let index = index(pod).filter(|index| self.completions().is_none_or(|all| *index < all));
+            let index =
+                index(pod).filter(|index| self.completions().is_none_or(|completion_count| *index < completion_count));
             if is_indexed && index.is_none() {
                 continue;
             }
@@ -243,7 +245,7 @@ impl<'a> JobSync<'a> {
                 FailureAction::Count => {
                     if let (Some(index), Some(limit)) = (index, spec.backoff_limit_per_index)
                         && pods::failures(pod) >= limit
-                        && !is_over
+                        && !is_finishing
                     {
                         self.failed_indexes.insert(index);
                     }
@@ -272,8 +274,8 @@ impl<'a> JobSync<'a> {
     /// Returns the succeeded and failed totals, including uncounted pods.
     fn totals(&self) -> [i32; 2] {
         let uncounted = self.status.uncounted_terminated_pods.as_ref();
-        let total = |counted: Option<i32>, waiting: Option<&Vec<String>>| {
-            counted.unwrap_or(0).saturating_add(number(waiting.map_or(0, Vec::len)))
+        let total = |count: Option<i32>, waiting: Option<&Vec<String>>| {
+            count.unwrap_or(0).saturating_add(saturating_i32(waiting.map_or(0, Vec::len)))
         };
         let succeeded = total(self.status.succeeded, uncounted.and_then(|u| u.succeeded.as_ref()));
         [succeeded, total(self.status.failed, uncounted.and_then(|u| u.failed.as_ref()))]
@@ -290,11 +292,11 @@ impl<'a> JobSync<'a> {
     /// Creates or deletes pods and updates the status.
     fn advance(&mut self) {
         let (active, terminating) = (self.active(), self.terminating());
-        let end = self.recorded_outcome().or_else(|| self.evaluate(&active));
+        let outcome = self.recorded_outcome().or_else(|| self.evaluate(&active));
         let is_suspended = self.spec.suspend == Some(true);
-        let running = match &end {
-            Some(end) => {
-                self.finish(end, &active, terminating);
+        let running = match &outcome {
+            Some(outcome) => {
+                self.finish(outcome, &active, terminating);
                 0
             }
             None if is_suspended => {
@@ -304,7 +306,7 @@ impl<'a> JobSync<'a> {
                 0
             }
             None => {
-                if conditions(&self.job.status, &["Suspended"]).is_some() {
+                if true_condition(&self.job.status, &["Suspended"]).is_some() {
                     self.suspend("False", "JobResumed", EventNote::normal("Resumed", "Job resumed"));
                     self.status.start_time = None;
                 }
@@ -314,14 +316,14 @@ impl<'a> JobSync<'a> {
             }
         };
         let ready = active.iter().filter(|pod| pod_util::is_ready(pod)).count().min(running);
-        self.status.active = non_zero(number(running));
-        self.status.ready = Some(number(ready));
-        self.status.terminating = Some(number(terminating));
+        self.status.active = non_zero(saturating_i32(running));
+        self.status.ready = Some(saturating_i32(ready));
+        self.status.terminating = Some(saturating_i32(terminating));
     }
 
     /// Returns the outcome already recorded in the status, which is final.
     fn recorded_outcome(&self) -> Option<JobOutcome> {
-        let condition = conditions(&self.job.status, &["SuccessCriteriaMet", "FailureTarget"])?;
+        let condition = true_condition(&self.job.status, &["SuccessCriteriaMet", "FailureTarget"])?;
         let (reason, message) =
             (condition.reason.clone().unwrap_or_default(), condition.message.clone().unwrap_or_default());
         Some(JobOutcome { succeeded: condition.type_ == "SuccessCriteriaMet", reason, message })
@@ -335,22 +337,28 @@ impl<'a> JobSync<'a> {
         }
         let [succeeded, failed] = self.totals();
         let limit = spec.backoff_limit.unwrap_or(6);
-        let restarts = active.iter().flat_map(|pod| pod_util::containers(pod)).map(|it| it.restart_count);
+        let restarts = active.iter().flat_map(|pod| pod_util::containers(pod)).map(|item| item.restart_count);
         let restarts = restarts.fold(0, i32::saturating_add);
-        let restarts_count = spec.template.spec.as_ref().and_then(|s| s.restart_policy.as_deref()) == Some("OnFailure");
-        if failed > limit || restarts_count && restarts > 0 && restarts >= limit {
+        let counts_restarts =
+            spec.template.spec.as_ref().and_then(|s| s.restart_policy.as_deref()) == Some("OnFailure");
+        if failed > limit || counts_restarts && restarts > 0 && restarts >= limit {
             return JobOutcome::failure("BackoffLimitExceeded", "Job has reached the specified backoff limit");
         }
-        let is_late = spec.suspend != Some(true) && spec.active_deadline_seconds.is_some() && self.deadline().is_none();
-        if is_late && self.status.start_time.is_some() {
+        let is_past_deadline =
+            spec.suspend != Some(true) && spec.active_deadline_seconds.is_some() && self.deadline().is_none();
+        if is_past_deadline && self.status.start_time.is_some() {
             return JobOutcome::failure("DeadlineExceeded", "Job was active longer than specified deadline");
         }
-        let lost = self.failed_indexes.count();
-        if spec.max_failed_indexes.is_some_and(|max| lost > i64::from(max)) {
+        let failed_count = self.failed_indexes.count();
+        if spec.max_failed_indexes.is_some_and(|max| failed_count > i64::from(max)) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
             return JobOutcome::failure("MaxFailedIndexesExceeded", message);
         }
-        if lost > 0 && self.completions().is_some_and(|all| i64::from(succeeded) + lost >= all) {
+        if failed_count > 0
+            && self
+                .completions()
+                .is_some_and(|completion_count| i64::from(succeeded) + failed_count >= completion_count)
+        {
             return JobOutcome::failure("FailedIndexes", "Job has failed indexes");
         }
         // Failure criteria take precedence over success criteria.
@@ -359,7 +367,7 @@ impl<'a> JobSync<'a> {
         }
         let reached = || JobOutcome::success("CompletionsReached", "Reached expected number of succeeded pods");
         match self.completions() {
-            Some(all) if i64::from(succeeded) >= all => reached(),
+            Some(completion_count) if i64::from(succeeded) >= completion_count => reached(),
             None if succeeded > 0 && active.is_empty() => reached(),
             _ => None,
         }
@@ -372,24 +380,24 @@ impl<'a> JobSync<'a> {
     }
 
     /// Sets the interim condition, and the terminal one once all pods have terminated.
-    fn finish(&mut self, end: &JobOutcome, active: &[Arc<Pod>], terminating: usize) {
+    fn finish(&mut self, outcome: &JobOutcome, active: &[Arc<Pod>], terminating: usize) {
         self.status.start_time.get_or_insert(Time(self.now));
         let [target, last] =
-            if end.succeeded { ["SuccessCriteriaMet", "Complete"] } else { ["FailureTarget", "Failed"] };
-        self.set_condition(target, "True", &end.reason, &end.message);
+            if outcome.succeeded { ["SuccessCriteriaMet", "Complete"] } else { ["FailureTarget", "Failed"] };
+        self.set_condition(target, "True", &outcome.reason, &outcome.message);
         // Pods stopped because the Job failed count as failures.
-        self.remove(active, end.succeeded);
+        self.remove(active, outcome.succeeded);
         let uncounted = self.status.uncounted_terminated_pods.as_ref();
-        let waits = uncounted.is_some_and(|pods| pods.succeeded.is_some() || pods.failed.is_some());
-        if waits || terminating > 0 || !active.is_empty() {
+        let has_uncounted = uncounted.is_some_and(|pods| pods.succeeded.is_some() || pods.failed.is_some());
+        if has_uncounted || terminating > 0 || !active.is_empty() {
             return;
         }
-        self.set_condition(last, "True", &end.reason, &end.message);
-        if end.succeeded {
+        self.set_condition(last, "True", &outcome.reason, &outcome.message);
+        if outcome.succeeded {
             self.status.completion_time = Some(Time(self.now));
             self.note = Some(EventNote::normal("Completed", "Job completed"));
         } else {
-            self.note = Some(EventNote::warning(policy::event_reason(&end.reason), end.message.clone()));
+            self.note = Some(EventNote::warning(policy::event_reason(&outcome.reason), outcome.message.clone()));
         }
     }
 
@@ -402,10 +410,10 @@ impl<'a> JobSync<'a> {
     /// Sets a condition. Returns whether it changed.
     fn set_condition(&mut self, kind: &str, status: &str, reason: &str, message: &str) -> bool {
         let conditions = self.status.conditions.get_or_insert_default();
-        if conditions.iter().any(|it| it.type_ == kind && it.status == status) {
+        if conditions.iter().any(|item| item.type_ == kind && item.status == status) {
             return false;
         }
-        conditions.retain(|it| it.type_ != kind);
+        conditions.retain(|item| item.type_ != kind);
         conditions.push(JobCondition {
             last_probe_time: Some(Time(self.now)),
             last_transition_time: Some(Time(self.now)),
@@ -422,10 +430,10 @@ impl<'a> JobSync<'a> {
         if untrack {
             self.steps.push(remove_finalizers(pods));
         }
-        let about = reference(self.job);
+        let job_ref = reference(self.job);
         let delete = |pod: &Arc<Pod>| {
             Write::delete(ObjectRef::of(&**pod), DeleteOptions::uid(object::uid(&**pod))).with_events(
-                about.clone(),
+                job_ref.clone(),
                 Some(EventNote::normal("SuccessfulDelete", format!("Deleted pod: {}", object::name(&**pod)))),
                 Some(EventNote::warning("FailedDelete", "Error deleting: {}")),
             )
@@ -438,9 +446,9 @@ impl<'a> JobSync<'a> {
         let ([succeeded, _], spec) = (self.totals(), self.spec);
         let parallelism = usize::try_from(spec.parallelism.unwrap_or(1)).unwrap_or(0);
         let desired = match self.completions() {
-            Some(all) => {
-                let left = all - i64::from(succeeded) - self.failed_indexes.count();
-                usize::try_from(left).unwrap_or(0).min(parallelism)
+            Some(completion_count) => {
+                let remaining = completion_count - i64::from(succeeded) - self.failed_indexes.count();
+                usize::try_from(remaining).unwrap_or(0).min(parallelism)
             }
             // Without `completions`, the remaining pods exit on their own after the first success.
             None if succeeded > 0 => active.len().min(parallelism),
@@ -448,15 +456,15 @@ impl<'a> JobSync<'a> {
         };
         let surplus = pods::surplus(spec, active, desired, &self.completed_indexes, &self.failed_indexes, self.now);
         // Track adopted pods, and those left untracked by an interrupted deletion, if they stay.
-        let stays = |pod: &&Arc<Pod>| !surplus.iter().any(|other| Arc::ptr_eq(other, pod));
-        let untracked = active.iter().filter(|pod| !is_tracked(pod)).filter(stays);
+        let is_retained = |pod: &&Arc<Pod>| !surplus.iter().any(|other| Arc::ptr_eq(other, pod));
+        let untracked = active.iter().filter(|pod| !is_tracked(pod)).filter(is_retained);
         self.steps.push(Step::parallel(untracked.map(|pod| set_finalizer(pod, true)).collect()));
         let running = active.len() - surplus.len();
         self.remove(&surplus, true);
         // With `podReplacementPolicy: Failed`, a terminating pod keeps its slot.
         let waits_for_termination = spec.pod_replacement_policy.as_deref() == Some("Failed");
-        let taken = if waits_for_termination { running + terminating } else { running };
-        let missing = desired.saturating_sub(taken);
+        let occupied = if waits_for_termination { running + terminating } else { running };
+        let missing = desired.saturating_sub(occupied);
         if missing == 0 {
             return running;
         }
@@ -468,10 +476,10 @@ impl<'a> JobSync<'a> {
             self.after = earliest(self.after, wait);
             vec![None; if wait.is_some() { 0 } else { missing }]
         };
-        let about = reference(self.job);
+        let job_ref = reference(self.job);
         let create = |index: &Option<i64>| {
             Write::create(&pods::new(self.job, spec, *index, &self.owned)).with_events(
-                about.clone(),
+                job_ref.clone(),
                 Some(EventNote::normal("SuccessfulCreate", "Created pod: {}")),
                 Some(EventNote::warning("FailedCreate", "Error creating: {}")),
             )
@@ -483,12 +491,13 @@ impl<'a> JobSync<'a> {
     /// Returns the lowest indexes that have no pod and are not backing off.
     fn next_indexes(&mut self, active: &[Arc<Pod>], surplus: &[Arc<Pod>], missing: usize) -> Vec<Option<i64>> {
         let waits_for_termination = self.spec.pod_replacement_policy.as_deref() == Some("Failed");
-        let stays = |pod: &&Arc<Pod>| !surplus.iter().any(|other| Arc::ptr_eq(other, pod));
+        let is_retained = |pod: &&Arc<Pod>| !surplus.iter().any(|other| Arc::ptr_eq(other, pod));
         let terminating = self
             .owned
             .iter()
             .filter(|pod| waits_for_termination && object::is_deleting(&***pod) && !pod_util::is_finished(pod));
-        let taken: HashSet<i64> = active.iter().filter(stays).chain(terminating).filter_map(|pod| index(pod)).collect();
+        let occupied: HashSet<i64> =
+            active.iter().filter(is_retained).chain(terminating).filter_map(|pod| index(pod)).collect();
         let is_per_index = self.spec.backoff_limit_per_index.is_some();
         // Without `backoffLimitPerIndex`, all indexes share one backoff.
         let wait = if is_per_index { None } else { self.backoff.wait(self.now) };
@@ -496,22 +505,24 @@ impl<'a> JobSync<'a> {
         if wait.is_some() {
             return Vec::new();
         }
-        let mut others: HashMap<i64, PodBackoff> = HashMap::new();
+        let mut index_backoffs: HashMap<i64, PodBackoff> = HashMap::new();
         for (pod, index) in self.owned.iter().filter_map(|pod| Some((pod, index(pod).filter(|_| is_per_index)?))) {
-            others.entry(index).or_default().observe(pod);
+            index_backoffs.entry(index).or_default().observe(pod);
         }
-        let (mut new, all) = (Vec::new(), self.completions().unwrap_or(0));
-        let (done, lost) = (&self.completed_indexes, &self.failed_indexes);
-        // Finished indexes are skipped by the range: there may be two billion.
+        let (mut new, completion_count) = (Vec::new(), self.completions().unwrap_or(0));
+        let (completed, failed_set) = (&self.completed_indexes, &self.failed_indexes);
+        // Skip finished indexes a range at a time: there may be two billion.
         let unfinished = |mut index: i64| {
-            while done.contains(index) || lost.contains(index) {
-                index = lost.next_absent(done.next_absent(index));
+            while completed.contains(index) || failed_set.contains(index) {
+                index = failed_set.next_absent(completed.next_absent(index));
             }
             index
         };
-        let open = std::iter::successors(Some(unfinished(0)), |index| (*index < all).then(|| unfinished(index + 1)));
-        for next in open.filter(|index| *index < all && !taken.contains(index)) {
-            match others.get(&next).and_then(|ends| ends.wait(self.now)) {
+        let pending_indexes = std::iter::successors(Some(unfinished(0)), |index| {
+            (*index < completion_count).then(|| unfinished(index + 1))
+        });
+        for next in pending_indexes.filter(|index| *index < completion_count && !occupied.contains(index)) {
+            match index_backoffs.get(&next).and_then(|pod_backoff| pod_backoff.wait(self.now)) {
                 Some(wait) => self.after = earliest(self.after, Some(wait)),
                 None => new.push(Some(next)),
             }
@@ -523,11 +534,11 @@ impl<'a> JobSync<'a> {
     }
 }
 
-fn number(count: usize) -> i32 {
+fn saturating_i32(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }
 
-/// Zero is left out on the wire.
+/// Zero counts are omitted from the status.
 fn non_zero(count: i32) -> Option<i32> {
     (count != 0).then_some(count)
 }

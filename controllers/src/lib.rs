@@ -68,8 +68,8 @@ use client::Client;
 /// Runs every controller until the future is dropped. Only one instance may run per cluster.
 pub async fn run(client: Client, config: Config) {
     let mut tasks = manager::start(client, config).await;
-    while let Some(end) = tasks.join_next().await {
-        if let Err(error) = end {
+    while let Some(result) = tasks.join_next().await {
+        if let Err(error) = result {
             // Controllers never return. A panic is a bug, which the other controllers should survive.
             tracing::error!(%error, "controller task failed");
         }

@@ -40,15 +40,16 @@ pub struct Input<'a> {
 
 /// Returns whether a Service needs its ports on the node addresses.
 pub fn uses_node_addresses(service: &Service, pool: &Pool) -> bool {
-    let has_own = |family| pool.has(family) || pool_ips(service).iter().any(|ip| Family::of(*ip) == family);
-    is_managed(service) && !endpoints::families(service).into_iter().all(has_own)
+    let uses_pool =
+        |family| pool.ingress_addresses(family) || pool_ips(service).iter().any(|ip| Family::of(*ip) == family);
+    is_managed(service) && !endpoints::families(service).into_iter().all(uses_pool)
 }
 
 /// Returns the addresses of all nodes and servers, regardless of their state.
 pub fn host_addresses(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
-    let servers = servers.iter().flat_map(|slice| slice.endpoints.iter().flatten()).flat_map(|it| &it.addresses);
+    let servers = servers.iter().flat_map(|slice| slice.endpoints.iter().flatten()).flat_map(|item| &item.addresses);
     let nodes = nodes.iter().flat_map(|node| &node.status).flat_map(|status| status.addresses.iter().flatten());
-    servers.chain(nodes.map(|it| &it.address)).filter_map(|address| address.parse().ok()).collect()
+    servers.chain(nodes.map(|item| &item.address)).filter_map(|address| address.parse().ok()).collect()
 }
 
 /// Returns the addresses of the eligible nodes, sorted.
@@ -77,13 +78,18 @@ fn ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
 }
 
 /// Describes a port conflict on the node addresses, with the cluster itself or with an older Service.
-pub fn port_conflict(service: &Service, others: &[Arc<Service>], own: &BTreeSet<i32>, pool: &Pool) -> Option<String> {
-    if let Some((_, port)) = ports(service).find(|(protocol, port)| *protocol == "TCP" && own.contains(port)) {
+pub fn port_conflict(
+    service: &Service,
+    others: &[Arc<Service>],
+    reserved: &BTreeSet<i32>,
+    pool: &Pool,
+) -> Option<String> {
+    if let Some((_, port)) = ports(service).find(|(protocol, port)| *protocol == "TCP" && reserved.contains(port)) {
         return Some(format!("port {port} is reserved for the API server or kubelet"));
     }
     let mut older = others.iter().filter(|other| uses_node_addresses(other, pool) && age(other) < age(service));
     older.find_map(|other| {
-        let (protocol, port) = ports(service).find(|wanted| ports(other).any(|has| has == *wanted))?;
+        let (protocol, port) = ports(service).find(|requested| ports(other).any(|used| used == *requested))?;
         Some(format!("{protocol} port {port} is in use by Service {}", Key::of(&**other)))
     })
 }
@@ -95,11 +101,11 @@ fn age(service: &Service) -> (Option<Timestamp>, &str, &str) {
 }
 
 /// Returns a Service that occupies one of these TCP ports on the node addresses, and that port.
-pub fn port_owner(services: &[Arc<Service>], wanted: &[i32]) -> Option<(i32, Key)> {
-    let is_reached =
+pub fn port_owner(services: &[Arc<Service>], requested: &[i32]) -> Option<(i32, Key)> {
+    let is_on_node_addresses =
         |service: &&Arc<Service>| is_managed(service) && ingress_ips(service).count() > pool_ips(service).len();
-    services.iter().filter(is_reached).find_map(|service| {
-        let (_, port) = ports(service).find(|(protocol, port)| *protocol == "TCP" && wanted.contains(port))?;
+    services.iter().filter(is_on_node_addresses).find_map(|service| {
+        let (_, port) = ports(service).find(|(protocol, port)| *protocol == "TCP" && requested.contains(port))?;
         Some((port, Key::of(&**service)))
     })
 }
@@ -135,32 +141,33 @@ fn plan_status(input: &Input<'_>) -> Plan {
     if service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some()) {
         return Plan::nothing();
     }
-    let own: Vec<String> = allocations.values().flatten().map(IpAddr::to_string).collect();
+    let pool_addresses: Vec<String> = allocations.values().flatten().map(IpAddr::to_string).collect();
     let mut families = endpoints::families(service);
     let is_served = is_managed(service) && !object::is_deleting(*service) && port_conflict.is_none();
     families.retain(|family| is_served && !allocations.contains_key(family));
-    let of_nodes = input.addresses.iter().filter(|ip| families.contains(&endpoints::family_of(ip)));
-    let ingress = own.iter().chain(of_nodes).map(|ip| LoadBalancerIngress {
+    let node_ips = input.addresses.iter().filter(|ip| families.contains(&endpoints::family_of(ip)));
+    let ingress = pool_addresses.iter().chain(node_ips).map(|ip| LoadBalancerIngress {
         ip: Some(ip.clone()),
         ip_mode: Some("VIP".to_owned()),
         ..LoadBalancerIngress::default()
     });
-    let had = service.status.clone().unwrap_or_default();
-    let (had_ingress, had_conditions) = (had.load_balancer.and_then(|it| it.ingress), had.conditions);
-    let conditions = with_pool_condition(had_conditions.clone().unwrap_or_default(), own.join(","), input.now);
+    let old_status = service.status.clone().unwrap_or_default();
+    let (old_ingress, old_conditions) = (old_status.load_balancer.and_then(|item| item.ingress), old_status.conditions);
+    let conditions =
+        with_pool_condition(old_conditions.clone().unwrap_or_default(), pool_addresses.join(","), input.now);
     let status = |ingress: Vec<LoadBalancerIngress>, conditions: Vec<Condition>| {
         let (ingress, conditions) =
-            (Some(ingress).filter(|it| !it.is_empty()), Some(conditions).filter(|it| !it.is_empty()));
+            (Some(ingress).filter(|item| !item.is_empty()), Some(conditions).filter(|item| !item.is_empty()));
         json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions})
     };
-    let old = status(had_ingress.unwrap_or_default(), had_conditions.unwrap_or_default());
+    let old = status(old_ingress.unwrap_or_default(), old_conditions.unwrap_or_default());
     let write = Write::status(*service, &old, &status(ingress.collect(), conditions));
-    let errors = allocations.values().filter_map(|share| share.as_ref().err()).chain(port_conflict);
+    let errors = allocations.values().filter_map(|allocation| allocation.as_ref().err()).chain(port_conflict);
     let mut warnings: BTreeSet<String> = errors.map(|error| format!("Failed to assign an address: {error}")).collect();
     warnings.extend(
         pool::requested_addresses(service)
             .err()
-            .filter(|_| !own.is_empty())
+            .filter(|_| !pool_addresses.is_empty())
             .map(|error| format!("Keeping the current address: {error}")),
     );
     warnings.into_iter().fold(Plan::nothing().then(Step::parallel(write.into_iter().collect())), |plan, warning| {
@@ -170,8 +177,8 @@ fn plan_status(input: &Input<'_>) -> Plan {
 
 /// Sets or removes the condition that lists the pool addresses.
 fn with_pool_condition(mut conditions: Vec<Condition>, addresses: String, now: Timestamp) -> Vec<Condition> {
-    conditions.retain(|it| it.type_ != FROM_POOL || it.message == addresses);
-    if !addresses.is_empty() && conditions.iter().all(|it| it.type_ != FROM_POOL) {
+    conditions.retain(|item| item.type_ != FROM_POOL || item.message == addresses);
+    if !addresses.is_empty() && conditions.iter().all(|item| item.type_ != FROM_POOL) {
         conditions.push(Condition {
             type_: FROM_POOL.to_owned(),
             status: "True".to_owned(),
@@ -235,20 +242,20 @@ mod tests {
             (service("ClusterIP", &["10.0.0.2"]), &nodes, Some(Value::Null)),
             (service("ClusterIP", &[]), &nodes, None),
         ];
-        for (i, (service, nodes, wanted)) in cases.into_iter().enumerate() {
+        for (i, (service, nodes, expected)) in cases.into_iter().enumerate() {
             let plan = plan(&service, nodes, None);
             let patched = plan.writes().next().map(|w| match &w.action {
                 Action::Merge { patch, .. } => patch["status"]["loadBalancer"]["ingress"].clone(),
                 other => panic!("a patch: {other:?}"),
             });
-            assert_eq!(patched, wanted, "case {i}");
+            assert_eq!(patched, expected, "case {i}");
         }
     }
 
     #[test]
     fn publishes_only_service_ip_families() {
         let nodes = ["10.0.0.1", "fd00::1"].map(str::to_owned);
-        for (families, wanted) in [(vec!["IPv4"], 1), (vec!["IPv6"], 1), (vec!["IPv6", "IPv4"], 2)] {
+        for (families, expected) in [(vec!["IPv4"], 1), (vec!["IPv6"], 1), (vec!["IPv6", "IPv4"], 2)] {
             let mut service = service("LoadBalancer", &[]);
             let names = families.iter().map(|name| (*name).to_owned()).collect();
             service.spec.get_or_insert_default().ip_families = Some(names);
@@ -256,7 +263,7 @@ mod tests {
             let Action::Merge { patch, .. } = &plan.steps[0].writes[0].action else { panic!("a patch: {plan:?}") };
             assert_eq!(
                 patch["status"]["loadBalancer"]["ingress"].as_array().map(Vec::len),
-                Some(wanted),
+                Some(expected),
                 "{families:?}"
             );
         }
@@ -264,20 +271,20 @@ mod tests {
 
     #[test]
     fn pool_addresses_set_condition_and_use_no_node_ports() {
-        let mut stage = TestCluster::with(&service("LoadBalancer", &[]));
+        let mut cluster = TestCluster::with(&service("LoadBalancer", &[]));
         let foreign = json!({"type": "Foreign", "status": "True", "reason": "R", "message": "", "lastTransitionTime": Time(at(0))});
         let spec = json!({"ipFamilies": ["IPv4", "IPv6"], "ports": [{"port": 80}]});
-        stage.change::<Service>("web", &json!({"spec": spec, "status": {"conditions": [foreign]}}));
+        cluster.change::<Service>("web", &json!({"spec": spec, "status": {"conditions": [foreign]}}));
         let addresses = ["10.0.0.1", "fd00::1"].map(str::to_owned);
-        let got = |ip: &str| ip.parse().map(|ip| (Family::of(ip), Ok(ip))).expect("an address");
+        let allocated = |ip: &str| ip.parse().map(|ip| (Family::of(ip), Ok(ip))).expect("an address");
         let full = (Family::V4, Err("it is full".to_owned()));
-        for (allocations, all, own, holds_port) in [
-            (vec![got("10.0.0.9")], "10.0.0.9 fd00::1", "10.0.0.9", true),
-            (vec![got("10.0.0.9"), got("fd00::9")], "10.0.0.9 fd00::9", "10.0.0.9 fd00::9", false),
-            (vec![full, got("fd00::9")], "fd00::9", "fd00::9", false),
+        for (allocations, all_addresses, pool_addresses, holds_port) in [
+            (vec![allocated("10.0.0.9")], "10.0.0.9 fd00::1", "10.0.0.9", true),
+            (vec![allocated("10.0.0.9"), allocated("fd00::9")], "10.0.0.9 fd00::9", "10.0.0.9 fd00::9", false),
+            (vec![full, allocated("fd00::9")], "fd00::9", "fd00::9", false),
             (vec![], "10.0.0.1 fd00::1", "", true),
         ] {
-            let (allocations, mut service) = (Allocations::from_iter(allocations), stage.one::<Service>());
+            let (allocations, mut service) = (Allocations::from_iter(allocations), cluster.one::<Service>());
             let plan = |service: &Service, now| {
                 super::plan(&Input {
                     service,
@@ -289,20 +296,20 @@ mod tests {
             };
             for write in plan(&service, at(1)).writes() {
                 let Action::Merge { patch, .. } = &write.action else { panic!("a patch: {write:?}") };
-                stage.change::<Service>("web", patch);
+                cluster.change::<Service>("web", patch);
             }
-            service = stage.one();
-            let words = |ips: Vec<IpAddr>| ips.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" ");
-            assert_eq!(words(ingress_ips(&service).collect()), all);
-            assert_eq!(words(pool_ips(&service).into_iter().collect()), own);
-            assert_eq!(port_owner(&[Arc::clone(&service)], &[80]).is_some(), holds_port, "{all}");
+            service = cluster.one();
+            let join_ips = |ips: Vec<IpAddr>| ips.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" ");
+            assert_eq!(join_ips(ingress_ips(&service).collect()), all_addresses);
+            assert_eq!(join_ips(pool_ips(&service).into_iter().collect()), pool_addresses);
+            assert_eq!(port_owner(&[Arc::clone(&service)], &[80]).is_some(), holds_port, "{all_addresses}");
             let again = plan(&service, at(2));
             assert_eq!(
                 (again.writes().count(), again.events.len()),
-                (0, allocations.values().filter(|it| it.is_err()).count())
+                (0, allocations.values().filter(|item| item.is_err()).count())
             );
         }
-        assert_eq!(crate::framework::plan::value(&*stage.one::<Service>())["status"]["conditions"], json!([foreign]));
+        assert_eq!(crate::framework::plan::value(&*cluster.one::<Service>())["status"]["conditions"], json!([foreign]));
     }
 
     #[test]
@@ -316,39 +323,39 @@ mod tests {
             Arc::new(service)
         };
         let others = [service("old", 1, 80), service("new", 3, 8080)];
-        let own = BTreeSet::from([6443]);
-        for (port, wanted) in [
+        let reserved = BTreeSet::from([6443]);
+        for (port, expected) in [
             (80, Some("TCP port 80 is in use by Service default/old")),
             (8080, None),
             (6443, Some("port 6443 is reserved for the API server or kubelet")),
         ] {
-            let wants = service("it", 2, port);
-            let port_conflict = port_conflict(&wants, &others, &own, &Pool::default());
-            assert_eq!(port_conflict.as_deref(), wanted);
-            let plan = plan(&wants, &["10.0.0.1".to_owned()], port_conflict);
-            assert_eq!((plan.writes().count(), plan.events.len()), if wanted.is_some() { (0, 1) } else { (1, 0) });
+            let candidate = service("it", 2, port);
+            let port_conflict = port_conflict(&candidate, &others, &reserved, &Pool::default());
+            assert_eq!(port_conflict.as_deref(), expected);
+            let plan = plan(&candidate, &["10.0.0.1".to_owned()], port_conflict);
+            assert_eq!((plan.writes().count(), plan.events.len()), if expected.is_some() { (0, 1) } else { (1, 0) });
         }
         let pool = Pool { ranges: vec!["10.0.0.9".parse().expect("a range")] };
         assert_eq!(
-            port_conflict(&service("it", 2, 80), &others, &own, &pool),
+            port_conflict(&service("it", 2, 80), &others, &reserved, &pool),
             None,
-            "the older one has an address of its own"
+            "the older Service uses a pool address"
         );
     }
 
     #[test]
     fn service_on_node_addresses_owns_its_ports() {
-        for (of_type, at, port, is_held) in [
+        for (service_type, addresses, port, is_owned) in [
             ("LoadBalancer", &["10.0.0.1"][..], 443, true),
             ("LoadBalancer", &["10.0.0.1"], 8080, false),
             ("LoadBalancer", &[], 443, false),
             ("NodePort", &["10.0.0.1"], 443, false),
         ] {
-            let mut service = service(of_type, at);
+            let mut service = service(service_type, addresses);
             let ports = json!([{"port": port}]);
             service.spec.get_or_insert_default().ports = serde_json::from_value(ports).expect("ports");
-            let held = port_owner(&[Arc::new(service)], &[80, 443]).map(|(port, _)| port);
-            assert_eq!(held, is_held.then_some(port), "{of_type} {at:?} {port}");
+            let owned_port = port_owner(&[Arc::new(service)], &[80, 443]).map(|(port, _)| port);
+            assert_eq!(owned_port, is_owned.then_some(port), "{service_type} {addresses:?} {port}");
         }
     }
 
@@ -381,6 +388,6 @@ mod tests {
         let annotation = "service.beta.kubernetes.io/load-balancer-source-ranges";
         service.metadata.annotations = Some([(annotation.to_owned(), "10.0.0.0/8,10.99.0.1".to_owned())].into());
         let events = format!("{:?}", plan(&service, &[], None).events);
-        assert!(["InvalidSourceRange", annotation, "10.99.0.1"].iter().all(|it| events.contains(it)), "{events}");
+        assert!(["InvalidSourceRange", annotation, "10.99.0.1"].iter().all(|item| events.contains(item)), "{events}");
     }
 }

@@ -38,13 +38,15 @@ pub struct Input<'a> {
 /// Returns the namespaced resources of aggregated API servers that must be deleted with a namespace.
 pub fn aggregated_resources(catalog: &Catalog) -> Vec<Resource> {
     let mut found: Vec<Resource> = Vec::new();
-    for remote in catalog.remotes().iter().filter(|it| catalog.remote(&it.group, &it.version).is_some()) {
+    for remote in
+        catalog.aggregated_apis().iter().filter(|item| catalog.aggregated_api(&item.group, &item.version).is_some())
+    {
         for listed in &remote.resources {
             let plural = str_field(listed, "name");
-            let can = |verb: &str| items(listed, "verbs").iter().any(|it| it == verb);
+            let supports = |verb: &str| items(listed, "verbs").iter().any(|item| item == verb);
             // All versions of a group serve the same objects.
-            let is_new = !found.iter().any(|it| it.group == remote.group && it.plural == plural);
-            if is_true(listed, "namespaced") && can("list") && can("deletecollection") && is_new {
+            let is_new = !found.iter().any(|item| item.group == remote.group && item.plural == plural);
+            if is_true(listed, "namespaced") && supports("list") && supports("deletecollection") && is_new {
                 found.push(Resource {
                     group: remote.group.clone().into(),
                     version: remote.version.clone().into(),
@@ -60,10 +62,11 @@ pub fn aggregated_resources(catalog: &Catalog) -> Vec<Resource> {
 
 /// Returns an error for each aggregated API whose discovery has not succeeded since this server started.
 pub fn undiscovered_apis(catalog: &Catalog) -> Vec<String> {
-    let remotes = catalog.remotes().iter().filter(|it| catalog.remote(&it.group, &it.version).is_some());
-    let discovery_errors = remotes.filter(|it| !it.available && it.resources.is_empty());
+    let remotes =
+        catalog.aggregated_apis().iter().filter(|item| catalog.aggregated_api(&item.group, &item.version).is_some());
+    let discovery_errors = remotes.filter(|item| !item.available && item.resources.is_empty());
     discovery_errors
-        .map(|it| format!("{}/{}: the aggregated API server has not responded yet", it.group, it.version))
+        .map(|item| format!("{}/{}: the aggregated API server has not responded yet", item.group, item.version))
         .collect()
 }
 
@@ -74,19 +77,20 @@ pub fn plan(input: &Input<'_>) -> Plan {
         return Plan::nothing();
     }
     if input.remaining.is_empty() && input.discovery_errors.is_empty() {
-        let mut last = namespace.clone();
-        last.spec.get_or_insert_default().finalizers =
+        let mut finalized = namespace.clone();
+        finalized.spec.get_or_insert_default().finalizers =
             Some(finalizers.iter().filter(|f| *f != FINALIZER).cloned().collect());
-        return Plan::nothing().then(Step::parallel(vec![Write::finalize(&last)]));
+        return Plan::nothing().then(Step::parallel(vec![Write::finalize(&finalized)]));
     }
     // Delete everything else only after the pods, even if a finalizer or an unreachable node delays them: pods still
     // need their Secrets, NetworkPolicies and Events.
     let is_pods = |r: &&RemainingObjects| r.resource.group.is_empty() && r.resource.plural == "pods";
     let has_pods = input.remaining.iter().any(|r| is_pods(&r));
-    let now = input.remaining.iter().filter(|r| !has_pods || is_pods(r));
+    let to_delete = input.remaining.iter().filter(|r| !has_pods || is_pods(r));
     let has_undeleted = |r: &&RemainingObjects| r.objects.iter().any(|o| o.deletion_timestamp.is_none());
     let name = object::name(namespace);
-    let deletes = now.filter(has_undeleted).map(|r| Write::delete_all(ObjectRef::named(r.resource.clone(), name, "")));
+    let deletes =
+        to_delete.filter(has_undeleted).map(|r| Write::delete_all(ObjectRef::named(r.resource.clone(), name, "")));
     let deletes: Vec<Write> = deletes.collect();
     let status = status(input);
     Plan::nothing().then(Step::parallel(deletes)).then(Step::parallel(status.into_iter().collect()))
@@ -105,12 +109,13 @@ fn status(input: &Input<'_>) -> Option<Write> {
             *finalizers.entry(finalizer).or_default() += 1;
         }
     }
-    let held: Vec<String> = finalizers.iter().map(|(f, n)| format!("{f} in {n} resource instances")).collect();
-    let plain =
+    let finalizer_counts: Vec<String> =
+        finalizers.iter().map(|(f, n)| format!("{f} in {n} resource instances")).collect();
+    let false_condition =
         |kind: &str, reason: &str, message: &str| (kind.to_owned(), "False", reason.to_owned(), message.to_owned());
     let conditions = [
         match input.discovery_errors {
-            [] => plain(
+            [] => false_condition(
                 "NamespaceDeletionDiscoveryFailure",
                 "ResourcesDiscovered",
                 "All resources successfully discovered",
@@ -126,18 +131,18 @@ fn status(input: &Input<'_>) -> Option<Write> {
                 ),
             ),
         },
-        plain(
+        false_condition(
             "NamespaceDeletionGroupVersionParsingFailure",
             "ParsedGroupVersions",
             "All legacy kube types successfully parsed",
         ),
-        plain(
+        false_condition(
             "NamespaceDeletionContentFailure",
             "ContentDeleted",
             "All content successfully deleted, may be waiting on finalization",
         ),
         if remaining.is_empty() {
-            plain("NamespaceContentRemaining", "ContentRemoved", "All content successfully removed")
+            false_condition("NamespaceContentRemaining", "ContentRemoved", "All content successfully removed")
         } else {
             (
                 "NamespaceContentRemaining".to_owned(),
@@ -146,8 +151,8 @@ fn status(input: &Input<'_>) -> Option<Write> {
                 format!("Some resources are remaining: {}", remaining.join(", ")),
             )
         },
-        if held.is_empty() {
-            plain(
+        if finalizer_counts.is_empty() {
+            false_condition(
                 "NamespaceFinalizersRemaining",
                 "ContentHasNoFinalizers",
                 "All content-preserving finalizers finished",
@@ -157,7 +162,7 @@ fn status(input: &Input<'_>) -> Option<Write> {
                 "NamespaceFinalizersRemaining".to_owned(),
                 "True",
                 "SomeFinalizersRemain".to_owned(),
-                format!("Some content in the namespace has finalizers remaining: {}", held.join(", ")),
+                format!("Some content in the namespace has finalizers remaining: {}", finalizer_counts.join(", ")),
             )
         },
     ];
@@ -165,7 +170,8 @@ fn status(input: &Input<'_>) -> Option<Write> {
     let list = status.conditions.get_or_insert_default();
     for (kind, state, reason, message) in conditions {
         let old = list.iter().position(|c| c.type_ == kind);
-        let since = old.map(|at| &list[at]).filter(|c| c.status == state).and_then(|c| c.last_transition_time.clone());
+        let since =
+            old.map(|index| &list[index]).filter(|c| c.status == state).and_then(|c| c.last_transition_time.clone());
         let new = NamespaceCondition {
             type_: kind,
             status: state.to_owned(),
@@ -174,7 +180,7 @@ fn status(input: &Input<'_>) -> Option<Write> {
             last_transition_time: since.or(Some(Time(input.now))),
         };
         match old {
-            Some(at) => list[at] = new,
+            Some(index) => list[index] = new,
             None => list.push(new),
         }
     }
@@ -211,7 +217,7 @@ mod tests {
         Namespace { metadata, spec, status }
     }
 
-    fn rest(resource: &Resource, terminating: bool, finalizer: Option<&str>) -> RemainingObjects {
+    fn remaining_objects(resource: &Resource, terminating: bool, finalizer: Option<&str>) -> RemainingObjects {
         let object = Metadata {
             deletion_timestamp: terminating.then(|| time(1)),
             finalizers: finalizer.into_iter().map(Into::into).collect(),
@@ -220,34 +226,48 @@ mod tests {
         RemainingObjects { resource: resource.clone(), objects: vec![object] }
     }
 
-    fn emptied(plan: &Plan) -> Vec<&str> {
-        let all = plan.writes().filter_map(|w| match &w.action {
+    fn deleted_collections(plan: &Plan) -> Vec<&str> {
+        let plurals = plan.writes().filter_map(|w| match &w.action {
             Action::DeleteAll { target } => Some(&*target.resource.plural),
             _ => None,
         });
-        all.collect()
+        plurals.collect()
     }
 
     #[test]
     fn deletes_pods_first_and_finalizes_last() {
         let (pods, maps) = (&Resource::of::<Pod>(), &Resource::of::<ConfigMap>());
         let terminating = namespace(true);
-        let run = |namespace: &Namespace, rest: &[RemainingObjects]| {
-            plan(&Input { namespace, remaining: rest, discovery_errors: &[], now: at(0) })
+        let run = |namespace: &Namespace, remaining: &[RemainingObjects]| {
+            plan(&Input { namespace, remaining: remaining, discovery_errors: &[], now: at(0) })
         };
-        assert_eq!(run(&namespace(false), &[rest(pods, false, None)]), Plan::nothing());
-        assert_eq!(emptied(&run(&terminating, &[rest(maps, false, None), rest(pods, false, None)])), ["pods"]);
-        assert!(emptied(&run(&terminating, &[rest(maps, false, None), rest(pods, true, None)])).is_empty());
-        assert_eq!(emptied(&run(&terminating, &[rest(maps, false, None)])), ["configmaps"]);
+        assert_eq!(run(&namespace(false), &[remaining_objects(pods, false, None)]), Plan::nothing());
+        assert_eq!(
+            deleted_collections(&run(
+                &terminating,
+                &[remaining_objects(maps, false, None), remaining_objects(pods, false, None)]
+            )),
+            ["pods"]
+        );
+        assert!(
+            deleted_collections(&run(
+                &terminating,
+                &[remaining_objects(maps, false, None), remaining_objects(pods, true, None)]
+            ))
+            .is_empty()
+        );
+        assert_eq!(deleted_collections(&run(&terminating, &[remaining_objects(maps, false, None)])), ["configmaps"]);
         let policies = &Resource::of::<k8s_openapi::api::networking::v1::NetworkPolicy>();
-        let unguarded = run(&terminating, &[rest(policies, false, None), rest(pods, true, None)]);
-        assert!(emptied(&unguarded).is_empty(), "no pod outlives its policies: CVE-2024-7598");
-        let held = [rest(maps, false, None), rest(pods, true, Some("mine.io/hold"))];
-        let late = plan(&Input { namespace: &terminating, remaining: &held, discovery_errors: &[], now: at(9) });
-        assert!(emptied(&late).is_empty(), "other objects stay while a finalizer blocks a pod");
-        let last = run(&terminating, &[]);
-        let Action::Replace { subresource, object, .. } = &last.steps[0].writes[0].action else {
-            panic!("a write: {last:?}")
+        let unguarded =
+            run(&terminating, &[remaining_objects(policies, false, None), remaining_objects(pods, true, None)]);
+        assert!(deleted_collections(&unguarded).is_empty(), "no pod outlives its policies: CVE-2024-7598");
+        let blocked = [remaining_objects(maps, false, None), remaining_objects(pods, true, Some("mine.io/hold"))];
+        let later_plan =
+            plan(&Input { namespace: &terminating, remaining: &blocked, discovery_errors: &[], now: at(9) });
+        assert!(deleted_collections(&later_plan).is_empty(), "other objects stay while a finalizer blocks a pod");
+        let finalized = run(&terminating, &[]);
+        let Action::Replace { subresource, object, .. } = &finalized.steps[0].writes[0].action else {
+            panic!("expected a finalize write: {finalized:?}")
         };
         assert_eq!((*subresource, &object["spec"]["finalizers"]), (Subresource::Finalize, &json!([])));
     }
@@ -256,52 +276,61 @@ mod tests {
     fn custom_resources_named_pods_are_not_deleted_first() {
         let pods = Resource::of::<Pod>();
         let custom = Resource { group: "example.com".into(), ..pods.clone() };
-        let rest = [rest(&custom, false, None), rest(&pods, true, None)];
+        let remaining = [remaining_objects(&custom, false, None), remaining_objects(&pods, true, None)];
         assert!(
-            emptied(&plan(&Input { namespace: &namespace(true), remaining: &rest, discovery_errors: &[], now: at(0) }))
-                .is_empty()
+            deleted_collections(&plan(&Input {
+                namespace: &namespace(true),
+                remaining: &remaining,
+                discovery_errors: &[],
+                now: at(0)
+            }))
+            .is_empty()
         );
     }
 
     #[test]
     fn waits_for_aggregated_apis() {
-        let listed =
-            |name: &str, is_in: bool, verbs: &[&str]| json!({"name": name, "namespaced": is_in, "verbs": verbs});
-        let all = ["list", "delete", "deletecollection"];
+        let listed = |name: &str, namespaced: bool, verbs: &[&str]| json!({"name": name, "namespaced": namespaced, "verbs": verbs});
+        let all_verbs = ["list", "delete", "deletecollection"];
         let remote = |version: &str| {
             let resources = vec![
-                listed("things", true, &all),
+                listed("things", true, &all_verbs),
                 listed("things/status", true, &["get"]),
                 listed("figures", true, &["get", "list"]),
-                listed("worlds", false, &all),
+                listed("worlds", false, &all_verbs),
             ];
             let (group, version) = ("a.io".to_owned(), version.to_owned());
             Arc::new(AggregatedApi { group, version, spec: json!({}), resources, available: true })
         };
-        let found = aggregated_resources(&built_in().with_remotes(vec![remote("v2"), remote("v1")]));
-        let found: Vec<_> = found.iter().map(|it| (&*it.version, &*it.plural)).collect();
+        let found = aggregated_resources(&built_in().with_aggregated_apis(vec![remote("v2"), remote("v1")]));
+        let found: Vec<_> = found.iter().map(|item| (&*item.version, &*item.plural)).collect();
         assert_eq!(found, [("v2", "things")]);
         let (group, version) = ("b.io".to_owned(), "v1".to_owned());
         let absent = AggregatedApi { group, version, spec: json!({}), resources: Vec::new(), available: false };
-        let untold = undiscovered_apis(&built_in().with_remotes(vec![remote("v1"), Arc::new(absent)]));
-        assert_eq!(untold, ["b.io/v1: the aggregated API server has not responded yet"]);
+        let undiscovered = undiscovered_apis(&built_in().with_aggregated_apis(vec![remote("v1"), Arc::new(absent)]));
+        assert_eq!(undiscovered, ["b.io/v1: the aggregated API server has not responded yet"]);
 
         let (terminating, discovery_errors) = (namespace(true), ["it does not answer".to_owned()]);
-        let waits =
+        let waiting_plan =
             plan(&Input { namespace: &terminating, remaining: &[], discovery_errors: &discovery_errors, now: at(9) });
-        let Action::Merge { patch, .. } = &waits.steps[0].writes[0].action else { panic!("a status: {waits:?}") };
-        let reasons = [0, 3].map(|at| patch["status"]["conditions"][at]["reason"].clone());
+        let Action::Merge { patch, .. } = &waiting_plan.steps[0].writes[0].action else {
+            panic!("expected a status patch: {waiting_plan:?}")
+        };
+        let reasons = [0, 3].map(|index| patch["status"]["conditions"][index]["reason"].clone());
         assert_eq!(reasons, ["DiscoveryFailed", "ContentRemoved"]);
     }
 
     #[test]
     fn reports_remaining_content_once() {
         let mut terminating = namespace(true);
-        let left = [rest(&Resource::of::<ConfigMap>(), true, Some("mine.io/hold"))];
-        let plan =
-            |namespace: &Namespace| plan(&Input { namespace, remaining: &left, discovery_errors: &[], now: at(9) });
+        let remaining = [remaining_objects(&Resource::of::<ConfigMap>(), true, Some("mine.io/hold"))];
+        let plan = |namespace: &Namespace| {
+            plan(&Input { namespace, remaining: &remaining, discovery_errors: &[], now: at(9) })
+        };
         let first = plan(&terminating);
-        let Action::Merge { patch, .. } = &first.steps[0].writes[0].action else { panic!("a status: {first:?}") };
+        let Action::Merge { patch, .. } = &first.steps[0].writes[0].action else {
+            panic!("expected a status patch: {first:?}")
+        };
         assert_eq!(patch["status"]["conditions"][3]["status"], "True");
         assert_eq!(patch["status"]["conditions"][4]["reason"], "SomeFinalizersRemain");
         let conditions = serde_json::from_value(patch["status"]["conditions"].clone()).expect("conditions");

@@ -45,23 +45,24 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let owner = object::controller_reference(*policy);
     let peer_of = |slice: &EndpointSlice| object::label(slice, PEER).unwrap_or_default().to_owned();
     let mut writes = Vec::new();
-    for (named, pods) in *peers {
-        let labels = BTreeMap::from([(MANAGED_BY, MANAGER), (PEER, &named.peer)]);
+    for (peer_selector, pods) in *peers {
+        let labels = BTreeMap::from([(MANAGED_BY, MANAGER), (PEER, &peer_selector.peer)]);
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         for &family in *families {
-            let mut existing: Vec<_> = slices.iter().filter(|slice| peer_of(slice) == named.peer).collect();
+            let mut existing: Vec<_> = slices.iter().filter(|slice| peer_of(slice) == peer_selector.peer).collect();
             existing.retain(|slice| slice.address_type == family.name());
-            let wanted = wanted(named, family, pods);
+            let desired = desired_endpoints(peer_selector, family, pods);
             // Only the primary family gets an empty placeholder slice.
-            if families.first() == Some(&family) || !(wanted.is_empty() && existing.is_empty()) {
-                let change = SliceReconciler { of: &policy.metadata, owner: &owner, family, labels: &labels };
-                writes.extend(change.plan(wanted, existing));
+            if families.first() == Some(&family) || !(desired.is_empty() && existing.is_empty()) {
+                let reconciler =
+                    SliceReconciler { owner_meta: &policy.metadata, owner: &owner, family, labels: &labels };
+                writes.extend(reconciler.plan(desired, existing));
             }
         }
     }
-    let others = slices.iter().filter(|slice| !peers.iter().any(|(named, _)| named.peer == peer_of(slice)));
-    writes
-        .extend(others.map(|slice| Write::delete(ObjectRef::of(&**slice), DeleteOptions::uid(object::uid(&**slice)))));
+    let stale =
+        slices.iter().filter(|slice| !peers.iter().any(|(peer_selector, _)| peer_selector.peer == peer_of(slice)));
+    writes.extend(stale.map(|slice| Write::delete(ObjectRef::of(&**slice), DeleteOptions::uid(object::uid(&**slice)))));
     match defect(policy) {
         None => deletes_last(writes),
         Some(defect) => deletes_last(writes)
@@ -69,8 +70,8 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
 }
 
-fn wanted(named: &PeerSelector<'_>, family: Family, pods: &[Arc<Pod>]) -> DesiredEndpoints {
-    let (mut wanted, names) = (DesiredEndpoints::new(), named.ports.iter().copied().collect::<BTreeSet<_>>());
+fn desired_endpoints(peer_selector: &PeerSelector<'_>, family: Family, pods: &[Arc<Pod>]) -> DesiredEndpoints {
+    let (mut desired, names) = (DesiredEndpoints::new(), peer_selector.ports.iter().copied().collect::<BTreeSet<_>>());
     for pod in pods {
         let Some(ip) = address(pod, family).filter(|_| has_own_address(pod)) else { continue };
         let port = |(name, protocol): &(&str, &str)| {
@@ -84,12 +85,12 @@ fn wanted(named: &PeerSelector<'_>, family: Family, pods: &[Arc<Pod>]) -> Desire
         for (protocol, port) in names.iter().filter_map(|name| Some((name.1, port(name)?))) {
             groups.entry(protocol).or_default().push(port);
         }
-        let none = groups.is_empty().then(Ports::new);
-        for ports in groups.into_values().chain(none) {
-            wanted.entry(ports).or_default().insert(object::uid(&**pod).to_owned(), endpoint.clone());
+        let portless = groups.is_empty().then(Ports::new);
+        for ports in groups.into_values().chain(portless) {
+            desired.entry(ports).or_default().insert(object::uid(&**pod).to_owned(), endpoint.clone());
         }
     }
-    wanted
+    desired
 }
 
 /// Finished pods have no address, and `hostNetwork` pods are indistinguishable from their node.
@@ -128,8 +129,10 @@ mod tests {
             pod("host", "192.0.2.1", None),
         ];
         let run_in = |families: &[Family], pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]| {
-            let peers: Vec<(PeerSelector<'_>, Vec<Arc<Pod>>)> =
-                network_policy::peer_selectors(&policy).into_iter().map(|named| (named, pods.to_vec())).collect();
+            let peers: Vec<(PeerSelector<'_>, Vec<Arc<Pod>>)> = network_policy::peer_selectors(&policy)
+                .into_iter()
+                .map(|peer_selector| (peer_selector, pods.to_vec()))
+                .collect();
             plan(&Input { policy: &policy, peers: &peers, slices, families })
         };
         let run = |pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]| run_in(&[Family::V4], pods, slices);
@@ -138,42 +141,47 @@ mod tests {
             let Action::Create { object, .. } = &write.action else { panic!("{write:?}") };
             slices.push(Arc::new(serde_json::from_value::<EndpointSlice>(object.clone()).unwrap()));
         }
-        let shown = |slice: &Arc<EndpointSlice>| {
-            let addresses =
-                slice.endpoints.iter().flatten().map(|it| it.addresses[0].clone()).collect::<Vec<_>>().join(" ");
+        let summarize = |slice: &Arc<EndpointSlice>| {
+            let addresses = slice
+                .endpoints
+                .iter()
+                .flatten()
+                .map(|endpoint| endpoint.addresses[0].clone())
+                .collect::<Vec<_>>()
+                .join(" ");
             (slice.ports.as_ref().unwrap()[0].port, addresses)
         };
         assert_eq!(
-            slices.iter().map(shown).collect::<Vec<_>>(),
+            slices.iter().map(summarize).collect::<Vec<_>>(),
             [(Some(80), "10.0.0.1 10.0.0.3".into()), (Some(81), "10.0.0.2".into())]
         );
         assert_eq!(slices[0].metadata.labels.as_ref().unwrap()[PEER], network_policy::peer_selectors(&policy)[0].peer);
-        assert_eq!(run(&pods, &slices).writes().count(), 0, "once is enough");
-        assert_eq!(run(&pods[..1], &slices).writes().count(), 2, "one has less, one goes");
+        assert_eq!(run(&pods, &slices).writes().count(), 0, "a second reconcile writes nothing");
+        assert_eq!(run(&pods[..1], &slices).writes().count(), 2, "one slice shrinks and one is deleted");
         // An empty peer gets one slice, in the first family.
         for families in [&[Family::V6][..], &[Family::V6, Family::V4], &[Family::V4, Family::V6]] {
             let plan = run_in(families, &[], &[]);
-            let made = plan.writes().map(|write| match &write.action {
+            let address_types = plan.writes().map(|write| match &write.action {
                 Action::Create { object, .. } => object["addressType"].clone(),
                 other => panic!("{other:?}"),
             });
-            assert_eq!(made.collect::<Vec<_>>(), [families[0].name()]);
+            assert_eq!(address_types.collect::<Vec<_>>(), [families[0].name()]);
         }
     }
 
     #[test]
     fn slice_port_names_are_unique_and_sorted() {
-        let named = [("web", "TCP"), ("dns", "TCP"), ("web", "TCP"), ("dns", "UDP")];
-        let ports = named.map(|(name, protocol)| json!({"port": name, "protocol": protocol}));
+        let named_ports = [("web", "TCP"), ("dns", "TCP"), ("web", "TCP"), ("dns", "UDP")];
+        let ports = named_ports.map(|(name, protocol)| json!({"port": name, "protocol": protocol}));
         let policy: NetworkPolicy = serde_json::from_value(json!({"spec": {"egress": [{"ports": ports}]}})).unwrap();
         let container = |(name, protocol)| {
             let port = json!({"name": name, "containerPort": 53, "protocol": protocol});
             serde_json::from_value(json!({"name": "c", "ports": [port]})).unwrap()
         };
         let mut pod = running("a", "n", Some(1));
-        pod.spec.as_mut().unwrap().containers = named.map(container).into();
+        pod.spec.as_mut().unwrap().containers = named_ports.map(container).into();
         pod.status.as_mut().unwrap().pod_ip = Some("10.0.0.1".to_owned());
-        let groups = wanted(&network_policy::peer_selectors(&policy)[0], Family::V4, &[Arc::new(pod)]);
+        let groups = desired_endpoints(&network_policy::peer_selectors(&policy)[0], Family::V4, &[Arc::new(pod)]);
         let format_ports =
             |ports: &Ports| Vec::from_iter(ports.iter().map(|port| format!("{}/{}", port.0, port.2))).join(" ");
         assert_eq!(Vec::from_iter(groups.keys().map(format_ports)), ["dns/TCP web/TCP", "dns/UDP"]);

@@ -26,9 +26,9 @@ use serde_json::json;
 use shared::{
     resources,
     storage::{
-        DEFAULT_CLASS, DIRECTORY, DIRECTORY_PENDING, LOCAL, NODE, PROTECTION_FINALIZER, PROVISIONED_BY, SELECTED_NODE,
-        class, data_source, ephemeral_claim_name, fits, has_class, is_bound, is_reclaimable, local_unsupported_reason,
-        matches_node_affinity, size, volume_name,
+        DEFAULT_CLASS, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROTECTION_FINALIZER,
+        PROVISIONED_BY, SELECTED_NODE, VOLUME_NODE_LABEL, class, data_source, ephemeral_claim_name, fits, has_class,
+        is_bound, is_reclaimable, local_unsupported_reason, matches_node_affinity, size, volume_name,
     },
     views::pod::Pod,
 };
@@ -86,7 +86,12 @@ pub fn plan_claim(input: &ClaimInput<'_>) -> Plan {
             .with_event(reference(claim), EventNote::warning("ClaimLost", message));
     };
     let spec = volume.spec.clone().unwrap_or_default();
-    match spec.claim_ref.as_ref().and_then(|holder| holder.uid.as_deref()).filter(|uid| !uid.is_empty()) {
+    match spec
+        .claim_ref
+        .as_ref()
+        .and_then(|claim_reference| claim_reference.uid.as_deref())
+        .filter(|uid| !uid.is_empty())
+    {
         Some(uid) if uid == object::uid(claim) => {
             let plan = expand(volume, claim).or_else(|| mark_bind_completed(claim));
             plan.unwrap_or_else(|| write_status(input, "Bound", Some(&spec)))
@@ -120,11 +125,11 @@ fn has_had_volume(claim: &PersistentVolumeClaim) -> bool {
 
 /// Expands a local volume by raising its capacity. The node applies the change.
 fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Plan> {
-    let wanted = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?;
-    let is_own = object::annotation(volume, PROVISIONED_BY) == Some(LOCAL);
-    (is_own && resources::parse(wanted).units() > size(volume)).then(|| {
+    let requested = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?;
+    let is_local = object::annotation(volume, PROVISIONED_BY) == Some(LOCAL_PROVISIONER);
+    (is_local && resources::parse(requested).units() > size(volume)).then(|| {
         let version = &volume.metadata.resource_version;
-        let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"capacity": {"storage": wanted}}});
+        let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"capacity": {"storage": requested}}});
         Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(volume), Subresource::Main, patch)]))
     })
 }
@@ -162,17 +167,19 @@ impl PodUse {
 /// volume is released once the pod is shut down, because a foreground deletion of the pod waits for that claim.
 fn protects(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let state = PodUse::of(pod);
-    state.is_scheduled && (names(pod, claim) || !state.is_shut_down && owns(pod, claim))
+    state.is_scheduled && (references_claim(pod, claim) || !state.is_shut_down && owns(pod, claim))
 }
 
 /// For the condition `Unused`, only pods that have not finished count.
 fn is_used(claim: &PersistentVolumeClaim, pods: &[Arc<Pod>]) -> bool {
-    pods.iter().any(|pod| !PodUse::of(pod).is_finished && (names(pod, claim) || owns(pod, claim)))
+    pods.iter().any(|pod| !PodUse::of(pod).is_finished && (references_claim(pod, claim) || owns(pod, claim)))
 }
 
-fn names(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+fn references_claim(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref()).any(|it| it.claim_name == object::name(claim))
+    volumes
+        .filter_map(|volume| volume.persistent_volume_claim.as_ref())
+        .any(|item| item.claim_name == object::name(claim))
 }
 
 /// Whether the claim was created for an ephemeral volume of this pod.
@@ -183,15 +190,16 @@ fn owns(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 
 /// Removes a finalizer.
 fn remove_finalizer<K: Object>(object: &K, finalizer: &str) -> Plan {
-    let Some(left) = object::finalizers_without(object, finalizer) else { return Plan::nothing() };
-    let patch = json!({"metadata": {"resourceVersion": object.meta().resource_version, "finalizers": left}});
+    let Some(finalizers) = object::finalizers_without(object, finalizer) else { return Plan::nothing() };
+    let patch = json!({"metadata": {"resourceVersion": object.meta().resource_version, "finalizers": finalizers}});
     Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(object), Subresource::Main, patch)]))
 }
 
 /// Binds the smallest matching volume, or provisions one.
 fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
-    let (claim, none) = (input.claim, Labels::new());
-    let waits = input.class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
+    let (claim, no_labels) = (input.claim, Labels::new());
+    let waits_for_consumer =
+        input.class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
     let selected = object::annotation(claim, SELECTED_NODE);
     let node = selected.and_then(|name| input.nodes.iter().find(|node| object::name(&***node) == name));
     // The selected node cannot provide the volume, so let the scheduler choose again.
@@ -203,18 +211,22 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
     if selected.is_some() && node.is_none() {
         return reschedule();
     }
-    let exists = |volume: &PersistentVolume| {
+    let is_on_selected_node = |volume: &PersistentVolume| {
         node.is_none_or(|node| {
-            let labels = node.metadata.labels.as_ref().unwrap_or(&none);
+            let labels = node.metadata.labels.as_ref().unwrap_or(&no_labels);
             matches_node_affinity(volume, node_affinity::Node { name: object::name(&**node), labels })
         })
     };
     let is_prebound = |volume: &PersistentVolume| volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some());
     // A pre-bound volume may be on any node: pods follow it.
-    let good = input.volumes.iter().filter(|volume| fits(volume, claim) && (is_prebound(volume) || exists(volume)));
+    let candidates = input
+        .volumes
+        .iter()
+        .filter(|volume| fits(volume, claim) && (is_prebound(volume) || is_on_selected_node(volume)));
     // A pre-bound volume needs no selected node.
-    let good = good.filter(|volume| !waits || node.is_some() || is_prebound(volume));
-    if let Some(volume) = good.min_by_key(|volume| (!is_prebound(volume), size(volume), object::name(&***volume))) {
+    let candidates = candidates.filter(|volume| !waits_for_consumer || node.is_some() || is_prebound(volume));
+    if let Some(volume) = candidates.min_by_key(|volume| (!is_prebound(volume), size(volume), object::name(&***volume)))
+    {
         return Plan::nothing()
             .then(Step::parallel(vec![bind_volume(volume, claim)]))
             .then(bind_claim(claim, object::name(&**volume)));
@@ -232,7 +244,7 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
         |reason, message: &str| Plan::nothing().with_event(reference(claim), EventNote::normal(reason, message));
     let fail =
         |message: &str| Plan::nothing().with_event(reference(claim), EventNote::warning("ProvisioningFailed", message));
-    let is_local = input.class.is_some_and(|class| class.provisioner == LOCAL);
+    let is_local = input.class.is_some_and(|class| class.provisioner == LOCAL_PROVISIONER);
     if let Some(cause) = local_unsupported_reason(claim).filter(|_| is_local) {
         return fail(&format!("volumes of this class are directories: {cause}"));
     }
@@ -242,7 +254,7 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
             Some((group, kind)) => inform("Provisioning", &format!("waiting for the populator of {kind}.{group}")),
             None => provision_local(claim, class, node),
         },
-        (Some(_), None) if waits || is_local => {
+        (Some(_), None) if waits_for_consumer || is_local => {
             inform("WaitForFirstConsumer", "waiting for first consumer to be created before binding")
         }
         (Some(class), _) if !class.provisioner.ends_with("/no-provisioner") => {
@@ -271,8 +283,8 @@ fn request_provisioning(claim: &PersistentVolumeClaim, provisioner: &str) -> Opt
     if PROVISIONER.iter().all(|key| object::annotation(claim, key) == Some(provisioner)) {
         return None;
     }
-    let message: BTreeMap<&str, &str> = PROVISIONER.iter().map(|key| (*key, provisioner)).collect();
-    let patch = json!({"metadata": {"resourceVersion": claim.metadata.resource_version, "annotations": message}});
+    let annotations: BTreeMap<&str, &str> = PROVISIONER.iter().map(|key| (*key, provisioner)).collect();
+    let patch = json!({"metadata": {"resourceVersion": claim.metadata.resource_version, "annotations": annotations}});
     Some(Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(claim), Subresource::Main, patch)])))
 }
 
@@ -302,34 +314,34 @@ fn bind_claim(claim: &PersistentVolumeClaim, volume: &str) -> Step {
 
 /// Creates a local volume. The node creates the directory when it sees it.
 fn provision_local(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node) -> Plan {
-    let (name, wanted) = (format!("pvc-{}", object::uid(claim)), claim.spec.clone().unwrap_or_default());
+    let (name, requested) = (format!("pvc-{}", object::uid(claim)), claim.spec.clone().unwrap_or_default());
     let host = object::label(node, HOST_NAME).unwrap_or(object::name(node)).to_owned();
-    let is_here =
+    let on_this_host =
         NodeSelectorRequirement { key: HOST_NAME.to_owned(), operator: "In".to_owned(), values: Some(vec![host]) };
-    let term = NodeSelectorTerm { match_expressions: Some(vec![is_here]), match_fields: None };
+    let term = NodeSelectorTerm { match_expressions: Some(vec![on_this_host]), match_fields: None };
     let metadata = ObjectMeta {
         name: Some(name.clone()),
-        labels: Some([(NODE.to_owned(), object::name(node).to_owned())].into()),
+        labels: Some([(VOLUME_NODE_LABEL.to_owned(), object::name(node).to_owned())].into()),
         annotations: Some(
-            [(PROVISIONED_BY, LOCAL), (DIRECTORY, DIRECTORY_PENDING)]
+            [(PROVISIONED_BY, LOCAL_PROVISIONER), (DIRECTORY_ANNOTATION, DIRECTORY_PENDING)]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into(),
         ),
         ..ObjectMeta::default()
     };
     let spec = PersistentVolumeSpec {
-        access_modes: wanted.access_modes,
-        capacity: wanted.resources.and_then(|resources| resources.requests),
+        access_modes: requested.access_modes,
+        capacity: requested.resources.and_then(|resources| resources.requests),
         claim_ref: Some(reference(claim)),
         csi: Some(CSIPersistentVolumeSource {
-            driver: LOCAL.to_owned(),
+            driver: LOCAL_PROVISIONER.to_owned(),
             volume_handle: name.clone(),
             ..CSIPersistentVolumeSource::default()
         }),
         node_affinity: Some(VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }),
         persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
-        storage_class_name: wanted.storage_class_name,
-        volume_mode: wanted.volume_mode,
+        storage_class_name: requested.storage_class_name,
+        volume_mode: requested.volume_mode,
         ..PersistentVolumeSpec::default()
     };
     let create = Write::create(&PersistentVolume { metadata, spec: Some(spec), status: None }).with_events(
@@ -344,12 +356,13 @@ fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentV
     let claim = input.claim;
     let old = claim.status.clone().unwrap_or_default();
     // For a CSI volume the file system is expanded later, and the resizer updates the claim's capacity.
-    let is_drivers = volume.and_then(|volume| volume.csi.as_ref()).is_some_and(|csi| csi.driver != LOCAL);
-    let has = old.capacity.clone().filter(|_| is_drivers && is_bound(claim));
+    let is_driver_managed =
+        volume.and_then(|volume| volume.csi.as_ref()).is_some_and(|csi| csi.driver != LOCAL_PROVISIONER);
+    let current_capacity = old.capacity.clone().filter(|_| is_driver_managed && is_bound(claim));
     let new = PersistentVolumeClaimStatus {
         phase: Some(phase.to_owned()),
         access_modes: volume.and_then(|volume| volume.access_modes.clone()),
-        capacity: has.or_else(|| volume.and_then(|volume| volume.capacity.clone())),
+        capacity: current_capacity.or_else(|| volume.and_then(|volume| volume.capacity.clone())),
         conditions: if volume.is_some() { Some(with_usage(input)) } else { old.conditions.clone() },
         ..old.clone()
     };
@@ -362,10 +375,10 @@ fn with_usage(input: &ClaimInput<'_>) -> Vec<PersistentVolumeClaimCondition> {
         true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
         false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
     };
-    let mut all = input.claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-    if !all.iter().any(|it| it.type_ == UNUSED && it.status == status) {
-        all.retain(|it| it.type_ != UNUSED);
-        all.push(PersistentVolumeClaimCondition {
+    let mut conditions = input.claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
+    if !conditions.iter().any(|item| item.type_ == UNUSED && item.status == status) {
+        conditions.retain(|item| item.type_ != UNUSED);
+        conditions.push(PersistentVolumeClaimCondition {
             last_transition_time: Some(Time(input.now)),
             message: Some(message.to_owned()),
             reason: Some(reason.to_owned()),
@@ -374,7 +387,7 @@ fn with_usage(input: &ClaimInput<'_>) -> Vec<PersistentVolumeClaimCondition> {
             ..PersistentVolumeClaimCondition::default()
         });
     }
-    all
+    conditions
 }
 
 /// Creates the claims for a pod's generic ephemeral volumes, owned by the pod.
@@ -383,12 +396,12 @@ pub fn plan_pod(pod: &WholePod, exists: impl Fn(&str) -> bool) -> Plan {
     let missing = volumes.filter_map(|volume| {
         let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
         let name = ephemeral_claim_name(object::name(pod), &volume.name);
-        let from = template.metadata.clone().unwrap_or_default();
+        let template_meta = template.metadata.clone().unwrap_or_default();
         let metadata = ObjectMeta {
             name: Some(name.clone()),
             namespace: pod.metadata.namespace.clone(),
-            labels: from.labels,
-            annotations: from.annotations,
+            labels: template_meta.labels,
+            annotations: template_meta.annotations,
             owner_references: Some(vec![object::controller_reference(pod)]),
             ..ObjectMeta::default()
         };
@@ -401,9 +414,9 @@ pub fn plan_pod(pod: &WholePod, exists: impl Fn(&str) -> bool) -> Plan {
 
 /// Returns whether the claim's UID matches the volume's `claimRef`, which rules out an earlier claim with the same
 /// name.
-pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let holder = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
-    holder.is_none_or(|uid| uid.is_empty() || uid == object::uid(claim))
+pub fn matches_claim_ref(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    let claim_reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+    claim_reference.is_none_or(|uid| uid.is_empty() || uid == object::uid(claim))
 }
 
 /// The observed state of one volume.
@@ -418,10 +431,10 @@ pub struct VolumeInput<'a> {
 /// Returns the reason and message if a released volume's reclaim policy cannot be applied.
 fn reclaim_failure(volume: &PersistentVolume) -> Option<(&'static str, &'static str)> {
     let spec = volume.spec.as_ref()?;
-    let is_drivers = spec.csi.is_some() || object::annotation(volume, PROVISIONED_BY).is_some();
+    let is_driver_managed = spec.csi.is_some() || object::annotation(volume, PROVISIONED_BY).is_some();
     match spec.persistent_volume_reclaim_policy.as_deref() {
         Some("Recycle") => Some(("VolumeFailedRecycle", "No recycler plugin found for the volume!")),
-        Some("Delete") if !is_drivers => Some((
+        Some("Delete") if !is_driver_managed => Some((
             "VolumeFailedDelete",
             "no deleter supports this volume type: remove its data manually, then delete the volume",
         )),
@@ -433,7 +446,8 @@ fn reclaim_failure(volume: &PersistentVolume) -> Option<(&'static str, &'static 
 pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
     let volume = input.volume;
     let spec = volume.spec.clone().unwrap_or_default();
-    let uid = spec.claim_ref.as_ref().and_then(|holder| holder.uid.clone()).filter(|uid| !uid.is_empty());
+    let uid =
+        spec.claim_ref.as_ref().and_then(|claim_reference| claim_reference.uid.clone()).filter(|uid| !uid.is_empty());
     let phase = match &uid {
         None => "Available",
         Some(uid) if input.claim.is_some_and(|claim| object::uid(claim) == uid) => "Bound",
@@ -442,12 +456,13 @@ pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
     };
     let old = volume.status.clone().unwrap_or_default();
     if old.phase.as_deref() == Some(phase) {
-        let node = object::label(volume, NODE);
+        let node = object::label(volume, VOLUME_NODE_LABEL);
         // A hollow node has no directory to clear.
-        let clears = |node: &Arc<Node>| object::label(&**node, HOLLOW).is_none();
-        let exists = node.is_some_and(|name| input.nodes.iter().any(|it| object::name(&**it) == name && clears(it)));
+        let has_directories = |node: &Arc<Node>| object::label(&**node, HOLLOW).is_none();
+        let node_exists = node
+            .is_some_and(|name| input.nodes.iter().any(|item| object::name(&**item) == name && has_directories(item)));
         return match (phase, object::is_deleting(volume)) {
-            ("Released", _) if is_reclaimable(volume) && exists => Plan::nothing(),
+            ("Released", _) if is_reclaimable(volume) && node_exists => Plan::nothing(),
             ("Available" | "Released" | "Failed", true) => remove_finalizer(volume, PROTECTION_FINALIZER),
             ("Released", false) if is_reclaimable(volume) && node.is_some() => {
                 let options = client::DeleteOptions::unchanged(&volume.metadata);
@@ -480,26 +495,27 @@ mod tests {
         testing::{TestCluster, at, time},
     };
 
-    fn stage(waits: bool) -> TestCluster {
+    fn new_cluster(waits_for_consumer: bool) -> TestCluster {
         let claim: PersistentVolumeClaim = from_value(json!({
             "metadata": {"name": "c", "namespace": "default", "uid": "u", "resourceVersion": "1", "finalizers": [PVC_PROTECTION]},
             "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "local", "resources": {"requests": {"storage": "1Gi"}}},
         }))
         .expect("a claim");
-        let mut stage = TestCluster::with(&claim);
-        let mode = if waits { "WaitForFirstConsumer" } else { "Immediate" };
-        let class = json!({"metadata": {"name": "local"}, "provisioner": LOCAL, "volumeBindingMode": mode, "reclaimPolicy": "Delete"});
-        stage.add(&from_value::<StorageClass>(class).expect("a class"));
-        stage.add(&from_value::<Node>(json!({"metadata": {"name": "a", "labels": {HOST_NAME: "a"}}})).expect("a node"));
-        stage
+        let mut cluster = TestCluster::with(&claim);
+        let mode = if waits_for_consumer { "WaitForFirstConsumer" } else { "Immediate" };
+        let class = json!({"metadata": {"name": "local"}, "provisioner": LOCAL_PROVISIONER, "volumeBindingMode": mode, "reclaimPolicy": "Delete"});
+        cluster.add(&from_value::<StorageClass>(class).expect("a class"));
+        cluster
+            .add(&from_value::<Node>(json!({"metadata": {"name": "a", "labels": {HOST_NAME: "a"}}})).expect("a node"));
+        cluster
     }
 
-    fn reconcile(stage: &TestCluster) -> Plan {
-        let (volumes, nodes) = (stage.all::<PersistentVolume>(), stage.all::<Node>());
-        let claims = stage.all::<PersistentVolumeClaim>();
+    fn reconcile(cluster: &TestCluster) -> Plan {
+        let (volumes, nodes) = (cluster.all::<PersistentVolume>(), cluster.all::<Node>());
+        let claims = cluster.all::<PersistentVolumeClaim>();
         let mut plan = Plan::nothing();
         for claim in &claims {
-            let (pods, class) = (stage.all::<Pod>(), stage.one::<StorageClass>());
+            let (pods, class) = (cluster.all::<Pod>(), cluster.one::<StorageClass>());
             let input = ClaimInput {
                 claim,
                 volumes: &volumes,
@@ -507,14 +523,14 @@ mod tests {
                 default_class: None,
                 nodes: &nodes,
                 pods: &pods,
-                now: at(stage.now),
+                now: at(cluster.now),
             };
             plan = plan_claim(&input).steps.into_iter().fold(plan, Plan::then);
         }
         if plan.steps.is_empty() {
             for volume in &volumes {
-                let claim = claims.iter().find(|claim| is_for(volume, claim)).map(|claim| &**claim);
-                let input = VolumeInput { volume, claim, nodes: &nodes, now: at(stage.now) };
+                let claim = claims.iter().find(|claim| matches_claim_ref(volume, claim)).map(|claim| &**claim);
+                let input = VolumeInput { volume, claim, nodes: &nodes, now: at(cluster.now) };
                 plan = plan_volume(&input).steps.into_iter().fold(plan, Plan::then);
             }
         }
@@ -522,73 +538,74 @@ mod tests {
     }
 
     /// Returns the phases of the claim and the volume.
-    fn phases(stage: &TestCluster) -> (Value, Value) {
+    fn phases(cluster: &TestCluster) -> (Value, Value) {
         let phase = |object: Option<Value>| object.map_or(Value::Null, |object| object["status"]["phase"].clone());
-        let claim = stage.all::<PersistentVolumeClaim>().first().map(|it| value(&**it));
-        (phase(claim), phase(stage.all::<PersistentVolume>().first().map(|it| value(&**it))))
+        let claim = cluster.all::<PersistentVolumeClaim>().first().map(|item| value(&**item));
+        (phase(claim), phase(cluster.all::<PersistentVolume>().first().map(|item| value(&**item))))
     }
 
     #[test]
     fn binds_prebound_volume_on_another_node() {
-        let mut stage = stage(true);
+        let mut cluster = new_cluster(true);
         let volume = json!({"metadata": {"name": "pvc-u"}, "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "local",
             "capacity": {"storage": "1Gi"}, "claimRef": {"namespace": "default", "name": "c", "uid": "u"},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": HOST_NAME, "operator": "In", "values": ["b"]}]}]}}}});
-        stage.add(&from_value::<PersistentVolume>(volume).expect("a volume"));
-        stage.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (json!("Bound"), json!("Bound")));
+        cluster.add(&from_value::<PersistentVolume>(volume).expect("a volume"));
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
     }
 
     #[test]
     fn provisions_volume_on_selected_node() {
-        let mut stage = stage(true);
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (Value::Null, Value::Null));
-        stage.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (json!("Bound"), json!("Bound")));
-        let volume = stage.one::<PersistentVolume>();
-        assert_eq!((object::name(&*volume), object::label(&*volume, NODE)), ("pvc-u", Some("a")));
+        let mut cluster = new_cluster(true);
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (Value::Null, Value::Null));
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
+        let volume = cluster.one::<PersistentVolume>();
+        assert_eq!((object::name(&*volume), object::label(&*volume, VOLUME_NODE_LABEL)), ("pvc-u", Some("a")));
         // A claim in use is not deleted.
         let pod = json!({"metadata": {"name": "p", "namespace": "default"},
             "spec": {"nodeName": "a", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}});
-        let usage = |stage: &TestCluster| {
-            let conditions = value(&*stage.one::<PersistentVolumeClaim>())["status"]["conditions"].clone();
+        let usage = |cluster: &TestCluster| {
+            let conditions = value(&*cluster.one::<PersistentVolumeClaim>())["status"]["conditions"].clone();
             (conditions[0]["reason"].as_str().map(str::to_owned), conditions.as_array().map(Vec::len))
         };
-        assert_eq!(usage(&stage), (Some("NoPodsUsingPVC".to_owned()), Some(1)));
-        stage.add(&from_value::<Pod>(pod).expect("a pod"));
-        stage.settle(reconcile);
-        assert_eq!(usage(&stage), (Some("PodUsingPVC".to_owned()), Some(1)));
-        stage
+        assert_eq!(usage(&cluster), (Some("NoPodsUsingPVC".to_owned()), Some(1)));
+        cluster.add(&from_value::<Pod>(pod).expect("a pod"));
+        cluster.settle(reconcile);
+        assert_eq!(usage(&cluster), (Some("PodUsingPVC".to_owned()), Some(1)));
+        cluster
             .change::<PersistentVolumeClaim>("c", &json!({"metadata": {"deletionTimestamp": crate::testing::time(1)}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (json!("Bound"), json!("Bound")));
-        stage.pod("p", "Succeeded", false);
-        stage.change::<Pod>("p", &json!({"metadata": {"deletionTimestamp": crate::testing::time(1)}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (Value::Null, json!("Released")));
-        stage.change::<Node>("a", &json!({"metadata": {"labels": {HOLLOW: "t"}}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (Value::Null, Value::Null), "a hollow node does not block deletion");
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
+        cluster.pod("p", "Succeeded", false);
+        cluster.change::<Pod>("p", &json!({"metadata": {"deletionTimestamp": crate::testing::time(1)}}));
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (Value::Null, json!("Released")));
+        cluster.change::<Node>("a", &json!({"metadata": {"labels": {HOLLOW: "t"}}}));
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (Value::Null, Value::Null), "a hollow node does not block deletion");
     }
 
     #[test]
     fn unsupported_claim_gets_no_empty_directory() {
-        let from = |group: &str, kind: &str| json!({"dataSourceRef": {"apiGroup": group, "kind": kind, "name": "x"}});
+        let data_source_ref =
+            |group: &str, kind: &str| json!({"dataSourceRef": {"apiGroup": group, "kind": kind, "name": "x"}});
         for (spec, expected) in [
-            (from("", "PersistentVolumeClaim"), "ProvisioningFailed"),
-            (from("snapshot.storage.k8s.io", "VolumeSnapshot"), "ProvisioningFailed"),
+            (data_source_ref("", "PersistentVolumeClaim"), "ProvisioningFailed"),
+            (data_source_ref("snapshot.storage.k8s.io", "VolumeSnapshot"), "ProvisioningFailed"),
             (json!({"selector": {"matchLabels": {"a": "b"}}}), "ProvisioningFailed"),
             (json!({"volumeMode": "Block"}), "ProvisioningFailed"),
-            (from("example.com", "Hello"), "Provisioning"),
+            (data_source_ref("example.com", "Hello"), "Provisioning"),
         ] {
-            let mut stage = stage(true);
+            let mut cluster = new_cluster(true);
             let change = json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}, "spec": spec});
-            stage.change::<PersistentVolumeClaim>("c", &change);
-            let (claim, class) = (&stage.one::<PersistentVolumeClaim>(), stage.one::<StorageClass>());
-            let (class, nodes) = (Some(&*class), &stage.all::<Node>());
+            cluster.change::<PersistentVolumeClaim>("c", &change);
+            let (claim, class) = (&cluster.one::<PersistentVolumeClaim>(), cluster.one::<StorageClass>());
+            let (class, nodes) = (Some(&*class), &cluster.all::<Node>());
             let plan = plan_claim(&ClaimInput {
                 claim,
                 volumes: &[],
@@ -606,69 +623,69 @@ mod tests {
 
     #[test]
     fn populator_rebinds_its_volume() {
-        let mut stage = stage(true);
-        let mut filled = value(&*stage.one::<PersistentVolumeClaim>());
-        stage.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
-        stage.settle(reconcile);
+        let mut cluster = new_cluster(true);
+        let mut populated = value(&*cluster.one::<PersistentVolumeClaim>());
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.settle(reconcile);
         let source = json!({"apiGroup": "example.com", "kind": "Hello", "name": "x"});
-        let own = json!({"name": "d", "uid": "w", "annotations": {SELECTED_NODE: "a"}});
-        crate::testing::merge(&mut filled, &json!({"metadata": own, "spec": {"dataSourceRef": source}}));
-        stage.add(&from_value::<PersistentVolumeClaim>(filled).expect("a claim"));
-        stage.change::<PersistentVolume>("pvc-u", &json!({"spec": {"claimRef": {"name": "d", "uid": "w"}}}));
-        stage.settle(reconcile);
-        let claims = stage.all::<PersistentVolumeClaim>();
-        let stands = claims.iter().map(|claim| (volume_name(claim), value(&**claim)["status"]["phase"].clone()));
-        assert_eq!(stands.collect::<Vec<_>>(), [(Some("pvc-u"), json!("Lost")), (Some("pvc-u"), json!("Bound"))]);
-        assert_eq!(phases(&stage).1, "Bound");
+        let new_metadata = json!({"name": "d", "uid": "w", "annotations": {SELECTED_NODE: "a"}});
+        crate::testing::merge(&mut populated, &json!({"metadata": new_metadata, "spec": {"dataSourceRef": source}}));
+        cluster.add(&from_value::<PersistentVolumeClaim>(populated).expect("a claim"));
+        cluster.change::<PersistentVolume>("pvc-u", &json!({"spec": {"claimRef": {"name": "d", "uid": "w"}}}));
+        cluster.settle(reconcile);
+        let claims = cluster.all::<PersistentVolumeClaim>();
+        let bindings = claims.iter().map(|claim| (volume_name(claim), value(&**claim)["status"]["phase"].clone()));
+        assert_eq!(bindings.collect::<Vec<_>>(), [(Some("pvc-u"), json!("Lost")), (Some("pvc-u"), json!("Bound"))]);
+        assert_eq!(phases(&cluster).1, "Bound");
     }
 
     #[test]
     fn bound_volume_is_protected_and_expands() {
-        let mut stage = stage(true);
-        stage.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
-        stage.settle(reconcile);
-        let size = |stage: &TestCluster| {
-            value(&*stage.one::<PersistentVolumeClaim>())["status"]["capacity"]["storage"].clone()
+        let mut cluster = new_cluster(true);
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.settle(reconcile);
+        let size = |cluster: &TestCluster| {
+            value(&*cluster.one::<PersistentVolumeClaim>())["status"]["capacity"]["storage"].clone()
         };
-        assert_eq!(size(&stage), "1Gi");
-        stage.change::<PersistentVolumeClaim>("c", &json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}}));
-        stage.settle(reconcile);
-        assert_eq!(size(&stage), "3Gi");
+        assert_eq!(size(&cluster), "1Gi");
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}}));
+        cluster.settle(reconcile);
+        assert_eq!(size(&cluster), "3Gi");
         let deleted =
             json!({"metadata": {"finalizers": [PROTECTION_FINALIZER], "deletionTimestamp": crate::testing::time(1)}});
-        stage.change::<PersistentVolume>("pvc-u", &deleted);
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (json!("Bound"), json!("Bound")));
+        cluster.change::<PersistentVolume>("pvc-u", &deleted);
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
         // While the node exists, it must remove the directory first.
-        stage
+        cluster
             .change::<PersistentVolumeClaim>("c", &json!({"metadata": {"deletionTimestamp": crate::testing::time(1)}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (Value::Null, json!("Released")));
-        stage.change::<PersistentVolume>("pvc-u", &json!({"metadata": {"labels": {NODE: "gone"}}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (Value::Null, Value::Null));
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (Value::Null, json!("Released")));
+        cluster.change::<PersistentVolume>("pvc-u", &json!({"metadata": {"labels": {VOLUME_NODE_LABEL: "gone"}}}));
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (Value::Null, Value::Null));
     }
 
     #[test]
     fn does_not_bind_too_small_volume() {
-        let mut stage = stage(false);
+        let mut cluster = new_cluster(false);
         let volume = json!({"metadata": {"name": "v", "resourceVersion": "1"}, "spec": {"accessModes": ["ReadWriteOnce"],
             "capacity": {"storage": "1Mi"}, "storageClassName": "local", "hostPath": {"path": "/x"}}});
-        stage.change::<PersistentVolumeClaim>("c", &json!({"spec": {"volumeName": "v"}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (Value::Null, Value::Null), "it waits for the volume");
-        stage.add(&from_value::<PersistentVolume>(volume).expect("a volume"));
-        assert_eq!(stage.settle(reconcile), [""; 0]);
-        assert_eq!(phases(&stage), (Value::Null, json!("Available")));
-        stage.change::<PersistentVolume>("v", &json!({"spec": {"capacity": {"storage": "1Gi"}}}));
-        stage.settle(reconcile);
-        assert_eq!(phases(&stage), (json!("Bound"), json!("Bound")));
-        assert_eq!(object::annotation(&*stage.one::<PersistentVolumeClaim>(), BIND_COMPLETED), Some("yes"));
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"spec": {"volumeName": "v"}}));
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (Value::Null, Value::Null), "it waits for the volume");
+        cluster.add(&from_value::<PersistentVolume>(volume).expect("a volume"));
+        assert_eq!(cluster.settle(reconcile), [""; 0]);
+        assert_eq!(phases(&cluster), (Value::Null, json!("Available")));
+        cluster.change::<PersistentVolume>("v", &json!({"spec": {"capacity": {"storage": "1Gi"}}}));
+        cluster.settle(reconcile);
+        assert_eq!(phases(&cluster), (json!("Bound"), json!("Bound")));
+        assert_eq!(object::annotation(&*cluster.one::<PersistentVolumeClaim>(), BIND_COMPLETED), Some("yes"));
     }
 
     #[test]
     fn assigns_default_storage_class() {
-        let mut claim = (*stage(true).one::<PersistentVolumeClaim>()).clone();
+        let mut claim = (*new_cluster(true).one::<PersistentVolumeClaim>()).clone();
         let mut reconcile = |named: Option<&str>| {
             claim.spec.get_or_insert_default().storage_class_name = named.map(str::to_owned);
             let default_class = Some("local");
@@ -682,19 +699,19 @@ mod tests {
                 now: at(0),
             })
         };
-        let (unnamed, none) = (reconcile(None), reconcile(Some("")));
+        let (unnamed, empty_class) = (reconcile(None), reconcile(Some("")));
         let Some(Action::Merge { patch, .. }) = unnamed.writes().next().map(|write| &write.action) else {
-            panic!("a patch: {unnamed:?}")
+            panic!("expected a patch: {unnamed:?}")
         };
         assert_eq!(patch["spec"], json!({"storageClassName": "local"}));
         assert_eq!(
-            none.events[0].on_success.as_ref().map(|note| note.reason),
+            empty_class.events[0].on_success.as_ref().map(|note| note.reason),
             Some("FailedBinding"),
             "an empty class is not defaulted"
         );
-        let class = |name: &str, made: i64, is_usual: &str| -> Arc<StorageClass> {
+        let class = |name: &str, created: i64, is_default: &str| -> Arc<StorageClass> {
             let metadata =
-                json!({"name": name, "creationTimestamp": time(made), "annotations": {DEFAULT_CLASS: is_usual}});
+                json!({"name": name, "creationTimestamp": time(created), "annotations": {DEFAULT_CLASS: is_default}});
             Arc::new(from_value(json!({"metadata": metadata, "provisioner": "p"})).expect("a class"))
         };
         let classes = [class("old", 0, "true"), class("b", 1, "true"), class("a", 1, "true"), class("c", 2, "false")];
@@ -703,17 +720,18 @@ mod tests {
 
     #[test]
     fn warns_about_lost_or_taken_volume() {
-        let mut stage = stage(true);
-        stage.change::<PersistentVolumeClaim>("c", &json!({"spec": {"volumeName": "v"}}));
-        let events = |stage: &TestCluster, holder: Option<&str>| {
+        let mut cluster = new_cluster(true);
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"spec": {"volumeName": "v"}}));
+        let events = |cluster: &TestCluster, claim_reference: Option<&str>| {
             let volume = |uid: &str| {
-                let holder = json!({"name": "c", "uid": uid});
+                let claim_reference = json!({"name": "c", "uid": uid});
                 Arc::new(
-                    from_value(json!({"metadata": {"name": "v"}, "spec": {"claimRef": holder}})).expect("a volume"),
+                    from_value(json!({"metadata": {"name": "v"}, "spec": {"claimRef": claim_reference}}))
+                        .expect("a volume"),
                 )
             };
-            let volumes: Vec<Arc<PersistentVolume>> = holder.into_iter().map(volume).collect();
-            let claim = &stage.one::<PersistentVolumeClaim>();
+            let volumes: Vec<Arc<PersistentVolume>> = claim_reference.into_iter().map(volume).collect();
+            let claim = &cluster.one::<PersistentVolumeClaim>();
             let input = ClaimInput {
                 claim,
                 volumes: &volumes,
@@ -726,9 +744,12 @@ mod tests {
             let plan = plan_claim(&input);
             plan.events.into_iter().filter_map(|events| Some(events.on_success?.reason)).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!((events(&stage, None), events(&stage, Some("former"))), (String::new(), "FailedBinding".to_owned()));
-        stage.change::<PersistentVolumeClaim>("c", &json!({"status": {"phase": "Bound"}}));
-        assert_eq!((events(&stage, None), events(&stage, Some("u"))), ("ClaimLost".to_owned(), String::new()));
+        assert_eq!(
+            (events(&cluster, None), events(&cluster, Some("former"))),
+            (String::new(), "FailedBinding".to_owned())
+        );
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"status": {"phase": "Bound"}}));
+        assert_eq!((events(&cluster, None), events(&cluster, Some("u"))), ("ClaimLost".to_owned(), String::new()));
     }
 
     #[test]
@@ -753,29 +774,33 @@ mod tests {
 
     #[test]
     fn claim_ref_matches_by_uid() {
-        let claim = stage(false).one::<PersistentVolumeClaim>();
-        for (holder, expected) in [
+        let claim = new_cluster(false).one::<PersistentVolumeClaim>();
+        for (claim_reference, expected) in [
             (json!(null), true),
             (json!({"name": "c"}), true),
             (json!({"name": "c", "uid": ""}), true),
             (json!({"name": "c", "uid": "u"}), true),
             (json!({"name": "c", "uid": "later"}), false),
         ] {
-            let volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": holder}});
-            assert_eq!(is_for(&from_value(volume).expect("a volume"), &claim), expected, "{holder}");
+            let volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": claim_reference}});
+            assert_eq!(
+                matches_claim_ref(&from_value(volume).expect("a volume"), &claim),
+                expected,
+                "{claim_reference}"
+            );
         }
     }
 
     #[test]
     fn prefers_smallest_existing_volume() {
-        let mut stage = stage(false);
+        let mut cluster = new_cluster(false);
         for (name, size) in [("large", "9Gi"), ("small", "2Gi"), ("tiny", "1Mi")] {
             let volume = json!({"metadata": {"name": name, "resourceVersion": "1"}, "spec": {"accessModes": ["ReadWriteOnce"],
                 "capacity": {"storage": size}, "storageClassName": "local", "hostPath": {"path": "/x"}}});
-            stage.add(&from_value::<PersistentVolume>(volume).expect("a volume"));
+            cluster.add(&from_value::<PersistentVolume>(volume).expect("a volume"));
         }
-        stage.settle(reconcile);
-        assert_eq!(volume_name(&stage.one::<PersistentVolumeClaim>()), Some("small"));
+        cluster.settle(reconcile);
+        assert_eq!(volume_name(&cluster.one::<PersistentVolumeClaim>()), Some("small"));
     }
 
     #[test]

@@ -90,14 +90,14 @@ impl ReplicatedSet for ReplicationController {
     fn status(&self) -> ReplicaSetStatus {
         let status = self.status.clone().unwrap_or_default();
         let conditions = status.conditions.map(|conditions| {
-            let same = conditions.into_iter().map(|c| ReplicaSetCondition {
+            let converted = conditions.into_iter().map(|c| ReplicaSetCondition {
                 last_transition_time: c.last_transition_time,
                 message: c.message,
                 reason: c.reason,
                 status: Some(c.status),
                 type_: Some(c.type_),
             });
-            same.collect()
+            converted.collect()
         });
         ReplicaSetStatus {
             available_replicas: status.available_replicas,
@@ -134,53 +134,53 @@ pub fn plan<S: ReplicatedSet>(input: &Input<'_, S>) -> Plan {
     // Do not adopt finished pods, which would be ignored anyway.
     let (owned, claims) = controller_ref::claim_all(set, &set.selector(), input.pods, pod_util::is_active);
     let active: Vec<Arc<Pod>> = owned.iter().filter(|p| pod_util::is_active(p)).map(Arc::clone).collect();
-    let wait = failure_backoff(&owned, set.replicas(), input.now).filter(|_| active.len() < count_of(set));
-    let is_paused = object::is_deleting(set) || wait.is_some();
+    let backoff = failure_backoff(&owned, set.replicas(), input.now).filter(|_| active.len() < desired_replicas(set));
+    let is_paused = object::is_deleting(set) || backoff.is_some();
     let scaling = if is_paused { Step::parallel(Vec::new()) } else { manage_replicas(input, &active) };
-    let (status, next) = status(input, &owned, &active);
+    let (status, requeue_after) = status(input, &owned, &active);
     let status = Step::parallel(set.write_status(&status).into_iter().collect());
-    let plan = Plan::nothing().then(Step::parallel(claims)).requeue_after(earliest(next, wait));
+    let plan = Plan::nothing().then(Step::parallel(claims)).requeue_after(earliest(requeue_after, backoff));
     // Pods normally come first, because users wait for them. After a failure the status goes first, or the same failure
     // would abort this plan before it is reported.
     if input.failure.is_some() { plan.then(status).then(scaling) } else { plan.then(scaling).then(status) }
 }
 
-fn count_of<S: ReplicatedSet>(set: &S) -> usize {
+fn desired_replicas<S: ReplicatedSet>(set: &S) -> usize {
     usize::try_from(set.replicas()).unwrap_or(0)
 }
 
 /// Returns the remaining backoff after pod failures.
 fn failure_backoff(owned: &[Arc<Pod>], replicas: i32, now: Timestamp) -> Option<Duration> {
     let failed = owned.iter().filter(|p| pod_util::phase(p) == "Failed");
-    let made = failed.filter_map(|p| p.metadata.creation_timestamp.as_ref().map(|t| t.0));
-    let recent: Vec<Timestamp> = made.filter(|made| now.duration_since(*made) < FAILURE_WINDOW).collect();
+    let created = failed.filter_map(|p| p.metadata.creation_timestamp.as_ref().map(|t| t.0));
+    let recent: Vec<Timestamp> = created.filter(|created| now.duration_since(*created) < FAILURE_WINDOW).collect();
     let rounds = recent.len() / usize::try_from(replicas).ok()?.max(1);
-    let doubled = u32::try_from(rounds.checked_sub(1)?).ok()?.min(16);
-    let wait = (INITIAL_BACKOFF * 2_i32.pow(doubled)).min(MAX_BACKOFF);
-    pod_util::remaining(recent.into_iter().max()?, wait.try_into().ok()?, now)
+    let doublings = u32::try_from(rounds.checked_sub(1)?).ok()?.min(16);
+    let backoff = (INITIAL_BACKOFF * 2_i32.pow(doublings)).min(MAX_BACKOFF);
+    pod_util::remaining(recent.into_iter().max()?, backoff.try_into().ok()?, now)
 }
 
 /// The pods to create or to delete.
 fn manage_replicas<S: ReplicatedSet>(input: &Input<'_, S>, active: &[Arc<Pod>]) -> Step {
     let set = input.set;
-    let wanted = count_of(set);
-    let about = reference(set);
-    if active.len() < wanted {
+    let desired = desired_replicas(set);
+    let involved_object = reference(set);
+    if active.len() < desired {
         let Some(template) = set.template() else { return Step::parallel(Vec::new()) };
-        let missing = (wanted - active.len()).min(batch_size(template, BURST));
+        let missing = (desired - active.len()).min(batch_size(template, BURST));
         let create = Write::create(&new_pod(set, template)).with_events(
-            about,
+            involved_object,
             Some(EventNote::normal("SuccessfulCreate", "Created pod: {}")),
             Some(EventNote::warning("FailedCreate", "Error creating: {}")),
         );
         return Step::slow_start(vec![create; missing]);
     }
-    let surplus = (active.len() - wanted).min(BURST);
+    let surplus = (active.len() - desired).min(BURST);
     let victims = deletion_order::to_delete(active, surplus, input.pods_per_node, input.now);
     let deletes = victims.iter().map(|victim| {
         let options = DeleteOptions::uid(object::uid(&**victim));
         Write::delete(crate::framework::plan::ObjectRef::of(&**victim), options).with_events(
-            about.clone(),
+            involved_object.clone(),
             Some(EventNote::normal("SuccessfulDelete", format!("Deleted pod: {}", object::name(&**victim)))),
             Some(EventNote::warning("FailedDelete", "Error deleting: {}")),
         )
@@ -189,13 +189,13 @@ fn manage_replicas<S: ReplicatedSet>(input: &Input<'_, S>, active: &[Arc<Pod>]) 
 }
 
 fn new_pod<S: ReplicatedSet>(set: &S, template: &PodTemplateSpec) -> WholePod {
-    let from = template.metadata.clone().unwrap_or_default();
+    let template_meta = template.metadata.clone().unwrap_or_default();
     let metadata = ObjectMeta {
         generate_name: Some(format!("{}-", object::name(set))),
         namespace: set.meta().namespace.clone(),
-        labels: from.labels,
-        annotations: from.annotations,
-        finalizers: from.finalizers,
+        labels: template_meta.labels,
+        annotations: template_meta.annotations,
+        finalizers: template_meta.finalizers,
         owner_references: Some(vec![object::controller_reference(set)]),
         ..ObjectMeta::default()
     };
@@ -211,13 +211,13 @@ fn status<S: ReplicatedSet>(
     let set = input.set;
     let old = set.status();
     let template_labels = set.template().and_then(|t| t.metadata.as_ref()?.labels.clone()).unwrap_or_default();
-    let (mut labeled, mut ready, mut available, mut next) = (0, 0, 0, None);
+    let (mut labeled, mut ready, mut available, mut requeue_after) = (0, 0, 0, None);
     for pod in active {
         labeled += i32::from(template_labels.iter().all(|(key, value)| object::label(&**pod, key) == Some(value)));
         ready += i32::from(pod_util::is_ready(pod));
         match pod_util::availability(pod, set.min_ready_seconds(), input.now) {
             Availability::Available => available += 1,
-            Availability::In(left) => next = earliest(next, Some(left)),
+            Availability::In(remaining) => requeue_after = earliest(requeue_after, Some(remaining)),
             Availability::Unready => {}
         }
     }
@@ -231,7 +231,7 @@ fn status<S: ReplicatedSet>(
         observed_generation: set.meta().generation,
         conditions: conditions(input, &old, active.len()),
     };
-    (status, next)
+    (status, requeue_after)
 }
 
 /// Keeps `ReplicaFailure` set while the last attempt failed and the replica count is still wrong.
@@ -241,27 +241,27 @@ fn conditions<S: ReplicatedSet>(
     active: usize,
 ) -> Option<Vec<ReplicaSetCondition>> {
     let mut conditions = old.conditions.clone().unwrap_or_default();
-    let wanted = usize::try_from(input.set.replicas()).unwrap_or(0);
-    let failing = input.failure.filter(|_| active != wanted && !object::is_deleting(input.set));
-    let reason = if active < wanted { "FailedCreate" } else { "FailedDelete" };
-    let had = conditions.iter().position(|c| c.type_.as_deref() == Some("ReplicaFailure"));
-    match (failing, had) {
+    let desired = usize::try_from(input.set.replicas()).unwrap_or(0);
+    let failing = input.failure.filter(|_| active != desired && !object::is_deleting(input.set));
+    let reason = if active < desired { "FailedCreate" } else { "FailedDelete" };
+    let existing = conditions.iter().position(|c| c.type_.as_deref() == Some("ReplicaFailure"));
+    match (failing, existing) {
         (None, None) => {}
-        (None, Some(at)) => {
-            conditions.remove(at);
+        (None, Some(index)) => {
+            conditions.remove(index);
         }
         // The message may name a different generated pod each time, so update only for a new reason.
-        (Some(_), Some(at)) if conditions[at].reason.as_deref() == Some(reason) => {}
-        (Some(text), had) => {
+        (Some(_), Some(index)) if conditions[index].reason.as_deref() == Some(reason) => {}
+        (Some(message), existing) => {
             let condition = ReplicaSetCondition {
                 type_: Some("ReplicaFailure".to_owned()),
                 status: Some("True".to_owned()),
                 reason: Some(reason.to_owned()),
-                message: Some(text.to_owned()),
+                message: Some(message.to_owned()),
                 last_transition_time: Some(Time(input.now)),
             };
-            if let Some(at) = had {
-                conditions.remove(at);
+            if let Some(index) = existing {
+                conditions.remove(index);
             }
             conditions.push(condition);
         }

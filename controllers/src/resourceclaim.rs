@@ -31,23 +31,24 @@ fn is_done(pod: &Pod) -> bool {
     pod_util::is_finished(pod) || object::is_deleting(pod) && pod_util::node(pod).is_empty()
 }
 
-/// Creates a pod's claims from their templates. `own` are the claims that it already owns.
+/// Creates a pod's claims from their templates. `owned` are the claims that it already owns.
 pub fn plan_pod(
     pod: &Pod,
-    own: &[Arc<ResourceClaim>],
+    owned: &[Arc<ResourceClaim>],
     template: impl Fn(&str) -> Option<Arc<ResourceClaimTemplate>>,
 ) -> Plan {
     let (mut plan, mut writes) = (Plan::nothing(), Vec::new());
     if is_done(pod) || object::is_deleting(pod) {
         return plan;
     }
-    let known = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
-    let mut made = Vec::new();
+    let recorded = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
+    let mut statuses = Vec::new();
     for claim in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {
         let Some(from) = &claim.resource_claim_template_name else { continue };
-        let is_it = |own: &&Arc<ResourceClaim>| object::annotation(&***own, POD_CLAIM_NAME) == Some(&claim.name);
-        if let Some(own) = own.iter().find(is_it) {
-            made.push(json!({"name": claim.name, "resourceClaimName": object::name(&**own)}));
+        let is_for_claim =
+            |owned: &&Arc<ResourceClaim>| object::annotation(&***owned, POD_CLAIM_NAME) == Some(&claim.name);
+        if let Some(owned) = owned.iter().find(is_for_claim) {
+            statuses.push(json!({"name": claim.name, "resourceClaimName": object::name(&**owned)}));
             continue;
         }
         match template(from) {
@@ -59,29 +60,30 @@ pub fn plan_pod(
         }
     }
     // Only this controller writes the field, so a different name means that the claim replaced a deleted one.
-    let is_known = |claim: &Value| {
-        let mut known = known.unwrap_or_default().iter();
-        known.any(|known| {
-            claim["name"] == known.name && claim["resourceClaimName"].as_str() == known.resource_claim_name.as_deref()
+    let is_recorded = |claim: &Value| {
+        let mut recorded = recorded.unwrap_or_default().iter();
+        recorded.any(|recorded| {
+            claim["name"] == recorded.name
+                && claim["resourceClaimName"].as_str() == recorded.resource_claim_name.as_deref()
         })
     };
-    if !made.iter().all(is_known) {
-        let patch = json!({"metadata": {"uid": object::uid(pod)}, "status": {"resourceClaimStatuses": made}});
+    if !statuses.iter().all(is_recorded) {
+        let patch = json!({"metadata": {"uid": object::uid(pod)}, "status": {"resourceClaimStatuses": statuses}});
         writes.push(Write::merge(ObjectRef::of(pod), Subresource::Status, patch));
     }
     plan.then(Step::parallel(writes))
 }
 
 fn create_claim(pod: &Pod, claim: &str, template: &ResourceClaimTemplate) -> Write {
-    let described = template.spec.clone().unwrap_or_default();
-    let from = described.metadata.unwrap_or_default();
+    let template_spec = template.spec.clone().unwrap_or_default();
+    let from = template_spec.metadata.unwrap_or_default();
     let mut annotations = from.annotations.unwrap_or_default();
     annotations.insert(POD_CLAIM_NAME.to_owned(), claim.to_owned());
     // If the names are too long together, truncate each proportionally.
-    let (pod_name, whole) = (object::name(pod), object::name(pod).len() + claim.len() + 2);
-    let share = |name: &str| name[..name.len() * MAX_PREFIX_LEN.min(whole) / whole].to_owned();
+    let (pod_name, total_len) = (object::name(pod), object::name(pod).len() + claim.len() + 2);
+    let truncate = |name: &str| name[..name.len() * MAX_PREFIX_LEN.min(total_len) / total_len].to_owned();
     let metadata = ObjectMeta {
-        generate_name: Some(format!("{}-{}-", share(pod_name), share(claim))),
+        generate_name: Some(format!("{}-{}-", truncate(pod_name), truncate(claim))),
         namespace: pod.metadata.namespace.clone(),
         labels: from.labels,
         annotations: Some(annotations),
@@ -92,7 +94,7 @@ fn create_claim(pod: &Pod, claim: &str, template: &ResourceClaimTemplate) -> Wri
         ..ObjectMeta::default()
     };
     let failed = EventNote::warning("FailedResourceClaimCreation", format!("PodResourceClaim {claim}: {{}}"));
-    let claim = ResourceClaim { metadata, spec: described.spec, status: None };
+    let claim = ResourceClaim { metadata, spec: template_spec.spec, status: None };
     Write::create(&claim).with_events(reference(pod), None, Some(failed))
 }
 
@@ -105,9 +107,13 @@ pub struct ClaimInput<'a> {
 
 /// Deallocates unused claims, and reserves claims for pods that bypassed the scheduler.
 pub fn plan_claim(ClaimInput { claim, pods }: &ClaimInput<'_>) -> Plan {
-    let before = consumers(claim);
-    let lives = |uid: &str| pods.iter().any(|pod| object::uid(&**pod) == uid && !is_done(pod));
-    let mut now: Vec<_> = before.iter().filter(|user| user.resource != "pods" || lives(&user.uid)).cloned().collect();
+    let old_consumers = consumers(claim);
+    let is_active = |uid: &str| pods.iter().any(|pod| object::uid(&**pod) == uid && !is_done(pod));
+    let mut new_consumers: Vec<_> = old_consumers
+        .iter()
+        .filter(|consumer| consumer.resource != "pods" || is_active(&consumer.uid))
+        .cloned()
+        .collect();
     let is_new = |pod: &&Arc<Pod>| {
         !pod_util::node(pod).is_empty()
             && !is_done(pod)
@@ -116,13 +122,14 @@ pub fn plan_claim(ClaimInput { claim, pods }: &ClaimInput<'_>) -> Plan {
     };
     if is_allocated(claim) && !object::is_deleting(*claim) {
         let new = pods.iter().filter(is_new).map(|pod| pod_consumer(object::name(&**pod), object::uid(&**pod)));
-        now.extend(new.take(MAX_CONSUMERS.saturating_sub(before.len())));
+        new_consumers.extend(new.take(MAX_CONSUMERS.saturating_sub(old_consumers.len())));
     }
     let version = &claim.metadata.resource_version;
-    let is_left = now.is_empty() && is_allocated(claim) && (!before.is_empty() || object::is_deleting(*claim));
-    if now != before || is_left {
-        let mut status = json!({"reservedFor": now});
-        if now.is_empty() {
+    let is_released =
+        new_consumers.is_empty() && is_allocated(claim) && (!old_consumers.is_empty() || object::is_deleting(*claim));
+    if new_consumers != old_consumers || is_released {
+        let mut status = json!({"reservedFor": new_consumers});
+        if new_consumers.is_empty() {
             status = json!({"reservedFor": null, "allocation": null});
         }
         let patch = json!({"metadata": {"resourceVersion": version}, "status": status});
@@ -132,13 +139,13 @@ pub fn plan_claim(ClaimInput { claim, pods }: &ClaimInput<'_>) -> Plan {
             patch,
         )]));
     }
-    if !now.is_empty() {
+    if !new_consumers.is_empty() {
         return Plan::nothing();
     }
     if object::is_deleting(*claim) {
         // Keep the finalizer on a claim that is only unused: the scheduler adds it just before allocating.
-        let Some(left) = object::finalizers_without(*claim, DELETE_PROTECTION) else { return Plan::nothing() };
-        let patch = json!({"metadata": {"resourceVersion": version, "finalizers": left}});
+        let Some(remaining) = object::finalizers_without(*claim, DELETE_PROTECTION) else { return Plan::nothing() };
+        let patch = json!({"metadata": {"resourceVersion": version, "finalizers": remaining}});
         return Plan::nothing().then(Step::parallel(vec![Write::merge(
             ObjectRef::of(*claim),
             Subresource::Main,
@@ -147,8 +154,9 @@ pub fn plan_claim(ClaimInput { claim, pods }: &ClaimInput<'_>) -> Plan {
     }
     // Delete a generated claim once its pod is done, because the pod object may stay for long.
     let owner = object::controller(*claim).filter(|owner| owner.kind == "Pod");
-    let is_over = owner.is_some_and(|owner| pods.iter().any(|pod| object::uid(&**pod) == owner.uid && is_done(pod)));
-    let delete = is_over.then(|| Write::delete(ObjectRef::of(*claim), DeleteOptions::uid(object::uid(*claim))));
+    let is_owner_done =
+        owner.is_some_and(|owner| pods.iter().any(|pod| object::uid(&**pod) == owner.uid && is_done(pod)));
+    let delete = is_owner_done.then(|| Write::delete(ObjectRef::of(*claim), DeleteOptions::uid(object::uid(*claim))));
     Plan::nothing().then(Step::parallel(delete.into_iter().collect()))
 }
 
@@ -159,9 +167,9 @@ pub fn references_claim(pod: &Pod, claim: &str) -> bool {
 
 /// Returns the object names of a pod's claims, as far as they are known.
 pub fn claims(pod: &Pod) -> impl Iterator<Item = &str> {
-    let made = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
+    let statuses = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
     let claims = pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
-    claims.filter_map(move |claim| name_of(claim, made))
+    claims.filter_map(move |claim| name_of(claim, statuses))
 }
 
 #[cfg(test)]
@@ -180,10 +188,14 @@ mod tests {
     }
 
     /// Returns the next plan for the pod or its claims.
-    fn plan(stage: &TestCluster) -> Plan {
-        let (pods, claims) = (stage.all::<Pod>(), stage.all::<ResourceClaim>());
-        let template =
-            |name: &str| stage.all().into_iter().find(|it: &Arc<ResourceClaimTemplate>| object::name(&**it) == name);
+    fn plan(cluster: &TestCluster) -> Plan {
+        let (pods, claims) = (cluster.all::<Pod>(), cluster.all::<ResourceClaim>());
+        let template = |name: &str| {
+            cluster
+                .all()
+                .into_iter()
+                .find(|template_object: &Arc<ResourceClaimTemplate>| object::name(&**template_object) == name)
+        };
         let mut plans = pods.iter().map(|pod| plan_pod(pod, &claims, template)).collect::<Vec<_>>();
         plans.extend(claims.iter().map(|claim| plan_claim(&ClaimInput { claim, pods: &pods })));
         plans.into_iter().find(|plan| !plan.steps.is_empty()).unwrap_or_default()
@@ -193,27 +205,28 @@ mod tests {
     fn creates_and_deletes_claim_with_pod() {
         let template = json!({"metadata": {"name": "t"}, "spec": {"metadata": {"labels": {"a": "b"}},
             "spec": {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "c"}}]}}}});
-        let mut stage = TestCluster::with(&from_value::<ResourceClaimTemplate>(template).expect("a template"));
-        stage.add(&pod(
+        let mut cluster = TestCluster::with(&from_value::<ResourceClaimTemplate>(template).expect("a template"));
+        cluster.add(&pod(
             json!([{"name": "gpu", "resourceClaimTemplateName": "t"}, {"name": "x", "resourceClaimName": "x"}]),
         ));
-        stage.settle(plan);
-        let claim = stage.one::<ResourceClaim>();
+        cluster.settle(plan);
+        let claim = cluster.one::<ResourceClaim>();
         let name = object::name(&*claim).to_owned();
         assert!(name.starts_with("p-gpu-") && object::label(&*claim, "a") == Some("b"), "{claim:?}");
         assert_eq!(object::controller(&*claim).map(|owner| &*owner.uid), Some("u"));
-        assert_eq!(claims(&stage.one::<Pod>()).collect::<Vec<_>>(), [&*name, "x"]);
+        assert_eq!(claims(&cluster.one::<Pod>()).collect::<Vec<_>>(), [&*name, "x"]);
 
         // A pod bound without the scheduler also gets a reservation.
-        let given = json!({"metadata": {"finalizers": [DELETE_PROTECTION]}, "status": {"allocation": {"devices": {}}}});
-        stage.change::<ResourceClaim>(&name, &given);
-        stage.change::<Pod>("p", &json!({"spec": {"nodeName": "n"}}));
-        stage.settle(plan);
-        assert!(is_reserved_for(&stage.one::<ResourceClaim>(), "u"));
+        let allocated =
+            json!({"metadata": {"finalizers": [DELETE_PROTECTION]}, "status": {"allocation": {"devices": {}}}});
+        cluster.change::<ResourceClaim>(&name, &allocated);
+        cluster.change::<Pod>("p", &json!({"spec": {"nodeName": "n"}}));
+        cluster.settle(plan);
+        assert!(is_reserved_for(&cluster.one::<ResourceClaim>(), "u"));
 
-        stage.change::<Pod>("p", &json!({"status": {"phase": "Succeeded"}}));
-        stage.settle(plan);
-        assert_eq!(stage.all::<ResourceClaim>(), []);
+        cluster.change::<Pod>("p", &json!({"status": {"phase": "Succeeded"}}));
+        cluster.settle(plan);
+        assert_eq!(cluster.all::<ResourceClaim>(), []);
     }
 
     #[test]
@@ -221,14 +234,14 @@ mod tests {
         let status =
             json!({"allocation": {"devices": {}}, "reservedFor": [pod_consumer("p", "u"), pod_consumer("q", "v")]});
         let claim = json!({"metadata": {"name": "x", "finalizers": [DELETE_PROTECTION]}, "spec": {}, "status": status});
-        let mut stage = TestCluster::with(&from_value::<ResourceClaim>(claim).expect("a claim"));
-        stage.add(&pod(json!([{"name": "x", "resourceClaimName": "x"}])));
-        stage.settle(plan);
-        let claim = stage.one::<ResourceClaim>();
+        let mut cluster = TestCluster::with(&from_value::<ResourceClaim>(claim).expect("a claim"));
+        cluster.add(&pod(json!([{"name": "x", "resourceClaimName": "x"}])));
+        cluster.settle(plan);
+        let claim = cluster.one::<ResourceClaim>();
         assert_eq!((consumers(&claim), is_allocated(&claim)), (&[pod_consumer("p", "u")][..], true));
-        stage.change::<Pod>("p", &json!({"metadata": {"deletionTimestamp": "2030-01-01T00:00:00Z"}}));
-        stage.settle(plan);
-        let claim = stage.one::<ResourceClaim>();
+        cluster.change::<Pod>("p", &json!({"metadata": {"deletionTimestamp": "2030-01-01T00:00:00Z"}}));
+        cluster.settle(plan);
+        let claim = cluster.one::<ResourceClaim>();
         assert_eq!((consumers(&claim), is_allocated(&claim)), (&[][..], false));
     }
 

@@ -28,8 +28,8 @@ pub struct Input<'a> {
 /// Returns whether `spec.hard` differs from `status.hard`.
 pub fn needs_sync(quota: &ResourceQuota) -> bool {
     let limits = |hard: Option<&_>| amounts(&json!({"hard": hard.map(value)}), "hard");
-    let wanted = limits(quota.spec.as_ref().and_then(|spec| spec.hard.as_ref()));
-    wanted != limits(quota.status.as_ref().and_then(|status| status.hard.as_ref()))
+    let desired = limits(quota.spec.as_ref().and_then(|spec| spec.hard.as_ref()));
+    desired != limits(quota.status.as_ref().and_then(|status| status.hard.as_ref()))
 }
 
 /// Returns the group and plural of each resource that a quota counts.
@@ -42,7 +42,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let (spec, old) = (value(&input.quota.spec), value(&input.quota.status));
     let (hard, now) = (amounts(&spec, "hard"), input.now.as_second());
     let mut used: Amounts = hard.keys().map(|resource| (resource.clone(), Quantity::ZERO)).collect();
-    let mut next: Option<i64> = None;
+    let mut next_expiry: Option<i64> = None;
     for (kind, objects) in input.objects {
         for object in objects.iter().filter(|object| matches_scopes(&spec, kind, object)) {
             for (resource, amount) in usage(kind, object, now) {
@@ -50,10 +50,10 @@ pub fn plan(input: &Input<'_>) -> Plan {
                     *sum = *sum + amount;
                 }
             }
-            next = next.into_iter().chain(grace_period_end(object).filter(|end| *end > now)).min();
+            next_expiry = next_expiry.into_iter().chain(grace_period_end(object).filter(|end| *end > now)).min();
         }
     }
-    let wait = next.and_then(|end| u64::try_from(end - now).ok()).map(Duration::from_secs);
+    let wait = next_expiry.and_then(|end| u64::try_from(end - now).ok()).map(Duration::from_secs);
     let plan = Plan::nothing().requeue_after(wait);
     if amounts(&old, "hard") == hard && amounts(&old, "used") == used {
         return plan;
@@ -82,9 +82,10 @@ mod tests {
         assert!(needs_sync(&uncounted));
         assert_eq!(kinds(&uncounted), BTreeSet::from([("", "pods"), ("", "secrets")]));
         let pod = json!({"spec": {"containers": [{"resources": {"requests": {"cpu": "300m"}}}]}});
-        let mut lost = pod.clone();
-        lost["metadata"] = json!({"deletionTimestamp": "1970-01-01T00:01:00Z", "deletionGracePeriodSeconds": 30});
-        let objects = [(core("pods").clone(), vec![pod, lost]), (core("secrets").clone(), vec![Value::Null])];
+        let mut terminating = pod.clone();
+        terminating["metadata"] =
+            json!({"deletionTimestamp": "1970-01-01T00:01:00Z", "deletionGracePeriodSeconds": 30});
+        let objects = [(core("pods").clone(), vec![pod, terminating]), (core("secrets").clone(), vec![Value::Null])];
         let plan = |quota: &ResourceQuota, now| plan(&Input { quota, objects: &objects, now: at(now) });
 
         let first = plan(&uncounted, 80);

@@ -16,7 +16,7 @@ use crate::framework::plan::{Plan, Step, Write};
 
 pub const ACCOUNT: &str = "default";
 pub const ROOT_CA: &str = "kube-root-ca.crt";
-const FILE: &str = "ca.crt";
+const CA_KEY: &str = "ca.crt";
 const DESCRIPTION: (&str, &str) = (
     "kubernetes.io/description",
     "The certificate authority that vouches for the API server at its addresses inside the cluster.",
@@ -40,7 +40,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         let metadata = meta(namespace, ACCOUNT);
         writes.push(Write::create(&ServiceAccount { metadata, ..ServiceAccount::default() }));
     }
-    let data: Labels = [(FILE.to_owned(), input.root_ca_pem.to_owned())].into();
+    let data: Labels = [(CA_KEY.to_owned(), input.root_ca_pem.to_owned())].into();
     match input.root_ca {
         None => {
             let mut metadata = meta(namespace, ROOT_CA);
@@ -75,11 +75,11 @@ mod tests {
         let new = run(&namespace, None, None);
         assert_eq!(new.steps[0].writes.len(), 2);
         let Action::Create { object, .. } = &new.steps[0].writes[1].action else { panic!("a create: {new:?}") };
-        let made: ConfigMap = serde_json::from_value(object.clone()).expect("a config map");
-        assert_eq!(made.data.as_ref().and_then(|d| d.get(FILE)).map(String::as_str), Some("PEM"));
+        let created: ConfigMap = serde_json::from_value(object.clone()).expect("a config map");
+        assert_eq!(created.data.as_ref().and_then(|d| d.get(CA_KEY)).map(String::as_str), Some("PEM"));
         let account = ServiceAccount::default();
-        assert_eq!(run(&namespace, Some(&account), Some(&made)), Plan::nothing());
-        let tampered = ConfigMap { data: None, ..made };
+        assert_eq!(run(&namespace, Some(&account), Some(&created)), Plan::nothing());
+        let tampered = ConfigMap { data: None, ..created };
         let repaired = run(&namespace, Some(&account), Some(&tampered));
         assert!(matches!(repaired.steps[0].writes[0].action, Action::Replace { .. }));
         namespace.status = Some(NamespaceStatus { phase: Some("Terminating".into()), conditions: None });

@@ -28,27 +28,33 @@ const DELETION_GRACE: Duration = Duration::from_secs(5);
 pub fn plan(range: &ServiceCIDR, ranges: &[Arc<ServiceCIDR>], services: &[Arc<Service>], now: Timestamp) -> Plan {
     let finalizers = range.metadata.finalizers.iter().flatten().map(String::as_str);
     let others = finalizers.clone().filter(|finalizer| *finalizer != FINALIZER);
-    let is_held = finalizers.clone().any(|finalizer| finalizer == FINALIZER);
-    let with = |all: Vec<&str>| {
-        let patch = json!({"metadata": {"resourceVersion": range.metadata.resource_version, "finalizers": all}});
+    let has_finalizer = finalizers.clone().any(|finalizer| finalizer == FINALIZER);
+    let set_finalizers = |entries: Vec<&str>| {
+        let patch = json!({"metadata": {"resourceVersion": range.metadata.resource_version, "finalizers": entries}});
         Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(range), Subresource::Main, patch)]))
     };
     let Some(Time(deleted)) = range.metadata.deletion_timestamp else {
-        if !is_held && object::name(range) != DEFAULT_NAME {
-            return with(others.chain([FINALIZER]).collect());
+        if !has_finalizer && object::name(range) != DEFAULT_NAME {
+            return set_finalizers(others.chain([FINALIZER]).collect());
         }
         return set_ready(range, "True", "InUse", "Kubernetes Service CIDR is ready", now);
     };
-    let staying: Vec<Cidr> =
-        ranges.iter().filter(|it| !object::is_deleting(&***it)).flat_map(|it| networks(it)).collect();
-    let is_in = |all: &[Cidr], ip: IpAddr| all.iter().any(|network| network.contains(ip));
+    let remaining_cidrs: Vec<Cidr> = ranges
+        .iter()
+        .filter(|candidate| !object::is_deleting(&***candidate))
+        .flat_map(|candidate| networks(candidate))
+        .collect();
+    let contains = |entries: &[Cidr], ip: IpAddr| entries.iter().any(|network| network.contains(ip));
     let mut ips = services.iter().flat_map(|service| ip_address::names(service)).filter_map(|ip| ip.parse().ok());
-    let own = networks(range);
-    if is_held && now >= deleted + DELETION_GRACE && !ips.any(|ip| is_in(&own, ip) && !is_in(&staying, ip)) {
-        return with(others.collect());
+    let own_cidrs = networks(range);
+    if has_finalizer
+        && now >= deleted + DELETION_GRACE
+        && !ips.any(|ip| contains(&own_cidrs, ip) && !contains(&remaining_cidrs, ip))
+    {
+        return set_finalizers(others.collect());
     }
     let message = "No new addresses are allocated from this ServiceCIDR. It is deleted once no Service depends on it";
-    set_ready(range, "False", "Terminating", message, now).requeue_after(is_held.then_some(DELETION_GRACE))
+    set_ready(range, "False", "Terminating", message, now).requeue_after(has_finalizer.then_some(DELETION_GRACE))
 }
 
 fn networks(range: &ServiceCIDR) -> Vec<Cidr> {
@@ -59,10 +65,10 @@ fn networks(range: &ServiceCIDR) -> Vec<Cidr> {
 fn set_ready(range: &ServiceCIDR, status: &str, reason: &str, message: &str, now: Timestamp) -> Plan {
     let old = range.status.clone().unwrap_or_default();
     let mut new = old.clone();
-    let all = new.conditions.get_or_insert_default();
-    if !all.iter().any(|condition| condition.type_ == READY && condition.status == status) {
-        all.retain(|condition| condition.type_ != READY);
-        all.push(Condition {
+    let entries = new.conditions.get_or_insert_default();
+    if !entries.iter().any(|condition| condition.type_ == READY && condition.status == status) {
+        entries.retain(|condition| condition.type_ != READY);
+        entries.push(Condition {
             type_: READY.to_owned(),
             status: status.to_owned(),
             reason: reason.to_owned(),
@@ -86,37 +92,39 @@ mod tests {
     }
 
     /// Reconciles the ServiceCIDR `z` and returns its condition, if it still exists.
-    fn settled(stage: &mut TestCluster, now: i64) -> Option<String> {
-        let last = |stage: &TestCluster| stage.all::<ServiceCIDR>().pop().filter(|range| object::name(&**range) == "z");
-        let plan = |stage: &TestCluster| last(stage).map(|range| plan(&range, &stage.all(), &stage.all(), at(now)));
-        stage.settle(|stage| plan(stage).unwrap_or_else(Plan::nothing));
-        let ready = last(stage)?.status.clone()?.conditions?.pop()?;
+    fn settled(cluster: &mut TestCluster, now: i64) -> Option<String> {
+        let last =
+            |cluster: &TestCluster| cluster.all::<ServiceCIDR>().pop().filter(|range| object::name(&**range) == "z");
+        let plan =
+            |cluster: &TestCluster| last(cluster).map(|range| plan(&range, &cluster.all(), &cluster.all(), at(now)));
+        cluster.settle(|cluster| plan(cluster).unwrap_or_else(Plan::nothing));
+        let ready = last(cluster)?.status.clone()?.conditions?.pop()?;
         Some(format!("{} {} since {}", ready.status, ready.reason, ready.last_transition_time.0.as_second()))
     }
 
     #[test]
     fn becomes_ready_immediately() {
-        let mut stage = TestCluster::with(&range("z", "10.97.0.0/28"));
-        for later in [0, 60] {
-            assert_eq!(settled(&mut stage, later).as_deref(), Some("True InUse since 0"));
+        let mut cluster = TestCluster::with(&range("z", "10.97.0.0/28"));
+        for seconds in [0, 60] {
+            assert_eq!(settled(&mut cluster, seconds).as_deref(), Some("True InUse since 0"));
         }
     }
 
     #[test]
     fn finalizer_waits_for_uncovered_addresses() {
-        for (ip, other, stays) in [
+        for (ip, other, is_retained) in [
             ("10.97.0.7", "10.96.0.0/16", true),
             ("10.97.0.7", "10.97.0.0/16", false),
             ("10.98.0.7", "10.96.0.0/16", false),
         ] {
             let service = json!({"metadata": {"name": "web"}, "spec": {"clusterIP": ip, "clusterIPs": [ip]}});
-            let mut stage = TestCluster::with(&range("z", "10.97.0.0/28"));
-            stage.add(&range("other", other));
-            stage.add(&from_value::<Service>(service).expect("a service"));
-            settled(&mut stage, 0);
-            stage.change::<ServiceCIDR>("z", &json!({"metadata": {"deletionTimestamp": time(10)}}));
-            assert_eq!(settled(&mut stage, 11).as_deref(), Some("False Terminating since 11"));
-            assert_eq!(settled(&mut stage, 15).is_some(), stays, "{ip} beside {other}");
+            let mut cluster = TestCluster::with(&range("z", "10.97.0.0/28"));
+            cluster.add(&range("other", other));
+            cluster.add(&from_value::<Service>(service).expect("a service"));
+            settled(&mut cluster, 0);
+            cluster.change::<ServiceCIDR>("z", &json!({"metadata": {"deletionTimestamp": time(10)}}));
+            assert_eq!(settled(&mut cluster, 11).as_deref(), Some("False Terminating since 11"));
+            assert_eq!(settled(&mut cluster, 15).is_some(), is_retained, "{ip} beside {other}");
         }
     }
 }

@@ -30,43 +30,43 @@ use crate::framework::plan::{Action, Plan};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The scheduler forgets that it has bound a pod.
-    BindsAgain,
-    EvictsAnyway,
-    KeepsGarbage,
+    DoubleBind,
+    IgnoreDisruptionBudget,
+    SkipGarbageCollection,
     /// A StatefulSet force-deletes its pods.
-    KillsAtOnce,
+    ForceDeletePods,
     /// A ReplicaSet creates an extra pod.
-    MakesTwice,
+    CreateExtraPod,
     /// A rollout removes all pods at once.
-    ShrinksAtOnce,
+    ScaleToZero,
 }
 
 impl Fault {
     const ALL: [Fault; 6] = [
-        Fault::BindsAgain,
-        Fault::EvictsAnyway,
-        Fault::KeepsGarbage,
-        Fault::KillsAtOnce,
-        Fault::MakesTwice,
-        Fault::ShrinksAtOnce,
+        Fault::DoubleBind,
+        Fault::IgnoreDisruptionBudget,
+        Fault::SkipGarbageCollection,
+        Fault::ForceDeletePods,
+        Fault::CreateExtraPod,
+        Fault::ScaleToZero,
     ];
 
     /// Returns the workloads that expose the fault.
     fn workloads(self) -> &'static [&'static str] {
         match self {
-            Fault::KillsAtOnce => &["db"],
-            Fault::BindsAgain
-            | Fault::EvictsAnyway
-            | Fault::KeepsGarbage
-            | Fault::MakesTwice
-            | Fault::ShrinksAtOnce => &["web"],
+            Fault::ForceDeletePods => &["db"],
+            Fault::DoubleBind
+            | Fault::IgnoreDisruptionBudget
+            | Fault::SkipGarbageCollection
+            | Fault::CreateExtraPod
+            | Fault::ScaleToZero => &["web"],
         }
     }
 
     fn inject(self, (component, _): &Task, plan: &mut Plan) {
         match (self, component) {
-            (Fault::KeepsGarbage, ControllerKind::Garbage) => plan.steps.clear(),
-            (Fault::MakesTwice, ControllerKind::ReplicaSets) => {
+            (Fault::SkipGarbageCollection, ControllerKind::Garbage) => plan.steps.clear(),
+            (Fault::CreateExtraPod, ControllerKind::ReplicaSets) => {
                 for step in &mut plan.steps {
                     let new = step.writes.iter().find(|write| matches!(write.action, Action::Create { .. })).cloned();
                     step.writes.extend(new);
@@ -74,10 +74,10 @@ impl Fault {
             }
             _ => plan.steps.iter_mut().flat_map(|step| &mut step.writes).for_each(|write| {
                 match (self, component, &mut write.action) {
-                    (Fault::KillsAtOnce, ControllerKind::StatefulSets, Action::Delete { options, .. }) => {
+                    (Fault::ForceDeletePods, ControllerKind::StatefulSets, Action::Delete { options, .. }) => {
                         options.grace_period_seconds = Some(0);
                     }
-                    (Fault::ShrinksAtOnce, ControllerKind::Deployments, Action::Replace { object, .. }) => {
+                    (Fault::ScaleToZero, ControllerKind::Deployments, Action::Replace { object, .. }) => {
                         object["spec"]["replicas"] = 0.into();
                     }
                     _ => {}
@@ -88,11 +88,11 @@ impl Fault {
 }
 
 fn run_seed(seed: u64, fault: Option<Fault>) -> CheckResult {
-    let played = catch_unwind(AssertUnwindSafe(|| run::simulate(seed, fault)));
-    played.unwrap_or_else(|_| Err("panicked; see the output above".to_owned()))
+    let outcome = catch_unwind(AssertUnwindSafe(|| run::simulate(seed, fault)));
+    outcome.unwrap_or_else(|_| Err("panicked; see the output above".to_owned()))
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
@@ -100,18 +100,18 @@ fn number(name: &str) -> Option<u64> {
 /// (default: derived from the time). `MODEL_SEED=N MODEL_SEEDS=1` replays one.
 #[test]
 fn seeds_run_clean() {
-    #[expect(clippy::disallowed_methods, reason = "where to begin is the one thing that is left to chance")]
-    let (begun, now) = (Instant::now(), SystemTime::now());
-    let first = number("MODEL_SEED").unwrap_or_else(|| {
+    #[expect(clippy::disallowed_methods, reason = "only the first seed is nondeterministic")]
+    let (started, now) = (Instant::now(), SystemTime::now());
+    let first = env_number("MODEL_SEED").unwrap_or_else(|| {
         now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()).wrapping_mul(1_000_003) % 1_000_000_000
     });
-    let max_seeds = number("MODEL_SEEDS");
-    let longest = max_seeds.map_or(Duration::from_secs(number("MODEL_SECONDS").unwrap_or(5)), |_| Duration::MAX);
+    let max_seeds = env_number("MODEL_SEEDS");
+    let time_limit = max_seeds.map_or(Duration::from_secs(env_number("MODEL_SECONDS").unwrap_or(5)), |_| Duration::MAX);
     let workers = thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let work = |worker: u64| {
-        let mut played = 0_u64;
+        let mut outcome = 0_u64;
         for seed in (first + worker..first + max_seeds.unwrap_or(1 << 32)).step_by(workers as usize) {
-            if begun.elapsed() >= longest {
+            if started.elapsed() >= time_limit {
                 break;
             }
             if let Err(failure) = run_seed(seed, None) {
@@ -119,16 +119,16 @@ fn seeds_run_clean() {
                     "seed {seed}: {failure}\nreplay with: MODEL_SEED={seed} MODEL_SEEDS=1 cargo test -p controllers --lib sim::seeds_run_clean"
                 );
             }
-            played += 1;
+            outcome += 1;
         }
-        played
+        outcome
     };
-    let played: u64 = thread::scope(|scope| {
+    let seeds_run: u64 = thread::scope(|scope| {
         let threads: Vec<_> = (0..workers).map(|worker| scope.spawn(move || work(worker))).collect();
         threads.into_iter().map(|thread| thread.join().expect("a seed failed; see the output above")).sum()
     });
-    println!("{played} seeds from {first} on, clean");
-    assert!(played > 0, "no seed was run");
+    println!("{seeds_run} seeds from {first} on, clean");
+    assert!(seeds_run > 0, "no seed was run");
 }
 
 /// Each injected fault is detected within a few hundred seeds.

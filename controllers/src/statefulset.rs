@@ -84,20 +84,20 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
     let history = History::of(set, input.revisions);
     let update = history.name().to_owned();
-    let known = set.status.as_ref().and_then(|status| status.current_revision.clone());
-    let current = known.filter(|name| history.template(name).is_some()).unwrap_or_else(|| update.clone());
+    let existing = set.status.as_ref().and_then(|status| status.current_revision.clone());
+    let current = existing.filter(|name| history.template(name).is_some()).unwrap_or_else(|| update.clone());
     let pods = owned.iter().filter_map(|pod| Some((ordinal(set, pod)?, Arc::clone(pod)))).collect();
-    let mut sync = StatefulSetSync { input, history, update, current, pods, steps: Vec::new(), after: None };
+    let mut sync = StatefulSetSync { input, history, update, current, pods, steps: Vec::new(), requeue_after: None };
     sync.advance();
     let status = sync.status();
     let write = Write::status(set, &value(&set.status), &value(&status)).into_iter().collect();
     let status = Step::parallel(write);
-    let StatefulSetSync { history, steps, after, current, .. } = sync;
+    let StatefulSetSync { history, steps, requeue_after, current, .. } = sync;
     let prune = history.prune(set, |old| {
         let name = object::name(old);
         name == current || owned.iter().any(|pod| object::label(&**pod, HASH) == Some(name))
     });
-    let plan = plan.then(history.writes).requeue_after(after);
+    let plan = plan.then(history.writes).requeue_after(requeue_after);
     // As for ReplicaSets, write the status first after a failure.
     let (first, last) = if input.failure.is_some() { (vec![status], steps) } else { (steps, vec![status]) };
     first.into_iter().chain(last).chain([prune]).fold(plan, Plan::then)
@@ -112,7 +112,7 @@ struct StatefulSetSync<'a> {
     current: String,
     pods: BTreeMap<i32, Arc<Pod>>,
     steps: Vec<Step>,
-    after: Option<Duration>,
+    requeue_after: Option<Duration>,
 }
 
 impl StatefulSetSync<'_> {
@@ -138,15 +138,15 @@ impl StatefulSetSync<'_> {
 
     /// Returns the revision for a new pod with this ordinal.
     fn revision(&self, ordinal: i32) -> &str {
-        if self.partition().is_some_and(|from| ordinal < from) { &self.current } else { &self.update }
+        if self.partition().is_some_and(|partition| ordinal < partition) { &self.current } else { &self.update }
     }
 
     fn is_available(&mut self, pod: &Pod) -> bool {
         let is_healthy = !object::is_deleting(pod) && pod_util::phase(pod) == "Running";
         match pod_util::availability(pod, self.input.set.spec.min_ready_seconds.unwrap_or(0), self.input.now) {
             Availability::Available => is_healthy,
-            Availability::In(left) => {
-                self.after = earliest(self.after, Some(left));
+            Availability::In(remaining) => {
+                self.requeue_after = earliest(self.requeue_after, Some(remaining));
                 false
             }
             Availability::Unready => false,
@@ -197,13 +197,13 @@ impl StatefulSetSync<'_> {
     /// Deletes pods outside the ordinal range, highest first. If ordered, each waits for its predecessors to be
     /// available.
     fn scale_down(&mut self) -> bool {
-        let wanted = self.start()..self.end();
-        let all: Vec<(i32, Arc<Pod>)> = self.pods.iter().map(|(ordinal, pod)| (*ordinal, Arc::clone(pod))).collect();
+        let desired = self.start()..self.end();
+        let pods: Vec<(i32, Arc<Pod>)> = self.pods.iter().map(|(ordinal, pod)| (*ordinal, Arc::clone(pod))).collect();
         let is_ordered = self.is_ordered();
         let mut is_done = true;
-        for (at, (_, pod)) in all.iter().enumerate().rev().filter(|(_, (ordinal, _))| !wanted.contains(ordinal)) {
+        for (index, (_, pod)) in pods.iter().enumerate().rev().filter(|(_, (ordinal, _))| !desired.contains(ordinal)) {
             is_done = false;
-            if is_ordered && !all[..at].iter().all(|(_, before)| self.is_available(before)) {
+            if is_ordered && !pods[..index].iter().all(|(_, predecessor)| self.is_available(predecessor)) {
                 return false;
             }
             if !object::is_deleting(&**pod) {
@@ -219,25 +219,29 @@ impl StatefulSetSync<'_> {
     /// Replaces pods of old revisions, highest first, within `maxUnavailable`. Unavailable pods are replaced
     /// regardless.
     fn rolling_update(&mut self) {
-        let Some(from) = self.partition() else { return };
+        let Some(partition) = self.partition() else { return };
         let set = self.input.set;
         let rolling = set.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-        let part = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-        let mut spare =
-            part.map_or(1, |part| resolve_int_or_percent(part, set.spec.replicas.unwrap_or(1), Round::Down)).max(1);
-        let mut former = Vec::new();
+        let max_unavailable = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
+        let mut unavailable_budget = max_unavailable
+            .map_or(1, |max_unavailable| {
+                resolve_int_or_percent(max_unavailable, set.spec.replicas.unwrap_or(1), Round::Down)
+            })
+            .max(1);
+        let mut outdated = Vec::new();
         for ordinal in (self.start()..self.end()).rev() {
             let pod = self.pods.get(&ordinal).cloned();
             let is_healthy = pod.as_ref().is_some_and(|pod| self.is_available(pod));
-            spare -= i32::from(!is_healthy);
-            let is_former = |pod: &Arc<Pod>| object::label(&**pod, HASH) != Some(&self.update);
-            former.extend(pod.filter(|pod| ordinal >= from && is_former(pod)).map(|pod| (pod, is_healthy)));
+            unavailable_budget -= i32::from(!is_healthy);
+            let has_old_revision = |pod: &Arc<Pod>| object::label(&**pod, HASH) != Some(&self.update);
+            outdated
+                .extend(pod.filter(|pod| ordinal >= partition && has_old_revision(pod)).map(|pod| (pod, is_healthy)));
         }
-        for (pod, is_healthy) in former.iter().filter(|(pod, _)| !object::is_deleting(&**pod)) {
-            if *is_healthy && spare <= 0 {
+        for (pod, is_healthy) in outdated.iter().filter(|(pod, _)| !object::is_deleting(&**pod)) {
+            if *is_healthy && unavailable_budget <= 0 {
                 continue;
             }
-            spare -= i32::from(*is_healthy);
+            unavailable_budget -= i32::from(*is_healthy);
             self.delete(pod);
         }
     }
@@ -246,28 +250,28 @@ impl StatefulSetSync<'_> {
     fn ensure_claims(&mut self, ordinal: i32) -> bool {
         let (input, set) = (self.input, self.input.set);
         let name = format!("{}-{ordinal}", object::name(set));
-        let known = |name: &str| input.claims.iter().find(|claim| object::name(&***claim) == name);
-        let mut may_have = true;
+        let existing = |name: &str| input.claims.iter().find(|claim| object::name(&***claim) == name);
+        let mut may_reuse = true;
         let mut missing = Vec::new();
         for claim in claims(set, ordinal) {
-            let Some(known) = known(object::name(&claim)) else {
-                let (claimed, subject) =
+            let Some(existing) = existing(object::name(&claim)) else {
+                let (claim_name, subject) =
                     (object::name(&claim), format!("Pod {name} in StatefulSet {}", object::name(set)));
                 missing.push(Write::create(&claim).with_events(
                     reference(set),
-                    Some(EventNote::normal("SuccessfulCreate", format!("Create Claim {claimed} {subject} success"))),
+                    Some(EventNote::normal("SuccessfulCreate", format!("Create Claim {claim_name} {subject} success"))),
                     Some(EventNote::warning(
                         "FailedCreate",
-                        format!("Create Claim {claimed} for {subject} failed error: {{}}"),
+                        format!("Create Claim {claim_name} for {subject} failed error: {{}}"),
                     )),
                 ));
                 continue;
             };
             // This claim is being deleted with an earlier pod of the same name.
-            may_have &= !object::is_deleting(&**known) && !owners(known).any(|owner| is_pod(owner, &name));
+            may_reuse &= !object::is_deleting(&**existing) && !owners(existing).any(|owner| is_pod(owner, &name));
         }
         self.steps.push(Step::parallel(missing));
-        may_have
+        may_reuse
     }
 
     /// Returns false if the pod has to wait for its claims.
@@ -306,35 +310,35 @@ impl StatefulSetSync<'_> {
     /// Applies the claim retention policy before pods are deleted, by making the set, the condemned pod or nothing the
     /// claim's owner. The garbage collector does the rest.
     fn assign_claims(&mut self) {
-        let (set, wanted) = (self.input.set, self.start()..self.end());
+        let (set, desired_ordinals) = (self.input.set, self.start()..self.end());
         let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
-        let goes_with_pod = policy.and_then(|policy| policy.when_scaled.as_deref()) == Some("Delete");
+        let delete_with_pod = policy.and_then(|policy| policy.when_scaled.as_deref()) == Some("Delete");
         let mut writes = Vec::new();
         for (ordinal, pod) in &self.pods {
             for desired in claims(set, *ordinal) {
-                let known = self.input.claims.iter().find(|it| object::name(&***it) == object::name(&desired));
-                let Some(known) = known.filter(|known| !object::is_deleting(&***known)) else { continue };
+                let existing = self.input.claims.iter().find(|it| object::name(&***it) == object::name(&desired));
+                let Some(existing) = existing.filter(|existing| !object::is_deleting(&***existing)) else { continue };
                 // Leave alone a claim owned by an earlier set or pod of the same name.
                 let is_set = |owner: &OwnerReference| owner.kind == "StatefulSet" && owner.name == object::name(set);
                 let is_stale = |owner: &OwnerReference| {
                     is_set(owner) && owner.uid != object::uid(set)
                         || is_pod(owner, object::name(&**pod)) && owner.uid != object::uid(&**pod)
                 };
-                if owners(known).any(is_stale) {
+                if owners(existing).any(is_stale) {
                     continue;
                 }
-                let others = owners(known).filter(|owner| !is_set(owner) && !is_pod(owner, object::name(&**pod)));
-                let mut all: Vec<OwnerReference> = others.cloned().collect();
-                all.extend(match goes_with_pod && !wanted.contains(ordinal) {
+                let others = owners(existing).filter(|owner| !is_set(owner) && !is_pod(owner, object::name(&**pod)));
+                let mut new_owners: Vec<OwnerReference> = others.cloned().collect();
+                new_owners.extend(match delete_with_pod && !desired_ordinals.contains(ordinal) {
                     // It has another controller, and there can be only one.
-                    _ if all.iter().any(|owner| owner.controller == Some(true)) => Vec::new(),
+                    _ if new_owners.iter().any(|owner| owner.controller == Some(true)) => Vec::new(),
                     true => vec![object::owner_reference(&**pod)],
                     false => owners(&desired).cloned().collect(),
                 });
-                if !owners(known).eq(&all) {
-                    let version = &known.metadata.resource_version;
-                    let patch = json!({"metadata": {"resourceVersion": version, "ownerReferences": all}});
-                    writes.push(Write::merge(ObjectRef::of(&**known), Subresource::Main, patch));
+                if !owners(existing).eq(&new_owners) {
+                    let version = &existing.metadata.resource_version;
+                    let patch = json!({"metadata": {"resourceVersion": version, "ownerReferences": new_owners}});
+                    writes.push(Write::merge(ObjectRef::of(&**existing), Subresource::Main, patch));
                 }
             }
         }
@@ -343,19 +347,19 @@ impl StatefulSetSync<'_> {
 
     fn status(&mut self) -> StatefulSetStatus {
         let (set, pods) = (self.input.set, self.pods.values().cloned().collect::<Vec<_>>());
-        let with = |revision: &str| {
-            let stays =
+        let count_at_revision = |revision: &str| {
+            let is_counted =
                 |pod: &&Arc<Pod>| !object::is_deleting(&***pod) && object::label(&***pod, HASH) == Some(revision);
-            i32::try_from(pods.iter().filter(stays).count()).unwrap_or(i32::MAX)
+            i32::try_from(pods.iter().filter(is_counted).count()).unwrap_or(i32::MAX)
         };
-        let (mut current, updated) = (with(&self.current), with(&self.update));
+        let (mut current, updated) = (count_at_revision(&self.current), count_at_revision(&self.update));
         let ready = pods.iter().filter(|pod| pod_util::phase(pod) == "Running" && pod_util::is_ready(pod)).count();
         let ready = i32::try_from(ready).unwrap_or(i32::MAX);
         let available = pods.iter().filter(|pod| self.is_available(pod)).count();
         let replicas = i32::try_from(pods.len()).unwrap_or(i32::MAX);
         // The rollout is complete, so the update revision becomes the current one.
-        let wanted = self.end() - self.start();
-        if [replicas, updated, ready] == [wanted; 3] {
+        let desired = self.end() - self.start();
+        if [replicas, updated, ready] == [desired; 3] {
             (self.current, current) = (self.update.clone(), updated);
         }
         let non_zero = |count: i32| (count != 0).then_some(count);
@@ -377,8 +381,10 @@ impl StatefulSetSync<'_> {
 /// Whether it is known that none of the pod's containers has ever run. A pod is also Pending while an init container
 /// restores or migrates its data.
 fn has_not_started(pod: &Pod) -> bool {
-    let is_known = pod_util::node(pod).is_empty() || pod_util::containers(pod).next().is_some();
-    pod_util::phase(pod) == "Pending" && is_known && !pod_util::containers(pod).any(|container| container.has_started())
+    let is_status_known = pod_util::node(pod).is_empty() || pod_util::containers(pod).next().is_some();
+    pod_util::phase(pod) == "Pending"
+        && is_status_known
+        && !pod_util::containers(pod).any(|container| container.has_started())
 }
 
 fn owners(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &OwnerReference> {
@@ -401,17 +407,17 @@ fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = PersistentVol
     let templates = set.spec.volume_claim_templates.iter().flatten();
     templates.map(move |template| {
         let mut claim = template.clone();
-        let (name, from) = (object::name(template).to_owned(), template.metadata.clone());
-        let mut labels = from.labels.unwrap_or_default();
+        let (name, template_meta) = (object::name(template).to_owned(), template.metadata.clone());
+        let mut labels = template_meta.labels.unwrap_or_default();
         labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
         let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
-        let goes_too = policy.and_then(|policy| policy.when_deleted.as_deref()) == Some("Delete");
+        let delete_with_set = policy.and_then(|policy| policy.when_deleted.as_deref()) == Some("Delete");
         claim.metadata = ObjectMeta {
             name: Some(format!("{name}-{}-{ordinal}", object::name(set))),
             namespace: set.metadata.namespace.clone(),
             labels: Some(labels),
-            annotations: from.annotations,
-            owner_references: goes_too.then(|| vec![object::controller_reference(set)]),
+            annotations: template_meta.annotations,
+            owner_references: delete_with_set.then(|| vec![object::controller_reference(set)]),
             ..ObjectMeta::default()
         };
         claim.status = None;
@@ -420,9 +426,9 @@ fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = PersistentVol
 }
 
 fn new_pod(set: &StatefulSet, template: PodTemplateSpec, ordinal: i32, revision: String) -> WholePod {
-    let from = template.metadata.unwrap_or_default();
+    let template_meta = template.metadata.unwrap_or_default();
     let name = format!("{}-{ordinal}", object::name(set));
-    let mut labels = from.labels.unwrap_or_default();
+    let mut labels = template_meta.labels.unwrap_or_default();
     labels.insert(HASH.to_owned(), revision);
     labels.insert(POD_NAME.to_owned(), name.clone());
     labels.insert(POD_INDEX.to_owned(), ordinal.to_string());
@@ -432,8 +438,8 @@ fn new_pod(set: &StatefulSet, template: PodTemplateSpec, ordinal: i32, revision:
         generate_name: Some(format!("{}-", object::name(set))),
         namespace: set.metadata.namespace.clone(),
         labels: Some(labels),
-        annotations: from.annotations,
-        finalizers: from.finalizers,
+        annotations: template_meta.annotations,
+        finalizers: template_meta.finalizers,
         owner_references: Some(vec![object::controller_reference(set)]),
         ..ObjectMeta::default()
     };

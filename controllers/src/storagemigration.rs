@@ -43,7 +43,7 @@ pub struct Input<'a> {
     pub migration: &'a Migration,
     pub progress: Progress,
     /// The resource's CRD, if any, with its storage version.
-    pub definition: Option<(&'a Crd, &'a str)>,
+    pub crd: Option<(&'a Crd, &'a str)>,
     pub now: Timestamp,
 }
 
@@ -62,19 +62,20 @@ pub fn is_finished(migration: &Migration) -> bool {
 }
 
 /// Returns whether a migration may run: one at a time per resource, oldest first.
-pub fn is_next(migration: &Migration, all: &[Arc<Migration>]) -> bool {
-    let rank = |it: &Migration| {
-        let since = it.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        (!has_condition(it, RUNNING), since, object::name(it).to_owned())
+pub fn is_next(migration: &Migration, migrations: &[Arc<Migration>]) -> bool {
+    let rank = |candidate: &Migration| {
+        let since = candidate.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        (!has_condition(candidate, RUNNING), since, object::name(candidate).to_owned())
     };
-    let rivals = all.iter().filter(|it| !is_finished(it) && resource(it) == resource(migration));
-    rivals.map(|it| rank(it)).min().is_none_or(|first| first >= rank(migration))
+    let competing =
+        migrations.iter().filter(|candidate| !is_finished(candidate) && resource(candidate) == resource(migration));
+    competing.map(|candidate| rank(candidate)).min().is_none_or(|first| first >= rank(migration))
 }
 
 /// Reports a migration's progress.
 pub fn plan(input: &Input<'_>) -> Plan {
     let mut status = input.migration.status.clone().unwrap_or_default();
-    let mut set = |kind: &str, is_true: bool, reason: &str, message: &str| {
+    let mut record = |kind: &str, is_true: bool, reason: &str, message: &str| {
         set_condition(&mut status, condition(input, kind, is_true, reason, message));
     };
     let (reason, message, is_running) = match &input.progress {
@@ -83,39 +84,39 @@ pub fn plan(input: &Input<'_>) -> Plan {
             if remaining(since, DISCOVERY_TIMEOUT, input.now).is_some() {
                 return Plan::nothing().requeue_after(Some(POLL_INTERVAL));
             }
-            set(FAILED, true, "MigrationFailed", "the resource does not exist or does not support list and patch");
+            record(FAILED, true, "MigrationFailed", "the resource does not exist or does not support list and patch");
             ("MigrationFailed", "there is nothing to migrate", false)
         }
         Progress::Starting(revision) => {
-            set(RUNNING, true, "MigrationRunning", "objects are being migrated");
+            record(RUNNING, true, "MigrationRunning", "objects are being migrated");
             status.resource_version = Some(revision.to_string());
             ("MigrationRunning", "objects are being migrated", true)
         }
         Progress::Done => {
-            set(RUNNING, false, "MigrationCompleted", "all objects have been migrated");
-            set(SUCCEEDED, true, "MigrationSucceeded", "all objects have been migrated");
+            record(RUNNING, false, "MigrationCompleted", "all objects have been migrated");
+            record(SUCCEEDED, true, "MigrationSucceeded", "all objects have been migrated");
             ("MigrationSucceeded", "all objects have been migrated", false)
         }
         Progress::Failed(error) => {
-            set(RUNNING, false, "MigrationCompleted", "an object could not be migrated");
-            set(FAILED, true, "MigrationFailed", error);
+            record(RUNNING, false, "MigrationCompleted", "an object could not be migrated");
+            record(FAILED, true, "MigrationFailed", error);
             ("MigrationFailed", "an object could not be migrated", false)
         }
     };
-    let of_definition = input.definition.and_then(|(definition, stored)| {
-        let mut status = definition.status.clone();
+    let crd_write = input.crd.and_then(|(crd, stored)| {
+        let mut status = crd.status.clone();
         // If the CRD changed in the meantime, some objects may be stored in yet another version.
-        if input.progress == Progress::Done && definition.is_migrating() {
+        if input.progress == Progress::Done && crd.is_migrating() {
             status.stored_versions = Some(vec![stored.to_owned()]);
         }
         let update = ConditionUpdate { type_: MIGRATING, is_true: is_running, reason, message: message.to_owned() };
-        definition.update_status(status, vec![update], input.now)
+        crd.update_status(status, vec![update], input.now)
     });
     let old = value(&input.migration.status.clone().unwrap_or_default());
-    let own = Write::status(input.migration, &old, &value(&status));
+    let migration_write = Write::status(input.migration, &old, &value(&status));
     Plan::nothing()
-        .then(Step::parallel(of_definition.into_iter().collect()))
-        .then(Step::parallel(own.into_iter().collect()))
+        .then(Step::parallel(crd_write.into_iter().collect()))
+        .then(Step::parallel(migration_write.into_iter().collect()))
 }
 
 fn condition(input: &Input<'_>, kind: &str, is_true: bool, reason: &str, message: &str) -> Condition {
@@ -130,9 +131,9 @@ fn condition(input: &Input<'_>, kind: &str, is_true: bool, reason: &str, message
 }
 
 fn set_condition(status: &mut Status, condition: Condition) {
-    let all = status.conditions.get_or_insert_default();
-    all.retain(|old| old.type_ != condition.type_);
-    all.push(condition);
+    let conditions = status.conditions.get_or_insert_default();
+    conditions.retain(|old| old.type_ != condition.type_);
+    conditions.push(condition);
 }
 
 #[cfg(test)]
@@ -142,8 +143,8 @@ mod tests {
     use super::*;
     use crate::testing::{TestCluster, at, time};
 
-    fn migration(name: &str, born: i64, conditions: Value) -> Migration {
-        let metadata = json!({"name": name, "generation": 1, "creationTimestamp": time(born)});
+    fn migration(name: &str, created_at: i64, conditions: Value) -> Migration {
+        let metadata = json!({"name": name, "generation": 1, "creationTimestamp": time(created_at)});
         let resource = json!({"group": "example.org", "resource": "widgets"});
         let status = json!({"conditions": conditions});
         from_value(json!({"metadata": metadata, "spec": {"resource": resource}, "status": status}))
@@ -153,10 +154,10 @@ mod tests {
     #[test]
     fn one_runs_at_a_time() {
         let is_true = |kind: &str| json!([{"type": kind, "status": "True", "reason": "R", "message": "", "lastTransitionTime": time(1)}]);
-        let next = |all: &[Migration]| {
-            let all: Vec<Arc<Migration>> = all.iter().cloned().map(Arc::new).collect();
-            let next = all.iter().filter(|it| !is_finished(it) && is_next(it, &all));
-            next.map(|it| object::name(&**it).to_owned()).collect::<Vec<_>>().join(" ")
+        let next = |migrations: &[Migration]| {
+            let migrations: Vec<Arc<Migration>> = migrations.iter().cloned().map(Arc::new).collect();
+            let next = migrations.iter().filter(|candidate| !is_finished(candidate) && is_next(candidate, &migrations));
+            next.map(|candidate| object::name(&**candidate).to_owned()).collect::<Vec<_>>().join(" ")
         };
         let (old, new) = (migration("z", 1, json!([])), migration("a", 2, json!([])));
         assert_eq!(next(&[new.clone(), old.clone()]), "z");
@@ -166,29 +167,24 @@ mod tests {
 
     #[test]
     fn migration_trims_stored_versions() {
-        let mut stage = TestCluster::with(&migration("m", 1, json!([])));
+        let mut cluster = TestCluster::with(&migration("m", 1, json!([])));
         let spec = json!({"group": "example.org", "names": {"plural": "widgets", "kind": "Widget"}});
-        let definition = json!({"metadata": {"name": "widgets.example.org", "generation": 2}, "spec": spec,
+        let crd = json!({"metadata": {"name": "widgets.example.org", "generation": 2}, "spec": spec,
             "status": {"storedVersions": ["v1", "v2"]}});
-        stage.add(&from_value::<Crd>(definition).expect("a definition"));
-        let settle = |stage: &mut TestCluster, progress: Progress| {
-            stage.settle(|stage| {
-                let (migration, definition) = (stage.one::<Migration>(), stage.one::<Crd>());
-                plan(&Input {
-                    migration: &migration,
-                    progress: progress.clone(),
-                    definition: Some((&definition, "v2")),
-                    now: at(9),
-                })
+        cluster.add(&from_value::<Crd>(crd).expect("a definition"));
+        let settle = |cluster: &mut TestCluster, progress: Progress| {
+            cluster.settle(|cluster| {
+                let (migration, crd) = (cluster.one::<Migration>(), cluster.one::<Crd>());
+                plan(&Input { migration: &migration, progress: progress.clone(), crd: Some((&crd, "v2")), now: at(9) })
             });
-            (stage.one::<Migration>(), stage.one::<Crd>())
+            (cluster.one::<Migration>(), cluster.one::<Crd>())
         };
-        let (running, definition) = settle(&mut stage, Progress::Starting(7));
-        assert!(has_condition(&running, RUNNING) && definition.is_migrating());
+        let (running, crd) = settle(&mut cluster, Progress::Starting(7));
+        assert!(has_condition(&running, RUNNING) && crd.is_migrating());
         assert_eq!(running.status.as_ref().and_then(|status| status.resource_version.as_deref()), Some("7"));
-        let (done, definition) = settle(&mut stage, Progress::Done);
-        assert!(is_finished(&done) && !has_condition(&done, RUNNING) && !definition.is_migrating());
-        assert_eq!(definition.status.stored_versions, Some(vec!["v2".to_owned()]));
+        let (done, crd) = settle(&mut cluster, Progress::Done);
+        assert!(is_finished(&done) && !has_condition(&done, RUNNING) && !crd.is_migrating());
+        assert_eq!(crd.status.stored_versions, Some(vec!["v2".to_owned()]));
     }
 
     #[test]
@@ -197,7 +193,7 @@ mod tests {
             let input = Input {
                 migration: &migration("m", 1, json!([])),
                 progress: Progress::NotServed,
-                definition: None,
+                crd: None,
                 now: at(now),
             };
             let plan = plan(&input);

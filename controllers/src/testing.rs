@@ -120,15 +120,15 @@ pub fn merge(object: &mut serde_json::Value, patch: &serde_json::Value) {
 pub struct TestCluster {
     /// By kind and name.
     objects: BTreeMap<(String, String), Value>,
-    named: u32,
+    name_counter: u32,
     pub now: i64,
 }
 
 impl TestCluster {
     pub fn with<K: Object>(object: &K) -> TestCluster {
-        let mut stage = TestCluster::default();
-        stage.add(object);
-        stage
+        let mut cluster = TestCluster::default();
+        cluster.add(object);
+        cluster
     }
 
     pub fn add<K: Object>(&mut self, object: &K) {
@@ -159,9 +159,9 @@ impl TestCluster {
     fn merge(&mut self, id: (String, String), patch: &Value) {
         let object = self.objects.get_mut(&id).unwrap_or_else(|| panic!("no {id:?}"));
         merge(object, patch);
-        let has =
+        let is_set =
             |pointer: &str| object.pointer(pointer).is_some_and(|it| it.as_array().is_none_or(|all| !all.is_empty()));
-        if has("/metadata/deletionTimestamp") && !has("/metadata/finalizers") {
+        if is_set("/metadata/deletionTimestamp") && !is_set("/metadata/finalizers") {
             self.objects.remove(&id);
         }
     }
@@ -169,26 +169,25 @@ impl TestCluster {
     fn write(&mut self, write: &Write) {
         match &write.action {
             Action::Create { resource, object } => {
-                self.named += 1;
+                self.name_counter += 1;
                 let mut object = object.clone();
                 let generated =
-                    || format!("{}{}", object["metadata"]["generateName"].as_str().expect("a name"), self.named);
+                    || format!("{}{}", object["metadata"]["generateName"].as_str().expect("a name"), self.name_counter);
                 let name = object["metadata"]["name"].as_str().map_or_else(generated, str::to_owned);
-                let own =
-                    json!({"name": name, "uid": format!("uid-{}", self.named), "creationTimestamp": time(self.now)});
-                merge(&mut object["metadata"], &own);
+                let generated_fields = json!({"name": name, "uid": format!("uid-{}", self.name_counter), "creationTimestamp": time(self.now)});
+                merge(&mut object["metadata"], &generated_fields);
                 if resource.kind == "Pod" {
                     object["status"] = json!({"phase": "Pending"});
                 }
-                let was = self.objects.insert((resource.kind.to_string(), name.clone()), object);
-                assert!(was.is_none(), "{name} already exists");
+                let previous = self.objects.insert((resource.kind.to_string(), name.clone()), object);
+                assert!(previous.is_none(), "{name} already exists");
             }
             Action::Merge { target, patch, .. } => {
                 self.merge((target.resource.kind.to_string(), target.name.clone()), patch);
             }
             Action::Delete { target, .. } => {
-                let leaves = json!({"metadata": {"deletionTimestamp": time(self.now)}});
-                self.merge((target.resource.kind.to_string(), target.name.clone()), &leaves);
+                let deletion = json!({"metadata": {"deletionTimestamp": time(self.now)}});
+                self.merge((target.resource.kind.to_string(), target.name.clone()), &deletion);
             }
             other => panic!("unexpected write: {other:?}"),
         }

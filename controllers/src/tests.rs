@@ -99,8 +99,8 @@ fn images(state: &State) -> Vec<&str> {
 }
 
 fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
-    let all = object["status"]["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
-    all.iter().find(|c| c["type"] == kind).unwrap_or(&Value::Null)
+    let conditions = object["status"]["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
+    conditions.iter().find(|c| c["type"] == kind).unwrap_or(&Value::Null)
 }
 
 fn endpoints(state: &State) -> usize {
@@ -144,7 +144,7 @@ async fn deployment_rolls_out_scales_and_is_collected() {
     })
     .await;
     client.delete::<Deployment>("default", "web", &DeleteOptions::default()).await.expect("deleted");
-    fake.wait("the end of all that was owned", |s| s.all("replicasets").is_empty() && s.all("pods").is_empty()).await;
+    fake.wait("deletion of all dependents", |s| s.all("replicasets").is_empty() && s.all("pods").is_empty()).await;
     fake.wait("no endpoints", |s| endpoints(s) == 0 && s.all("endpointslices").len() == 1).await;
     let reasons: Vec<String> =
         fake.state().all("events").iter().filter_map(|e| e["reason"].as_str().map(str::to_owned)).collect();
@@ -158,16 +158,16 @@ async fn foreground_and_orphan_deletion() {
     let Harness { fake, client, tasks: _tasks } = harness();
     client.create(&web(2)).await.expect("a deployment");
     fake.wait("two pods", |s| images(s).len() == 2).await;
-    let with = |policy| DeleteOptions { propagation_policy: Some(policy), ..DeleteOptions::default() };
+    let delete_options = |policy| DeleteOptions { propagation_policy: Some(policy), ..DeleteOptions::default() };
     let set = fake.state().all("replicasets")[0]["metadata"]["name"].as_str().expect("a name").to_owned();
-    client.delete::<Deployment>("default", "web", &with(Propagation::Orphan)).await.expect("deleted");
+    client.delete::<Deployment>("default", "web", &delete_options(Propagation::Orphan)).await.expect("deleted");
     fake.wait("an orphaned set", |s| {
         s.all("deployments").is_empty() && s.all("replicasets")[0]["metadata"]["ownerReferences"] == json!([])
     })
     .await;
     assert_eq!(images(&fake.state()).len(), 2);
-    client.delete::<ReplicaSet>("default", &set, &with(Propagation::Foreground)).await.expect("deleted");
-    fake.wait("the end of the set", |s| s.all("replicasets").is_empty()).await;
+    client.delete::<ReplicaSet>("default", &set, &delete_options(Propagation::Foreground)).await.expect("deleted");
+    fake.wait("deletion of the ReplicaSet", |s| s.all("replicasets").is_empty()).await;
     assert!(images(&fake.state()).is_empty(), "the set waits for its pods");
 }
 
@@ -184,7 +184,7 @@ async fn namespace_is_populated_and_emptied() {
     pod.metadata = ObjectMeta { name: Some("p".into()), namespace: Some("x".into()), ..ObjectMeta::default() };
     client.create(&pod).await.expect("a pod");
     client.delete::<Namespace>("", "x", &DeleteOptions::default()).await.expect("deleted");
-    fake.wait("the end of the namespace", |s| {
+    fake.wait("deletion of the namespace", |s| {
         ["namespaces", "pods", "serviceaccounts", "configmaps"].iter().all(|kind| s.all(kind).is_empty())
     })
     .await;
@@ -200,7 +200,7 @@ async fn ephemeral_claim_is_created_once_name_is_free() {
     client.create(&Pod { metadata: named("a-b"), spec: Some(spec), status: None }).await.expect("a pod");
     fake.wait("a pod that runs", |s| s.all("pods")[0]["status"]["phase"] == "Running").await;
     client.delete::<PersistentVolumeClaim>("default", "a-b-c", &DeleteOptions::default()).await.expect("deleted");
-    fake.wait("a claim of its own", |s| {
+    fake.wait("a claim owned by the pod", |s| {
         s.all("persistentvolumeclaims").iter().any(|claim| claim["metadata"]["ownerReferences"][0]["name"] == "a-b")
     })
     .await;
@@ -216,7 +216,7 @@ async fn token_secret_is_deleted_with_account() {
     let metadata = ObjectMeta { annotations: Some(annotations.into()), ..named("token") };
     client.create(&Secret { metadata, ..Secret::default() }).await.expect("a secret");
     client.delete::<ServiceAccount>("default", "robot", &DeleteOptions::default()).await.expect("deleted");
-    fake.wait("the end of the token", |s| s.all("secrets").is_empty()).await;
+    fake.wait("deletion of the token", |s| s.all("secrets").is_empty()).await;
 }
 
 #[tokio::test]
@@ -241,30 +241,30 @@ async fn unresponsive_node_is_evicted_and_recovers() {
     let mut pod = running("doomed", "b", Some(1));
     pod.metadata = named("doomed");
     client.create(&pod).await.expect("a pod");
-    let renewing = client.clone();
+    let lease_client = client.clone();
     tasks.spawn(async move {
         for beat in 0.. {
             let spec = json!({ "spec": { "renewTime": MicroTime(at(beat)) } });
-            let _ = renewing.patch::<Lease>("kube-node-lease", "a", &Patch::Merge(spec)).await;
+            let _ = lease_client.patch::<Lease>("kube-node-lease", "a", &Patch::Merge(spec)).await;
             tokio::time::sleep(GRACE / 10).await;
         }
     });
-    fake.wait("b given up, and its pod gone", |s| {
+    fake.wait("node b tainted and its pod evicted", |s| {
         let b = s.all("nodes")[1];
         let keys: Vec<&Value> = b["spec"]["taints"].as_array().into_iter().flatten().map(|t| &t["effect"]).collect();
         condition(b, "Ready")["status"] == "Unknown" && keys == ["NoSchedule", "NoExecute"] && s.all("pods").is_empty()
     })
     .await;
     assert_eq!(condition(fake.state().all("nodes")[0], "Ready")["status"], "True");
-    let speaks = json!({ "status": { "conditions": [{ "type": "Ready", "status": "True" }] } });
-    client.patch_status::<Node>("", "b", &Patch::Merge(speaks)).await.expect("a status");
-    fake.wait("b healed", |s| s.all("nodes")[1]["spec"]["taints"].is_null()).await;
+    let ready_status = json!({ "status": { "conditions": [{ "type": "Ready", "status": "True" }] } });
+    client.patch_status::<Node>("", "b", &Patch::Merge(ready_status)).await.expect("a status");
+    fake.wait("node b untainted", |s| s.all("nodes")[1]["spec"]["taints"].is_null()).await;
 }
 
 #[tokio::test]
 async fn unlistable_kind_blocks_only_its_readers() {
     let Harness { fake, client, tasks: _tasks } = harness();
-    fake.state().garbled = "pods";
+    fake.state().undecodable_resource = "pods";
     let metadata = ObjectMeta { labels: Some(labels(&[("app", "web")])), ..named("orphan") };
     client.create(&Pod { metadata, ..Pod::default() }).await.expect("a pod");
     let DeploymentSpec { selector, template, .. } = web(1).spec;
@@ -273,46 +273,47 @@ async fn unlistable_kind_blocks_only_its_readers() {
     let metadata = ObjectMeta { name: Some("x".into()), ..ObjectMeta::default() };
     client.create(&Namespace { metadata, ..Namespace::default() }).await.expect("a namespace");
     fake.wait("an account", |s| s.all("serviceaccounts").len() == 1).await;
-    fake.state().garbled = "";
+    fake.state().undecodable_resource = "";
     fake.wait("a set with its pod", |s| s.all("replicasets")[0]["status"]["readyReplicas"] == 1).await;
-    let made = fake.state().log.iter().filter(|(_, kind, event, _)| kind == "pods" && *event == "ADDED").count();
-    assert_eq!(made, 1, "an unsynced cache must not be treated as empty");
+    let created = fake.state().log.iter().filter(|(_, kind, event, _)| kind == "pods" && *event == "ADDED").count();
+    assert_eq!(created, 1, "an unsynced cache must not be treated as empty");
 }
 
 #[tokio::test]
 async fn unlistable_kind_does_not_block_garbage_collection() {
     let Harness { fake, client, tasks: _tasks } = harness();
-    fake.state().garbled = "leases";
+    fake.state().undecodable_resource = "leases";
     client.create(&web(1)).await.expect("a deployment");
     fake.wait("a pod", |s| images(s).len() == 1).await;
     client.delete::<Deployment>("default", "web", &DeleteOptions::default()).await.expect("deleted");
-    fake.wait("the end of all that was owned", |s| s.all("replicasets").is_empty() && s.all("pods").is_empty()).await;
+    fake.wait("deletion of all dependents", |s| s.all("replicasets").is_empty() && s.all("pods").is_empty()).await;
 }
 
-async fn make<K: Object>(client: &Client, object: Value) {
+async fn create<K: Object>(client: &Client, object: Value) {
     client.create(&serde_json::from_value::<K>(object).expect("an object")).await.expect("created");
 }
 
 #[tokio::test]
 async fn unlistable_volumes_block_only_pods_with_claims() {
     let (fake, mut tasks) = (FakeServer::default(), JoinSet::new());
-    fake.state().garbled = "persistentvolumes";
+    fake.state().undecodable_resource = "persistentvolumes";
     let client = fake.client();
     let status = json!({ "allocatable": { "pods": "9" }, "conditions": [{ "type": "Ready", "status": "True" }] });
-    make::<Node>(&client, json!({ "metadata": { "name": "n" }, "status": status })).await;
+    create::<Node>(&client, json!({ "metadata": { "name": "n" }, "status": status })).await;
     let class = json!({ "metadata": { "name": "c" }, "provisioner": "p", "volumeBindingMode": "WaitForFirstConsumer" });
-    make::<StorageClass>(&client, class).await;
-    make::<PersistentVolumeClaim>(&client, json!({ "metadata": named("c"), "spec": { "storageClassName": "c" } }))
+    create::<StorageClass>(&client, class).await;
+    create::<PersistentVolumeClaim>(&client, json!({ "metadata": named("c"), "spec": { "storageClassName": "c" } }))
         .await;
     let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "c" } });
-    make::<Pod>(&client, json!({ "metadata": named("a"), "spec": { "containers": [], "volumes": [volume] } })).await;
-    make::<Pod>(&client, json!({ "metadata": named("b"), "spec": { "containers": [] } })).await;
+    create::<Pod>(&client, json!({ "metadata": named("a"), "spec": { "containers": [], "volumes": [volume] } })).await;
+    create::<Pod>(&client, json!({ "metadata": named("b"), "spec": { "containers": [] } })).await;
     tasks.spawn(scheduler::run(fake.client(), Default::default()));
-    fake.wait("a node for the one", |s| s.all("pods")[1]["spec"]["nodeName"] == "n").await;
-    let chosen = |s: &State| s.all("persistentvolumeclaims")[0]["metadata"]["annotations"][SELECTED_NODE] == "n";
-    assert!(!chosen(&fake.state()), "there may be a volume");
-    fake.state().garbled = "";
-    fake.wait("a node for the other", chosen).await;
+    fake.wait("scheduling of the pod without a claim", |s| s.all("pods")[1]["spec"]["nodeName"] == "n").await;
+    let has_selected_node =
+        |s: &State| s.all("persistentvolumeclaims")[0]["metadata"]["annotations"][SELECTED_NODE] == "n";
+    assert!(!has_selected_node(&fake.state()), "no node may be selected while volumes cannot be listed");
+    fake.state().undecodable_resource = "";
+    fake.wait("a selected node for the claim", has_selected_node).await;
 }
 
 #[tokio::test]
@@ -322,8 +323,8 @@ async fn pool_addresses_are_unique() {
         service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str()
     }
     let is_allocated = |state: &State| {
-        let given: Vec<&str> = state.all("services").into_iter().filter_map(address).collect();
-        given.len() == 20 && BTreeSet::from_iter(given).len() == 20
+        let addresses: Vec<&str> = state.all("services").into_iter().filter_map(address).collect();
+        addresses.len() == 20 && BTreeSet::from_iter(addresses).len() == 20
     };
     for number in 0..30 {
         let spec = ServiceSpec { type_: Some("LoadBalancer".into()), ..ServiceSpec::default() };
@@ -332,11 +333,11 @@ async fn pool_addresses_are_unique() {
     }
     fake.wait("twenty services with addresses", is_allocated).await;
     // A late write by a former leader.
-    let late = Patch::Merge(json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.7"}]}}}));
-    client.patch_status::<Service>("default", "s29", &late).await.expect("a status");
+    let stale_write = Patch::Merge(json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.7"}]}}}));
+    client.patch_status::<Service>("default", "s29", &stale_write).await.expect("a status");
     fake.wait("one service at each address", is_allocated).await;
     for number in 0..10 {
         client.delete::<Service>("default", &format!("s{number}"), &DeleteOptions::default()).await.expect("deleted");
     }
-    fake.wait("addresses for those that waited", is_allocated).await;
+    fake.wait("addresses for the pending Services", is_allocated).await;
 }

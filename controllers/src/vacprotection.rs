@@ -20,8 +20,10 @@ pub fn plan(
     claims: &[Arc<PersistentVolumeClaim>],
 ) -> Plan {
     let mut finalizers: Vec<&str> = class.metadata.finalizers.iter().flatten().map(String::as_str).collect();
-    let mut used =
-        volumes.iter().filter_map(|volume| of_volume(volume)).chain(claims.iter().flat_map(|claim| of_claim(claim)));
+    let mut used = volumes
+        .iter()
+        .filter_map(|volume| class_of_volume(volume))
+        .chain(claims.iter().flat_map(|claim| classes_of_claim(claim)));
     match (finalizers.contains(&PROTECTION_FINALIZER), object::is_deleting(class)) {
         // An earlier release created it, or an update dropped the finalizer.
         (false, false) => finalizers.push(PROTECTION_FINALIZER),
@@ -35,18 +37,18 @@ pub fn plan(
 }
 
 /// The class that a volume refers to.
-pub fn of_volume(volume: &PersistentVolume) -> Option<&str> {
+pub fn class_of_volume(volume: &PersistentVolume) -> Option<&str> {
     volume.spec.as_ref()?.volume_attributes_class_name.as_deref()
 }
 
 /// The classes that a claim asks for, has, and is being changed to.
-pub fn of_claim(claim: &PersistentVolumeClaim) -> Vec<&str> {
+pub fn classes_of_claim(claim: &PersistentVolumeClaim) -> Vec<&str> {
     let status = claim.status.as_ref();
-    let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let requested = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
     let current = status.and_then(|status| status.current_volume_attributes_class_name.as_deref());
     let target =
         status.and_then(|status| status.modify_volume_status.as_ref()?.target_volume_attributes_class_name.as_deref());
-    [wanted, current, target].into_iter().flatten().collect()
+    [requested, current, target].into_iter().flatten().collect()
 }
 
 #[cfg(test)]
@@ -59,7 +61,7 @@ mod tests {
     #[test]
     fn deleted_class_stays_while_it_is_used() {
         let modifying = json!({"status": "InProgress", "targetVolumeAttributesClassName": "fast"});
-        for (volume_spec, claim_spec, claim_status, stays) in [
+        for (volume_spec, claim_spec, claim_status, is_retained) in [
             (json!({}), json!({"volumeAttributesClassName": "slow"}), json!({}), false),
             (json!({"volumeAttributesClassName": "fast"}), json!({}), json!({}), true),
             (json!({}), json!({"volumeAttributesClassName": "fast"}), json!({}), true),
@@ -67,22 +69,22 @@ mod tests {
             (json!({}), json!({}), json!({"modifyVolumeStatus": modifying}), true),
         ] {
             let class = json!({"metadata": {"name": "fast"}, "driverName": "d"});
-            let mut stage = TestCluster::with(&from_value::<VolumeAttributesClass>(class).unwrap());
+            let mut cluster = TestCluster::with(&from_value::<VolumeAttributesClass>(class).unwrap());
             let volumes = [Arc::new(from_value(json!({"metadata": {}, "spec": volume_spec})).unwrap())];
             let claims =
                 [Arc::new(from_value(json!({"metadata": {}, "spec": claim_spec, "status": claim_status})).unwrap())];
-            let reconcile = |stage: &TestCluster| {
-                let class = stage.all::<VolumeAttributesClass>().pop();
+            let reconcile = |cluster: &TestCluster| {
+                let class = cluster.all::<VolumeAttributesClass>().pop();
                 class.map_or_else(Plan::nothing, |class| plan(&class, &volumes, &claims))
             };
-            stage.settle(reconcile);
+            cluster.settle(reconcile);
             assert_eq!(
-                stage.all::<VolumeAttributesClass>()[0].metadata.finalizers,
+                cluster.all::<VolumeAttributesClass>()[0].metadata.finalizers,
                 Some(vec![PROTECTION_FINALIZER.to_owned()])
             );
-            stage.change::<VolumeAttributesClass>("fast", &json!({"metadata": {"deletionTimestamp": time(10)}}));
-            stage.settle(reconcile);
-            assert_eq!(!stage.all::<VolumeAttributesClass>().is_empty(), stays, "{volumes:?} {claims:?}");
+            cluster.change::<VolumeAttributesClass>("fast", &json!({"metadata": {"deletionTimestamp": time(10)}}));
+            cluster.settle(reconcile);
+            assert_eq!(!cluster.all::<VolumeAttributesClass>().is_empty(), is_retained, "{volumes:?} {claims:?}");
         }
     }
 }

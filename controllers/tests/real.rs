@@ -66,7 +66,7 @@ async fn harness() -> Harness {
     let server = apiserver::Server::start(settings, store).await.expect("a server");
     let posts: Arc<Mutex<Vec<String>>> = Arc::default();
     let client = || Client::in_process(server.service(apiserver::Identity::master("tester")));
-    let listened = {
+    let recording_service = {
         let (inner, posts) = (server.service(apiserver::Identity::master("tester")), Arc::clone(&posts));
         tower::service_fn(move |request: http::Request<Full<Bytes>>| {
             if request.method() == http::Method::POST {
@@ -83,7 +83,7 @@ async fn harness() -> Harness {
     };
     let mut tasks = JoinSet::new();
     let catalog = server.service(apiserver::Identity::master("tester")).catalog();
-    tasks.spawn(controllers::run(Client::in_process(listened).with_catalog(catalog), config));
+    tasks.spawn(controllers::run(Client::in_process(recording_service).with_catalog(catalog), config));
     tasks.spawn(kubelet(client()));
     Harness { client: client(), posts, _server: server, _tasks: tasks, _dir: dir }
 }
@@ -119,22 +119,23 @@ impl Harness {
     }
 
     /// Waits until the objects of a kind in a namespace satisfy a condition.
-    async fn wait<K: Object>(&self, what: &str, namespace: &str, wanted: impl Fn(&[K]) -> bool) {
+    async fn wait<K: Object>(&self, description: &str, namespace: &str, condition: impl Fn(&[K]) -> bool) {
         let cache = self.client.cache::<K>();
         let mut changes = cache.subscribe();
         cache.synced().await;
-        let of = || -> Vec<K> {
-            let all = cache.list().into_iter().filter(|o| namespace.is_empty() || object::namespace(&**o) == namespace);
-            all.map(|o| (*o).clone()).collect()
+        let list_objects = || -> Vec<K> {
+            let objects =
+                cache.list().into_iter().filter(|o| namespace.is_empty() || object::namespace(&**o) == namespace);
+            objects.map(|o| (*o).clone()).collect()
         };
         let reached = async {
-            while !wanted(&of()) {
-                changes.next().await.expect("the cache lives");
+            while !condition(&list_objects()) {
+                changes.next().await.expect("the cache is running");
             }
         };
         if tokio::time::timeout(DEADLINE, reached).await.is_err() {
             let now = self.client.list::<K>(namespace, &ListParams::default()).await.expect("a list").items;
-            panic!("timed out waiting for {what}: {}", serde_json::to_string_pretty(&now).expect("JSON"));
+            panic!("timed out waiting for {description}: {}", serde_json::to_string_pretty(&now).expect("JSON"));
         }
     }
 }
@@ -160,7 +161,7 @@ fn deployment(replicas: i32, image: &str) -> Value {
 #[tokio::test]
 async fn deployment_rolls_out_and_is_deleted() {
     let harness = harness().await;
-    harness.wait::<ServiceAccount>("the default account", "default", |all| all.len() == 1).await;
+    harness.wait::<ServiceAccount>("the default account", "default", |objects| objects.len() == 1).await;
     harness
         .create::<Service>(json!({
             "metadata": { "name": "web", "namespace": "default" },
@@ -169,22 +170,23 @@ async fn deployment_rolls_out_and_is_deleted() {
         .await;
     harness.create::<Deployment>(deployment(3, "v1")).await;
     let complete = |replicas: i32, revision: &'static str| {
-        move |all: &[Deployment]| {
-            let status = all[0].status.clone().unwrap_or_default();
+        move |objects: &[Deployment]| {
+            let status = objects[0].status.clone().unwrap_or_default();
             let progressing = status.conditions.iter().flatten().find(|c| c.type_.as_deref() == Some("Progressing"));
             let reason = progressing.and_then(|c| c.reason.as_deref());
             status.available_replicas == Some(replicas)
                 && status.updated_replicas == Some(replicas)
                 && status.replicas == Some(replicas)
-                && status.observed_generation == all[0].metadata.generation
+                && status.observed_generation == objects[0].metadata.generation
                 && reason == Some("NewReplicaSetAvailable")
-                && object::annotation(&all[0], "deployment.kubernetes.io/revision") == Some(revision)
+                && object::annotation(&objects[0], "deployment.kubernetes.io/revision") == Some(revision)
         }
     };
     harness.wait::<Deployment>("the first rollout", "default", complete(3, "1")).await;
     harness
-        .wait::<EndpointSlice>("three endpoints", "default", |all| {
-            all.iter()
+        .wait::<EndpointSlice>("three endpoints", "default", |objects| {
+            objects
+                .iter()
                 .filter(|s| object::label(*s, "kubernetes.io/service-name") == Some("web"))
                 .any(|s| s.endpoints.as_ref().is_some_and(|e| e.len() == 3))
         })
@@ -192,58 +194,61 @@ async fn deployment_rolls_out_and_is_deleted() {
     let second = json!({ "spec": { "replicas": 5, "template": { "spec": { "containers": [{ "name": "c", "image": "v2" }] } } } });
     harness.client.patch::<Deployment>("default", "web", &Patch::Strategic(second)).await.expect("patched");
     harness.wait::<Deployment>("the second rollout", "default", complete(5, "2")).await;
-    harness.wait::<Pod>("only new pods", "default", |all| images(all) == ["v2"; 5]).await;
+    harness.wait::<Pod>("only new pods", "default", |objects| images(objects) == ["v2"; 5]).await;
     let sets = harness.client.list::<ReplicaSet>("default", &ListParams::default()).await.expect("a list").items;
     assert_eq!(sets.len(), 2, "the old one is kept for a rollback");
     let foreground = DeleteOptions { propagation_policy: Some(Propagation::Foreground), ..DeleteOptions::default() };
     harness.client.delete::<Deployment>("default", "web", &foreground).await.expect("deleted");
-    harness.wait::<Deployment>("the deployment's end", "default", <[Deployment]>::is_empty).await;
-    let left = harness.client.list::<Pod>("default", &ListParams::default()).await.expect("a list").items;
-    assert_eq!(images(&left), Vec::<String>::new(), "it waited for its pods");
+    harness.wait::<Deployment>("deletion of the Deployment", "default", <[Deployment]>::is_empty).await;
+    let remaining = harness.client.list::<Pod>("default", &ListParams::default()).await.expect("a list").items;
+    assert_eq!(images(&remaining), Vec::<String>::new(), "it waited for its pods");
 }
 
 #[tokio::test]
 async fn endpoints_are_mirrored_after_selector_removal() {
     let harness = harness().await;
-    harness.wait::<ServiceAccount>("the default account", "default", |all| all.len() == 1).await;
+    harness.wait::<ServiceAccount>("the default account", "default", |objects| objects.len() == 1).await;
     let pod = json!({ "name": "a", "namespace": "default", "labels": { "app": "a" } });
     harness.create::<Pod>(json!({ "metadata": pod, "spec": { "containers": [{ "name": "c", "image": "i" }] } })).await;
     let spec = json!({ "selector": { "app": "a" }, "ports": [{ "port": 80 }] });
     harness.create::<Service>(json!({ "metadata": { "name": "a", "namespace": "default" }, "spec": spec })).await;
-    let leads_to = |ip: &'static str, manager: &'static str| {
-        move |all: &[EndpointSlice]| {
-            let slices = all.iter().filter(|slice| object::label(*slice, "kubernetes.io/service-name") == Some("a"));
-            let of_manager = |slice: &&EndpointSlice| {
+    let points_to = |ip: &'static str, manager: &'static str| {
+        move |objects: &[EndpointSlice]| {
+            let slices =
+                objects.iter().filter(|slice| object::label(*slice, "kubernetes.io/service-name") == Some("a"));
+            let has_manager = |slice: &&EndpointSlice| {
                 object::label(*slice, "endpointslice.kubernetes.io/managed-by")
                     .is_some_and(|label| label.starts_with(manager))
             };
-            let mut found = slices.filter(of_manager).flat_map(|slice| slice.endpoints.iter().flatten());
+            let mut found = slices.filter(has_manager).flat_map(|slice| slice.endpoints.iter().flatten());
             found.any(|endpoint| endpoint.addresses == [ip])
         }
     };
-    harness.wait("the pod", "default", leads_to("10.244.0.1", "endpointslice-controller")).await;
+    harness.wait("the pod", "default", points_to("10.244.0.1", "endpointslice-controller")).await;
     let no_selector = Patch::Merge(json!({ "spec": { "selector": null } }));
     harness.client.patch::<Service>("default", "a", &no_selector).await.expect("patched");
-    harness.wait("a copy", "default", leads_to("10.244.0.1", "endpointslicemirroring")).await;
+    harness.wait("a copy", "default", points_to("10.244.0.1", "endpointslicemirroring")).await;
     let elsewhere = json!({ "subsets": [{ "addresses": [{ "ip": "192.0.2.7" }], "ports": [{ "port": 80 }] }] });
     harness.client.patch::<Endpoints>("default", "a", &Patch::Merge(elsewhere)).await.expect("patched");
-    harness.wait("the new address", "default", leads_to("192.0.2.7", "endpointslicemirroring")).await;
+    harness.wait("the new address", "default", points_to("192.0.2.7", "endpointslicemirroring")).await;
 }
 
 #[tokio::test]
 async fn namespace_is_populated_and_deleted() {
     let harness = harness().await;
     harness.create::<Namespace>(json!({ "metadata": { "name": "x" } })).await;
-    harness.wait::<ConfigMap>("the root certificate", "x", |all| all.len() == 1).await;
+    harness.wait::<ConfigMap>("the root certificate", "x", |objects| objects.len() == 1).await;
     let pod = json!({
         "metadata": { "name": "p", "namespace": "x" },
         "spec": { "containers": [{ "name": "c", "image": "i" }] },
     });
     harness.create::<Pod>(pod).await;
     harness.client.delete::<Namespace>("", "x", &DeleteOptions::default()).await.expect("deleted");
-    harness.wait::<Namespace>("the namespace's end", "", |all| all.iter().all(|n| object::name(n) != "x")).await;
-    let left = harness.client.list::<ConfigMap>("x", &ListParams::default()).await.expect("a list").items;
-    assert!(left.is_empty());
+    harness
+        .wait::<Namespace>("deletion of the namespace", "", |objects| objects.iter().all(|n| object::name(n) != "x"))
+        .await;
+    let remaining = harness.client.list::<ConfigMap>("x", &ListParams::default()).await.expect("a list").items;
+    assert!(remaining.is_empty());
 }
 
 /// Namespace deletion needs only metadata, so no conversion.
@@ -255,21 +260,24 @@ async fn namespace_deletion_needs_no_conversion_webhook() {
         json!({ "name": name, "served": true, "storage": name == "v1", "schema": { "openAPIV3Schema": schema } })
     };
     let webhook = json!({ "conversionReviewVersions": ["v1"], "clientConfig": { "url": "https://127.0.0.1:1/" } });
-    let definition = json!({ "metadata": { "name": "widgets.example.org" }, "spec": {
+    let crd = json!({ "metadata": { "name": "widgets.example.org" }, "spec": {
         "group": "example.org", "scope": "Namespaced", "versions": [version("v2"), version("v1")],
         "names": { "plural": "widgets", "singular": "widget", "kind": "Widget", "listKind": "WidgetList" },
         "conversion": { "strategy": "Webhook", "webhook": webhook },
     }});
-    harness.create::<CustomResourceDefinition>(definition).await;
-    let established =
-        |all: &[CustomResourceDefinition]| all.iter().any(|it| condition_of(it, "Established").starts_with("True"));
+    harness.create::<CustomResourceDefinition>(crd).await;
+    let established = |objects: &[CustomResourceDefinition]| {
+        objects.iter().any(|it| condition_of(it, "Established").starts_with("True"))
+    };
     harness.wait("an established kind", "", established).await;
     harness.create::<Namespace>(json!({ "metadata": { "name": "x" } })).await;
     let widget = json!({ "apiVersion": "example.org/v1", "kind": "Widget", "metadata": { "name": "a" } });
     let (url, content) = ("/apis/example.org/v1/namespaces/x/widgets", RequestContent::json(&widget).expect("JSON"));
     harness.client.call::<Value>(Method::POST, url.to_owned(), Some(content)).await.expect("a widget");
     harness.client.delete::<Namespace>("", "x", &DeleteOptions::default()).await.expect("deleted");
-    harness.wait::<Namespace>("the namespace's end", "", |all| all.iter().all(|it| object::name(it) != "x")).await;
+    harness
+        .wait::<Namespace>("deletion of the namespace", "", |objects| objects.iter().all(|it| object::name(it) != "x"))
+        .await;
 }
 
 #[tokio::test]
@@ -282,8 +290,8 @@ async fn nodes_get_cidrs_and_orphans_are_collected() {
             .await;
     }
     harness
-        .wait::<Node>("two ranges", "", |all| {
-            let mut ranges: Vec<_> = all.iter().filter_map(|n| n.spec.as_ref()?.pod_cidr.clone()).collect();
+        .wait::<Node>("two ranges", "", |objects| {
+            let mut ranges: Vec<_> = objects.iter().filter_map(|n| n.spec.as_ref()?.pod_cidr.clone()).collect();
             ranges.sort();
             ranges == ["10.244.0.0/24", "10.244.1.0/24"]
         })
@@ -295,19 +303,21 @@ async fn nodes_get_cidrs_and_orphans_are_collected() {
         }}))
         .await;
     harness
-        .wait::<ConfigMap>("the orphan's end", "default", |all| all.iter().all(|c| object::name(c) != "orphan"))
+        .wait::<ConfigMap>("deletion of the orphan", "default", |objects| {
+            objects.iter().all(|c| object::name(c) != "orphan")
+        })
         .await;
 }
 
 #[tokio::test]
 async fn pod_gets_another_device_after_binding_failure() {
     let (harness, mut tasks) = (harness().await, JoinSet::new());
-    harness.wait::<ServiceAccount>("the default account", "default", |all| all.len() == 1).await;
+    harness.wait::<ServiceAccount>("the default account", "default", |objects| objects.len() == 1).await;
     let status = json!({ "allocatable": { "pods": "9" }, "conditions": [{ "type": "Ready", "status": "True" }] });
     harness.create::<Node>(json!({ "metadata": { "name": "a" } })).await;
     harness.client.patch_status::<Node>("", "a", &Patch::Merge(json!({ "status": status }))).await.expect("patched");
-    let (on, broken) = (["v.com/on"], ["v.com/broken"]);
-    let device = |name: &str| json!({ "name": name, "bindingConditions": on, "bindingFailureConditions": broken });
+    let (success_conditions, failure_conditions) = (["v.com/on"], ["v.com/broken"]);
+    let device = |name: &str| json!({ "name": name, "bindingConditions": success_conditions, "bindingFailureConditions": failure_conditions });
     let pool = json!({ "name": "a", "generation": 1, "resourceSliceCount": 1 });
     let slice = json!({ "driver": "v.com", "nodeName": "a", "pool": pool, "devices": [device("0"), device("1")] });
     harness.create::<ResourceSlice>(json!({ "metadata": { "name": "a" }, "spec": slice })).await;
@@ -321,17 +331,18 @@ async fn pod_gets_another_device_after_binding_failure() {
     harness.create::<Pod>(json!({ "metadata": metadata, "spec": pod })).await;
     tasks.spawn(scheduler::run(harness.client.clone(), Default::default()));
     for (device, kind) in [("0", "v.com/broken"), ("1", "v.com/on")] {
-        let has =
-            |all: &[ResourceClaim]| all.iter().any(|claim| allocated_devices(claim).any(|it| it.device == device));
-        harness.wait(&format!("device {device}"), "default", has).await;
+        let has_device = |objects: &[ResourceClaim]| {
+            objects.iter().any(|claim| allocated_devices(claim).any(|it| it.device == device))
+        };
+        harness.wait(&format!("device {device}"), "default", has_device).await;
         let condition = json!({ "type": kind, "status": "True", "reason": "Tried", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z" });
-        let told = json!({ "driver": "v.com", "pool": "a", "device": device, "conditions": [condition] });
-        let patch = Patch::Merge(json!({ "status": { "devices": [told] } }));
+        let device_status = json!({ "driver": "v.com", "pool": "a", "device": device, "conditions": [condition] });
+        let patch = Patch::Merge(json!({ "status": { "devices": [device_status] } }));
         harness.client.patch_status::<ResourceClaim>("default", "c", &patch).await.expect("patched");
     }
     let is_placed = |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_deref() == Some("a"));
-    harness.wait::<Pod>("its node", "default", |all| all.iter().any(is_placed)).await;
+    harness.wait::<Pod>("its node", "default", |objects| objects.iter().any(is_placed)).await;
 }
 
 fn owner(kind: &str, name: &str, uid: &str) -> Value {
@@ -348,16 +359,16 @@ async fn owner_references_must_match_exactly() {
     for name in ["x", "y"] {
         harness.create::<Namespace>(json!({ "metadata": { "name": name } })).await;
     }
-    let lives: ConfigMap = harness.create(json!({ "metadata": { "name": "lives", "namespace": "x" } })).await;
-    let uid = object::uid(&lives);
+    let live_owner: ConfigMap = harness.create(json!({ "metadata": { "name": "lives", "namespace": "x" } })).await;
+    let uid = object::uid(&live_owner);
     // The first reference is valid and the last two are of an unserved kind. These objects stay, as do all namespaces.
-    let odd_kind = json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "lives", "uid": uid });
+    let unserved_owner = json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "lives", "uid": uid });
     for (name, namespace, owner) in [
         ("child", "x", owner("ConfigMap", "lives", uid)),
         ("across", "y", owner("ConfigMap", "lives", uid)),
         ("other-name", "x", owner("ConfigMap", "dies", uid)),
         ("other-kind", "x", owner("Secret", "lives", uid)),
-        ("odd-kind", "x", odd_kind.clone()),
+        ("odd-kind", "x", unserved_owner.clone()),
         ("odd-kind-lost", "x", json!({ "apiVersion": "example.org/v1", "kind": "Odd", "name": "o", "uid": "none" })),
     ] {
         harness.create::<ConfigMap>(owned(name, namespace, &owner)).await;
@@ -365,26 +376,40 @@ async fn owner_references_must_match_exactly() {
     harness.create::<Namespace>(owned("victim", "", &owner("ConfigMap", "nobody", "none"))).await;
     harness.create::<Namespace>(owned("cousin", "", &owner("ConfigMap", "lives", uid))).await;
     let has_events = |names: &'static [&'static str]| {
-        move |all: &[Event]| {
-            let of = |e: &&Event| e.reason.as_deref() == Some("OwnerRefInvalidNamespace");
-            let about: Vec<_> = all.iter().filter(of).filter_map(|e| e.involved_object.name.as_deref()).collect();
-            names.iter().all(|name| about.contains(name))
+        move |objects: &[Event]| {
+            let is_invalid_owner = |e: &&Event| e.reason.as_deref() == Some("OwnerRefInvalidNamespace");
+            let involved: Vec<_> =
+                objects.iter().filter(is_invalid_owner).filter_map(|e| e.involved_object.name.as_deref()).collect();
+            names.iter().all(|name| involved.contains(name))
         }
     };
-    harness.wait::<Event>("an event about each across a border", "", has_events(&["across", "victim", "cousin"])).await;
-    let names = |all: &[ConfigMap]| -> Vec<String> {
-        let mut names: Vec<String> = all.iter().map(|c| object::name(c).to_owned()).collect();
+    harness
+        .wait::<Event>(
+            "an event for each cross-namespace owner reference",
+            "",
+            has_events(&["across", "victim", "cousin"]),
+        )
+        .await;
+    let names = |objects: &[ConfigMap]| -> Vec<String> {
+        let mut names: Vec<String> = objects.iter().map(|c| object::name(c).to_owned()).collect();
         names.retain(|name| name != "kube-root-ca.crt");
         names.sort();
         names
     };
-    harness.wait::<ConfigMap>("the end of the one across", "y", move |all| names(all).is_empty()).await;
-    let left = ["child", "lives", "odd-kind", "odd-kind-lost"];
-    harness.wait::<ConfigMap>("the end of those misnamed", "x", move |all| names(all) == left).await;
-    let spaces = harness.client.list::<Namespace>("", &ListParams::default()).await.expect("a list").items;
+    harness
+        .wait::<ConfigMap>("deletion of the cross-namespace dependent", "y", move |objects| names(objects).is_empty())
+        .await;
+    let remaining = ["child", "lives", "odd-kind", "odd-kind-lost"];
+    harness
+        .wait::<ConfigMap>("deletion of dependents with mismatched references", "x", move |objects| {
+            names(objects) == remaining
+        })
+        .await;
+    let namespaces = harness.client.list::<Namespace>("", &ListParams::default()).await.expect("a list").items;
     for name in ["victim", "cousin"] {
-        let space = spaces.iter().find(|n| object::name(*n) == name).expect("a namespace that nobody collects");
-        assert!(!object::is_deleting(space), "{name}");
+        let listed_namespace =
+            namespaces.iter().find(|n| object::name(*n) == name).expect("the namespace is not garbage collected");
+        assert!(!object::is_deleting(listed_namespace), "{name}");
     }
 }
 
@@ -396,9 +421,9 @@ async fn token_secret_follows_its_account() {
     harness.create::<Secret>(json!({ "metadata": metadata, "type": "kubernetes.io/service-account-token" })).await;
     harness.create::<ServiceAccount>(json!({ "metadata": { "name": "bot", "namespace": "default" } })).await;
     let has_token = |secret: &Secret| secret.data.as_ref().is_some_and(|data| data.contains_key("token"));
-    harness.wait::<Secret>("the token", "default", |all| all.iter().any(has_token)).await;
+    harness.wait::<Secret>("the token", "default", |objects| objects.iter().any(has_token)).await;
     harness.client.delete::<ServiceAccount>("default", "bot", &DeleteOptions::default()).await.expect("deleted");
-    harness.wait::<Secret>("the end of the token", "default", |all| !all.iter().any(has_token)).await;
+    harness.wait::<Secret>("deletion of the token", "default", |objects| !objects.iter().any(has_token)).await;
 }
 
 #[tokio::test]
@@ -410,22 +435,22 @@ async fn ownership_cycle_is_deleted() {
         let map: ConfigMap = harness.create(json!({ "metadata": { "name": name, "namespace": "default" } })).await;
         uids.push(object::uid(&map).to_owned());
     }
-    for (at, name) in names.iter().enumerate() {
-        let before = (at + 2) % 3;
+    for (index, name) in names.iter().enumerate() {
+        let before = (index + 2) % 3;
         let owners = json!({ "metadata": { "ownerReferences": [owner("ConfigMap", names[before], &uids[before])] } });
         harness.client.patch::<ConfigMap>("default", name, &Patch::Merge(owners)).await.expect("patched");
     }
     let foreground = DeleteOptions { propagation_policy: Some(Propagation::Foreground), ..DeleteOptions::default() };
     harness.client.delete::<ConfigMap>("default", "a", &foreground).await.expect("deleted");
-    let gone = move |all: &[ConfigMap]| all.iter().all(|c| !names.contains(&object::name(c)));
-    harness.wait::<ConfigMap>("the end of the circle", "default", gone).await;
+    let gone = move |objects: &[ConfigMap]| objects.iter().all(|c| !names.contains(&object::name(c)));
+    harness.wait::<ConfigMap>("deletion of the cycle", "default", gone).await;
 }
 
 #[tokio::test]
 async fn controllers_create_nothing_in_terminating_namespace() {
     let harness = harness().await;
     harness.create::<Namespace>(json!({ "metadata": { "name": "x" } })).await;
-    harness.wait::<ServiceAccount>("the default account", "x", |all| all.len() == 1).await;
+    harness.wait::<ServiceAccount>("the default account", "x", |objects| objects.len() == 1).await;
     // The finalizer keeps the namespace terminating for a while.
     harness
         .create::<Service>(json!({
@@ -437,38 +462,40 @@ async fn controllers_create_nothing_in_terminating_namespace() {
     web["metadata"]["namespace"] = "x".into();
     harness.create::<Deployment>(web).await;
     harness
-        .wait::<EndpointSlice>("three endpoints", "x", |all| {
-            all.iter().any(|s| s.endpoints.as_ref().is_some_and(|e| e.len() == 3))
+        .wait::<EndpointSlice>("three endpoints", "x", |objects| {
+            objects.iter().any(|s| s.endpoints.as_ref().is_some_and(|e| e.len() == 3))
         })
         .await;
     harness.client.delete::<Namespace>("", "x", &DeleteOptions::default()).await.expect("deleted");
-    harness.wait::<Namespace>("its end begins", "", |all| all.iter().any(object::is_deleting)).await;
+    harness.wait::<Namespace>("a terminating namespace", "", |objects| objects.iter().any(object::is_deleting)).await;
     let before = harness.creates();
-    harness.wait::<Pod>("the end of the pods", "x", <[Pod]>::is_empty).await;
-    harness.wait::<EndpointSlice>("the end of the slices", "x", <[EndpointSlice]>::is_empty).await;
-    harness.wait::<Service>("the end of the service begins", "x", |all| all.iter().any(object::is_deleting)).await;
+    harness.wait::<Pod>("deletion of the pods", "x", <[Pod]>::is_empty).await;
+    harness.wait::<EndpointSlice>("deletion of the slices", "x", <[EndpointSlice]>::is_empty).await;
+    harness.wait::<Service>("a terminating Service", "x", |objects| objects.iter().any(object::is_deleting)).await;
     let release = json!({ "metadata": { "finalizers": null } });
     harness.client.patch::<Service>("x", "web", &Patch::Merge(release)).await.expect("patched");
-    harness.wait::<Namespace>("the namespace's end", "", |all| all.iter().all(|n| object::name(n) != "x")).await;
+    harness
+        .wait::<Namespace>("deletion of the namespace", "", |objects| objects.iter().all(|n| object::name(n) != "x"))
+        .await;
     let posts: Vec<String> = harness.creates().split_off(before.len());
     let posts: Vec<&String> =
         posts.iter().filter(|p| p.contains("/namespaces/x/") && !p.ends_with("/events")).collect();
-    assert!(posts.is_empty(), "the controllers' cache shows the namespace's end: {posts:?}");
+    assert!(posts.is_empty(), "controllers created objects in a terminating namespace: {posts:?}");
 }
 
 /// Formats a CRD condition as `status reason: message`.
-fn condition_of(definition: &CustomResourceDefinition, about: &str) -> String {
-    let conditions = definition.status.iter().flat_map(|status| status.conditions.iter().flatten());
+fn condition_of(crd: &CustomResourceDefinition, type_: &str) -> String {
+    let conditions = crd.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    let mut found = conditions.filter(|condition| condition.type_ == about);
+    let mut found = conditions.filter(|condition| condition.type_ == type_);
     found.next().map_or_else(String::new, |it| format!("{} {}: {}", it.status, text(&it.reason), text(&it.message)))
 }
 
 #[tokio::test]
 async fn crd_deletion_removes_its_objects() {
-    const ALL: &str = "/apis/example.org/v1/widgets";
+    const WIDGETS_PATH: &str = "/apis/example.org/v1/widgets";
     let harness = harness().await;
-    let definition = |plural: &str| {
+    let crd = |plural: &str| {
         let schema = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
         json!({ "metadata": { "name": format!("{plural}.example.org") }, "spec": {
             "group": "example.org", "scope": "Namespaced",
@@ -476,18 +503,19 @@ async fn crd_deletion_removes_its_objects() {
             "versions": [{ "name": "v1", "served": true, "storage": true, "schema": { "openAPIV3Schema": schema } }],
         }})
     };
-    let established = |all: &[CustomResourceDefinition]| {
-        all.iter()
+    let established = |objects: &[CustomResourceDefinition]| {
+        objects
+            .iter()
             .any(|it| object::name(it) == "widgets.example.org" && condition_of(it, "Established").starts_with("True"))
     };
-    harness.create::<CustomResourceDefinition>(definition("widgets")).await;
+    harness.create::<CustomResourceDefinition>(crd("widgets")).await;
     harness.wait("an established kind", "", established).await;
     let before = harness.client.list::<CustomResourceDefinition>("", &ListParams::default()).await.expect("a list");
-    harness.create::<CustomResourceDefinition>(definition("others")).await;
-    let refused = |all: &[CustomResourceDefinition]| {
-        all.iter().any(|it| condition_of(it, "NamesAccepted").starts_with("False ListKindConflict"))
+    harness.create::<CustomResourceDefinition>(crd("others")).await;
+    let has_name_conflict = |objects: &[CustomResourceDefinition]| {
+        objects.iter().any(|it| condition_of(it, "NamesAccepted").starts_with("False ListKindConflict"))
     };
-    harness.wait("a conflict", "", refused).await;
+    harness.wait("a conflict", "", has_name_conflict).await;
 
     harness.create::<Namespace>(json!({ "metadata": { "name": "x" } })).await;
     for (namespace, finalizers) in [("default", json!([])), ("x", json!(["example.org/hold"]))] {
@@ -502,30 +530,31 @@ async fn crd_deletion_removes_its_objects() {
 
     let gone = DeleteOptions::default();
     harness.client.delete::<CustomResourceDefinition>("", "widgets.example.org", &gone).await.expect("deleted");
-    let waits = |all: &[CustomResourceDefinition]| {
-        let wanted = "True InstanceDeletionInProgress: 1 object is left, held by example.org/hold";
-        all.iter().any(|it| condition_of(it, "Terminating") == wanted)
+    let is_blocked = |objects: &[CustomResourceDefinition]| {
+        let expected = "True InstanceDeletionInProgress: 1 object is left, held by example.org/hold";
+        objects.iter().any(|it| condition_of(it, "Terminating") == expected)
     };
-    harness.wait("one held object", "", waits).await;
+    harness.wait("one held object", "", is_blocked).await;
     let release = RequestContent::patch(&Patch::Merge(json!({ "metadata": { "finalizers": null } }))).expect("JSON");
     let held = "/apis/example.org/v1/namespaces/x/widgets/a".to_owned();
     harness.client.call::<Value>(Method::PATCH, held, Some(release)).await.expect("patched");
     // The names are free now, so the other CRD gets them.
-    let replaced =
-        |all: &[CustomResourceDefinition]| all.len() == 1 && condition_of(&all[0], "Established").starts_with("True");
-    harness.wait("the definition's end", "", replaced).await;
+    let replaced = |objects: &[CustomResourceDefinition]| {
+        objects.len() == 1 && condition_of(&objects[0], "Established").starts_with("True")
+    };
+    harness.wait("deletion of the first CRD", "", replaced).await;
     harness.client.delete::<CustomResourceDefinition>("", "others.example.org", &gone).await.expect("deleted");
-    harness.wait("the other's end", "", <[CustomResourceDefinition]>::is_empty).await;
+    harness.wait("deletion of the second CRD", "", <[CustomResourceDefinition]>::is_empty).await;
 
-    harness.create::<CustomResourceDefinition>(definition("widgets")).await;
+    harness.create::<CustomResourceDefinition>(crd("widgets")).await;
     harness.wait("the kind again", "", established).await;
-    let left = harness.client.call::<Value>(Method::GET, ALL.to_owned(), None).await.expect("a list");
-    assert_eq!(left["items"], json!([]), "old objects must not return with the CRD");
+    let remaining = harness.client.call::<Value>(Method::GET, WIDGETS_PATH.to_owned(), None).await.expect("a list");
+    assert_eq!(remaining["items"], json!([]), "old objects must not return with the CRD");
 }
 
 #[tokio::test]
 async fn storage_version_migration_rewrites_objects() {
-    const ONE: &str = "/apis/example.org/v1/namespaces/default/widgets/a";
+    const WIDGET_PATH: &str = "/apis/example.org/v1/namespaces/default/widgets/a";
     let harness = harness().await;
     let versions = |stored: &str| {
         let schema = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
@@ -537,12 +566,13 @@ async fn storage_version_migration_rewrites_objects() {
     };
     let names = json!({ "plural": "widgets", "singular": "widget", "kind": "Widget", "listKind": "WidgetList" });
     let spec = json!({ "group": "example.org", "scope": "Namespaced", "names": names, "versions": versions("v1") });
-    let definition = json!({ "metadata": { "name": "widgets.example.org" }, "spec": spec });
-    harness.create::<CustomResourceDefinition>(definition).await;
-    let established = |all: &[CustomResourceDefinition]| condition_of(&all[0], "Established").starts_with("True");
-    harness.wait("an established kind", "", |all| !all.is_empty() && established(all)).await;
+    let crd = json!({ "metadata": { "name": "widgets.example.org" }, "spec": spec });
+    harness.create::<CustomResourceDefinition>(crd).await;
+    let established =
+        |objects: &[CustomResourceDefinition]| condition_of(&objects[0], "Established").starts_with("True");
+    harness.wait("an established kind", "", |objects| !objects.is_empty() && established(objects)).await;
     let widget = json!({ "apiVersion": "example.org/v1", "kind": "Widget", "metadata": { "name": "a" } });
-    let (url, content) = (ONE.trim_end_matches("/a").to_owned(), RequestContent::json(&widget).expect("JSON"));
+    let (url, content) = (WIDGET_PATH.trim_end_matches("/a").to_owned(), RequestContent::json(&widget).expect("JSON"));
     let old = harness.client.call::<Value>(Method::POST, url, Some(content)).await.expect("a widget");
 
     let change = Patch::Merge(json!({ "spec": { "versions": versions("v2") } }));
@@ -550,13 +580,14 @@ async fn storage_version_migration_rewrites_objects() {
     let resource = json!({ "group": "example.org", "resource": "widgets" });
     let migration = json!({ "metadata": { "name": "m" }, "spec": { "resource": resource } });
     harness.create::<StorageVersionMigration>(migration).await;
-    let succeeded = |all: &[StorageVersionMigration]| {
-        let mut conditions = all.iter().flat_map(|it| it.status.iter()).flat_map(|it| it.conditions.iter().flatten());
+    let succeeded = |objects: &[StorageVersionMigration]| {
+        let mut conditions =
+            objects.iter().flat_map(|it| it.status.iter()).flat_map(|it| it.conditions.iter().flatten());
         conditions.any(|it| it.type_ == "Succeeded" && it.status == "True")
     };
-    harness.wait("the migration's end", "", succeeded).await;
-    let definition = harness.client.get::<CustomResourceDefinition>("", "widgets.example.org").await.expect("it");
-    assert_eq!(definition.status.and_then(|status| status.stored_versions), Some(vec!["v2".to_owned()]));
-    let new = harness.client.call::<Value>(Method::GET, ONE.to_owned(), None).await.expect("a widget");
+    harness.wait("completion of the migration", "", succeeded).await;
+    let crd = harness.client.get::<CustomResourceDefinition>("", "widgets.example.org").await.expect("it");
+    assert_eq!(crd.status.and_then(|status| status.stored_versions), Some(vec!["v2".to_owned()]));
+    let new = harness.client.call::<Value>(Method::GET, WIDGET_PATH.to_owned(), None).await.expect("a widget");
     assert_ne!(new["metadata"]["resourceVersion"], old["metadata"]["resourceVersion"]);
 }

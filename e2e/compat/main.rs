@@ -37,5 +37,5 @@ fn main() -> Result<()> {
 
 /// Whether the cluster's release has this kind.
 fn serves(cluster: &e2e::Cluster, kind: &str) -> Result<bool> {
-    Ok(cluster.kubectl(&["api-resources", "--no-headers"])?.split_whitespace().any(|word| word == kind))
+    Ok(cluster.kubectl(&["api-resources", "--no-headers"])?.split_whitespace().any(|column| column == kind))
 }

@@ -40,17 +40,17 @@ pub fn run(binary: &Path, directory: &Path) -> Result<()> {
     fs::write(cluster.path("objects.json"), serde_json::to_vec(&stored)?)?;
     fs::write(directory.join(PASSPHRASE_FILE), PASSPHRASE)?;
 
-    let (scratch, out) = (cluster.dir.path().display().to_string(), directory.display());
+    let (scratch, output_dir) = (cluster.dir.path().display().to_string(), directory.display());
     let save = format!("{} snapshot save --data-dir {scratch}/m", binary.display());
-    cluster.m.sh(&format!(
-        "set -e; cd {out}; rm -f {ENCRYPTED_SNAPSHOT}
+    cluster.server_host.sh(&format!(
+        "set -e; cd {output_dir}; rm -f {ENCRYPTED_SNAPSHOT}
          {save} {scratch}/snapshot; gzip -9n <{scratch}/snapshot >{SNAPSHOT}
          {save} --passphrase-file {PASSPHRASE_FILE} {ENCRYPTED_SNAPSHOT}
          gzip -9n <{scratch}/objects.json >{OBJECTS}"
     ))?;
     // Killed, so that the last writes are only in the log.
     cluster.kill_server()?;
-    sh(&format!("tar --sparse --numeric-owner -C {scratch}/m -czf {out}/{DATA_DIR_ARCHIVE} ."))?;
+    sh(&format!("tar --sparse --numeric-owner -C {scratch}/m -czf {output_dir}/{DATA_DIR_ARCHIVE} ."))?;
     println!("recorded {} objects and {} commands and flags", stored.values().flatten().count(), entries.len());
     Ok(())
 }
@@ -71,7 +71,11 @@ fn populate(cluster: &mut Cluster) -> Result<()> {
     cluster.stop_server()?;
     cluster.start_server()?;
     let data_dir = cluster.path("m");
-    cluster.m.sh(&format!("{} encryption rotate --data-dir {}", cluster.binary.display(), data_dir.display()))?;
+    cluster.server_host.sh(&format!(
+        "{} encryption rotate --data-dir {}",
+        cluster.binary.display(),
+        data_dir.display()
+    ))?;
     cluster.kubectl(&["-n", "shop", "create", "secret", "generic", "after-rotation", "--from-literal=key=value"])?;
     cluster.kubectl(&["-n", "shop", "label", "configmap", "settings", "updated=true"])?;
     cluster.kubectl(&["-n", "shop", "delete", "configmap", "deleted"])?;

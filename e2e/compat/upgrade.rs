@@ -80,7 +80,13 @@ impl JoinedServer {
         }
         let token = fs::read_to_string(cluster.path("m/server-token"))?;
         let mut command = self.host.command(cluster.binary.to_str().context("a path in UTF-8")?);
-        command.args(["server", "--join", &format!("https://{}:6443", cluster.m.address), "--token", token.trim()]);
+        command.args([
+            "server",
+            "--join",
+            &format!("https://{}:6443", cluster.server_host.address),
+            "--token",
+            token.trim(),
+        ]);
         command.args(["--advertise-address", &self.host.address, "--data-dir"]).arg(cluster.path(self.name));
         self.process = Some(Running(command.stdout(Stdio::null()).spawn()?));
         cluster.wait(&format!("ready server {}", self.name), DEADLINE, || {

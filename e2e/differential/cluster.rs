@@ -95,18 +95,18 @@ impl Cluster {
     /// Waits until controllers have stopped changing the new objects.
     async fn settle(&self, namespace: &str, kinds: &Kinds, objects: &[Value]) -> Result<()> {
         let settled = async {
-            let mut before = Vec::new();
+            let mut previous = Vec::new();
             loop {
-                let mut now = Vec::new();
+                let mut current = Vec::new();
                 for (number, object) in objects.iter().enumerate() {
                     let path = format!("{}/{}", kinds.collection(object, namespace)?, name(number));
                     let (_, mut found) = self.send(Method::GET, &path, JSON, None).await?;
-                    now.push(found["metadata"]["resourceVersion"].take());
+                    current.push(found["metadata"]["resourceVersion"].take());
                 }
-                if now == before {
+                if current == previous {
                     return anyhow::Ok(());
                 }
-                before = now;
+                previous = current;
                 tokio::time::sleep(SETTLE_TIME).await;
             }
         };
@@ -123,14 +123,14 @@ impl Cluster {
         self.wait_for_status(&path, 404).await
     }
 
-    async fn wait_for_status(&self, path: &str, wanted: u16) -> Result<()> {
+    async fn wait_for_status(&self, path: &str, expected_code: u16) -> Result<()> {
         let reached = async {
-            while self.send(Method::GET, path, "application/json", None).await?.0 != wanted {
+            while self.send(Method::GET, path, "application/json", None).await?.0 != expected_code {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             anyhow::Ok(())
         };
-        tokio::time::timeout(TIMEOUT, reached).await.with_context(|| format!("{path} is still not {wanted}"))?
+        tokio::time::timeout(TIMEOUT, reached).await.with_context(|| format!("{path} is still not {expected_code}"))?
     }
 }
 
@@ -187,8 +187,8 @@ impl Kinds {
                     let api_version = if group_name.is_empty() { number } else { format!("{group_name}/{number}") };
                     for resource in version["resources"].as_array().into_iter().flatten() {
                         let kind = text(&resource["responseKind"], "kind");
-                        let place = (text(resource, "resource"), resource["scope"] == "Namespaced");
-                        kinds.insert((api_version.clone(), kind), place);
+                        let resource_info = (text(resource, "resource"), resource["scope"] == "Namespaced");
+                        kinds.insert((api_version.clone(), kind), resource_info);
                     }
                 }
             }
@@ -197,13 +197,13 @@ impl Kinds {
     }
 
     fn collection(&self, object: &Value, namespace: &str) -> Result<String> {
-        let part = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
-        let (api_version, kind) = (part("apiVersion"), part("kind"));
+        let field = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
+        let (api_version, kind) = (field("apiVersion"), field("kind"));
         let root = if api_version.contains('/') { "/apis" } else { "/api" };
         let (plural, namespaced) =
             self.0.get(&(api_version.clone(), kind)).with_context(|| format!("not served: {object}"))?;
-        let space = if *namespaced { format!("/namespaces/{namespace}") } else { String::new() };
-        Ok(format!("{root}/{api_version}{space}/{plural}"))
+        let namespace_segment = if *namespaced { format!("/namespaces/{namespace}") } else { String::new() };
+        Ok(format!("{root}/{api_version}{namespace_segment}/{plural}"))
     }
 
     /// Builds a dry-run create of the mutated object.
@@ -215,25 +215,25 @@ impl Kinds {
     /// Builds a dry-run update of the prepared object, and one patch of each type.
     pub fn update(&self, change: &Change, namespace: &str, number: usize) -> Result<Vec<Request>> {
         let path = format!("{}/{}?dryRun=All", self.collection(&change.object, namespace)?, name(number));
-        let named = |mut body: Value| {
+        let with_name = |mut body: Value| {
             if !change.path.starts_with("metadata.name") && body["metadata"].is_object() {
                 body["metadata"]["name"] = name(number).into();
             }
             body
         };
-        let replace = request("PUT", path.clone(), JSON, change, named(change.object.clone()));
-        let patch = |form, path: String, body| request("PATCH", path, form, change, body);
-        let mut applied = named(change.minimal.clone());
+        let replace = request("PUT", path.clone(), JSON, change, with_name(change.object.clone()));
+        let patch = |media_type, path: String, body| request("PATCH", path, media_type, change, body);
+        let mut applied = with_name(change.minimal.clone());
         for key in ["apiVersion", "kind"] {
             applied[key] = change.object[key].clone();
         }
         let operation = if change.value.is_null() { "remove" } else { "add" };
-        let steps = json!([{"op": operation, "path": change.pointer, "value": change.value}]);
+        let operations = json!([{"op": operation, "path": change.pointer, "value": change.value}]);
         Ok(vec![
             replace,
-            patch(MERGE, path.clone(), named(change.object.clone())),
+            patch(MERGE, path.clone(), with_name(change.object.clone())),
             patch(STRATEGIC, path.clone(), change.minimal.clone()),
-            patch(JSON_PATCH, path.clone(), steps),
+            patch(JSON_PATCH, path.clone(), operations),
             patch(APPLY, format!("{path}&fieldManager=a"), applied.clone()),
             patch(APPLY, format!("{path}&fieldManager=a&force=true"), applied),
         ])
@@ -260,9 +260,9 @@ impl Kinds {
             }
         };
         let mut requests = Vec::new();
-        for form in ACCEPT_HEADERS {
-            requests.push(read(format!("{list}/{name}"), form));
-            requests.push(read(format!("{list}?fieldSelector=metadata.name%3D{name}"), form));
+        for media_type in ACCEPT_HEADERS {
+            requests.push(read(format!("{list}/{name}"), media_type));
+            requests.push(read(format!("{list}?fieldSelector=metadata.name%3D{name}"), media_type));
         }
         for selector in SELECTORS {
             requests.push(read(format!("{list}?{selector}"), JSON));
@@ -276,8 +276,8 @@ impl Kinds {
 
 fn request(method: &'static str, path: String, content_type: &'static str, change: &Change, body: Value) -> Request {
     let kind = change.object["kind"].as_str().unwrap_or_default();
-    let form = content_type.trim_start_matches("application/").trim_end_matches("-patch+json");
-    let what = format!("{kind} {method} {} {} {form}:", change.path, change.what);
+    let media_type = content_type.trim_start_matches("application/").trim_end_matches("-patch+json");
+    let what = format!("{kind} {method} {} {} {media_type}:", change.path, change.description);
     let (method, example) = (method.into(), change.value.to_string());
     Request { method, path, content_type: content_type.into(), accept: JSON.into(), body, what, example }
 }

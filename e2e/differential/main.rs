@@ -79,13 +79,13 @@ struct Args {
 
 /// How often one kind of difference occurred, with an example.
 struct Occurrences {
-    times: usize,
+    count: usize,
     example: String,
 }
 
 #[derive(Default)]
 struct Comparison {
-    differ: BTreeMap<String, Occurrences>,
+    differences: BTreeMap<String, Occurrences>,
     /// How often each documented difference occurred.
     known: BTreeMap<String, usize>,
     matching: Vec<(Request, NormalizedResponse)>,
@@ -116,23 +116,23 @@ async fn main() -> Result<ExitCode> {
         cluster.prepare(NAMESPACE, &kinds, &objects).await?;
     }
     let count = requests.len();
-    let Comparison { differ, known, matching } = compare(&ours, theirs.as_ref(), requests).await?;
-    for (name, times) in &known {
-        println!("{times:5} known difference: {name}");
+    let Comparison { differences, known, matching } = compare(&ours, theirs.as_ref(), requests).await?;
+    for (name, occurrences) in &known {
+        println!("{occurrences:5} known difference: {name}");
     }
-    for (what, found) in &differ {
-        println!("{:5} {what}\n      {}", found.times, found.example);
+    for (what, found) in &differences {
+        println!("{:5} {what}\n      {}", found.count, found.example);
     }
-    let times: usize = differ.values().map(|found| found.times).sum();
-    let (ways, known) = (differ.len(), known.values().sum::<usize>());
-    println!("seed {}: {count} requests, {times} answers differ in {ways} ways, {known} in known ways", args.seed);
+    let total: usize = differences.values().map(|found| found.count).sum();
+    let (distinct, known) = (differences.len(), known.values().sum::<usize>());
+    println!("seed {}: {count} requests, {total} answers differ in {distinct} ways, {known} in known ways", args.seed);
     for cluster in clusters() {
         cluster.clear(NAMESPACE, &kinds, &objects).await?;
     }
     if let Some(path) = &args.record {
         Record { objects, answers: matching }.write(path)?;
     }
-    Ok(if differ.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Loads the base objects from the golden cases or from `--objects`.
@@ -162,18 +162,19 @@ fn requests(args: &Args, kinds: &Kinds, schemas: &Schemas, objects: &[Value]) ->
         for change in mutation::all(schemas, schema, object) {
             let mutations =
                 iter::once(kinds.create(&change, NAMESPACE)?).chain(kinds.update(&change, NAMESPACE, number)?);
-            let tried = |request: Request| {
-                let tried = (&change.type_path, change.what, &change.value, &request.method, &request.content_type);
-                (format!("{tried:?}"), request)
+            let case_key = |request: Request| {
+                let case_key =
+                    (&change.type_path, change.description, &change.value, &request.method, &request.content_type);
+                (format!("{case_key:?}"), request)
             };
-            requests.extend(mutations.map(tried));
+            requests.extend(mutations.map(case_key));
         }
         let read = kinds.read(object, NAMESPACE, number)?;
         requests.extend(read.into_iter().map(|request| (format!("{} {}", request.path, request.accept), request)));
     }
     fastrand::Rng::with_seed(args.seed).shuffle(&mut requests);
-    let mut tried = HashSet::new();
-    requests.retain(|(what, _)| args.everywhere || tried.insert(what.clone()));
+    let mut seen = HashSet::new();
+    requests.retain(|(what, _)| args.everywhere || seen.insert(what.clone()));
     println!("{} of {} requests", args.count.min(requests.len()), requests.len());
     requests.truncate(args.count);
     Ok(requests.into_iter().map(|(_, request)| (request, None)).collect())
@@ -185,12 +186,12 @@ async fn compare(ours: &Arc<Cluster>, theirs: Option<&Arc<Cluster>>, cases: Vec<
     let (mut cases, mut in_flight) = (cases.into_iter(), JoinSet::new());
     loop {
         while in_flight.len() < MAX_IN_FLIGHT
-            && let Some((request, known)) = cases.next()
+            && let Some((request, recorded)) = cases.next()
         {
             let (ours, theirs) = (ours.clone(), theirs.cloned());
             in_flight.spawn(async move {
                 let expected = async {
-                    match (known, theirs) {
+                    match (recorded, theirs) {
                         (Some(known), _) => Ok(known),
                         (None, Some(theirs)) => Ok(NormalizedResponse::new(&request, theirs.execute(&request).await?)),
                         (None, None) => anyhow::bail!("no recorded response and no reference cluster"),
@@ -200,8 +201,8 @@ async fn compare(ours: &Arc<Cluster>, theirs: Option<&Arc<Cluster>>, cases: Vec<
                 anyhow::Ok((NormalizedResponse::new(&request, found?), expected?, request))
             });
         }
-        let Some(done) = in_flight.join_next().await else { return Ok(result) };
-        let (found, expected, request) = done??;
+        let Some(finished) = in_flight.join_next().await else { return Ok(result) };
+        let (found, expected, request) = finished??;
         if found == expected {
             result.matching.push((request, expected));
         } else if let Some(difference) = found.difference(&expected, &request) {
@@ -210,8 +211,8 @@ async fn compare(ours: &Arc<Cluster>, theirs: Option<&Arc<Cluster>>, cases: Vec<
                 continue;
             }
             let example = format!("{} {}", request.example, difference.values);
-            let entry = result.differ.entry(format!("{} {}", request.what, difference.shape));
-            entry.or_insert(Occurrences { times: 0, example }).times += 1;
+            let entry = result.differences.entry(format!("{} {}", request.what, difference.shape));
+            entry.or_insert(Occurrences { count: 0, example }).count += 1;
         }
     }
 }

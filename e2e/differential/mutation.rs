@@ -14,7 +14,7 @@ pub struct Change {
     pub path: String,
     /// The path relative to the type that declares the field, which many kinds may share.
     pub type_path: String,
-    pub what: &'static str,
+    pub description: &'static str,
     pub value: Value,
     pub object: Value,
     /// The mutated location as a JSON pointer. `minimal` is an object with only that field.
@@ -24,16 +24,16 @@ pub struct Change {
 
 /// One segment of a field path.
 #[derive(Clone)]
-enum Step {
+enum PathSegment {
     Field(String),
     Item(usize),
 }
 
-struct Changes<'a> {
+struct MutationBuilder<'a> {
     schemas: &'a Schemas,
     schema: &'a Value,
     object: &'a Value,
-    out: Vec<Change>,
+    changes: Vec<Change>,
 }
 
 /// Returns the unchanged object, followed by every single mutation of it.
@@ -41,33 +41,33 @@ pub fn all(schemas: &Schemas, schema: &Value, object: &Value) -> Vec<Change> {
     let unchanged = Change {
         path: String::new(),
         type_path: object["kind"].to_string(),
-        what: "as it is",
+        description: "as it is",
         value: Value::Null,
         object: object.clone(),
         pointer: String::new(),
         minimal: json!({}),
     };
-    let mut changes = Changes { schemas, schema, object, out: vec![unchanged] };
+    let mut changes = MutationBuilder { schemas, schema, object, changes: vec![unchanged] };
     changes.mutate_children(schema, object, &[]);
-    changes.out
+    changes.changes
 }
 
-impl Changes<'_> {
-    fn push(&mut self, steps: &[Step], what: &'static str, value: Value) {
+impl MutationBuilder<'_> {
+    fn push(&mut self, steps: &[PathSegment], description: &'static str, value: Value) {
         let mut object = self.object.clone();
-        let mut place = &mut object;
+        let mut slot = &mut object;
         for step in steps {
-            place = match step {
-                Step::Field(name) => &mut place[name.as_str()],
-                Step::Item(index) => &mut place[*index],
+            slot = match step {
+                PathSegment::Field(name) => &mut slot[name.as_str()],
+                PathSegment::Item(index) => &mut slot[*index],
             };
         }
-        *place = value.clone();
+        *slot = value.clone();
         let (pointer, minimal) = (pointer(steps), minimal(steps, &object));
-        self.out.push(Change {
+        self.changes.push(Change {
             path: path(steps),
             type_path: self.type_path(steps),
-            what,
+            description,
             value,
             object,
             pointer,
@@ -75,26 +75,26 @@ impl Changes<'_> {
         });
     }
 
-    fn type_path(&self, steps: &[Step]) -> String {
-        let (mut schema, mut place) = (self.schema, self.object["kind"].to_string());
-        for (at, step) in steps.iter().enumerate() {
+    fn type_path(&self, steps: &[PathSegment]) -> String {
+        let (mut schema, mut type_path) = (self.schema, self.object["kind"].to_string());
+        for (index, step) in steps.iter().enumerate() {
             let fields = self.schemas.resolve(schema);
             schema = match step {
-                Step::Field(name) => fields["properties"].get(name).unwrap_or(&fields["additionalProperties"]),
-                Step::Item(_) => &fields["items"],
+                PathSegment::Field(name) => fields["properties"].get(name).unwrap_or(&fields["additionalProperties"]),
+                PathSegment::Item(_) => &fields["items"],
             };
-            place += &path(&steps[at..=at]);
-            if let Some(name) = reference(schema).filter(|_| at + 1 < steps.len()) {
-                name.clone_into(&mut place);
+            type_path += &path(&steps[index..=index]);
+            if let Some(name) = reference(schema).filter(|_| index + 1 < steps.len()) {
+                name.clone_into(&mut type_path);
             }
         }
-        place
+        type_path
     }
 
     /// Mutates the children of an existing value.
-    fn mutate_children(&mut self, schema: &Value, value: &Value, steps: &[Step]) {
+    fn mutate_children(&mut self, schema: &Value, value: &Value, steps: &[PathSegment]) {
         let schema = self.schemas.resolve(schema);
-        let step = |step: Step| [steps, &[step]].concat();
+        let step = |step: PathSegment| [steps, &[step]].concat();
         match value {
             Value::Object(fields) => {
                 for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
@@ -102,28 +102,28 @@ impl Changes<'_> {
                     if steps.is_empty() && ["apiVersion", "kind"].contains(&name.as_str()) {
                         continue;
                     }
-                    let at = step(Step::Field(name.clone()));
+                    let field_path = step(PathSegment::Field(name.clone()));
                     match fields.get(name) {
-                        Some(value) => self.mutate(schema, value, &at),
-                        None => self.add_absent(schema, &at),
+                        Some(value) => self.mutate(schema, value, &field_path),
+                        None => self.add_absent(schema, &field_path),
                     }
                 }
                 if schema["properties"].is_object() {
-                    self.push(&step(Step::Field("nonsense".into())), "unknown", json!(1));
+                    self.push(&step(PathSegment::Field("nonsense".into())), "unknown", json!(1));
                 }
                 if let Some(inner) = schema.get("additionalProperties") {
                     for (name, value) in fields.iter().take(1) {
-                        self.mutate(inner, value, &step(Step::Field(name.clone())));
+                        self.mutate(inner, value, &step(PathSegment::Field(name.clone())));
                     }
                     let generated = self.value(inner, DEPTH);
                     for key in ["", "A b", "a/b/c", "kubernetes.io/a"] {
-                        self.push(&step(Step::Field(key.into())), "key", generated.clone());
+                        self.push(&step(PathSegment::Field(key.into())), "key", generated.clone());
                     }
                 }
             }
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate().take(2) {
-                    self.mutate(&schema["items"], item, &step(Step::Item(index)));
+                    self.mutate(&schema["items"], item, &step(PathSegment::Item(index)));
                 }
                 if let Some(first) = items.first() {
                     self.push(steps, "double", [items.clone(), vec![first.clone()]].concat().into());
@@ -136,7 +136,7 @@ impl Changes<'_> {
     }
 
     /// Mutates an existing value and its children.
-    fn mutate(&mut self, schema: &Value, value: &Value, steps: &[Step]) {
+    fn mutate(&mut self, schema: &Value, value: &Value, steps: &[PathSegment]) {
         let schema = self.schemas.resolve(schema);
         self.push(steps, "null", Value::Null);
         self.push(steps, "of a wrong type", if value.is_object() { json!("a") } else { json!({"a": "b"}) });
@@ -150,7 +150,7 @@ impl Changes<'_> {
     }
 
     /// Tries boundary values for a scalar type.
-    fn scalars(&mut self, schema: &Value, steps: &[Step]) {
+    fn scalars(&mut self, schema: &Value, steps: &[PathSegment]) {
         for value in schema["enum"].as_array().into_iter().flatten() {
             self.push(steps, "named", value.clone());
         }
@@ -173,7 +173,7 @@ impl Changes<'_> {
     }
 
     /// Tries values for an absent field.
-    fn add_absent(&mut self, schema: &Value, steps: &[Step]) {
+    fn add_absent(&mut self, schema: &Value, steps: &[PathSegment]) {
         let schema = self.schemas.resolve(schema);
         self.scalars(schema, steps);
         if schema["type"] == "object" || schema["properties"].is_object() {
@@ -221,31 +221,31 @@ impl Changes<'_> {
     }
 }
 
-fn path(steps: &[Step]) -> String {
+fn path(steps: &[PathSegment]) -> String {
     let mut path = String::new();
     for step in steps {
         match step {
-            Step::Field(name) if path.is_empty() => path.push_str(name),
-            Step::Field(name) => path.extend([".", name]),
-            Step::Item(_) => path.push_str("[]"),
+            PathSegment::Field(name) if path.is_empty() => path.push_str(name),
+            PathSegment::Field(name) => path.extend([".", name]),
+            PathSegment::Item(_) => path.push_str("[]"),
         }
     }
     path
 }
 
-fn pointer(steps: &[Step]) -> String {
-    let step = |step: &Step| match step {
-        Step::Field(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
-        Step::Item(index) => format!("/{index}"),
+fn pointer(steps: &[PathSegment]) -> String {
+    let step = |step: &PathSegment| match step {
+        PathSegment::Field(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
+        PathSegment::Item(index) => format!("/{index}"),
     };
     steps.iter().map(step).collect()
 }
 
 /// Prunes `value` to the path `steps`. List items are kept whole, because they contain their merge keys.
-fn minimal(steps: &[Step], value: &Value) -> Value {
+fn minimal(steps: &[PathSegment], value: &Value) -> Value {
     match steps.split_first() {
-        Some((Step::Field(name), rest)) => json!({ name: minimal(rest, &value[name.as_str()]) }),
-        Some((Step::Item(index), _)) => json!([value[*index]]),
+        Some((PathSegment::Field(name), rest)) => json!({ name: minimal(rest, &value[name.as_str()]) }),
+        Some((PathSegment::Item(index), _)) => json!([value[*index]]),
         None => value.clone(),
     }
 }

@@ -24,9 +24,9 @@ impl Record {
 
     pub fn write(&self, path: &Path) -> Result<()> {
         let file = File::create(path).with_context(|| path.display().to_string())?;
-        let mut packed = GzEncoder::new(file, Compression::best());
-        serde_json::to_writer(&mut packed, self)?;
-        packed.finish()?;
+        let mut encoder = GzEncoder::new(file, Compression::best());
+        serde_json::to_writer(&mut encoder, self)?;
+        encoder.finish()?;
         Ok(())
     }
 }

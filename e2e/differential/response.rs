@@ -90,16 +90,16 @@ impl NormalizedResponse {
     /// Names the documented difference that explains why two responses differ, if there is one.
     pub fn known_difference(&self, expected: &NormalizedResponse, request: &Request) -> Option<String> {
         let codes = (self.code, expected.code);
-        let listed = KNOWN_DIFFERENCES.iter().find(|(kind, tried, ours, theirs)| {
-            codes == (*ours, *theirs) && request.what.starts_with(kind) && request.what.contains(tried)
+        let listed = KNOWN_DIFFERENCES.iter().find(|(kind, fragment, ours, theirs)| {
+            codes == (*ours, *theirs) && request.what.starts_with(kind) && request.what.contains(fragment)
         });
-        if let Some((kind, tried, ours, theirs)) = listed {
-            return Some(format!("{kind} {tried:?}: {ours} where Kubernetes has {theirs}").trim_start().to_owned());
+        if let Some((kind, fragment, ours, theirs)) = listed {
+            return Some(format!("{kind} {fragment:?}: {ours} where Kubernetes has {theirs}").trim_start().to_owned());
         }
         let has_port = |response: &NormalizedResponse| {
             response.causes.iter().any(|cause| cause.to_lowercase().contains("nodeport "))
         };
-        let tries = |what: &str| request.what.contains(what) || request.example == what;
+        let request_matches = |what: &str| request.what.contains(what) || request.example == what;
         let is_apply = request.content_type == "application/apply-patch+yaml";
         let is_strategic = request.content_type == "application/strategic-merge-patch+json";
         let is_mistyped = expected.causes.iter().any(|cause| cause.ends_with("FieldValueTypeInvalid"));
@@ -115,10 +115,13 @@ impl NormalizedResponse {
             ),
             (
                 "an apply may set a null or a server's timestamp",
-                is_apply && (tries("Timestamp text") || tries(" null ")),
+                is_apply && (request_matches("Timestamp text") || request_matches(" null ")),
             ),
-            ("lifecycle.stopSignal is enabled", tries("stopSignal")),
-            ("a patch does not wrap a number that overflows", (is_strategic || is_apply) && tries("2147483648")),
+            ("lifecycle.stopSignal is enabled", request_matches("stopSignal")),
+            (
+                "a patch does not wrap a number that overflows",
+                (is_strategic || is_apply) && request_matches("2147483648"),
+            ),
             (
                 "a wrong type in a custom resource is reported once",
                 is_mistyped && codes == (422, 422) && has_no_other_cause,
@@ -233,7 +236,7 @@ fn mask_read(value: &mut Value) {
                 fields.remove("name");
             }
             // Custom resource lists have an empty continue token.
-            if fields.get("continue").is_some_and(|more| more == "") {
+            if fields.get("continue").is_some_and(|token| token == "") {
                 fields.remove("continue");
             }
             // Our list items include their type.
@@ -315,10 +318,12 @@ fn mask_controller_uids(value: &mut Value) {
 
 /// Masks the cluster IPs and node ports that the server allocated.
 fn mask_allocations(service: &mut Value, requested: &Value) {
-    let nothing = [Value::Null, "".into(), 0.into(), json!([])];
-    let chosen = |key: &str| requested["spec"].get(key).is_none_or(|value| nothing.contains(value));
+    let empty_values = [Value::Null, "".into(), 0.into(), json!([])];
+    let is_server_allocated = |key: &str| requested["spec"].get(key).is_none_or(|value| empty_values.contains(value));
     for key in ["clusterIP", "clusterIPs", "healthCheckNodePort"] {
-        if service["spec"].get(key).is_some_and(|value| value != "None" && value != &json!(["None"])) && chosen(key) {
+        if service["spec"].get(key).is_some_and(|value| value != "None" && value != &json!(["None"]))
+            && is_server_allocated(key)
+        {
             service["spec"][key] = "chosen".into();
         }
     }
@@ -329,7 +334,7 @@ fn mask_allocations(service: &mut Value, requested: &Value) {
     }
 }
 
-fn diff_values(at: &str, found: &Value, expected: &Value, paths: &mut Vec<String>, values: &mut Vec<String>) {
+fn diff_values(value_path: &str, found: &Value, expected: &Value, paths: &mut Vec<String>, values: &mut Vec<String>) {
     match (found, expected) {
         (Value::Object(a), Value::Object(b)) => {
             let mut keys: Vec<&String> = a.keys().chain(b.keys()).collect();
@@ -337,19 +342,19 @@ fn diff_values(at: &str, found: &Value, expected: &Value, paths: &mut Vec<String
             keys.dedup();
             for key in keys {
                 let (a, b) = (a.get(key).unwrap_or(&Value::Null), b.get(key).unwrap_or(&Value::Null));
-                diff_values(&format!("{at}.{key}"), a, b, paths, values);
+                diff_values(&format!("{value_path}.{key}"), a, b, paths, values);
             }
         }
         // Each server stamps a device taint with its own clock.
-        (Value::String(a), Value::String(b)) if at.ends_with(".timeAdded") && is_time(a) && is_time(b) => {}
+        (Value::String(a), Value::String(b)) if value_path.ends_with(".timeAdded") && is_time(a) && is_time(b) => {}
         // An empty list equals null.
         (Value::Array(list), Value::Null) | (Value::Null, Value::Array(list)) if list.is_empty() => {}
         (Value::Array(a), Value::Array(b)) if a.len() == b.len() => {
-            a.iter().zip(b).for_each(|(a, b)| diff_values(&format!("{at}[]"), a, b, paths, values));
+            a.iter().zip(b).for_each(|(a, b)| diff_values(&format!("{value_path}[]"), a, b, paths, values));
         }
         _ if found != expected => {
-            if !paths.iter().any(|path| path == at) {
-                paths.push(at.to_owned());
+            if !paths.iter().any(|path| path == value_path) {
+                paths.push(value_path.to_owned());
             }
             values.push(format!("{found} where Kubernetes has {expected}"));
         }

@@ -24,20 +24,20 @@ impl Schemas {
         }
         for (name, schema) in &schemas.by_name {
             for kind in schema["x-kubernetes-group-version-kind"].as_array().into_iter().flatten() {
-                let part = |key: &str| kind[key].as_str().unwrap_or_default();
-                let api_version = match part("group") {
-                    "" => part("version").to_owned(),
-                    group => format!("{group}/{}", part("version")),
+                let field = |key: &str| kind[key].as_str().unwrap_or_default();
+                let api_version = match field("group") {
+                    "" => field("version").to_owned(),
+                    group => format!("{group}/{}", field("version")),
                 };
-                schemas.kinds.insert((api_version, part("kind").to_owned()), name.clone());
+                schemas.kinds.insert((api_version, field("kind").to_owned()), name.clone());
             }
         }
         Ok(schemas)
     }
 
     pub fn by_kind(&self, object: &Value) -> Option<&Value> {
-        let part = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
-        self.by_name.get(self.kinds.get(&(part("apiVersion"), part("kind")))?)
+        let field = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
+        self.by_name.get(self.kinds.get(&(field("apiVersion"), field("kind")))?)
     }
 
     /// Follows a `$ref`, if the schema is one.

@@ -15,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    host::{Host, Network, binary, sh, text},
+    host::{Host, Network, binary, sh, stdout_of},
     images::{Registry, layout},
     wait::{seconds, wait},
 };
@@ -47,12 +47,12 @@ impl Families {
     }
 }
 
-/// The server on host `m`, a registry on `r`, an external client on `x`, and one agent per worker.
+/// The server on host `m`, a registry on host `r`, an external client on host `x`, and one agent per worker.
 pub struct Cluster {
     pub test: String,
-    pub m: Host,
+    pub server_host: Host,
     /// A host outside the cluster.
-    pub x: Host,
+    pub client_host: Host,
     pub registry: Registry,
     pub workers: Vec<Worker>,
     /// Extra flags for the server's next start.
@@ -110,23 +110,23 @@ impl Cluster {
     ) -> Result<Cluster> {
         let dir = tempfile::Builder::new().prefix(&format!("m8s-{test}-")).tempdir()?;
         let mut network = Network::new(test)?;
-        let m = network.host(test, "m", "10.77.0.1")?;
-        let x = network.host(test, "x", "10.77.0.200")?;
-        let r = network.host(test, "r", "10.77.0.9")?;
-        let registry = Registry::start(r, dir.path())?;
+        let server_host = network.host(test, "m", "10.77.0.1")?;
+        let client_host = network.host(test, "x", "10.77.0.200")?;
+        let registry_host = network.host(test, "r", "10.77.0.9")?;
+        let registry = Registry::start(registry_host, dir.path())?;
         let mut hosts = Vec::new();
         for (i, spec) in workers.iter().enumerate() {
             let name = spec.split(' ').next().unwrap_or_default();
             hosts.push(network.host(test, name, &format!("10.77.0.{}", 11 + i))?);
         }
         if families != Families::V4 {
-            hosts.iter().chain([&m, &x]).try_for_each(Host::enable_v6)?;
+            hosts.iter().chain([&server_host, &client_host]).try_for_each(Host::enable_v6)?;
         }
         let test = test.to_owned();
         let mut cluster = Cluster {
             test,
-            m,
-            x,
+            server_host,
+            client_host,
             registry,
             workers: Vec::new(),
             server_flags: Vec::new(),
@@ -150,9 +150,9 @@ impl Cluster {
 
     /// Starts the agent of an additional worker, specified as for [`start`](Cluster::start).
     pub fn join(&mut self, worker: &str, host: Host) -> Result<()> {
-        let mut words = worker.split(' ').map(str::to_owned);
-        let name = words.next().unwrap_or_default();
-        let (flags, labels) = words.partition(|word| word.starts_with("--"));
+        let mut tokens = worker.split(' ').map(str::to_owned);
+        let name = tokens.next().unwrap_or_default();
+        let (flags, labels) = tokens.partition(|word| word.starts_with("--"));
         self.workers.push(Worker { node: name.clone(), name, host, labels, flags, agent: None });
         self.start_agent(self.workers.len() - 1)
     }
@@ -179,21 +179,23 @@ impl Cluster {
     /// Writes the admin certificate and key to one file, for clients that do not read kubeconfigs.
     pub fn client_certificate(&self) -> Result<PathBuf> {
         let file = self.path("admin.pem");
-        let part = |data: &str| format!("kubectl config view --raw -o jsonpath={{.users[0].user.{data}}} | base64 -d");
+        let extract =
+            |data: &str| format!("kubectl config view --raw -o jsonpath={{.users[0].user.{data}}} | base64 -d");
         sh(&format!(
             "export KUBECONFIG={}; {{ {}; {}; }} >{}",
             self.kubeconfig().display(),
-            part("client-certificate-data"),
-            part("client-key-data"),
+            extract("client-certificate-data"),
+            extract("client-key-data"),
             file.display()
         ))?;
         Ok(file)
     }
 
     pub fn start_server(&mut self) -> Result<()> {
-        let (data, address) = (self.path_string("m"), self.address(&self.m));
+        let (data, address) = (self.path_string("m"), self.address(&self.server_host));
         let args = ["server", "--data-dir", &data, "--advertise-address", &address];
-        let child = self.spawn(&self.m, "server", &[&args, self.families.flags(), &self.server_flags].concat())?;
+        let child =
+            self.spawn(&self.server_host, "server", &[&args, self.families.flags(), &self.server_flags].concat())?;
         self.server = Some(child);
         wait("ready API server", seconds(20), || {
             let response = self.kubectl(&["get", "--raw", "/readyz"])?;
@@ -206,8 +208,8 @@ impl Cluster {
         let token = fs::read_to_string(self.path("m/token")).context("read the join token")?;
         let worker = &self.workers[index];
         let server = match self.families {
-            Families::V4 | Families::Both => format!("https://{}:6443", self.m.address),
-            Families::V6 => format!("https://[{}]:6443", self.m.address_v6()),
+            Families::V4 | Families::Both => format!("https://{}:6443", self.server_host.address),
+            Families::V6 => format!("https://[{}]:6443", self.server_host.address_v6()),
         };
         let (data, run) = (self.path_string(&worker.name), self.path_string(&format!("{}-run", worker.name)));
         let registries = self.path_string("registries.yaml");
@@ -215,10 +217,10 @@ impl Cluster {
             vec!["agent", "--join", &server, "--token", token.trim(), "--data-dir", &data, "--run-dir", &run];
         args.extend(["--registries", &registries, "--node-name", &worker.node]);
         // With dual-stack, the first node gets `--node-ip` and the others detect their addresses.
-        let both = format!("{},{}", worker.host.address, worker.host.address_v6());
+        let dual_stack_ips = format!("{},{}", worker.host.address, worker.host.address_v6());
         match self.families {
             Families::V4 => args.extend(["--node-ip", &worker.host.address]),
-            Families::Both if index == 0 => args.extend(["--node-ip", &both]),
+            Families::Both if index == 0 => args.extend(["--node-ip", &dual_stack_ips]),
             Families::Both | Families::V6 => {}
         }
         args.extend(worker.labels.iter().flat_map(|label| ["--node-label", label]));
@@ -252,19 +254,27 @@ impl Cluster {
     }
 
     /// Like [`wait`], but prints the cluster's state on timeout.
-    pub fn wait<T>(&self, what: &str, deadline: Duration, query: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-        wait(what, deadline, query).inspect_err(|_| self.dump())
+    pub fn wait<T>(
+        &self,
+        description: &str,
+        deadline: Duration,
+        query: impl FnMut() -> Result<Option<T>>,
+    ) -> Result<T> {
+        wait(description, deadline, query).inspect_err(|_| self.dump())
     }
 
     pub fn kubectl_command(&self) -> Command {
-        let mut command = self.x.command("kubectl");
+        let mut command = self.client_host.command("kubectl");
         command.arg("--kubeconfig").arg(self.kubeconfig());
         command.env("HOME", self.dir.path());
         command
     }
 
     pub fn kubectl(&self, args: &[&str]) -> Result<String> {
-        text(self.kubectl_command().args(args).output().context("run kubectl")?, &format!("kubectl {}", args.join(" ")))
+        stdout_of(
+            self.kubectl_command().args(args).output().context("run kubectl")?,
+            &format!("kubectl {}", args.join(" ")),
+        )
     }
 
     /// Runs `kubectl apply -f -` with a manifest.
@@ -282,13 +292,13 @@ impl Cluster {
         command.args(args).args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("run kubectl")?;
         child.stdin.take().context("kubectl's input")?.write_all(manifest.as_bytes())?;
-        text(child.wait_with_output()?, &format!("kubectl {}", args.join(" ")))
+        stdout_of(child.wait_with_output()?, &format!("kubectl {}", args.join(" ")))
     }
 
-    /// The items of `kubectl get WHAT`; `what` may carry flags.
-    pub fn get(&self, what: &str) -> Result<Vec<Value>> {
+    /// Returns the items of `kubectl get QUERY`. `query` may include flags.
+    pub fn get(&self, query: &str) -> Result<Vec<Value>> {
         let mut args: Vec<&str> = vec!["get", "-o", "json"];
-        args.extend(what.split(' '));
+        args.extend(query.split(' '));
         let list: Value = serde_json::from_str(&self.kubectl(&args)?)?;
         Ok(list["items"].as_array().cloned().unwrap_or_else(|| vec![list]))
     }
@@ -297,8 +307,8 @@ impl Cluster {
     pub fn pods_ready(&self, selector: &str, count: usize, deadline: Duration) -> Result<Vec<Value>> {
         self.wait(&format!("{count} Ready pods of {selector}"), deadline, || {
             let pods = self.get(&format!("pods -l {selector}"))?;
-            let all = pods.len() == count && pods.iter().all(|p| condition(p, "Ready") == "True");
-            if all { Ok(Some(pods)) } else { Err(anyhow!("{}", self.kubectl(&["get", "pods", "-o", "wide"])?)) }
+            let all_ready = pods.len() == count && pods.iter().all(|p| condition(p, "Ready") == "True");
+            if all_ready { Ok(Some(pods)) } else { Err(anyhow!("{}", self.kubectl(&["get", "pods", "-o", "wide"])?)) }
         })
     }
 
@@ -370,21 +380,21 @@ impl Drop for Cluster {
         let _ = self.server.take().map(kill);
         for worker in &self.workers {
             // An agent that never joined has no cgroup.
-            let group = fs::read_to_string(self.path(&format!("{}/agent/id", worker.name))).unwrap_or_default();
-            remove_node(group.trim(), self.dir.path());
+            let cgroup = fs::read_to_string(self.path(&format!("{}/agent/id", worker.name))).unwrap_or_default();
+            remove_node(cgroup.trim(), self.dir.path());
         }
     }
 }
 
 /// Kills the containers and shims in a node's cgroup, which outlive the agent by design, and unmounts everything below
 /// `dir`.
-fn remove_node(group: &str, dir: &Path) {
-    let group = if group.is_empty() { "no-group" } else { group };
-    let id = group.rsplit('-').next().unwrap_or_default();
+fn remove_node(cgroup: &str, dir: &Path) {
+    let cgroup = if cgroup.is_empty() { "no-group" } else { cgroup };
+    let id = cgroup.rsplit('-').next().unwrap_or_default();
     let _ = fs::remove_file(format!("/run/minik8s-claims/{id}.json"));
     // The kernel removes a cgroup only after its last process has exited, which takes a moment.
-    let line = format!(
-        "for d in $(find /sys/fs/cgroup -depth -type d -path '*/minik8s/{group}*' 2>/dev/null); do
+    let script = format!(
+        "for d in $(find /sys/fs/cgroup -depth -type d -path '*/minik8s/{cgroup}*' 2>/dev/null); do
            for p in $(cat $d/cgroup.procs 2>/dev/null); do kill -KILL $p 2>/dev/null; done
          done
          for p in $(grep -alF -- '{dir}' /proc/[0-9]*/cmdline 2>/dev/null | cut -d/ -f3); do
@@ -393,14 +403,14 @@ fn remove_node(group: &str, dir: &Path) {
          i=0
          while [ $i -lt 50 ]; do
            awk -v d={dir}/ 'index($2, d) == 1 {{print $2}}' /proc/mounts | sort -r | xargs -r -n1 umount -l
-           find /sys/fs/cgroup -depth -type d -path '*/minik8s/{group}*' -exec rmdir {{}} ';' 2>/dev/null
-           [ -z \"$(find /sys/fs/cgroup -type d -path '*/minik8s/{group}*' 2>/dev/null)\" ] && break
+           find /sys/fs/cgroup -depth -type d -path '*/minik8s/{cgroup}*' -exec rmdir {{}} ';' 2>/dev/null
+           [ -z \"$(find /sys/fs/cgroup -type d -path '*/minik8s/{cgroup}*' 2>/dev/null)\" ] && break
            i=$((i+1)); sleep 0.1
          done",
         dir = dir.display(),
         me = std::process::id(),
     );
-    let _ = sh(&line);
+    let _ = sh(&script);
 }
 
 fn kill(mut child: Child) -> Result<()> {

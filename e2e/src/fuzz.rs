@@ -41,9 +41,9 @@ const MAX_GROWTH: usize = 64 << 10;
 
 /// Fuzzes all targets, one per CPU at a time.
 pub fn run(targets: &[Target]) {
-    let only = env::var("FUZZ_TARGET").ok();
+    let selected = env::var("FUZZ_TARGET").ok();
     let targets: Vec<&Target> =
-        targets.iter().filter(|target| only.as_ref().is_none_or(|only| target.name == only)).collect();
+        targets.iter().filter(|target| selected.as_ref().is_none_or(|selected| target.name == selected)).collect();
     let next = AtomicUsize::new(0);
     let worker = || {
         while let Some(target) = targets.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -58,11 +58,11 @@ pub fn run(targets: &[Target]) {
 }
 
 fn fuzz_target(target: &Target) {
-    let number = |name: &str| {
+    let env_number = |name: &str| {
         let text = env::var(name).ok()?;
         Some(text.parse::<u64>().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
     };
-    let (seconds, seed) = (number("FUZZ_SECONDS"), number("FUZZ_SEED"));
+    let (seconds, seed) = (env_number("FUZZ_SECONDS"), env_number("FUZZ_SEED"));
     let random_seed = || UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as u64);
     let mut seeds = match (seconds, seed) {
         (None, None) => 0..DEFAULT_INPUTS,
@@ -85,17 +85,17 @@ fn fuzz_target(target: &Target) {
 
 /// Runs the target on its own thread. The thread's name has the seed, so that even a stack overflow reports it.
 fn run_input(target: &Target, seed: u64, input: &Arc<Vec<u8>>) -> Result<(), &'static str> {
-    let (done, ended) = mpsc::channel();
+    let (done_sender, done_receiver) = mpsc::channel();
     let (read, input) = (target.read, Arc::clone(input));
     let thread = thread::Builder::new().name(format!("{}, FUZZ_SEED={seed}", target.name)).stack_size(STACK_SIZE);
-    let begun = thread.spawn(move || {
+    let spawned = thread.spawn(move || {
         BUDGET.set(MEMORY_LIMIT);
         read(&input);
         BUDGET.set(UNBOUNDED);
-        let _ = done.send(());
+        let _ = done_sender.send(());
     });
-    begun.expect("a thread");
-    ended.recv_timeout(INPUT_TIMEOUT).map_err(|error| match error {
+    spawned.expect("a thread");
+    done_receiver.recv_timeout(INPUT_TIMEOUT).map_err(|error| match error {
         RecvTimeoutError::Disconnected => "panics",
         RecvTimeoutError::Timeout => "takes too long, or too much memory",
     })
@@ -114,11 +114,11 @@ pub struct BoundedAllocator;
 
 fn charge(bytes: i64) {
     // The thread-local is gone while a thread exits, and no limit applies.
-    let left = BUDGET.try_with(|left| {
-        left.set(left.get() - bytes);
-        left.get()
+    let remaining = BUDGET.try_with(|remaining| {
+        remaining.set(remaining.get() - bytes);
+        remaining.get()
     });
-    if bytes > 0 && left.is_ok_and(|left| left < 0) {
+    if bytes > 0 && remaining.is_ok_and(|remaining| remaining < 0) {
         loop {
             thread::sleep(INPUT_TIMEOUT);
         }
@@ -172,8 +172,8 @@ fn input(corpus: &[Vec<u8>], rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-fn pick<'v, T>(from: &'v [T], rng: &mut Rng) -> &'v T {
-    &from[rng.usize(..from.len())]
+fn pick<'v, T>(choices: &'v [T], rng: &mut Rng) -> &'v T {
+    &choices[rng.usize(..choices.len())]
 }
 
 /// Strings that tend to break parsers.
@@ -219,17 +219,17 @@ fn edge_case(rng: &mut Rng) -> Value {
 /// Mutates a random location in a JSON value.
 fn mutate_json(value: &mut Value, other: &Value, rng: &mut Rng) {
     if rng.usize(..4) > 0 {
-        let below = match value {
+        let child = match value {
             Value::Array(items) => rng.choice(items),
             Value::Object(fields) => rng.choice(fields.values_mut()),
             _ => None,
         };
-        if let Some(below) = below {
-            return mutate_json(below, other, rng);
+        if let Some(child) = child {
+            return mutate_json(child, other, rng);
         }
     }
     let size = value.to_string().len() + 8;
-    let many = (MAX_GROWTH / size).min(1 << rng.usize(..14));
+    let repetitions = (MAX_GROWTH / size).min(1 << rng.usize(..14));
     match (rng.usize(..8), &mut *value) {
         (0, _) => *value = edge_case(rng),
         (1 | 2, _) => *value = subtree(other, rng).clone(),
@@ -241,8 +241,8 @@ fn mutate_json(value: &mut Value, other: &Value, rng: &mut Rng) {
         }
         (4, Value::Array(items)) => rng.shuffle(items),
         (5 | 6, Value::Array(items)) => {
-            let once = items.clone();
-            (1..many).for_each(|_| items.extend_from_slice(&once));
+            let original = items.clone();
+            (1..repetitions).for_each(|_| items.extend_from_slice(&original));
         }
         (_, Value::Array(items)) => items.push(edge_case(rng)),
         (4, Value::Object(fields)) => {
@@ -251,9 +251,10 @@ fn mutate_json(value: &mut Value, other: &Value, rng: &mut Rng) {
             fields.insert((*pick(&EDGE_CASES, rng)).to_owned(), moved);
         }
         (5 | 6, Value::Object(fields)) => {
-            let one = fields.values().next().cloned().unwrap_or_default();
-            let more: Map<String, Value> = (0..many).map(|nth| (format!("a{nth}"), one.clone())).collect();
-            fields.extend(more);
+            let sample = fields.values().next().cloned().unwrap_or_default();
+            let extra_fields: Map<String, Value> =
+                (0..repetitions).map(|index| (format!("a{index}"), sample.clone())).collect();
+            fields.extend(extra_fields);
         }
         (_, Value::Object(fields)) => drop(fields.insert((*pick(&EDGE_CASES, rng)).to_owned(), edge_case(rng))),
         (_, Value::String(text)) => {
@@ -267,39 +268,39 @@ fn mutate_json(value: &mut Value, other: &Value, rng: &mut Rng) {
 
 /// Picks a random subtree.
 fn subtree<'v>(value: &'v Value, rng: &mut Rng) -> &'v Value {
-    let below = match value {
+    let child = match value {
         _ if rng.usize(..4) == 0 => None,
         Value::Array(items) => rng.choice(items),
         Value::Object(fields) => rng.choice(fields.values()),
         _ => None,
     };
-    below.map_or(value, |below| subtree(below, rng))
+    child.map_or(value, |child| subtree(child, rng))
 }
 
 /// Mutates raw bytes.
 fn mutate_bytes(bytes: &mut Vec<u8>, other: &[u8], rng: &mut Rng) {
-    let at = rng.usize(..=bytes.len());
-    let some = |rng: &mut Rng, max: usize| rng.usize(..=max.min(64));
-    let end = at + some(rng, bytes.len() - at);
+    let start = rng.usize(..=bytes.len());
+    let random_len = |rng: &mut Rng, max: usize| rng.usize(..=max.min(64));
+    let end = start + random_len(rng, bytes.len() - start);
     match rng.usize(..7) {
-        0 => drop(bytes.drain(at..end)),
-        1 => bytes.truncate(at),
+        0 => drop(bytes.drain(start..end)),
+        1 => bytes.truncate(start),
         2 => {
             let from = rng.usize(..=other.len());
-            let to = from + some(rng, other.len() - from);
-            drop(bytes.splice(at..end, other[from..to].iter().copied()));
+            let to = from + random_len(rng, other.len() - from);
+            drop(bytes.splice(start..end, other[from..to].iter().copied()));
         }
         3 => {
-            let chunk = bytes[at..end].repeat(1 << rng.usize(..10));
-            drop(bytes.splice(at..at, chunk));
+            let chunk = bytes[start..end].repeat(1 << rng.usize(..10));
+            drop(bytes.splice(start..start, chunk));
         }
-        4 => drop(bytes.splice(at..at, pick(&EDGE_CASES, rng).bytes())),
+        4 => drop(bytes.splice(start..start, pick(&EDGE_CASES, rng).bytes())),
         // Lengths and numbers are often encoded in one or four bytes.
         5 => {
             let number = *pick(&[0, 1, 0x7f, 0x80, 0xff, 0xffff, 1 << 24, u32::MAX >> 1, u32::MAX], rng);
             let written = number.to_be_bytes().into_iter().skip(rng.usize(..4));
-            bytes[at..].iter_mut().zip(written).for_each(|(byte, new)| *byte = new);
+            bytes[start..].iter_mut().zip(written).for_each(|(byte, new)| *byte = new);
         }
-        _ => bytes[at..end].iter_mut().for_each(|byte| *byte ^= 1 << rng.usize(..8)),
+        _ => bytes[start..end].iter_mut().for_each(|byte| *byte ^= 1 << rng.usize(..8)),
     }
 }

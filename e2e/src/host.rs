@@ -104,7 +104,7 @@ impl Host {
 
     /// Runs a shell command and returns its output.
     pub fn sh(&self, line: &str) -> Result<String> {
-        text(self.command("sh").args(["-c", line]).output().context("run nsenter")?, line)
+        stdout_of(self.command("sh").args(["-c", line]).output().context("run nsenter")?, line)
     }
 
     /// Returns the IPv6 address that [`enable_v6`](Host::enable_v6) assigns.
@@ -137,16 +137,16 @@ impl Host {
 }
 
 pub fn sh(line: &str) -> Result<()> {
-    text(Command::new("sh").args(["-c", line]).stdin(Stdio::null()).output().context("run sh")?, line).map(drop)
+    stdout_of(Command::new("sh").args(["-c", line]).stdin(Stdio::null()).output().context("run sh")?, line).map(drop)
 }
 
 /// Returns a command's standard output, or an error with its output if it failed.
-pub fn text(output: Output, what: &str) -> Result<String> {
-    let out = String::from_utf8_lossy(&output.stdout).into_owned();
+pub fn stdout_of(output: Output, description: &str) -> Result<String> {
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
-        return Ok(out);
+        return Ok(stdout);
     }
-    bail!("{what}: {}\n{}{}", output.status, out, String::from_utf8_lossy(&output.stderr))
+    bail!("{description}: {}\n{}{}", output.status, stdout, String::from_utf8_lossy(&output.stderr))
 }
 
 /// A process that is killed on drop, including when its test fails.
@@ -164,7 +164,7 @@ pub fn binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("MINIK8S_BIN") {
         return Ok(path.into());
     }
-    let me = std::env::current_exe().context("find this test's own file")?;
-    let found = me.ancestors().map(|dir| dir.join("minik8s")).find(|path| path.is_file());
+    let test_binary = std::env::current_exe().context("find this test's own file")?;
+    let found = test_binary.ancestors().map(|dir| dir.join("minik8s")).find(|path| path.is_file());
     found.context("minik8s binary not found: run `cargo build` first, or set MINIK8S_BIN")
 }

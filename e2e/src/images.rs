@@ -73,5 +73,5 @@ pub fn layout() -> Result<&'static Path> {
         sh(&format!("rm -rf {0} && {script} {0}", dir.display())).context("make images")?;
         let _ = LAYOUT.set(dir.join("oci"));
     }
-    LAYOUT.get().map(PathBuf::as_path).context("the images were made")
+    LAYOUT.get().map(PathBuf::as_path).context("the image layout is not initialized")
 }

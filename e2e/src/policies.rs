@@ -13,9 +13,9 @@ pub use reference_model::allows;
 /// The default number of rounds with real connections.
 const ROUNDS: u64 = 8;
 
-/// Returns the seeds for `times` times the configured number of rounds.
-pub fn seeds(times: u64) -> Range<u64> {
-    let number = |name: &str| env::var(name).ok()?.parse::<u64>().ok();
-    let first = number("POLICY_SEED").unwrap_or(1);
-    first..first + number("POLICY_ROUNDS").unwrap_or(ROUNDS) * times
+/// Returns the seeds for the configured number of rounds times `multiplier`.
+pub fn seeds(multiplier: u64) -> Range<u64> {
+    let env_number = |name: &str| env::var(name).ok()?.parse::<u64>().ok();
+    let first = env_number("POLICY_SEED").unwrap_or(1);
+    first..first + env_number("POLICY_ROUNDS").unwrap_or(ROUNDS) * multiplier
 }

@@ -11,17 +11,17 @@ use anyhow::{Result, bail};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Polls until the condition returns a value. An error counts as "not yet", and the last one is reported on timeout.
-pub fn wait<T>(what: &str, deadline: Duration, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+pub fn wait<T>(description: &str, deadline: Duration, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     let end = Instant::now() + deadline;
-    let mut last;
+    let mut last_error;
     loop {
         match poll() {
             Ok(Some(value)) => return Ok(value),
-            Ok(None) => last = String::new(),
-            Err(error) => last = format!(": {error:#}"),
+            Ok(None) => last_error = String::new(),
+            Err(error) => last_error = format!(": {error:#}"),
         }
         if Instant::now() >= end {
-            bail!("no {what} within {} s{last}", deadline.as_secs());
+            bail!("no {description} within {} s{last_error}", deadline.as_secs());
         }
         thread::park_timeout(POLL_INTERVAL);
     }

@@ -48,7 +48,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open() -> Result<()> {
         ];
         for (source, unpack) in sources {
             fs::remove_dir_all(&data_dir)?;
-            cluster.m.sh(&format!("cd {} && {unpack}", directory(release).display()))?;
+            cluster.server_host.sh(&format!("cd {} && {unpack}", directory(release).display()))?;
             cluster.start_server()?;
             check_cluster(&cluster, release, &recorded).with_context(|| format!("the {source} of {release}"))?;
             cluster.stop_server()?;
@@ -61,8 +61,8 @@ fn check_cluster(cluster: &Cluster, release: &str, recorded: &Objects) -> Result
     let current = objects::list(cluster, recorded.keys())?;
     let differences = objects::differences(recorded, &current);
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
-    let is_back = current["/api/v1/configmaps"].iter().any(|object| object["metadata"]["name"] == "deleted");
-    ensure!(!is_back, "a deleted ConfigMap is back");
+    let is_resurrected = current["/api/v1/configmaps"].iter().any(|object| object["metadata"]["name"] == "deleted");
+    ensure!(!is_resurrected, "a deleted ConfigMap is back");
 
     // Nodes and other servers rely on the CA and the server token staying the same.
     let (archive, data_dir) = (directory(release).join(DATA_DIR_ARCHIVE), cluster.path("m"));
@@ -71,8 +71,11 @@ fn check_cluster(cluster: &Cluster, release: &str, recorded: &Objects) -> Result
     }
     for token in recorded["/api/v1/secrets"].iter().filter_map(|secret| secret["data"]["token"].as_str()) {
         let token = String::from_utf8(BASE64_STANDARD.decode(token)?)?;
-        let url = format!("https://{}:6443/api", cluster.m.address);
-        cluster.x.curl(&format!("-k -m 30 -H 'Authorization: Bearer {token}' {url}")).context("use a stored token")?;
+        let url = format!("https://{}:6443/api", cluster.server_host.address);
+        cluster
+            .client_host
+            .curl(&format!("-k -m 30 -H 'Authorization: Bearer {token}' {url}"))
+            .context("use a stored token")?;
     }
     cluster.kubectl(&["-n", "shop", "label", "--all", "deployments,services,secrets", "writable=true"]).map(drop)
 }
@@ -98,21 +101,21 @@ fn commands_flags_and_variables_of_earlier_releases_are_accepted() -> Result<()>
 
 /// The arguments are parsed before `--help` ends the run, so this also finds hidden flags and aliases.
 fn check_entry(host: &Host, entry: &Entry, current: &[Entry]) -> Result<()> {
-    let mut words: Vec<String> = entry.command.split_whitespace().map(str::to_owned).collect();
-    words.extend(entry.flag.iter().map(|flag| match &entry.default {
+    let mut args: Vec<String> = entry.command.split_whitespace().map(str::to_owned).collect();
+    args.extend(entry.flag.iter().map(|flag| match &entry.default {
         Some(default) if entry.takes_value => format!("{flag}={default}"),
         _ => flag.clone(),
     }));
-    words.push("--help".to_owned());
-    let output = run(host, &words)?;
+    args.push("--help".to_owned());
+    let output = run(host, &args)?;
     let error = String::from_utf8_lossy(&output.stderr);
     let lacks_only_value = entry.takes_value && error.contains("a value is required");
-    ensure!(output.status.success() || lacks_only_value, "minik8s {}: {error}", words.join(" "));
+    ensure!(output.status.success() || lacks_only_value, "minik8s {}: {error}", args.join(" "));
 
     // A flag that is hidden now has no effect, so neither has its variable.
-    let listed = current.iter().find(|now| now.command == entry.command && now.flag == entry.flag);
+    let listed = current.iter().find(|candidate| candidate.command == entry.command && candidate.flag == entry.flag);
     if let (Some(variable), Some(_)) = (&entry.env, listed) {
-        let is_read = current.iter().any(|now| now.command == entry.command && now.env == entry.env);
+        let is_read = current.iter().any(|candidate| candidate.command == entry.command && candidate.env == entry.env);
         ensure!(is_read, "minik8s {} does not read {variable}", entry.command);
     }
     Ok(())
@@ -131,6 +134,6 @@ fn check_config_keys(host: &Host, command: &str, entries: &[Entry]) -> Result<()
     Ok(())
 }
 
-fn run(host: &Host, words: &[String]) -> Result<Output> {
-    Ok(host.command(binary()?.to_str().context("a path in UTF-8")?).args(words).output()?)
+fn run(host: &Host, args: &[String]) -> Result<Output> {
+    Ok(host.command(binary()?.to_str().context("a path in UTF-8")?).args(args).output()?)
 }

@@ -44,20 +44,20 @@ const ENDPOINTS: u32 = 3;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let services: u32 = std::env::args().nth(1).map_or(Ok(10_000), |n| n.parse())?;
-    let skeleton = BaseChains {
+    let base = BaseChains {
         names: names(),
         cluster_cidr: "10.244.0.0/16".parse()?,
         service_cidr: "10.96.0.0/16".parse()?,
         cluster_dns: [10, 96, 0, 10].into(),
-        wiring: netdata::podnet::cni::NetworkMode::Bridge,
+        network_mode: netdata::podnet::cni::NetworkMode::Bridge,
     };
     let mut ruleset = Ruleset::default();
     let started = Instant::now();
     ruleset.apply((0..services).map(|n| (key(n), Some(rules(n, 0, ENDPOINTS)))));
     println!("{services} services of {ENDPOINTS} endpoints, compiled: {:?}", started.elapsed());
     let started = Instant::now();
-    nft::apply_text(&base_chains::replace(&skeleton, LegacyTable::Absent, &ruleset).collect::<String>()).await?;
-    println!("the whole table put in place: {:?}", started.elapsed());
+    nft::apply_text(&base_chains::replace(&base, LegacyTable::Absent, &ruleset).collect::<String>()).await?;
+    println!("full table loaded: {:?}", started.elapsed());
 
     let commits = watch_commits()?;
     let mut times: BTreeMap<String, (Vec<Duration>, Vec<Duration>)> = BTreeMap::new();
@@ -66,20 +66,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
         for encoding in [Encoding::Typed, Encoding::Text] {
             let version = u32::try_from(round)? * 2 + u32::from(encoding == Encoding::Text);
             let n = u32::try_from(round)? * 97 % services;
-            for (what, endpoints) in [("one endpoint replaced", ENDPOINTS), ("one endpoint less", ENDPOINTS - 1)] {
-                let (in_force, ended) =
-                    timed(&mut ruleset, n, rules(n, version, endpoints), encoding, skeleton.table(), &commits).await?;
-                let times = times.entry(format!("{what}, {encoding:?}")).or_default();
-                times.0.push(in_force);
-                times.1.push(ended);
+            for (label, endpoints) in [("one endpoint replaced", ENDPOINTS), ("one endpoint less", ENDPOINTS - 1)] {
+                let (until_commit, until_exit) =
+                    timed(&mut ruleset, n, rules(n, version, endpoints), encoding, base.table(), &commits).await?;
+                let times = times.entry(format!("{label}, {encoding:?}")).or_default();
+                times.0.push(until_commit);
+                times.1.push(until_exit);
             }
-            let back = ruleset.apply([(key(n), Some(rules(n, version, ENDPOINTS)))]);
-            nft::apply(&[(skeleton.table(), back.batch)]).await?;
+            let restore = ruleset.apply([(key(n), Some(rules(n, version, ENDPOINTS)))]);
+            nft::apply(&[(base.table(), restore.batch)]).await?;
         }
     }
-    for (what, (in_force, ended)) in times {
-        report(&format!("{what}, until the kernel had it"), in_force);
-        report(&format!("{what}, until nft ended"), ended);
+    for (label, (until_commit, until_exit)) in times {
+        report(&format!("{label}, until the kernel commit"), until_commit);
+        report(&format!("{label}, until nft exited"), until_exit);
     }
     attach().await?;
     nft::apply_typed(&json::delete_table(NfFamily::IP, &names().table)).await?;
@@ -119,8 +119,8 @@ async fn timed(
     let started = Instant::now();
     let change = ruleset.apply([(key(n), Some(rules))]);
     encoding.apply(table, change.batch).await?;
-    let ended = started.elapsed();
-    Ok((commits.recv()?.duration_since(started), ended))
+    let until_exit = started.elapsed();
+    Ok((commits.recv()?.duration_since(started), until_exit))
 }
 
 /// Reports the time of each nftables commit (netfilter netlink group 7).
@@ -188,12 +188,12 @@ fn rules(n: u32, version: u32, endpoints: u32) -> Rules {
         let moved = if i == 0 { version * 7 } else { 0 };
         SocketAddr::new(Ipv4Addr::from_bits(base + (n * ENDPOINTS + i + moved) % 65_000).into(), 8080)
     };
-    let load = FrontendAction::Balance((0..endpoints).map(endpoint).collect());
-    Rules { frontends: BTreeMap::from([(frontend, load)]), ..Rules::default() }
+    let action = FrontendAction::Balance((0..endpoints).map(endpoint).collect());
+    Rules { frontends: BTreeMap::from([(frontend, action)]), ..Rules::default() }
 }
 
-fn report(what: &str, mut times: Vec<Duration>) {
+fn report(label: &str, mut times: Vec<Duration>) {
     times.sort();
-    let at = |percent: usize| times[(times.len() - 1) * percent / 100];
-    println!("{what}: p50 {:?}, p99 {:?}, least {:?}", at(50), at(99), at(0));
+    let percentile = |percent: usize| times[(times.len() - 1) * percent / 100];
+    println!("{label}: p50 {:?}, p99 {:?}, least {:?}", percentile(50), percentile(99), percentile(0));
 }

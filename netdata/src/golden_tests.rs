@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, env, fs, sync::Arc};
 
-use api::net::ip_family::OfFamily;
+use api::net::ip_family::HasIpFamily;
 use client::Key;
 use k8s_openapi::api::{core::v1::Pod, networking::v1::NetworkPolicy};
 use serde::de::DeserializeOwned;
@@ -42,7 +42,7 @@ struct FamilyState {
 }
 
 fn all<T: DeserializeOwned>(objects: &Objects, kind: &str) -> Vec<Arc<T>> {
-    let matching = objects.iter().filter(|((of, _), _)| of == kind);
+    let matching = objects.iter().filter(|((object_kind, _), _)| object_kind == kind);
     matching.map(|(_, object)| Arc::new(serde_json::from_value(object.clone()).expect("an object"))).collect()
 }
 
@@ -50,7 +50,8 @@ impl FamilyState {
     fn new(pods: &str, services: &str) -> FamilyState {
         let (pods, service_cidr) = (pods.parse().expect("a range"), services.parse().expect("a range"));
         let (names, cluster_dns) = (Names::new("0000000a"), [10, 96, 0, 10].into());
-        let base = BaseChains { names, cluster_cidr: pods, service_cidr, cluster_dns, wiring: NetworkMode::Bridge };
+        let base =
+            BaseChains { names, cluster_cidr: pods, service_cidr, cluster_dns, network_mode: NetworkMode::Bridge };
         let local = ProxyConfig { node_name: "a".to_owned(), pods, services: service_cidr, cluster_dns };
         FamilyState { local, base, ruleset: None, policies: String::new() }
     }
@@ -63,27 +64,27 @@ impl FamilyState {
         };
         let (slices, pods) = (all::<EndpointSlice>(objects, "EndpointSlice"), all::<Pod>(objects, "Pod"));
         let services = all::<Service>(objects, "Service").into_iter().map(|service| {
-            let service_slices = slices.iter().filter(|slice| slice.service().as_ref() == Some(&service.head.key));
+            let service_slices = slices.iter().filter(|slice| slice.service().as_ref() == Some(&service.identity.key));
             let service_slices: Vec<&EndpointSlice> = service_slices.map(Arc::as_ref).collect();
             (
-                Owner::Service(service.head.key.clone()),
+                Owner::Service(service.identity.key.clone()),
                 Some(compile::service(local, Some("z"), &service, &service_slices)),
             )
         });
-        let ports = pods.iter().map(|pod| (Owner::Pod(Key::of(&**pod)), host_ports::pod(local, pod)));
+        let ports = pods.iter().map(|pod| (Owner::Pod(Key::of(&**pod)), host_ports::pod_rules(local, pod)));
         let mut commands = text::encode(base.table(), &ruleset.apply(services.chain(ports)).batch);
 
-        let member = |pod: &Arc<Pod>| {
+        let local_pod = |pod: &Arc<Pod>| {
             let mut ips = pod.status.iter().flat_map(|it| it.pod_ips.iter().flatten()).flat_map(|it| it.ip.parse());
             Some(LocalPod { ip: ips.find(|ip| local.pods.contains(*ip))?, pod: Arc::clone(pod) })
         };
-        let members: Vec<LocalPod> = pods.iter().filter_map(member).collect();
+        let local_pods: Vec<LocalPod> = pods.iter().filter_map(local_pod).collect();
         let network_policies = all::<NetworkPolicy>(objects, "NetworkPolicy");
         let script = policy::compile::compile(
             &base.names,
-            base.wiring,
+            base.network_mode,
             local.pods.family(),
-            &members,
+            &local_pods,
             &network_policies,
             &slices,
         )

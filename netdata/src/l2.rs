@@ -62,7 +62,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct Announcer {
     config: Arc<Config>,
-    own: NodeId,
+    node_id: NodeId,
     client: Client,
     links: Arc<Links>,
     services: Arc<Cache<Service>>,
@@ -79,9 +79,9 @@ type SocketsByLink = BTreeMap<Link, LinkSockets>;
 impl Announcer {
     pub fn new(client: &Client, config: Arc<Config>, links: Arc<Links>, problems: NetworkHealth) -> Announcer {
         let services = client.cache::<Service>();
-        services.add_index(POOLED, |it| if it.pooled.is_empty() { Vec::new() } else { vec![POOLED.to_owned()] });
+        services.add_index(POOLED, |it| if it.pool_ips.is_empty() { Vec::new() } else { vec![POOLED.to_owned()] });
         Announcer {
-            own: NodeId::of(&config.node_name),
+            node_id: NodeId::of(&config.node_name),
             config,
             client: client.clone(),
             links,
@@ -103,8 +103,8 @@ impl Announcer {
         let name = "minik8s_load_balancer_announced";
         page.family(name, MetricType::Gauge, "Load balancer IPs that this node announces.");
         for service in self.pooled() {
-            for ip in service.pooled.iter().filter(|ip| self.holder(**ip) == Some(Some(self.own))) {
-                let (Key { namespace, name: service }, ip) = (&service.head.key, ip.to_string());
+            for ip in service.pool_ips.iter().filter(|ip| self.holder(**ip) == Some(Some(self.node_id))) {
+                let (Key { namespace, name: service }, ip) = (&service.identity.key, ip.to_string());
                 page.sample(name, &[("namespace", namespace), ("service", service), ("ip", &ip)], 1.0);
             }
         }
@@ -115,7 +115,7 @@ impl Announcer {
         let Target::Address(ip) = query.to else { return None };
         let is_outside = |from: &IpAddr| self.config.cluster_cidr.iter().all(|pods| !pods.contains(*from));
         let from = query.from?.get(Family::of(ip)).filter(is_outside)?;
-        let holder = Some(self.holder(ip)?).filter(|holder| *holder != Some(self.own))?;
+        let holder = Some(self.holder(ip)?).filter(|holder| *holder != Some(self.node_id))?;
         let nodes = self.nodes.list();
         let Some(node) = nodes.iter().map(|node| object::name(&**node)).find(|name| Some(NodeId::of(name)) == holder)
         else {
@@ -124,12 +124,16 @@ impl Announcer {
             return Some(TraceResult::failure(format!("no node announces {ip}: {reason}")));
         };
         let onward = Onward { node: node.to_owned(), from, to: SocketAddr::new(ip, query.port) };
-        Some(TraceResult { lines: vec![format!("node {node} announces {ip}")], wrong: None, onward: vec![onward] })
+        Some(TraceResult {
+            lines: vec![format!("node {node} announces {ip}")],
+            failure: None,
+            next_nodes: vec![onward],
+        })
     }
 
     /// Returns the holder of an IP, if any. The outer `None` means that the IP is on none of this node's links.
     fn holder(&self, ip: IpAddr) -> Option<Option<NodeId>> {
-        lock(&self.elections).values().find(|election| election.has(ip)).map(|election| election.holder(ip))
+        lock(&self.elections).values().find(|election| election.contains(ip)).map(|election| election.holder(ip))
     }
 
     fn pooled(&self) -> Vec<Arc<Service>> {
@@ -164,8 +168,8 @@ impl Announcer {
     async fn run_elections(&self, mut host: watch::Receiver<Result<Host>>, recorder: &Recorder) {
         let (mut services, mut slices, mut nodes) =
             (self.services.subscribe(), self.slices.subscribe(), self.nodes.subscribe());
-        let has_pooled = |service: &Service| !service.pooled.is_empty();
-        let is_of_local = |slice: &EndpointSlice| {
+        let has_pooled = |service: &Service| !service.pool_ips.is_empty();
+        let is_of_local_policy_service = |slice: &EndpointSlice| {
             let service = slice.service().and_then(|key| self.services.by_key(&key));
             service.is_some_and(|service| service.external_traffic == TrafficPolicy::Local && has_pooled(&service))
         };
@@ -176,7 +180,7 @@ impl Announcer {
         loop {
             tokio::select! {
                 Some(update) = services.next() => is_stale |= affects(&update, has_pooled),
-                Some(update) = slices.next() => is_stale |= affects(&update, is_of_local),
+                Some(update) = slices.next() => is_stale |= affects(&update, is_of_local_policy_service),
                 Some(update) = nodes.next() => is_stale |= affects(&update, |it| object::name(it) == self.config.node_name),
                 Ok(()) = host.changed() => is_stale = true,
                 _ = retries.tick(), if has_failed => is_stale = true,
@@ -210,17 +214,17 @@ impl Announcer {
         } else {
             Vec::new()
         };
-        let wanted = plan::plan(&Input { host, node: node.as_deref(), services, slices: &slices });
-        all_sockets.retain(|link, _| wanted.contains_key(link));
-        lock(&self.elections).retain(|link, _| wanted.contains_key(link));
+        let desired = plan::plan(&Input { host, node: node.as_deref(), services, slices: &slices });
+        all_sockets.retain(|link, _| desired.contains_key(link));
+        lock(&self.elections).retain(|link, _| desired.contains_key(link));
         let mut results = Vec::new();
-        for (link, roles) in &wanted {
+        for (link, roles) in &desired {
             let sockets = match all_sockets.entry(*link) {
                 Entry::Occupied(entry) => Ok(entry.into_mut()),
                 Entry::Vacant(entry) => LinkSockets::open(*link).map(|sockets| entry.insert(sockets)),
             };
             let listening = sockets.and_then(|sockets| {
-                lock(&self.elections).entry(*link).or_insert_with(|| Election::new(self.own)).set(roles);
+                lock(&self.elections).entry(*link).or_insert_with(|| Election::new(self.node_id)).set_roles(roles);
                 sockets.listen_for(roles.keys().copied())
             });
             results.push(listening.map_err(Error::system("listen on interface", link.index.to_string())));
@@ -228,14 +232,14 @@ impl Announcer {
         results.into_iter().collect()
     }
 
-    fn handle_packet(&self, all_sockets: &SocketsByLink, link: Link, handle_packet: Received) {
+    fn handle_packet(&self, all_sockets: &SocketsByLink, link: Link, received: Received) {
         let mut elections = lock(&self.elections);
         let (Some(election), Some(sockets)) = (elections.get_mut(&link), all_sockets.get(&link)) else { return };
-        match handle_packet {
+        match received {
             Received::Advertisement(advertisement) => election.receive(&advertisement),
-            Received::Query(question, sender) if election.holder(question.target) == Some(self.own) => {
+            Received::Query(query, sender) if election.holder(query.target) == Some(self.node_id) => {
                 // If the socket is full, the client retries.
-                sockets.neighbours.send(&packets::reply(question, sender, link.mac)).now_or_never();
+                sockets.neighbours.send(&packets::reply(query, sender, link.mac)).now_or_never();
             }
             Received::Query(..) | Received::Other => {}
         }
@@ -243,8 +247,8 @@ impl Announcer {
 
     async fn tick(&self, all_sockets: &SocketsByLink, recorder: &Recorder) {
         for (link, sockets) in all_sockets {
-            let beat = lock(&self.elections).get_mut(link).map(Election::tick);
-            let TickActions { advertise, announce, taken } = beat.unwrap_or_default();
+            let actions = lock(&self.elections).get_mut(link).map(Election::tick);
+            let TickActions { advertise, announce, acquired: taken } = actions.unwrap_or_default();
             let send = async {
                 for packet in advertise.iter().flat_map(packets::encode_advertisement).collect::<Vec<_>>() {
                     sockets.election.send(&packet).await;
@@ -285,7 +289,7 @@ impl Announcer {
             return;
         }
         for service in self.pooled() {
-            for ip in service.pooled.iter().filter(|ip| addresses.contains(ip)) {
+            for ip in service.pool_ips.iter().filter(|ip| addresses.contains(ip)) {
                 recorder.record("load-balancer", object::reference(&*service), note(&self.config.node_name, *ip));
             }
         }
@@ -309,8 +313,8 @@ impl Announcer {
     async fn host(&self) -> Result<Host> {
         let addresses = self.links.addresses().await?;
         let _guard = self.links.dump_lock.lock().await;
-        let all = self.links.handle.link().get().execute().try_collect();
-        let all: Vec<LinkMessage> = all.await.map_err(Error::netlink("list", "interfaces"))?;
+        let messages = self.links.handle.link().get().execute().try_collect();
+        let messages: Vec<LinkMessage> = messages.await.map_err(Error::netlink("list", "interfaces"))?;
         let mac = |LinkMessage { header, attributes, .. }| {
             let is_up = header.link_layer_type == LinkLayerType::Ether && header.flags.contains(LinkFlags::LowerUp);
             let mac = attributes
@@ -318,20 +322,20 @@ impl Announcer {
                 .find_map(|it| if let LinkAttribute::Address(mac) = it { Some(mac) } else { None });
             Some((header.index, mac.filter(|_| is_up)?.try_into().ok()?))
         };
-        Ok(Host { addresses, macs: all.into_iter().filter_map(mac).collect() })
+        Ok(Host { addresses, macs: messages.into_iter().filter_map(mac).collect() })
     }
 }
 
 async fn receive(all_sockets: &SocketsByLink) -> (Link, Received) {
     poll_fn(|context| {
-        let mut all =
-            all_sockets.iter().map(|(link, sockets)| sockets.poll_packet(context).map(|heard| (*link, heard)));
-        all.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        let mut polls =
+            all_sockets.iter().map(|(link, sockets)| sockets.poll_packet(context).map(|received| (*link, received)));
+        polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
     })
     .await
 }
 
 /// Returns whether the old or new object may match the predicate.
-fn affects<K>(update: &CacheUpdate<K>, is: impl Fn(&K) -> bool) -> bool {
-    update.change().is_none_or(|change| change.old.iter().chain(&change.new).any(|object| is(object)))
+fn affects<K>(update: &CacheUpdate<K>, predicate: impl Fn(&K) -> bool) -> bool {
+    update.change().is_none_or(|change| change.old.iter().chain(&change.new).any(|object| predicate(object)))
 }

@@ -49,7 +49,7 @@ use std::{
     time::Duration,
 };
 
-use api::{metrics::MetricsPage, net::ip_family::OfFamily};
+use api::{metrics::MetricsPage, net::ip_family::HasIpFamily};
 use client::{Cache, Client, events::EventNote, lock, object, state_file::StateFile, watchdog};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -80,7 +80,7 @@ use crate::{
         ipam::{self, Allocator},
         ipam_store::{IpRecord, IpamStore},
         links::Links,
-        reservations::{Claim, Extent, HeldClaim, PriorState},
+        reservations::{Claim, ClaimScope, HeldClaim, PriorState},
         route_sync::{self, FamilyNetwork, RouteSyncer},
         tc, wireguard,
     },
@@ -134,7 +134,7 @@ impl Config {
         if self.cni.is_some() || podnet::saved_pod_cidrs(self).is_some() { PriorState::Known } else { PriorState::New }
     }
 
-    pub fn wiring(&self) -> NetworkMode {
+    pub fn network_mode(&self) -> NetworkMode {
         if self.cni.is_some() { NetworkMode::Plugins } else { NetworkMode::Bridge }
     }
 
@@ -154,7 +154,7 @@ impl Config {
 
     /// Returns the Service proxy configuration for each IP family.
     fn family_configs(&self) -> Vec<FamilyConfig> {
-        let side = |(cluster_cidr, service_cidr)| FamilyConfig {
+        let family_config = |(cluster_cidr, service_cidr)| FamilyConfig {
             local: ProxyConfig {
                 node_name: self.node_name.clone(),
                 pods: cluster_cidr,
@@ -166,10 +166,10 @@ impl Config {
                 cluster_cidr,
                 service_cidr,
                 cluster_dns: self.cluster_dns,
-                wiring: self.wiring(),
+                network_mode: self.network_mode(),
             },
         };
-        self.cluster_cidr.iter().zip(self.service_cidr.iter()).map(side).collect()
+        self.cluster_cidr.iter().zip(self.service_cidr.iter()).map(family_config).collect()
     }
 }
 
@@ -216,7 +216,7 @@ impl Netdata {
         claim.prepare_host(&config.legacy_sysctl_file(), config.cluster_cidr.families()).await?;
         links.ensure_host_address(config.cluster_dns).await?;
         wireguard::apply_mode(&config, &links).await?;
-        let cni = podnet::plugins(&config, &links).await?.map(Arc::new);
+        let cni = podnet::open_cni_plugins(&config, &links).await?.map(Arc::new);
 
         let index = dns::SharedIndex::default();
         let zone = dns::resolve::Zone {
@@ -227,8 +227,8 @@ impl Netdata {
         let dns = dns::Server::start(config.cluster_dns, zone, Arc::clone(&index)).await?;
 
         let addresses = Arc::new(Addresses { records: IpamStore::open(&config.run_dir)?, allocator: Mutex::new(None) });
-        let remembered = if cni.is_none() { restore(&config, &links, &addresses).await? } else { None };
-        let (network_sender, network) = watch::channel(remembered);
+        let restored = if cni.is_none() { restore(&config, &links, &addresses).await? } else { None };
+        let (network_sender, network) = watch::channel(restored);
         let mut loops = JoinSet::new();
         let problems = NetworkHealth::default();
         let settings = sync::ProxySettings {
@@ -238,7 +238,7 @@ impl Netdata {
             migration_marker: config.migration_marker(),
             index,
             network: network.clone(),
-            problems: problems.clone(),
+            network_health: problems.clone(),
             attachments: cni.is_some().then(|| Attachments::new(&config.data_dir)),
         };
         let services = Arc::new(ServiceProxy::new(&client, settings));
@@ -248,7 +248,7 @@ impl Netdata {
         let policies = Arc::new(PolicyController::new(
             &client,
             config.names.clone(),
-            config.wiring(),
+            config.network_mode(),
             &config.node_name,
             families,
             gate.clone(),
@@ -315,7 +315,7 @@ impl Netdata {
         let connect = async {
             let ips = match &self.cni {
                 Some(cni) => {
-                    let ips = cni.add(pod, netns, podnet::ranges(&self.config, &self.nodes)?).await?;
+                    let ips = cni.add(pod, netns, podnet::cni_pod_cidrs(&self.config, &self.nodes)?).await?;
                     cni.enable_bridge_netfilter(&self.links, pod_uid).await.map(|()| ips)?
                 }
                 None => self.connect(netns, pod).await?,
@@ -350,9 +350,9 @@ impl Netdata {
         }
         let network = self.network.clone().wait_for(Option::is_some).await.ok().and_then(|network| *network);
         // If the records cannot be read, assume that the pod is connected so that it is not restarted.
-        let is_known = network.is_some_and(|network| self.addresses.load(network.pods).is_ok());
-        let has_none = self.addresses.lock().as_ref().is_some_and(|allocator| allocator.get(pod_uid).is_none());
-        if is_known && has_none { PodNetworkStatus::Unknown } else { PodNetworkStatus::Connected }
+        let is_loaded = network.is_some_and(|network| self.addresses.load(network.pods).is_ok());
+        let has_no_ip = self.addresses.lock().as_ref().is_some_and(|allocator| allocator.get(pod_uid).is_none());
+        if is_loaded && has_no_ip { PodNetworkStatus::Unknown } else { PodNetworkStatus::Connected }
     }
 
     /// Releases a pod's link and IP, if any. Link deletion is slow, so it runs in the background and frees the IP
@@ -369,10 +369,10 @@ impl Netdata {
             self.addresses.load(network.pods)?;
         }
         let ip = self.addresses.lock().as_mut().and_then(|allocator| allocator.release(pod_uid));
-        let place = network.zip(ip);
-        let own = place.map(|(network, ip)| self.config.names.pod_link(network.pods.first(), ip));
+        let allocation = network.zip(ip);
+        let link_name = allocation.map(|(network, ip)| self.config.names.pod_link(network.pods.first(), ip));
         let mut link = None;
-        for name in own.into_iter().chain([legacy_pod_link(pod_uid)]) {
+        for name in link_name.into_iter().chain([legacy_pod_link(pod_uid)]) {
             if let Some(index) = self.links.index(&name).await? {
                 link = Some((index, name));
                 break;
@@ -382,7 +382,7 @@ impl Netdata {
             return Ok(());
         }
         let (links, addresses) = (Arc::clone(&self.links), Arc::clone(&self.addresses));
-        let ifb = place.map(|(network, ip)| self.config.names.pod_ifb(network.pods.first(), ip));
+        let ifb = allocation.map(|(network, ip)| self.config.names.pod_ifb(network.pods.first(), ip));
         let mut deletions = lock(&self.deletions);
         while deletions.try_join_next().is_some() {}
         deletions.spawn(async move {
@@ -391,14 +391,14 @@ impl Netdata {
                 Some((index, name)) => links.delete_index(index, &name).await,
                 None => Ok(()),
             };
-            let forgotten = match place.zip(ifb) {
+            let cleaned_up = match allocation.zip(ifb) {
                 Some(((network, ip), ifb)) => links
                     .delete(&ifb)
                     .await
-                    .and(links.remove_static_neighbor(network.bridge, ipam::all(network.pods, ip)).await),
+                    .and(links.remove_static_neighbor(network.bridge, ipam::pod_ips(network.pods, ip)).await),
                 None => Ok(()),
             };
-            let freed = deleted.and(forgotten).and_then(|()| ip.map_or(Ok(()), |ip| addresses.free(ip)));
+            let freed = deleted.and(cleaned_up).and_then(|()| ip.map_or(Ok(()), |ip| addresses.free(ip)));
             if let Err(error) = freed {
                 let error: &dyn std::error::Error = &error;
                 tracing::warn!(error, "failed to release a pod's link or IP; it remains until the agent restarts");
@@ -432,10 +432,12 @@ impl Netdata {
         let results = [
             claim.adopt_legacy_sysctls(&config.legacy_sysctl_file()).await,
             podnet::remove_legacy(config, &links).await,
-            cleanup::named(&links, &config.names, config.cluster_cidr.families()).await,
+            cleanup::remove_named_objects(&links, &config.names, config.cluster_cidr.families()).await,
             match claim.extent() {
-                Extent::Everything => cleanup::addressed(&links, &config.family_networks(), config.cluster_dns).await,
-                Extent::Names => Ok(()),
+                ClaimScope::Everything => {
+                    cleanup::remove_addressed_objects(&links, &config.family_networks(), config.cluster_dns).await
+                }
+                ClaimScope::Names => Ok(()),
             },
             claim.release().await,
             remove_dir(&config.run_dir.join("network")),
@@ -446,27 +448,28 @@ impl Netdata {
 
     /// Traces a connection that starts or arrives here, without sending packets.
     pub async fn trace(&self, query: TraceRequest) -> Result<TraceResult> {
-        if let Some(elsewhere) = self.announcer.trace(&query) {
-            return Ok(elsewhere);
+        if let Some(result) = self.announcer.trace(&query) {
+            return Ok(result);
         }
         let network = *self.network.borrow();
         let Some(Network { pods, .. }) = network else {
-            let reason = match self.config.wiring() {
+            let reason = match self.config.network_mode() {
                 NetworkMode::Bridge => "this node has no pod network yet",
                 NetworkMode::Plugins => "this node's pods are connected by CNI plugins, whose routes cannot be traced",
             };
             return Ok(TraceResult::failure(reason.to_owned()));
         };
-        let own = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
-        let near = RouteSyncer::local_links(&self.links).await?;
-        let host = Host { own, local_networks: near, node_ips: self.config.node_ips, pods };
+        let own_addresses = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
+        let local_networks = RouteSyncer::local_links(&self.links).await?;
+        let host =
+            Host { host_ips: own_addresses, local_networks: local_networks, node_ips: self.config.node_ips, pods };
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let addresses = Arc::clone(&self.addresses);
-        let follow = move || {
-            let judge = |direction: Direction, packet: &Packet| policies.evaluate(direction, packet);
-            services.trace(&query, host, &judge, &|packet| addresses.find_listeners(pods, packet))
+        let run_trace = move || {
+            let evaluate_policy = |direction: Direction, packet: &Packet| policies.evaluate(direction, packet);
+            services.trace(&query, host, &evaluate_policy, &|packet| addresses.find_listeners(pods, packet))
         };
-        spawn_blocking(follow).await.map_err(|_| Error::Thread { task: "traces a connection" })
+        spawn_blocking(run_trace).await.map_err(|_| Error::Thread { task: "traces a connection" })
     }
 
     /// Renders the network metrics for `/metrics`.
@@ -477,13 +480,13 @@ impl Netdata {
             dns.write_metrics(&mut page);
         }
         self.announcer.write_metrics(&mut page);
-        let of_rules = spawn_blocking(move || {
+        let rendering = spawn_blocking(move || {
             services.write_metrics(&mut page);
             policies.write_metrics(&mut page);
             page.into_text()
         });
         // The panic hook has already logged a panic.
-        of_rules.await.unwrap_or_default()
+        rendering.await.unwrap_or_default()
     }
 
     /// Watches the node's pod network.
@@ -493,9 +496,9 @@ impl Netdata {
 
     async fn network(&self) -> Result<Network> {
         let mut network = self.network.clone();
-        let known = timeout(POD_CIDR_TIMEOUT, network.wait_for(Option::is_some)).await;
-        let known = known.map_err(|_| Error::NoPodCidr { seconds: POD_CIDR_TIMEOUT.as_secs() })?;
-        known.map_err(|_| Error::Stopped)?.ok_or(Error::Stopped)
+        let assigned = timeout(POD_CIDR_TIMEOUT, network.wait_for(Option::is_some)).await;
+        let assigned = assigned.map_err(|_| Error::NoPodCidr { seconds: POD_CIDR_TIMEOUT.as_secs() })?;
+        assigned.map_err(|_| Error::Stopped)?.ok_or(Error::Stopped)
     }
 }
 
@@ -516,15 +519,17 @@ impl Addresses {
     /// Finds the listeners at a packet's destination, in a local pod or on the host.
     fn find_listeners(&self, pods: Dual<Cidr>, packet: &Packet) -> Listeners {
         let ip = packet.to.ip();
-        let place = pods.get(ip.family()).and_then(|pods| pods.index_of(ip));
-        let pod = place.filter(|place| ipam::offsets(pods).contains(place)).map(|place| ipam::at(pods, place).first());
+        let offset = pods.get(ip.family()).and_then(|pods| pods.index_of(ip));
+        let pod = offset
+            .filter(|offset| ipam::offsets(pods).contains(offset))
+            .map(|offset| ipam::ips_at_offset(pods, offset).first());
         let record = pod.map(|ip| self.records.get(ip));
         if record == Some(None) {
             return Listeners::NoPod;
         }
         let netns = record.flatten().map(|record| record.netns);
-        let open = listeners::listening_addresses(netns.as_deref(), packet.protocol, packet.to.port());
-        open.map_or(Listeners::Unknown, Listeners::At)
+        let listening = listeners::listening_addresses(netns.as_deref(), packet.protocol, packet.to.port());
+        listening.map_or(Listeners::Unknown, Listeners::At)
     }
 
     fn allocate(&self, pods: Dual<Cidr>, netns: &Path, pod_uid: &str) -> Result<IpAddr> {

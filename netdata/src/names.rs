@@ -7,7 +7,7 @@ use std::net::IpAddr;
 /// Prefix of every node's interfaces.
 pub const LINK_PREFIX: &str = "mk8";
 /// Set in the number of an ifb device.
-const IFB: u32 = 0x8000;
+const IFB_BIT: u32 = 0x8000;
 /// Prefix of every node's bridge.
 pub const BRIDGE_PREFIX: &str = "mk8sb-";
 
@@ -72,7 +72,7 @@ impl Names {
 
     /// Returns whether this interface holds addresses from the node's podCIDRs.
     pub fn has_pods_address(&self, link: &str) -> bool {
-        [&self.bridge, &self.vxlan, &self.vxlan6, &self.wireguard].into_iter().any(|own| own == link)
+        [&self.bridge, &self.vxlan, &self.vxlan6, &self.wireguard].into_iter().any(|name| name == link)
     }
 
     /// Returns the prefix of the host-side veth names.
@@ -88,12 +88,12 @@ impl Names {
     /// Returns the ifb device that shapes a pod's egress. The name has no space for another letter, so one bit
     /// distinguishes it from the veth.
     pub fn pod_ifb(&self, pods: Cidr, ip: IpAddr) -> String {
-        self.numbered(pods.index_of(ip).unwrap_or_default() | IFB)
+        self.numbered(pods.index_of(ip).unwrap_or_default() | IFB_BIT)
     }
 
     pub fn is_pod_ifb(&self, name: &str) -> bool {
         let number = name.strip_prefix(&self.pod_link_prefix()).and_then(|number| u32::from_str_radix(number, 16).ok());
-        number.is_some_and(|number| number & IFB != 0)
+        number.is_some_and(|number| number & IFB_BIT != 0)
     }
 
     fn numbered(&self, number: u32) -> String {
@@ -119,8 +119,8 @@ pub fn vni(cluster_cidr: Cidr) -> u32 {
         return DEFAULT_VNI;
     }
     /// A VNI has 24 bits. 0 is invalid and 1 is the default.
-    const NUMBERS: u64 = (1 << 24) - 2;
-    let number = fnv(cluster_cidr.to_string().as_bytes()) % NUMBERS + 2;
+    const VNI_COUNT: u64 = (1 << 24) - 2;
+    let number = fnv(cluster_cidr.to_string().as_bytes()) % VNI_COUNT + 2;
     u32::try_from(number).unwrap_or(DEFAULT_VNI)
 }
 
@@ -140,7 +140,7 @@ mod tests {
         let (a, b) = (Names::new("1f2e3d4c"), Names::new("00000000"));
         let pods = "10.244.1.0/24".parse().unwrap();
         let link = |names: &Names, last| names.pod_link(pods, [10, 244, 1, last].into());
-        let mut all = vec![
+        let mut interfaces = vec![
             a.bridge.clone(),
             a.vxlan.clone(),
             a.vxlan6.clone(),
@@ -155,30 +155,33 @@ mod tests {
             legacy_pod_link("0d3c1f3e-6a55-4d6f-a7a1-0f8f0b8f7f01"),
             legacy_pod_link("0d3c1f3e-6a55-4d6f-a7a1-0f8f0b8f7f02"),
         ];
-        assert!(all.iter().all(|name| name.len() <= MAX_NAME_LEN && name.starts_with(LINK_PREFIX)), "{all:?}");
+        assert!(
+            interfaces.iter().all(|name| name.len() <= MAX_NAME_LEN && name.starts_with(LINK_PREFIX)),
+            "{interfaces:?}"
+        );
         assert_eq!(link(&a, 254), "mk81f2e3d4c00fe");
         assert_eq!(a.pod_ifb(pods, [10, 244, 1, 254].into()), "mk81f2e3d4c80fe");
         // A rule for the links of one node matches neither another's nor a bridge.
-        assert_eq!(all.iter().filter(|name| name.starts_with(&a.pod_link_prefix())).count(), 2);
-        all.sort();
-        all.dedup();
-        assert_eq!(all.len(), 13);
+        assert_eq!(interfaces.iter().filter(|name| name.starts_with(&a.pod_link_prefix())).count(), 2);
+        interfaces.sort();
+        interfaces.dedup();
+        assert_eq!(interfaces.len(), 13);
     }
 
     #[test]
     fn validates_node_ids() {
-        for (text, good) in
+        for (text, expected) in
             [("1f2e3d4c", true), ("1F2E3D4C", false), ("1f2e3d4", false), ("1f2e3d4c5", false), ("../../ab", false)]
         {
-            assert_eq!(is_id(text), good, "{text}");
+            assert_eq!(is_id(text), expected, "{text}");
         }
     }
 
     #[test]
     fn vni_is_derived_from_cluster_cidr() {
-        let of = |cidr: &str| vni(cidr.parse().unwrap());
-        assert_eq!(of("10.244.0.0/16"), 1);
-        let others = [of("10.245.0.0/16"), of("10.244.0.0/17"), of("10.42.0.0/16")];
+        let vni_of = |cidr: &str| vni(cidr.parse().unwrap());
+        assert_eq!(vni_of("10.244.0.0/16"), 1);
+        let others = [vni_of("10.245.0.0/16"), vni_of("10.244.0.0/17"), vni_of("10.42.0.0/16")];
         assert!(others.iter().all(|vni| (2..1 << 24).contains(vni)), "{others:?}");
         assert!(others[0] != others[1] && others[1] != others[2]);
     }

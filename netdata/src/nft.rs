@@ -65,15 +65,15 @@ pub async fn apply_text(script: &str) -> Result<()> {
 pub struct Script(File);
 
 impl Script {
-    pub fn of(begin: &[u8]) -> Result<Script> {
+    pub fn of(initial: &[u8]) -> Result<Script> {
         let file = memfd_create("nft", MFdFlags::MFD_CLOEXEC).map_err(|errno| Error::nft_start(errno.into()))?;
         let mut script = Script(file.into());
-        script.add(begin)?;
+        script.add(initial)?;
         Ok(script)
     }
 
-    pub fn add(&mut self, more: &[u8]) -> Result<()> {
-        self.0.write_all(more).map_err(Error::nft_start)
+    pub fn add(&mut self, bytes: &[u8]) -> Result<()> {
+        self.0.write_all(bytes).map_err(Error::nft_start)
     }
 
     /// Applies the script atomically.
@@ -108,14 +108,14 @@ pub async fn chains() -> Result<String> {
 /// Lists a table's sets and their elements.
 pub async fn sets(table: Table<'_>) -> Result<String> {
     let name = table.to_string();
-    let words: Vec<&str> = ["list", "sets", "table"].into_iter().chain(name.split(' ')).collect();
-    Ok(String::from_utf8_lossy(&run(&words, Stdio::null()).await?).into_owned())
+    let args: Vec<&str> = ["list", "sets", "table"].into_iter().chain(name.split(' ')).collect();
+    Ok(String::from_utf8_lossy(&run(&args, Stdio::null()).await?).into_owned())
 }
 
 /// Lists the rules and handles of a chain named like `ip filter FORWARD`.
 pub async fn list_chain(chain: &str) -> Result<String> {
-    let words: Vec<&str> = ["-a", "list", "chain"].into_iter().chain(chain.split(' ')).collect();
-    Ok(String::from_utf8_lossy(&run(&words, Stdio::null()).await?).into_owned())
+    let args: Vec<&str> = ["-a", "list", "chain"].into_iter().chain(chain.split(' ')).collect();
+    Ok(String::from_utf8_lossy(&run(&args, Stdio::null()).await?).into_owned())
 }
 
 /// Returns the path of `nft`.
@@ -168,14 +168,17 @@ mod tests {
     #[test]
     fn finds_only_executable_files() {
         let root = env::temp_dir().join(format!("minik8s-nft-{}", std::process::id()));
-        let [none, text, good] = ["none", "text", "good"].map(|name| root.join(name));
-        for (dir, mode) in [(&text, 0o644), (&good, 0o755)] {
+        let [missing, not_executable, executable] = ["none", "text", "good"].map(|name| root.join(name));
+        for (dir, mode) in [(&not_executable, 0o644), (&executable, 0o755)] {
             std::fs::create_dir_all(dir).expect("made");
             std::fs::write(dir.join("nft"), "").expect("written");
             std::fs::set_permissions(dir.join("nft"), PermissionsExt::from_mode(mode)).expect("set");
         }
-        assert_eq!(find([none.clone(), text.clone()].into_iter(), "nft"), None);
-        assert_eq!(find([none, text, good.clone()].into_iter(), "nft"), Some(good.join("nft")));
+        assert_eq!(find([missing.clone(), not_executable.clone()].into_iter(), "nft"), None);
+        assert_eq!(
+            find([missing, not_executable, executable.clone()].into_iter(), "nft"),
+            Some(executable.join("nft"))
+        );
         std::fs::remove_dir_all(root).expect("removed");
     }
 

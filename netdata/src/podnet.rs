@@ -25,7 +25,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family, OfFamily},
+    ip_family::{Dual, Family, HasIpFamily},
 };
 use client::{Cache, CacheUpdate, Client, Heartbeat, Patch, object, watchdog};
 use k8s_openapi::api::core::v1::Node;
@@ -86,7 +86,7 @@ impl Network {
         PodLink {
             netns,
             name: names.pod_link(self.pods.first(), ip),
-            ips: ipam::all(self.pods, ip),
+            ips: ipam::pod_ips(self.pods, ip),
             gateways: self.gateways(),
             mtu: self.mtu,
             bridge: self.bridge,
@@ -112,7 +112,7 @@ pub struct PodNetworkController {
     nodes: Arc<Cache<Node>>,
     network: watch::Sender<Option<Network>>,
     heartbeat: Arc<Heartbeat>,
-    problems: NetworkHealth,
+    health: NetworkHealth,
 }
 
 impl PodNetworkController {
@@ -121,7 +121,7 @@ impl PodNetworkController {
         config: Arc<Config>,
         links: Arc<Links>,
         network: watch::Sender<Option<Network>>,
-        problems: NetworkHealth,
+        health: NetworkHealth,
     ) -> PodNetworkController {
         let networks = config.family_networks();
         let heartbeat = client.watchdog().register("loop/routes", watchdog::CONTROLLER_STALL_TIMEOUT);
@@ -132,7 +132,7 @@ impl PodNetworkController {
             links,
             nodes: client.cache(),
             network,
-            problems,
+            health,
             heartbeat,
         }
     }
@@ -146,7 +146,8 @@ impl PodNetworkController {
         let mut changes = self.nodes.subscribe();
         let mut route_syncers: Vec<RouteSyncer> = self.networks.iter().cloned().map(RouteSyncer::new).collect();
         let mut interface = Interface::of(&self.config);
-        let mut lost = interface.is_some().then(|| monitor::watch_table_deletion(self.config.names.encryption()));
+        let mut table_deletions =
+            interface.is_some().then(|| monitor::watch_table_deletion(self.config.names.encryption()));
         let mut link_events = monitor::subscribe(self.config.cluster_cidr.families(), affects_routes);
         if self.nodes.is_preloaded() {
             // After a reboot, routes to the last known nodes are better than none.
@@ -158,7 +159,7 @@ impl PodNetworkController {
         loop {
             changes.skip();
             let synced = self.sync(&mut route_syncers, interface.as_mut(), scope).await;
-            self.problems.record(NetworkComponent::Routes, &synced);
+            self.health.record(NetworkComponent::Routes, &synced);
             let failed = synced.is_err();
             scope = loop {
                 self.heartbeat.beat();
@@ -169,7 +170,7 @@ impl PodNetworkController {
                         Some(CacheUpdate::Resync) => break SyncScope::NodesOnly,
                         // Ignore status heartbeats; routes depend on only a few fields.
                         Some(CacheUpdate::Change(change)) => {
-                            if change.old.as_deref().map(relevant) != change.new.as_deref().map(relevant) {
+                            if change.old.as_deref().map(routing_fields) != change.new.as_deref().map(routing_fields) {
                                 break SyncScope::NodesOnly;
                             }
                         }
@@ -179,7 +180,7 @@ impl PodNetworkController {
                         while link_events.try_recv().is_ok() {}
                         break SyncScope::Full;
                     }
-                    Some(()) = table_deleted(lost.as_mut()) => break SyncScope::Full,
+                    Some(()) = table_deleted(table_deletions.as_mut()) => break SyncScope::Full,
                     () = sleep(RETRY_INTERVAL), if failed => break SyncScope::Full,
                 }
             };
@@ -197,12 +198,12 @@ impl PodNetworkController {
             wireguard::install_rules(&self.config).await?;
         }
         // If the Node is missing, keep the current network: pods are running and the Node will be re-registered.
-        if let Some(pods) = assigned(&self.config, &self.nodes) {
+        if let Some(pods) = assigned_pod_cidrs(&self.config, &self.nodes) {
             self.ensure_network(pods).await?;
         }
         let Some(network) = *self.network.borrow() else { return Ok(()) };
         let nodes = self.nodes.list();
-        let others = nodes.iter().filter(|node| node.metadata.name.as_deref() != Some(&*self.config.node_name));
+        let other_nodes = nodes.iter().filter(|node| node.metadata.name.as_deref() != Some(&*self.config.node_name));
         let local = RouteSyncer::local_links(&self.links).await?;
         let mut results = Vec::new();
         if scope == SyncScope::Full {
@@ -212,11 +213,11 @@ impl PodNetworkController {
             let node_ip = syncer.network().node_ip;
             let family = Family::of(node_ip);
             let Some(gateway) = network.gateways().get(family) else { continue };
-            let peers: Vec<Peer> = others.clone().filter_map(|node| routes::peer(node, family)).collect();
+            let peers: Vec<Peer> = other_nodes.clone().filter_map(|node| routes::peer(node, family)).collect();
             let desired = if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &local) };
             results.push(self.sync_routes(syncer, &desired, network.bridge, gateway, scope).await);
         }
-        results.push(self.sync_wireguard(interface, others).await);
+        results.push(self.sync_wireguard(interface, other_nodes).await);
         // A failure in one IP family does not block the other.
         results.into_iter().collect()
     }
@@ -225,17 +226,17 @@ impl PodNetworkController {
     async fn sync_wireguard(
         &self,
         interface: Option<&mut Interface>,
-        others: impl Iterator<Item = &Arc<Node>>,
+        other_nodes: impl Iterator<Item = &Arc<Node>>,
     ) -> Result<()> {
         let (name, network) = (&self.config.node_name, *self.network.borrow());
         let identity = match interface.zip(network) {
             Some((interface, network)) => {
                 let link = wireguard::LinkConfig { gateways: network.gateways(), mtu: network.mtu };
-                Some(interface.sync(&self.links, link, others.cloned().collect()).await?.to_string())
+                Some(interface.sync(&self.links, link, other_nodes.cloned().collect()).await?.to_string())
             }
             None => None,
         };
-        if self.nodes.get("", name).is_none_or(|own| object::annotation(&*own, ANNOTATION) == identity.as_deref()) {
+        if self.nodes.get("", name).is_none_or(|node| object::annotation(&*node, ANNOTATION) == identity.as_deref()) {
             return Ok(());
         }
         let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: identity}}}));
@@ -256,8 +257,8 @@ impl PodNetworkController {
         let (records, pods) = (IpamStore::open(&self.config.run_dir)?, network.pods.first());
         let mut results = Vec::new();
         for port in self.links.ports_with_other_mtu(network.bridge, mtu).await? {
-            let mut all = ipam::offsets(network.pods).filter_map(|place| pods.nth(place));
-            let ip = all.find(|ip| names.pod_link(pods, *ip) == port);
+            let mut pod_ips = ipam::offsets(network.pods).filter_map(|offset| pods.nth(offset));
+            let ip = pod_ips.find(|ip| names.pod_link(pods, *ip) == port);
             // A pod without a record is being deleted.
             if let Some((ip, record)) = ip.and_then(|ip| Some((ip, records.get(ip)?))) {
                 // A failure on one pod does not block the others.
@@ -306,7 +307,7 @@ enum SyncScope {
     Full,
 }
 
-fn relevant(node: &Node) -> (Option<Dual<Cidr>>, [Option<Peer>; 2], Option<Identity>) {
+fn routing_fields(node: &Node) -> (Option<Dual<Cidr>>, [Option<Peer>; 2], Option<Identity>) {
     (routes::pod_cidrs(node), [Family::V4, Family::V6].map(|family| routes::peer(node, family)), Identity::of(node))
 }
 
@@ -319,27 +320,27 @@ fn pod_mtu(config: &Config, link: u32) -> u32 {
     if config.wireguard.is_none() {
         return link;
     }
-    let fits = link.saturating_sub(overhead(config.node_ips.first().family()));
-    if config.cluster_cidr.get(Family::V6).is_some() { fits.max(route_sync::MIN_MTU_V6) } else { fits }
+    let tunnel_mtu = link.saturating_sub(overhead(config.node_ips.first().family()));
+    if config.cluster_cidr.get(Family::V6).is_some() { tunnel_mtu.max(route_sync::MIN_MTU_V6) } else { tunnel_mtu }
 }
 
 /// Returns the podCIDRs from this node's Node object.
-fn assigned(config: &Config, nodes: &Cache<Node>) -> Option<Dual<Cidr>> {
+fn assigned_pod_cidrs(config: &Config, nodes: &Cache<Node>) -> Option<Dual<Cidr>> {
     let pods = routes::pod_cidrs(&*nodes.get("", &config.node_name)?)?;
     // A node that joined before the cluster became dual-stack has no configuration for the second family.
-    Dual::of(pods.iter().filter(|pods| config.cluster_cidr.get(pods.family()).is_some()))
+    Dual::from_values(pods.iter().filter(|pods| config.cluster_cidr.get(pods.family()).is_some()))
 }
 
 /// Returns the podCIDRs for CNI plugins, falling back to the saved ones.
-pub fn ranges(config: &Config, nodes: &Cache<Node>) -> Result<Option<Dual<Cidr>>> {
-    match assigned(config, nodes) {
+pub fn cni_pod_cidrs(config: &Config, nodes: &Cache<Node>) -> Result<Option<Dual<Cidr>>> {
+    match assigned_pod_cidrs(config, nodes) {
         Some(pods) => save_pod_cidrs(config, pods).map(|()| Some(pods)),
         None => Ok(saved_pod_cidrs(config)),
     }
 }
 
 /// Opens the CNI plugins, if configured, and removes the network left from the other mode.
-pub async fn plugins(config: &Config, links: &Links) -> Result<Option<Cni>> {
+pub async fn open_cni_plugins(config: &Config, links: &Links) -> Result<Option<Cni>> {
     let Some(dirs) = config.cni.clone() else { return migrate_from_cni(config, links).await.map(|()| None) };
     migrate_to_cni(config, links).await?;
     Cni::open(dirs, config.cluster_cidr.families().collect(), Attachments::new(&config.data_dir)).map(Some)
@@ -352,10 +353,10 @@ async fn migrate_to_cni(config: &Config, links: &Links) -> Result<()> {
     }
     tracing::warn!("CNI plugins replace this node's own pod network (--cni-conf): re-creating its pods");
     IpamStore::open(&config.run_dir)?.clear()?;
-    for realm in config.family_networks() {
-        route_sync::remove_all_routes(links, &realm).await?;
+    for network in config.family_networks() {
+        route_sync::remove_all_routes(links, &network).await?;
     }
-    cleanup::bridge(links, &config.names).await
+    cleanup::remove_bridge(links, &config.names).await
 }
 
 /// Detaches pods from the CNI plugins after a switch to the built-in network. Fails while an interface left by the
@@ -368,11 +369,11 @@ async fn migrate_from_cni(config: &Config, links: &Links) -> Result<()> {
     if let Err(error) = attachments.del_all().await {
         tracing::warn!(%error, "failed to detach some pods from the previous CNI plugins");
     }
-    let is_left = |LinkAddress { link, ip, .. }: &&LinkAddress| {
+    let is_leftover = |LinkAddress { link, ip, .. }: &&LinkAddress| {
         !config.names.has_pods_address(link) && config.cluster_cidr.iter().any(|pods| pods.contains(*ip))
     };
     if let Some(LinkAddress { link, ip, .. }) =
-        KernelState::read(links, std::iter::empty()).await?.addresses.iter().find(is_left)
+        KernelState::read(links, std::iter::empty()).await?.addresses.iter().find(is_leftover)
     {
         return Err(Error::Conflict(format!(
             "the previous CNI plugins left {link} with the pod address {ip}: run `ip link delete {link}`, or \

@@ -68,13 +68,13 @@ impl PolicyGate {
     /// Waits until the pod's rules are applied, or times out.
     async fn wait(&self, pod_uid: &str, ips: Dual<IpAddr>) -> Result<()> {
         lock(&self.pod_ips).insert(pod_uid.to_owned(), ips);
-        let mut number = 0;
+        let mut ticket = 0;
         self.requested.send_modify(|requested| {
             *requested += 1;
-            number = *requested;
+            ticket = *requested;
         });
         let mut enforced = self.enforced.subscribe();
-        let is_enforced = timeout(self.timeout, enforced.wait_for(|enforced| *enforced >= number)).await.is_ok();
+        let is_enforced = timeout(self.timeout, enforced.wait_for(|enforced| *enforced >= ticket)).await.is_ok();
         if is_enforced { Ok(()) } else { Err(Error::PoliciesNotEnforced) }
     }
 
@@ -86,7 +86,7 @@ impl PolicyGate {
 /// The NetworkPolicy controller.
 pub struct PolicyController {
     names: Names,
-    wiring: NetworkMode,
+    network_mode: NetworkMode,
     families: Vec<Family>,
     policies: Arc<Cache<NetworkPolicy>>,
     slices: Arc<Cache<EndpointSlice>>,
@@ -94,17 +94,17 @@ pub struct PolicyController {
     pods: Arc<Cache<Pod>>,
     gate: PolicyGate,
     heartbeat: Arc<Heartbeat>,
-    problems: NetworkHealth,
-    dropped: Mutex<Dropped>,
+    health: NetworkHealth,
+    dropped: Mutex<DropCounts>,
 }
 
 /// Dropped packet counts by direction and policy.
 #[derive(Default)]
-struct Dropped {
+struct DropCounts {
     /// Totals from replaced tables.
-    before: Packets,
+    carried_over: Packets,
     /// The policies behind each current counter, per IP family.
-    now: Vec<(Family, BTreeMap<String, CounterOwners>)>,
+    current: Vec<(Family, BTreeMap<String, CounterOwners>)>,
 }
 
 type Packets = BTreeMap<(Direction, Key), u64>;
@@ -120,24 +120,24 @@ impl PolicyController {
     pub fn new(
         client: &Client,
         names: Names,
-        wiring: NetworkMode,
+        network_mode: NetworkMode,
         node: &str,
         families: Vec<Family>,
         gate: PolicyGate,
-        problems: NetworkHealth,
+        health: NetworkHealth,
     ) -> PolicyController {
         // The same selector as the kubelet's, so the informer is shared.
         let on_node = ListParams::fields(format!("spec.nodeName={node}"));
         PolicyController {
             names,
-            wiring,
+            network_mode,
             families,
             policies: client.cache(),
             slices: client.cache(),
-            pods: client.cache_where(on_node),
+            pods: client.cache_with_selectors(on_node),
             gate,
             heartbeat: client.watchdog().register("loop/policies", watchdog::CONTROLLER_STALL_TIMEOUT),
-            problems,
+            health,
             dropped: Mutex::default(),
         }
     }
@@ -147,13 +147,13 @@ impl PolicyController {
         client::supervise(&self.heartbeat, || self.run_loop()).await;
     }
 
-    /// Waits until the rules for a new pod are in force. If they are not in time, the pod may start only if no policy
-    /// selects it. The last known policies decide that while no server answers.
+    /// Waits until the rules for a new pod are applied. On timeout, the pod may start only if no policy selects it; the
+    /// last known policies are used while the API server is unreachable.
     pub async fn admit(&self, pod: &Pod, ips: Dual<IpAddr>) -> Result<()> {
         let Err(error) = self.gate.wait(object::uid(pod), ips).await else { return Ok(()) };
         let is_offline = self.pods.revision() == 0;
-        let are_known = self.policies.revision() > 0 || is_offline && self.policies.is_preloaded();
-        if are_known && !compile::is_isolated(pod, &self.policies.list()) { Ok(()) } else { Err(error) }
+        let policies_known = self.policies.revision() > 0 || is_offline && self.policies.is_preloaded();
+        if policies_known && !compile::is_isolated(pod, &self.policies.list()) { Ok(()) } else { Err(error) }
     }
 
     /// Evaluates the policies for a connection to or from a local pod.
@@ -162,10 +162,10 @@ impl PolicyController {
             Direction::Ingress => (packet.to.ip(), packet.from),
             Direction::Egress => (packet.from, packet.to.ip()),
         };
-        let member = self.members(Family::of(pod_ip)).into_iter().find(|member| member.ip == pod_ip);
-        let Some(member) = member else { return PolicyVerdict::default() };
+        let local_pod = self.local_pods(Family::of(pod_ip)).into_iter().find(|local_pod| local_pod.ip == pod_ip);
+        let Some(local_pod) = local_pod else { return PolicyVerdict::default() };
         let connection = compile::Connection { direction, peer, protocol: packet.protocol, port: packet.to.port() };
-        compile::evaluate(&member, connection, &self.policies.list(), &self.slices.list())
+        compile::evaluate(&local_pod, connection, &self.policies.list(), &self.slices.list())
     }
 
     pub fn write_metrics(&self, page: &mut MetricsPage) {
@@ -184,30 +184,30 @@ impl PolicyController {
 
     fn dropped_packets(&self) -> Packets {
         let dropped = lock(&self.dropped);
-        let mut all = dropped.before.clone();
-        for (family, counters) in &dropped.now {
+        let mut totals = dropped.carried_over.clone();
+        for (family, counters) in &dropped.current {
             // A missing table has dropped nothing.
             let counted = counters::counters(AddressFamily::Ip(*family), &self.names.policies()).unwrap_or_default();
             for (name, (direction, policies)) in counters {
                 let packets = counted.get(name).copied().unwrap_or_default();
                 for policy in policies {
-                    *all.entry((*direction, policy.clone())).or_default() += packets;
+                    *totals.entry((*direction, policy.clone())).or_default() += packets;
                 }
             }
         }
-        all
+        totals
     }
 
     /// Replaces the tables, carrying over the counts of policies that still exist.
     async fn replace(&self, tables: &[CompiledPolicies]) -> Result<()> {
-        let mut before = self.dropped_packets();
-        before.retain(|(_, policy), _| self.policies.exists(policy));
-        let note = |now| *lock(&self.dropped) = Dropped { before: before.clone(), now };
-        note(Vec::new());
+        let mut carried_over = self.dropped_packets();
+        carried_over.retain(|(_, policy), _| self.policies.exists(policy));
+        let store_counts = |current| *lock(&self.dropped) = DropCounts { carried_over: carried_over.clone(), current };
+        store_counts(Vec::new());
         let script: String = tables.iter().map(|table| &*table.script).collect();
         nft::apply_text(&script).await?;
         let counters = tables.iter().map(|table| table.counters.clone());
-        note(self.families.iter().copied().zip(counters).collect());
+        store_counts(self.families.iter().copied().zip(counters).collect());
         Ok(())
     }
 
@@ -223,27 +223,28 @@ impl PolicyController {
         // A fixed interval, so that other events do not postpone the check.
         let mut table_check = interval(TABLE_CHECK_INTERVAL);
         table_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut lost = monitor::watch_table_deletion(self.names.policies());
+        let mut table_deletions = monitor::watch_table_deletion(self.names.policies());
         let mut applied = None;
         loop {
             self.heartbeat.beat();
             let requested = *changes.requested.borrow_and_update();
             let (policies, slices) = (self.policies.list(), self.slices.list());
-            let write =
-                |family| compile::compile(&self.names, self.wiring, family, &self.members(family), &policies, &slices);
-            let wanted: Vec<CompiledPolicies> = self.families.iter().copied().map(write).collect();
-            if applied.as_ref() != Some(&wanted) {
-                let result = self.replace(&wanted).await;
-                self.problems.record(NetworkComponent::Policies, &result);
-                applied = result.is_ok().then_some(wanted);
+            let compile_family = |family| {
+                compile::compile(&self.names, self.network_mode, family, &self.local_pods(family), &policies, &slices)
+            };
+            let desired: Vec<CompiledPolicies> = self.families.iter().copied().map(compile_family).collect();
+            if applied.as_ref() != Some(&desired) {
+                let result = self.replace(&desired).await;
+                self.health.record(NetworkComponent::Policies, &result);
+                applied = result.is_ok().then_some(desired);
             }
             if applied.is_some() {
                 self.gate.enforced.send_replace(requested);
             }
             let woken = tokio::select! {
-                woken = next(&mut changes) => woken,
+                woken = next_change(&mut changes) => woken,
                 _ = table_check.tick() => Some(Wake::CheckTable),
-                Some(()) = lost.recv() => Some(Wake::CheckTable),
+                Some(()) = table_deletions.recv() => Some(Wake::CheckTable),
                 () = sleep(RETRY_INTERVAL), if applied.is_none() => Some(Wake::Retry),
             };
             match woken {
@@ -252,12 +253,12 @@ impl PolicyController {
                 Some(Wake::Changed) if self.policies.list().is_empty() => {}
                 Some(Wake::Changed) => {
                     sleep(DEBOUNCE).await;
-                    while next(&mut changes).now_or_never().flatten().is_some() {}
+                    while next_change(&mut changes).now_or_never().flatten().is_some() {}
                 }
                 Some(Wake::Retry) => {}
                 Some(Wake::CheckTable) => {
                     if let Some(tables) = applied.as_deref()
-                        && self.is_lost(tables).await
+                        && self.is_table_missing(tables).await
                     {
                         tracing::warn!("the NetworkPolicy table was deleted by another process; restoring it");
                         applied = None;
@@ -267,30 +268,33 @@ impl PolicyController {
         }
     }
 
-    fn members(&self, family: Family) -> Vec<LocalPod> {
+    fn local_pods(&self, family: Family) -> Vec<LocalPod> {
         let pod_ips = lock(&self.gate.pod_ips);
         // An IP from before the node's last restart may now belong to another pod.
         let taken: HashSet<IpAddr> = pod_ips.values().filter_map(|ips| ips.get(family)).collect();
-        let member = |pod: Arc<Pod>| {
-            let place = pod_ips.get(object::uid(&*pod)).and_then(|ips| ips.get(family));
+        let local_pod = |pod: Arc<Pod>| {
+            let allocated_ip = pod_ips.get(object::uid(&*pod)).and_then(|ips| ips.get(family));
             let status_ips = labels_and_ips(&pod).1;
-            let mut known = status_ips.iter().filter_map(|ip| ip.parse().ok()).filter(|ip| Family::of(*ip) == family);
-            let before = || known.next().filter(|ip| !taken.contains(ip));
-            let ip = place.or_else(before)?;
+            let mut family_ips =
+                status_ips.iter().filter_map(|ip| ip.parse().ok()).filter(|ip| Family::of(*ip) == family);
+            let from_status = || family_ips.next().filter(|ip| !taken.contains(ip));
+            let ip = allocated_ip.or_else(from_status)?;
             let is_host_network = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
             (!is_host_network).then_some(LocalPod { ip, pod })
         };
-        let mut members: Vec<LocalPod> = self.pods.list().into_iter().filter_map(member).collect();
-        members.sort_by_key(|member| member.ip);
-        members
+        let mut local_pods: Vec<LocalPod> = self.pods.list().into_iter().filter_map(local_pod).collect();
+        local_pods.sort_by_key(|local_pod| local_pod.ip);
+        local_pods
     }
 
     /// Returns whether a table that should have rules is missing.
-    async fn is_lost(&self, written: &[CompiledPolicies]) -> bool {
+    async fn is_table_missing(&self, applied: &[CompiledPolicies]) -> bool {
         let name = self.names.policies();
-        let kept = self.families.iter().zip(written).filter(|(_, table)| compile::has_rules(&table.script));
-        let own: Vec<String> = kept.map(|(family, _)| Table { family: *family, name: &name }.to_string()).collect();
-        !own.is_empty() && nft::tables().await.is_ok_and(|tables| own.iter().any(|table| !tables.contains(table)))
+        let with_rules = self.families.iter().zip(applied).filter(|(_, table)| compile::has_rules(&table.script));
+        let table_names: Vec<String> =
+            with_rules.map(|(family, _)| Table { family: *family, name: &name }.to_string()).collect();
+        !table_names.is_empty()
+            && nft::tables().await.is_ok_and(|tables| table_names.iter().any(|table| !tables.contains(table)))
     }
 }
 
@@ -301,9 +305,9 @@ enum Wake {
 }
 
 /// Waits for a relevant change. Returns `None` when the caches are dropped.
-async fn next(changes: &mut Changes) -> Option<Wake> {
+async fn next_change(changes: &mut Changes) -> Option<Wake> {
     loop {
-        let matters = tokio::select! {
+        let is_relevant = tokio::select! {
             update = changes.policies.next() => update.map(|_| true),
             update = changes.slices.next() => update.map(|update| match update {
                 CacheUpdate::Resync => true,
@@ -316,7 +320,7 @@ async fn next(changes: &mut Changes) -> Option<Wake> {
             }),
             requested = changes.requested.changed() => requested.ok().map(|()| true),
         };
-        if matters? {
+        if is_relevant? {
             return Some(Wake::Changed);
         }
     }
@@ -340,16 +344,16 @@ mod tests {
     #[tokio::test]
     async fn gate_blocks_pod_until_rules_are_applied() {
         let gate = PolicyGate::default();
-        let passing = tokio::spawn({
+        let waiter = tokio::spawn({
             let gate = gate.clone();
             async move { gate.wait("u", IpAddr::from([10, 244, 1, 2]).into()).await }
         });
         let mut requested = gate.requested.subscribe();
         requested.wait_for(|requested| *requested == 1).await.unwrap();
-        assert!(!passing.is_finished());
+        assert!(!waiter.is_finished());
         assert_eq!(lock(&gate.pod_ips)["u"].first(), IpAddr::from([10, 244, 1, 2]));
         gate.enforced.send_replace(1);
-        passing.await.unwrap().unwrap();
+        waiter.await.unwrap().unwrap();
         gate.remove("u");
         assert!(lock(&gate.pod_ips).is_empty());
     }

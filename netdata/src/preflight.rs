@@ -10,7 +10,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Family, OfFamily},
+    ip_family::{Family, HasIpFamily},
 };
 use nix::sched::{CloneFlags, unshare};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkVeth, LinkVxlan};
@@ -45,7 +45,7 @@ pub fn has_nft() -> bool {
 
 /// Returns whether the same checks already passed since the last boot.
 pub fn is_known_good(family: Family) -> bool {
-    fs::read_to_string(cache_file(family)).is_ok_and(|results| results == Trial::new(family).fingerprint())
+    fs::read_to_string(cache_file(family)).is_ok_and(|results| results == ProbeObjects::new(family).fingerprint())
 }
 
 fn cache_file(family: Family) -> PathBuf {
@@ -61,40 +61,40 @@ pub fn check_kernel(family: Family) -> Vec<(KernelFeature, Result<()>)> {
     if results.iter().all(|(_, result)| result.is_ok()) {
         // If the result cannot be saved, the next start repeats the checks.
         let _ = fs::create_dir_all(reservations::DIR)
-            .and_then(|()| fs::write(cache_file(family), Trial::new(family).fingerprint()));
+            .and_then(|()| fs::write(cache_file(family), ProbeObjects::new(family).fingerprint()));
     }
     results
 }
 
 fn check_in_temp_netns(family: Family) -> Vec<(KernelFeature, Result<()>)> {
     // Use a throwaway thread, since it stays in the new namespace.
-    let trial = thread::Builder::new().name("preflight".into()).spawn(move || {
-        let apart = unshare(CloneFlags::CLONE_NEWNET)
+    let probe_thread = thread::Builder::new().name("preflight".into()).spawn(move || {
+        let isolated_runtime = unshare(CloneFlags::CLONE_NEWNET)
             .map_err(|errno| Error::system("create", "a network namespace")(errno.into()))
             .and_then(|()| {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
                 runtime.map_err(Error::system("start", "a runtime"))
             });
-        match apart {
+        match isolated_runtime {
             Err(error) => vec![(KernelFeature::Namespace, Err(error))],
-            Ok(runtime) => runtime.block_on(try_parts(family)),
+            Ok(runtime) => runtime.block_on(probe_features(family)),
         }
     });
-    let ended = trial.map(thread::JoinHandle::join);
-    let broken = Error::Thread { task: "checks kernel features" };
-    ended.ok().and_then(thread::Result::ok).unwrap_or_else(|| vec![(KernelFeature::Namespace, Err(broken))])
+    let joined = probe_thread.map(thread::JoinHandle::join);
+    let thread_error = Error::Thread { task: "checks kernel features" };
+    joined.ok().and_then(thread::Result::ok).unwrap_or_else(|| vec![(KernelFeature::Namespace, Err(thread_error))])
 }
 
 /// The objects that the checks create.
-struct Trial {
+struct ProbeObjects {
     names: Names,
     cluster: Cidr,
     rules: String,
     bridge_rules: String,
 }
 
-impl Trial {
-    fn new(family: Family) -> Trial {
+impl ProbeObjects {
+    fn new(family: Family) -> ProbeObjects {
         let names = Names::new("00000000");
         let (cluster, services): (IpAddr, IpAddr) = match family {
             Family::V4 => (Ipv4Addr::new(10, 244, 0, 0).into(), Ipv4Addr::new(10, 96, 0, 0).into()),
@@ -109,11 +109,11 @@ impl Trial {
             cluster_cidr: range(cluster, family.node_prefix_len() - 8),
             service_cidr,
             cluster_dns: service_cidr.nth(10).unwrap_or(services),
-            wiring: NetworkMode::Bridge,
+            network_mode: NetworkMode::Bridge,
         };
         // A minimal podCIDR suffices to test the rule types.
         let pods = range(cluster, family.bits() - 2);
-        Trial {
+        ProbeObjects {
             cluster: base.cluster_cidr,
             rules: base_chains::replace(&base, LegacyTable::Absent, &Ruleset::default()).collect(),
             bridge_rules: antispoof::replace(&names, pods.into()),
@@ -128,8 +128,8 @@ impl Trial {
     }
 }
 
-async fn try_parts(family: Family) -> Vec<(KernelFeature, Result<()>)> {
-    let Trial { names, cluster, rules, bridge_rules } = Trial::new(family);
+async fn probe_features(family: Family) -> Vec<(KernelFeature, Result<()>)> {
+    let ProbeObjects { names, cluster, rules, bridge_rules } = ProbeObjects::new(family);
     // Each nft run takes about 10 ms, so test the tables separately only after a failure.
     let (rules, bridge_rules) = match nft::apply_text(&format!("{rules}{bridge_rules}")).await {
         Ok(()) => (Ok(()), Ok(())),
@@ -137,14 +137,14 @@ async fn try_parts(family: Family) -> Vec<(KernelFeature, Result<()>)> {
     };
     vec![
         (KernelFeature::Namespace, Ok(())),
-        (KernelFeature::Interfaces, try_interfaces(&names).await),
+        (KernelFeature::Interfaces, probe_interfaces(&names).await),
         (KernelFeature::Rules, rules),
         (KernelFeature::BridgeRules, bridge_rules),
-        (KernelFeature::Tunnels, try_tunnel(&names, cluster).await),
+        (KernelFeature::Tunnels, probe_tunnel(&names, cluster).await),
     ]
 }
 
-async fn try_interfaces(names: &Names) -> Result<()> {
+async fn probe_interfaces(names: &Names) -> Result<()> {
     let links = Links::open()?;
     let bridge = LinkBridge::new(&names.bridge).build();
     links.handle.link().add(bridge).execute().await.map_err(Error::netlink("create", "a bridge"))?;
@@ -152,7 +152,7 @@ async fn try_interfaces(names: &Names) -> Result<()> {
     links.handle.link().add(pair).execute().await.map_err(Error::netlink("create", "a veth pair"))
 }
 
-async fn try_tunnel(names: &Names, cluster: Cidr) -> Result<()> {
+async fn probe_tunnel(names: &Names, cluster: Cidr) -> Result<()> {
     let links = Links::open()?;
     let family = cluster.family();
     let device: LinkMessageBuilder<LinkVxlan> = LinkVxlan::new(names.vxlan(family), names::vni(cluster));

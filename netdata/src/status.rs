@@ -48,12 +48,12 @@ struct Failure {
 /// The current failures, shared by all network controllers.
 #[derive(Clone, Debug)]
 pub struct NetworkHealth {
-    now: watch::Sender<BTreeMap<NetworkComponent, Failure>>,
+    failures: watch::Sender<BTreeMap<NetworkComponent, Failure>>,
 }
 
 impl Default for NetworkHealth {
     fn default() -> NetworkHealth {
-        NetworkHealth { now: watch::Sender::new(BTreeMap::new()) }
+        NetworkHealth { failures: watch::Sender::new(BTreeMap::new()) }
     }
 }
 
@@ -61,36 +61,36 @@ impl NetworkHealth {
     /// Records the result of a sync and logs any change.
     pub fn record(&self, component: NetworkComponent, result: &Result<()>) {
         let error = result.as_ref().err();
-        self.now.send_if_modified(|now| match error {
-            Some(error) => record_failure(now, component, error),
-            None => record_success(now, component),
+        self.failures.send_if_modified(|failures| match error {
+            Some(error) => record_failure(failures, component, error),
+            None => record_success(failures, component),
         });
     }
 
     /// Describes the failures that make the node NotReady, if any. Policy failures block only the affected pods, the
     /// host firewall may allow traffic anyway, and other nodes take over announcements.
-    pub fn broken(&self) -> Option<String> {
-        let now = self.now.borrow();
-        let counts = |component: &NetworkComponent| {
+    pub fn not_ready_message(&self) -> Option<String> {
+        let failures = self.failures.borrow();
+        let affects_readiness = |component: &NetworkComponent| {
             !matches!(
                 component,
                 NetworkComponent::Policies | NetworkComponent::HostFirewall | NetworkComponent::Announcements
             )
         };
-        let broken = now
-            .iter()
-            .filter(|(component, failure)| failure.count >= component.failure_threshold() && counts(component));
-        let all: Vec<String> =
-            broken.map(|(component, t)| format!("{} are failing: {}", component.name(), t.message)).collect();
-        (!all.is_empty()).then(|| all.join("; "))
+        let broken = failures.iter().filter(|(component, failure)| {
+            failure.count >= component.failure_threshold() && affects_readiness(component)
+        });
+        let messages: Vec<String> =
+            broken.map(|(component, cause)| format!("{} are failing: {}", component.name(), cause.message)).collect();
+        (!messages.is_empty()).then(|| messages.join("; "))
     }
 
-    /// Calls `to` with the result of `broken` on every change. Runs until dropped.
-    pub async fn forward(&self, to: impl Fn(Option<String>)) {
-        let mut changes = self.now.subscribe();
+    /// Calls `notify` with the result of `not_ready_message` on every change. Runs until dropped.
+    pub async fn forward(&self, notify: impl Fn(Option<String>)) {
+        let mut changes = self.failures.subscribe();
         loop {
             changes.mark_unchanged();
-            to(self.broken());
+            notify(self.not_ready_message());
             if changes.changed().await.is_err() {
                 return;
             }
@@ -98,9 +98,13 @@ impl NetworkHealth {
     }
 }
 
-fn record_failure(now: &mut BTreeMap<NetworkComponent, Failure>, component: NetworkComponent, error: &Error) -> bool {
+fn record_failure(
+    failures: &mut BTreeMap<NetworkComponent, Failure>,
+    component: NetworkComponent,
+    error: &Error,
+) -> bool {
     let message = with_causes(error);
-    match now.get_mut(&component) {
+    match failures.get_mut(&component) {
         Some(failure) => {
             if failure.message != message {
                 tracing::warn!(error = message, "{} are still failing, with a different error", component.name());
@@ -109,14 +113,14 @@ fn record_failure(now: &mut BTreeMap<NetworkComponent, Failure>, component: Netw
         }
         None => {
             tracing::warn!(error = message, "{} are failing; retrying", component.name());
-            now.insert(component, Failure { message, count: 1 });
+            failures.insert(component, Failure { message, count: 1 });
         }
     }
     true
 }
 
-fn record_success(now: &mut BTreeMap<NetworkComponent, Failure>, component: NetworkComponent) -> bool {
-    let Some(failure) = now.remove(&component) else { return false };
+fn record_success(failures: &mut BTreeMap<NetworkComponent, Failure>, component: NetworkComponent) -> bool {
+    let Some(failure) = failures.remove(&component) else { return false };
     tracing::warn!(attempts = failure.count, "{} recovered", component.name());
     true
 }
@@ -128,17 +132,17 @@ mod tests {
     #[test]
     fn component_is_broken_after_two_failures() {
         let health = NetworkHealth::default();
-        let fails = || Err(Error::Nft { message: "no table".to_owned() });
+        let failed_result = || Err(Error::Nft { message: "no table".to_owned() });
         health.record(NetworkComponent::Rules, &Ok(()));
-        assert_eq!(health.broken(), None);
-        health.record(NetworkComponent::Rules, &fails());
-        assert_eq!(health.broken(), None, "one failure may be transient");
-        health.record(NetworkComponent::Rules, &fails());
+        assert_eq!(health.not_ready_message(), None);
+        health.record(NetworkComponent::Rules, &failed_result());
+        assert_eq!(health.not_ready_message(), None, "one failure may be transient");
+        health.record(NetworkComponent::Rules, &failed_result());
         let expected = "service rules are failing: nft rejected the rules: no table";
-        assert_eq!(health.broken().as_deref(), Some(expected));
+        assert_eq!(health.not_ready_message().as_deref(), Some(expected));
         health.record(NetworkComponent::Routes, &Ok(()));
-        assert_eq!(health.broken().as_deref(), Some(expected));
+        assert_eq!(health.not_ready_message().as_deref(), Some(expected));
         health.record(NetworkComponent::Rules, &Ok(()));
-        assert_eq!(health.broken(), None);
+        assert_eq!(health.not_ready_message(), None);
     }
 }

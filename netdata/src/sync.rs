@@ -12,7 +12,7 @@ use std::{
 
 use api::{
     metrics::MetricsPage,
-    net::ip_family::{Family, OfFamily},
+    net::ip_family::{Family, HasIpFamily},
     validation::names::ZONE,
 };
 use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, watchdog};
@@ -87,7 +87,7 @@ pub struct ProxySettings {
     pub migration_marker: PathBuf,
     pub index: SharedIndex,
     pub network: watch::Receiver<Option<Network>>,
-    pub problems: NetworkHealth,
+    pub network_health: NetworkHealth,
     /// Set with CNI plugins, which may handle host ports themselves.
     pub attachments: Option<Attachments>,
 }
@@ -100,7 +100,7 @@ struct Changes {
     nodes: Subscription<Node>,
     pods: Subscription<Pod>,
     /// Signals that our tables were deleted.
-    lost: mpsc::Receiver<()>,
+    table_deletions: mpsc::Receiver<()>,
 }
 
 /// The Service proxy controller.
@@ -178,7 +178,7 @@ impl ServiceProxy {
             slices: client.cache(),
             namespaces: client.cache(),
             nodes: client.cache(),
-            pods: client.cache_where(on_node),
+            pods: client.cache_with_selectors(on_node),
             heartbeat,
             rulesets: RwLock::default(),
             syncs: SyncMetrics::default(),
@@ -191,24 +191,24 @@ impl ServiceProxy {
     }
 
     async fn synced(&self) {
-        let of_services = async { tokio::join!(self.services.synced(), self.slices.synced()) };
-        tokio::join!(of_services, self.namespaces.synced(), self.nodes.synced(), self.pods.synced());
+        let services_synced = async { tokio::join!(self.services.synced(), self.slices.synced()) };
+        tokio::join!(services_synced, self.namespaces.synced(), self.nodes.synced(), self.pods.synced());
     }
 
     /// Clears the rulesets, and marks everything in the caches as changed.
     fn reset(&self) -> SyncState {
-        let mut applied = SyncState::initial(&self.settings.configs);
-        let none = self.settings.configs.iter().map(|_| Ruleset::default()).collect();
-        *self.rulesets.write().unwrap_or_else(PoisonError::into_inner) = none;
-        self.relist(&mut applied);
-        applied
+        let mut state = SyncState::initial(&self.settings.configs);
+        let empty = self.settings.configs.iter().map(|_| Ruleset::default()).collect();
+        *self.rulesets.write().unwrap_or_else(PoisonError::into_inner) = empty;
+        self.relist(&mut state);
+        state
     }
 
     /// Serves DNS from the preloaded caches. After a reboot without a server, it also rebuilds the kernel's rules.
     async fn serve_last_known(&self) {
-        let mut applied = self.reset();
+        let mut state = self.reset();
         if self.nodes.is_preloaded() && timeout(SERVER_GRACE, self.synced()).await.is_err() {
-            self.sync(&mut applied).await;
+            self.sync(&mut state).await;
         }
     }
 
@@ -220,20 +220,20 @@ impl ServiceProxy {
         self.heartbeat.while_waiting(self.synced()).await;
         // Subscribe only now, or the initial lists would be compiled twice.
         let mut changes = self.subscribe();
-        let mut applied = self.reset();
+        let mut state = self.reset();
         loop {
             self.heartbeat.beat();
-            self.sync(&mut applied).await;
+            self.sync(&mut state).await;
             self.heartbeat.beat();
-            if !self.next(&mut applied, &mut changes).await {
+            if !self.next_event(&mut state, &mut changes).await {
                 return;
             }
-            let gathered = sleep(DEBOUNCE);
-            tokio::pin!(gathered);
+            let debounce = sleep(DEBOUNCE);
+            tokio::pin!(debounce);
             loop {
                 tokio::select! {
                     () = &mut gathered => break,
-                    more = self.next(&mut applied, &mut changes) => if !more { return },
+                    is_open = self.next_event(&mut state, &mut changes) => if !is_open { return },
                 }
             }
         }
@@ -279,12 +279,12 @@ impl ServiceProxy {
         let (peers, names): (Vec<Peer>, Vec<String>) = others.unzip();
         let node_ip = host.node_ips.get(pods.family()).unwrap_or(pods.base());
         let mut routes = routes::plan(&peers, node_ip, &host.local_networks);
-        if let Some(own) = self.nodes.get("", &self.settings.node_name) {
-            wireguard::plan::reroute(&mut routes, &own, nodes.iter().map(Arc::as_ref));
+        if let Some(local_node) = self.nodes.get("", &self.settings.node_name) {
+            wireguard::plan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
         }
-        let place = NodeNetwork { base: &config.base, own: host.own, node_ip, pods, routes };
+        let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pods, routes };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
-        Tracer { network: place, ruleset, index, nodes: &nodes, evaluate, find_listeners }.trace(query)
+        Tracer { network: network, ruleset, index, nodes: &nodes, evaluate, find_listeners }.trace(query)
     }
 
     fn subscribe(&self) -> Changes {
@@ -294,37 +294,37 @@ impl ServiceProxy {
             namespaces: self.namespaces.subscribe(),
             nodes: self.nodes.subscribe(),
             pods: self.pods.subscribe(),
-            lost: monitor::watch_table_deletion(self.settings.names.table.clone()),
+            table_deletions: monitor::watch_table_deletion(self.settings.names.table.clone()),
         }
     }
 
     /// Waits for one event and records it. Returns false when the caches are dropped.
-    async fn next(&self, applied: &mut SyncState, changes: &mut Changes) -> bool {
-        let (retry, check) = (sleep_until_opt(applied.retry_at), sleep_until_opt(applied.next_table_check));
+    async fn next_event(&self, state: &mut SyncState, changes: &mut Changes) -> bool {
+        let (retry, check) = (sleep_until_opt(state.retry_at), sleep_until_opt(state.next_table_check));
         tokio::select! {
             update = changes.services.next() => match update {
                 None => return false,
-                Some(CacheUpdate::Resync) => self.relist(applied),
+                Some(CacheUpdate::Resync) => self.relist(state),
                 Some(CacheUpdate::Change(change)) => {
                     self.with_index(|index| index.set_service(&change.key, change.new.clone()));
-                    applied.dirty.insert(Owner::Service(change.key.clone()));
+                    state.dirty.insert(Owner::Service(change.key.clone()));
                 }
             },
             update = changes.slices.next() => match update {
                 None => return false,
-                Some(CacheUpdate::Resync) => self.relist(applied),
+                Some(CacheUpdate::Resync) => self.relist(state),
                 Some(CacheUpdate::Change(change)) => {
                     let affected = self.with_index(|index| index.set_slice(change.old.as_deref(), change.new.as_ref()));
-                    applied.dirty.extend(affected.into_iter().map(Owner::Service));
-                    let [old, new] = [&change.old, &change.new].map(|slice| slice.as_ref()?.changed);
+                    state.dirty.extend(affected.into_iter().map(Owner::Service));
+                    let [old, new] = [&change.old, &change.new].map(|slice| slice.as_ref()?.last_change_time);
                     if let Some(new) = new.filter(|_| old != new) {
-                        applied.trigger_times.entry(change.key.clone()).or_insert(new);
+                        state.trigger_times.entry(change.key.clone()).or_insert(new);
                     }
                 }
             },
             update = changes.namespaces.next() => match update {
                 None => return false,
-                Some(CacheUpdate::Resync) => self.relist(applied),
+                Some(CacheUpdate::Resync) => self.relist(state),
                 Some(CacheUpdate::Change(change)) => {
                     let exists = if change.new.is_some() { Exists::Yes } else { Exists::No };
                     self.with_index(|index| index.set_namespace(&change.key.name, exists));
@@ -333,74 +333,75 @@ impl ServiceProxy {
             update = changes.nodes.next() => match update {
                 None => return false,
                 // Only this node's zone affects the rules.
-                Some(_) if self.zone().is_none_or(|zone| zone == applied.zone) => {}
-                Some(_) => self.relist(applied),
+                Some(_) if self.zone().is_none_or(|zone| zone == state.zone) => {}
+                Some(_) => self.relist(state),
             },
             update = changes.pods.next() => match update {
                 None => return false,
-                Some(CacheUpdate::Resync) => self.relist(applied),
+                Some(CacheUpdate::Resync) => self.relist(state),
                 Some(CacheUpdate::Change(change)) => {
                     // Only a pod's ports and IPs affect the rules.
                     let rules = |pod: &Option<Arc<Pod>>| -> Vec<Option<Rules>> {
-                        let of = |config: &FamilyConfig| host_ports::pod(&config.local, pod.as_deref()?);
-                        self.settings.configs.iter().map(of).collect()
+                        let family_rules = |config: &FamilyConfig| host_ports::pod_rules(&config.local, pod.as_deref()?);
+                        self.settings.configs.iter().map(family_rules).collect()
                     };
                     if rules(&change.old) != rules(&change.new) {
-                        applied.dirty.insert(Owner::Pod(change.key.clone()));
+                        state.dirty.insert(Owner::Pod(change.key.clone()));
                     }
                 }
             },
-            () = retry => applied.retry_at = None,
-            () = check => applied.next_table_check = None,
-            Some(()) = changes.lost.recv() => applied.next_table_check = None,
+            () = retry => state.retry_at = None,
+            () = check => state.next_table_check = None,
+            Some(()) = changes.table_deletions.recv() => state.next_table_check = None,
         }
         true
     }
 
     /// Restores deleted tables and updates the host firewall rules.
-    async fn check_tables(&self, applied: &mut SyncState) {
+    async fn check_tables(&self, state: &mut SyncState) {
         let (ProxySettings { names, configs, .. }, network) = (&self.settings, *self.settings.network.borrow());
         let Ok(chains) = nft::chains().await else { return };
-        let check = if applied.table_state == TableState::Unknown { SyncPass::First } else { SyncPass::Again };
-        let opened = host_firewall::allow_pod_traffic(&chains, configs.iter().map(|config| &config.base), check).await;
-        self.settings.problems.record(NetworkComponent::HostFirewall, &opened);
-        if applied.table_state == TableState::Unknown {
+        let check = if state.table_state == TableState::Unknown { SyncPass::First } else { SyncPass::Again };
+        let firewall_result =
+            host_firewall::allow_pod_traffic(&chains, configs.iter().map(|config| &config.base), check).await;
+        self.settings.network_health.record(NetworkComponent::HostFirewall, &firewall_result);
+        if state.table_state == TableState::Unknown {
             return;
         }
         let tables = nft::tables_in(&chains);
         let families = configs.iter().map(|config| config.local.pods.family());
-        let lost = missing_tables(names, families, &tables, network.map(|network| network.anti_spoofing));
-        if lost.rules {
+        let missing = missing_tables(names, families, &tables, network.map(|network| network.anti_spoofing));
+        if missing.rules {
             tracing::warn!("the Service rules table was deleted by another process; restoring it");
-            self.invalidate(applied);
+            self.invalidate(state);
         }
-        if let (true, Some(Network { pods, .. })) = (lost.anti_spoofing, network) {
+        if let (true, Some(Network { pods, .. })) = (missing.anti_spoofing, network) {
             podnet::apply_anti_spoofing(names, pods).await;
         }
     }
 
     /// Schedules a full replacement after another process changed the table.
-    fn invalidate(&self, applied: &mut SyncState) {
-        applied.table_state = TableState::Unknown;
+    fn invalidate(&self, state: &mut SyncState) {
+        state.table_state = TableState::Unknown;
         // Connections opened in the meantime were tracked without NAT, and stay so until their entries are deleted.
         for ruleset in &*self.rulesets() {
-            applied.dirty.extend(ruleset.owners().cloned());
-            applied.flows.extend(ruleset.tcp_destinations());
+            state.dirty.extend(ruleset.owners().cloned());
+            state.flows.extend(ruleset.tcp_destinations());
         }
     }
 
     /// Returns this node's zone, if any. The outer `None` means that the Node is missing and the zone is kept.
     fn zone(&self) -> Option<Option<String>> {
-        let own = self.nodes.get("", &self.settings.node_name)?;
-        Some(object::label(&*own, ZONE).filter(|zone| !zone.is_empty()).map(str::to_owned))
+        let node = self.nodes.get("", &self.settings.node_name)?;
+        Some(object::label(&*node, ZONE).filter(|zone| !zone.is_empty()).map(str::to_owned))
     }
 
     /// Rebuilds the index from the caches and marks all past and present owners dirty.
-    fn relist(&self, applied: &mut SyncState) {
-        applied.zone = self.zone().unwrap_or_else(|| applied.zone.take());
+    fn relist(&self, state: &mut SyncState) {
+        state.zone = self.zone().unwrap_or_else(|| state.zone.take());
         let mut fresh = Index::default();
         for service in self.services.list() {
-            fresh.set_service(&service.head.key, Some(Arc::clone(&service)));
+            fresh.set_service(&service.identity.key, Some(Arc::clone(&service)));
         }
         for slice in self.slices.list() {
             fresh.set_slice(None, Some(&slice));
@@ -408,9 +409,9 @@ impl ServiceProxy {
         for namespace in self.namespaces.list() {
             fresh.set_namespace(&Key::of(&*namespace).name, Exists::Yes);
         }
-        applied.dirty.extend(fresh.services().cloned().map(Owner::Service));
-        applied.dirty.extend(self.pods.list().iter().map(|pod| Owner::Pod(Key::of(&**pod))));
-        applied.dirty.extend(self.rulesets().iter().flat_map(Ruleset::owners).cloned());
+        state.dirty.extend(fresh.services().cloned().map(Owner::Service));
+        state.dirty.extend(self.pods.list().iter().map(|pod| Owner::Pod(Key::of(&**pod))));
+        state.dirty.extend(self.rulesets().iter().flat_map(Ruleset::owners).cloned());
         *self.settings.index.write().unwrap_or_else(PoisonError::into_inner) = Some(fresh);
     }
 
@@ -421,77 +422,77 @@ impl ServiceProxy {
 
     /// Syncs the kernel with the caches.
     #[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
-    async fn sync(&self, applied: &mut SyncState) {
-        if applied.next_table_check.is_none() {
-            self.check_tables(applied).await;
-            applied.next_table_check = Some(Instant::now() + TABLE_CHECK_INTERVAL);
+    async fn sync(&self, state: &mut SyncState) {
+        if state.next_table_check.is_none() {
+            self.check_tables(state).await;
+            state.next_table_check = Some(Instant::now() + TABLE_CHECK_INTERVAL);
         }
-        if applied.retry_at.is_some() {
+        if state.retry_at.is_some() {
             return;
         }
-        let (trusted, begun) = (applied.table_state, Instant::now());
-        let has_changes = trusted == TableState::Unknown || !applied.dirty.is_empty();
-        let mut result = self.apply(applied).await;
-        if let (Err(error), TableState::Known) = (&result, trusted) {
+        let (table_state, started) = (state.table_state, Instant::now());
+        let has_changes = table_state == TableState::Unknown || !state.dirty.is_empty();
+        let mut result = self.apply(state).await;
+        if let (Err(error), TableState::Known) = (&result, table_state) {
             tracing::warn!(%error, "failed to update Service rules; replacing the whole table");
-            self.invalidate(applied);
+            self.invalidate(state);
             self.syncs.record_failure();
-            result = self.apply(applied).await;
+            result = self.apply(state).await;
         }
-        if trusted == TableState::Unknown && result.is_ok() {
+        if table_state == TableState::Unknown && result.is_ok() {
             sysctl::raise_conntrack_limits();
         }
         let has_v4 = self.settings.configs.iter().any(|config| config.local.pods.family() == Family::V4);
         let result = result.and_then(|()| if has_v4 { sysctl::enable_route_localnet() } else { Ok(()) });
-        self.settings.problems.record(NetworkComponent::Rules, &result);
+        self.settings.network_health.record(NetworkComponent::Rules, &result);
         if result.is_ok() {
-            applied.retry = INITIAL_BACKOFF;
+            state.retry = INITIAL_BACKOFF;
             if has_changes {
-                let (took, now) = (begun.elapsed(), Timestamp::now());
+                let (elapsed, now) = (started.elapsed(), Timestamp::now());
                 // With clock skew, a future trigger time counts as now.
-                let ago =
+                let age =
                     |(_, trigger_times)| Duration::try_from(now.duration_since(trigger_times)).unwrap_or_default();
-                self.syncs.record_success(took, applied.trigger_times.drain().map(ago));
+                self.syncs.record_success(elapsed, state.trigger_times.drain().map(age));
             }
             return;
         }
         self.syncs.record_failure();
         // The kernel's state is unknown, so the next attempt replaces everything.
-        applied.table_state = TableState::Unknown;
-        applied.retry_at = Some(Instant::now() + applied.retry);
-        applied.retry = (applied.retry * 2).min(MAX_BACKOFF);
+        state.table_state = TableState::Unknown;
+        state.retry_at = Some(Instant::now() + state.retry);
+        state.retry = (state.retry * 2).min(MAX_BACKOFF);
     }
 
     #[tracing::instrument(name = "sync", level = "debug", skip_all, fields(services = applied.dirty.len()))]
-    async fn apply(&self, applied: &mut SyncState) -> Result<()> {
-        let changes = self.plan(applied);
-        match applied.table_state {
+    async fn apply(&self, state: &mut SyncState) -> Result<()> {
+        let changes = self.plan(state);
+        match state.table_state {
             TableState::Unknown => self.replace().await?,
             TableState::Known if changes.is_empty() => {}
             TableState::Known => nft::apply(&changes).await?,
         }
-        applied.table_state = TableState::Known;
-        applied.health.set(self.rulesets().iter().flat_map(Ruleset::health));
-        if !applied.flows.is_empty() {
-            conntrack::delete_stale_in_background(std::mem::take(&mut applied.flows)).await;
+        state.table_state = TableState::Known;
+        state.health.set(self.rulesets().iter().flat_map(Ruleset::health));
+        if !state.flows.is_empty() {
+            conntrack::delete_stale_in_background(std::mem::take(&mut state.flows)).await;
         }
         Ok(())
     }
 
     /// Recompiles the dirty owners. Returns the incremental batches, or none if a full replacement is due.
-    fn plan(&self, applied: &mut SyncState) -> Vec<(Table<'_>, Batch)> {
-        let dirty: Vec<Owner> = BTreeSet::from_iter(std::mem::take(&mut applied.dirty)).into_iter().collect();
-        let is_incremental = applied.table_state == TableState::Known;
+    fn plan(&self, state: &mut SyncState) -> Vec<(Table<'_>, Batch)> {
+        let dirty: Vec<Owner> = BTreeSet::from_iter(std::mem::take(&mut state.dirty)).into_iter().collect();
+        let is_incremental = state.table_state == TableState::Known;
         let mut changes = Vec::new();
         let mut rulesets = self.rulesets.write().unwrap_or_else(PoisonError::into_inner);
         for (config, ruleset) in self.settings.configs.iter().zip(&mut *rulesets) {
             let index = self.settings.index.read().unwrap_or_else(PoisonError::into_inner);
-            let zone = applied.zone.as_deref();
+            let zone = state.zone.as_deref();
             for owners in dirty.chunks(if is_incremental { usize::MAX } else { CHUNK_SIZE }) {
                 let compiled =
                     owners.iter().map(|owner| (owner.clone(), self.rules(&config.local, zone, index.as_ref(), owner)));
                 let change = ruleset.apply(compiled);
-                applied.flows.extend(change.flows);
+                state.flows.extend(change.flows);
                 changes.extend(is_incremental.then(|| (config.base.table(), change.batch)));
             }
         }
@@ -507,9 +508,13 @@ impl ServiceProxy {
             }
             Owner::Pod(key) => {
                 let pod = self.pods.by_key(key)?;
-                let are_mapped =
-                    || self.settings.attachments.as_ref().is_some_and(|all| all.map_ports(object::uid(&*pod)));
-                host_ports::pod(local, &pod).filter(|_| !are_mapped())
+                let handled_by_cni = || {
+                    self.settings
+                        .attachments
+                        .as_ref()
+                        .is_some_and(|attachments| attachments.handles_host_ports(object::uid(&*pod)))
+                };
+                host_ports::pod_rules(local, &pod).filter(|_| !handled_by_cni())
             }
         }
     }
@@ -519,9 +524,9 @@ impl ServiceProxy {
     fn script(&self, legacy: LegacyTable) -> Result<(nft::Script, String)> {
         let (mut script, mut sets) = (nft::Script::of(b"")?, String::new());
         for (config, ruleset) in self.settings.configs.iter().zip(&*self.rulesets()) {
-            for piece in base_chains::replace(&config.base, legacy, ruleset) {
-                sets.extend(affinity::declared(&piece));
-                script.add(piece.as_bytes())?;
+            for chunk in base_chains::replace(&config.base, legacy, ruleset) {
+                sets.extend(affinity::declared(&chunk));
+                script.add(chunk.as_bytes())?;
             }
         }
         Ok((script, sets))
@@ -529,15 +534,15 @@ impl ServiceProxy {
 
     /// Returns commands that copy the current affinity entries into the declared sets.
     async fn affinity_entries(&self, sets: &str) -> String {
-        let mut known = String::new();
+        let mut commands = String::new();
         for config in self.settings.configs.iter().filter(|_| !sets.is_empty()) {
             let table = config.base.table();
             // The table may not exist yet.
-            if let Ok(former) = nft::sets(table).await {
-                known += &affinity::carry_over(table, sets, &former);
+            if let Ok(listing) = nft::sets(table).await {
+                commands += &affinity::carry_over(table, sets, &listing);
             }
         }
-        known
+        commands
     }
 
     async fn replace(&self) -> Result<()> {
@@ -549,7 +554,7 @@ impl ServiceProxy {
         match script.apply().await {
             // Losing affinity is better than having no rules.
             Err(_) if !clients.is_empty() => self.script(legacy)?.0.apply().await?,
-            applied => applied?,
+            result => result?,
         }
         if legacy == LegacyTable::Possible
             && let Err(error) = fs::write(migration_marker, "")
@@ -573,11 +578,11 @@ fn missing_tables(
     names: &Names,
     mut families: impl Iterator<Item = Family>,
     tables: &[String],
-    guard: Option<AntiSpoofing>,
+    anti_spoofing: Option<AntiSpoofing>,
 ) -> MissingTables {
     let missing = |family: &str| !tables.contains(&format!("{family} {}", names.table));
     let rules = families.any(|family| missing(keyword(family)));
-    MissingTables { rules, anti_spoofing: guard == Some(AntiSpoofing::Enforced) && missing("bridge") }
+    MissingTables { rules, anti_spoofing: anti_spoofing == Some(AntiSpoofing::Enforced) && missing("bridge") }
 }
 
 #[cfg(test)]
@@ -587,9 +592,9 @@ mod tests {
     use super::*;
 
     /// An API server that never responds.
-    struct Silent;
+    struct UnresponsiveServer;
 
-    impl Transport for Silent {
+    impl Transport for UnresponsiveServer {
         fn send(&self, _: http::Request<bytes::Bytes>) -> ResponseFuture {
             Box::pin(std::future::pending())
         }
@@ -602,7 +607,7 @@ mod tests {
     #[test]
     fn bridge_table_is_missing_only_if_supported() {
         let (ip, bridge) = ("ip minik8s-0000000a", "bridge minik8s-0000000a");
-        for (tables, guard, rules_lost, guard_lost) in [
+        for (tables, anti_spoofing, rules_lost, anti_spoofing_lost) in [
             (vec![ip, bridge], Some(AntiSpoofing::Enforced), false, false),
             (vec!["ip minik8s-0000000b", "bridge filter"], Some(AntiSpoofing::Enforced), true, true),
             (vec![ip], Some(AntiSpoofing::Enforced), false, true),
@@ -611,15 +616,16 @@ mod tests {
             (vec![bridge], Some(AntiSpoofing::Enforced), true, false),
         ] {
             let tables: Vec<String> = tables.into_iter().map(str::to_owned).collect();
-            let expected = MissingTables { rules: rules_lost, anti_spoofing: guard_lost };
-            let lost = |families: &[Family]| missing_tables(&names(), families.iter().copied(), &tables, guard);
-            assert_eq!(lost(&[Family::V4]), expected, "{tables:?} {guard:?}");
-            assert!(lost(&[Family::V4, Family::V6]).rules, "there is no table for IPv6");
+            let expected = MissingTables { rules: rules_lost, anti_spoofing: anti_spoofing_lost };
+            let missing =
+                |families: &[Family]| missing_tables(&names(), families.iter().copied(), &tables, anti_spoofing);
+            assert_eq!(missing(&[Family::V4]), expected, "{tables:?} {anti_spoofing:?}");
+            assert!(missing(&[Family::V4, Family::V6]).rules, "there is no table for IPv6");
         }
     }
 
     #[tokio::test]
-    #[expect(clippy::disallowed_methods, reason = "it is about the clock")]
+    #[expect(clippy::disallowed_methods, reason = "the test measures real time")]
     async fn other_events_do_not_postpone_table_check() {
         let cidr = |text: &str| text.parse().unwrap();
         let (pods, cluster_dns) = (cidr("10.244.0.0/16"), "10.96.0.10".parse().unwrap());
@@ -633,21 +639,21 @@ mod tests {
                     cluster_cidr: pods,
                     service_cidr: cidr("10.96.0.0/16"),
                     cluster_dns,
-                    wiring: crate::podnet::cni::NetworkMode::Bridge,
+                    network_mode: crate::podnet::cni::NetworkMode::Bridge,
                 },
             }],
             migration_marker: PathBuf::new(),
             index: SharedIndex::default(),
             network: watch::channel(None).1,
-            problems: NetworkHealth::default(),
+            network_health: NetworkHealth::default(),
             attachments: None,
         };
-        let nothing = SyncState::initial(&settings.configs);
-        let services = ServiceProxy::new(&Client::new(Silent), settings);
+        let initial = SyncState::initial(&settings.configs);
+        let services = ServiceProxy::new(&Client::new(UnresponsiveServer), settings);
         let mut changes = services.subscribe();
         // The check is due, although other events kept restarting the wait.
-        let mut applied = SyncState { next_table_check: Some(Instant::now()), ..nothing };
-        let waited = timeout(TABLE_CHECK_INTERVAL / 3, services.next(&mut applied, &mut changes)).await;
-        assert_eq!((waited, applied.next_table_check), (Ok(true), None));
+        let mut state = SyncState { next_table_check: Some(Instant::now()), ..initial };
+        let waited = timeout(TABLE_CHECK_INTERVAL / 3, services.next_event(&mut state, &mut changes)).await;
+        assert_eq!((waited, state.next_table_check), (Ok(true), None));
     }
 }

@@ -47,7 +47,7 @@ pub struct Packet {
 pub struct NodeNetwork<'a> {
     pub base: &'a BaseChains,
     /// All addresses of the host.
-    pub own: BTreeSet<IpAddr>,
+    pub host_ips: BTreeSet<IpAddr>,
     pub node_ip: IpAddr,
     /// The podCIDR. Its second address is the gateway.
     pub pods: Cidr,
@@ -67,7 +67,7 @@ pub enum ServiceMatch<'r> {
 
 /// Where a packet is routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
+pub enum RouteTarget {
     /// To this host itself.
     Host,
     /// To a pod of this node.
@@ -83,20 +83,20 @@ pub enum Exit {
 impl NodeNetwork<'_> {
     pub fn match_service<'r>(&self, ruleset: &'r Ruleset, packet: &Packet) -> ServiceMatch<'r> {
         let (ip, port) = (packet.to.ip(), packet.to.port());
-        let is_own = self.has(ip);
+        let is_host_ip = self.is_host_address(ip);
         if ip == self.base.cluster_dns || packet.from == Ipv6Addr::LOCALHOST {
             return ServiceMatch::Unmatched;
         }
         let lookup = |kind| {
             let ip = match kind {
                 FrontendKind::Vip | FrontendKind::VipOutside => ip,
-                FrontendKind::Node | FrontendKind::NodeOutside if is_own => Family::of(ip).unspecified(),
+                FrontendKind::Node | FrontendKind::NodeOutside if is_host_ip => Family::of(ip).unspecified(),
                 FrontendKind::Node | FrontendKind::NodeOutside => return None,
             };
             let frontend = Frontend { kind, ip, protocol: packet.protocol, port };
-            ruleset.at(&frontend).map(|(owner, load)| ServiceMatch::Matched(frontend, owner, load))
+            ruleset.winning_claim(&frontend).map(|(owner, action)| ServiceMatch::Matched(frontend, owner, action))
         };
-        let is_outside = !self.is_inside(packet.from) && !self.has(packet.from);
+        let is_outside = !self.in_cluster_cidr(packet.from) && !self.is_host_address(packet.from);
         let outside = || lookup(FrontendKind::VipOutside).or_else(|| lookup(FrontendKind::NodeOutside));
         let no_service =
             || (self.base.service_cidr.contains(ip) || ruleset.is_closed(ip)).then_some(ServiceMatch::NoService);
@@ -104,53 +104,56 @@ impl NodeNetwork<'_> {
         matched.or_else(no_service).or_else(|| lookup(FrontendKind::Node)).unwrap_or(ServiceMatch::Unmatched)
     }
 
-    pub fn exit(&self, to: IpAddr) -> Exit {
+    pub fn exit(&self, to: IpAddr) -> RouteTarget {
         let node = || self.routes.to.iter().find(|(pods, _)| pods.contains(to));
-        if self.has(to) {
-            Exit::Host
+        if self.is_host_address(to) {
+            RouteTarget::Host
         } else if self.pods.contains(to) {
-            Exit::Pod
-        } else if let Some((_, (node, way))) = node() {
-            Exit::Node(*node, *way)
-        } else if self.is_inside(to) {
-            Exit::NoRoute
+            RouteTarget::Pod
+        } else if let Some((_, (node, route_kind))) = node() {
+            RouteTarget::Node(*node, *route_kind)
+        } else if self.in_cluster_cidr(to) {
+            RouteTarget::NoRoute
         } else {
-            Exit::Out
+            RouteTarget::Out
         }
     }
 
     /// Returns a packet's source address after masquerading.
     pub fn source(&self, packet: &Packet, is_dnat: bool) -> IpAddr {
         let (from, to, exit) = (packet.from, packet.to.ip(), self.exit(packet.to.ip()));
-        let is_changed = match exit {
-            Exit::Host => false,
+        let is_masqueraded = match exit {
+            RouteTarget::Host => false,
             _ if from.is_loopback() || is_dnat && from == to => true,
-            Exit::Pod => false,
-            _ if self.is_inside(from) => !self.is_inside(to) && !to.is_multicast(),
-            Exit::Node(_, RouteKind::WireGuard { .. }) => true,
+            RouteTarget::Pod => false,
+            _ if self.in_cluster_cidr(from) => !self.in_cluster_cidr(to) && !to.is_multicast(),
+            RouteTarget::Node(_, RouteKind::WireGuard { .. }) => true,
             _ => is_dnat,
         };
-        if is_changed { self.address(exit) } else { from }
+        if is_masqueraded { self.address(exit) } else { from }
     }
 
     /// Returns the source address that the host itself uses for `to`.
     pub fn host_source(&self, to: IpAddr) -> IpAddr {
         match self.exit(to) {
-            Exit::Host => to,
+            RouteTarget::Host => to,
             // The pod and Service routes set this source.
-            Exit::Pod | Exit::Node(..) => self.gateway(),
-            Exit::NoRoute | Exit::Out if self.base.service_cidr.contains(to) => self.gateway(),
-            Exit::NoRoute | Exit::Out => self.node_ip,
+            RouteTarget::Pod | RouteTarget::Node(..) => self.gateway(),
+            RouteTarget::NoRoute | RouteTarget::Out if self.base.service_cidr.contains(to) => self.gateway(),
+            RouteTarget::NoRoute | RouteTarget::Out => self.node_ip,
         }
     }
 
     /// Returns the egress interface's address, which masquerading uses.
-    fn address(&self, exit: Exit) -> IpAddr {
+    fn address(&self, exit: RouteTarget) -> IpAddr {
         match exit {
-            Exit::Pod | Exit::Node(_, RouteKind::Vxlan | RouteKind::WireGuard { .. } | RouteKind::Closed) => {
+            RouteTarget::Pod
+            | RouteTarget::Node(_, RouteKind::Vxlan | RouteKind::WireGuard { .. } | RouteKind::Closed) => {
                 self.gateway()
             }
-            Exit::Host | Exit::Node(_, RouteKind::Direct) | Exit::NoRoute | Exit::Out => self.node_ip,
+            RouteTarget::Host | RouteTarget::Node(_, RouteKind::Direct) | RouteTarget::NoRoute | RouteTarget::Out => {
+                self.node_ip
+            }
         }
     }
 
@@ -158,11 +161,11 @@ impl NodeNetwork<'_> {
         self.pods.nth(1).unwrap_or(self.node_ip)
     }
 
-    fn has(&self, ip: IpAddr) -> bool {
-        ip.is_loopback() || self.own.contains(&ip)
+    fn is_host_address(&self, ip: IpAddr) -> bool {
+        ip.is_loopback() || self.host_ips.contains(&ip)
     }
 
-    fn is_inside(&self, ip: IpAddr) -> bool {
+    fn in_cluster_cidr(&self, ip: IpAddr) -> bool {
         self.base.cluster_cidr.contains(ip)
     }
 }
@@ -196,24 +199,24 @@ impl TraceRequest {
     }
 
     /// Parses a request from its query parameters.
-    pub fn read<'q>(part: impl Fn(&str) -> Option<&'q str>) -> Option<TraceRequest> {
-        let to = part("to")?;
+    pub fn read<'q>(param: impl Fn(&str) -> Option<&'q str>) -> Option<TraceRequest> {
+        let to = param("to")?;
         let service = || to.split_once('/').map(|(namespace, name)| Target::Service(Key::new(namespace, name)));
         Some(TraceRequest {
-            from: part("from").map(str::parse).transpose().ok()?,
+            from: param("from").map(str::parse).transpose().ok()?,
             to: to.parse().ok().map(Target::Address).or_else(service)?,
-            port: part("port")?.parse().ok()?,
-            protocol: Protocol::parse(Some(&part("protocol")?.to_uppercase()))?,
+            port: param("port")?.parse().ok()?,
+            protocol: Protocol::parse(Some(&param("protocol")?.to_uppercase()))?,
         })
     }
 
     /// Returns the first of `families` in which both the client and the target have an address.
     pub fn family(&self, index: &Index, mut families: impl Iterator<Item = Family>) -> Option<Family> {
-        let is_called = |family: Family| match &self.to {
+        let target_has_family = |family: Family| match &self.to {
             Target::Address(ip) => Family::of(*ip) == family,
             Target::Service(key) => index.service(key).is_none_or(|service| !has_only(service, family.other())),
         };
-        families.find(|family| is_called(*family) && self.from.is_none_or(|from| from.get(*family).is_some()))
+        families.find(|family| target_has_family(*family) && self.from.is_none_or(|from| from.get(*family).is_some()))
     }
 }
 
@@ -233,9 +236,11 @@ pub struct TraceResult {
     /// A line for each step.
     pub lines: Vec<String>,
     /// The first reason that the connection fails.
-    pub wrong: Option<String>,
+    #[serde(rename = "wrong")]
+    pub failure: Option<String>,
     /// The nodes where the trace continues.
-    pub onward: Vec<Onward>,
+    #[serde(rename = "onward")]
+    pub next_nodes: Vec<Onward>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -247,18 +252,18 @@ pub struct Onward {
 }
 
 impl TraceResult {
-    pub fn failure(what: String) -> TraceResult {
-        TraceResult { wrong: Some(what), ..TraceResult::default() }
+    pub fn failure(reason: String) -> TraceResult {
+        TraceResult { failure: Some(reason), ..TraceResult::default() }
     }
 
-    fn fail(&mut self, what: String) {
-        self.wrong.get_or_insert(what);
+    fn fail(&mut self, reason: String) {
+        self.failure.get_or_insert(reason);
     }
 }
 
 /// The host's addresses and networks.
 pub struct Host {
-    pub own: BTreeSet<IpAddr>,
+    pub host_ips: BTreeSet<IpAddr>,
     /// Directly connected networks.
     pub local_networks: Vec<Cidr>,
     pub node_ips: Dual<IpAddr>,
@@ -280,12 +285,12 @@ impl Tracer<'_> {
     /// Traces a connection through this node.
     pub fn trace(&self, request: &TraceRequest) -> TraceResult {
         let (mut result, port, protocol) = (TraceResult::default(), request.port, request.protocol);
-        let called = match &request.to {
+        let destinations = match &request.to {
             Target::Address(ip) => Ok(vec![*ip]),
             Target::Service(key) => self.addresses(&mut result, key, port, protocol),
         };
         // An unusable Service ends the trace.
-        let called = called.unwrap_or_else(|reason| {
+        let called = destinations.unwrap_or_else(|reason| {
             result.fail(reason);
             Vec::new()
         });
@@ -306,11 +311,11 @@ impl Tracer<'_> {
         protocol: Protocol,
     ) -> Result<Vec<IpAddr>, String> {
         let service = self.index.service(key).ok_or_else(|| format!("there is no service {key}"))?;
-        if let ServiceKind::ExternalName(name) = &service.sort {
+        if let ServiceKind::ExternalName(name) = &service.kind {
             return Err(format!("service {key} is an ExternalName for {name}, which nodes do not proxy"));
         }
         let family = self.family();
-        if service.sort == ServiceKind::Headless {
+        if service.kind == ServiceKind::Headless {
             let slices = self.index.slices(key);
             let ready = slices.iter().filter(|slice| slice.family == Some(family)).flat_map(|slice| slice.ready());
             let ips: BTreeSet<IpAddr> = ready.map(|endpoint| endpoint.ip).collect();
@@ -320,7 +325,7 @@ impl Tracer<'_> {
             result.lines.push(format!("service {key} is headless: its name resolves to {} endpoints", ips.len()));
             return Ok(ips.into_iter().collect());
         }
-        port_of(service, port, protocol).ok_or_else(|| no_port(key, service, port, protocol))?;
+        port_of(service, port, protocol).ok_or_else(|| missing_port_message(key, service, port, protocol))?;
         let ip = service.cluster_ips.iter().copied().find(|ip| Family::of(*ip) == family);
         ip.map(|ip| vec![ip]).ok_or_else(|| format!("service {key} has no {} address", family.name()))
     }
@@ -334,14 +339,14 @@ impl Tracer<'_> {
         match self.network.match_service(self.ruleset, packet) {
             ServiceMatch::Unmatched => self.trace_routing(result, packet, false),
             ServiceMatch::NoService => {
-                let has_it = |key: &&Key| self.index.service(key).is_some_and(|it| it.pooled.contains(&to.ip()));
-                let whose = self.index.by_cluster_ip(to.ip()).or_else(|| self.index.services().find(has_it));
-                let whose = whose.and_then(|key| Some((key, self.index.service(key)?)));
-                result.fail(match whose {
+                let owns_ip = |key: &&Key| self.index.service(key).is_some_and(|it| it.pool_ips.contains(&to.ip()));
+                let owning_service = self.index.by_cluster_ip(to.ip()).or_else(|| self.index.services().find(owns_ip));
+                let owning_service = owning_service.and_then(|key| Some((key, self.index.service(key)?)));
+                result.fail(match owning_service {
                     Some((key, service)) if port_of(service, to.port(), protocol).is_some() => {
                         format!("this node has no rules for service {key}: it is new, or handled by another proxy")
                     }
-                    Some((key, service)) => no_port(key, service, to.port(), protocol),
+                    Some((key, service)) => missing_port_message(key, service, to.port(), protocol),
                     None => format!("no service has the address {}", to.ip()),
                 });
             }
@@ -367,8 +372,8 @@ impl Tracer<'_> {
         name: &str,
     ) {
         let endpoints = action.endpoints();
-        for (at, reason) in self.excluded_endpoints(owner, frontend, endpoints) {
-            result.lines.push(format!("skipped endpoint {at} because {reason}"));
+        for (address, reason) in self.excluded_endpoints(owner, frontend, endpoints) {
+            result.lines.push(format!("skipped endpoint {address} because {reason}"));
         }
         match action {
             FrontendAction::Reject => return result.fail(format!("{name} has no ready endpoint")),
@@ -397,20 +402,20 @@ impl Tracer<'_> {
     fn excluded_endpoints(
         &self,
         owner: &Owner,
-        called: &Frontend,
-        taken: &[SocketAddr],
+        frontend: &Frontend,
+        selected: &[SocketAddr],
     ) -> Vec<(SocketAddr, &'static str)> {
         let Owner::Service(key) = owner else { return Vec::new() };
         let Some(service) = self.index.service(key) else { return Vec::new() };
-        let is_it = |port: &&Port| {
-            let number = match called.kind {
+        let is_frontend_port = |port: &&Port| {
+            let number = match frontend.kind {
                 FrontendKind::Vip | FrontendKind::VipOutside => Some(port.number),
                 FrontendKind::Node | FrontendKind::NodeOutside => port.node_port,
             };
-            number == Some(called.port) && port.protocol == called.protocol
+            number == Some(frontend.port) && port.protocol == frontend.protocol
         };
-        let port = service.ports.iter().find(is_it);
-        port.map(|port| compile::excluded_endpoints(self.family(), port, &self.index.slices(key), taken))
+        let port = service.ports.iter().find(is_frontend_port);
+        port.map(|port| compile::excluded_endpoints(self.family(), port, &self.index.slices(key), selected))
             .unwrap_or_default()
     }
 
@@ -418,54 +423,60 @@ impl Tracer<'_> {
     fn trace_routing(&self, result: &mut TraceResult, packet: &Packet, is_dnat: bool) {
         let Packet { to, protocol, .. } = *packet;
         let (exit, source) = (self.network.exit(to.ip()), self.network.source(packet, is_dnat));
-        let (mut steps, mut wrong) = (Vec::new(), None);
+        let (mut steps, mut failure_reason) = (Vec::new(), None);
         // Policies do not apply to host traffic or to a pod's traffic to itself.
-        let policies_apply = exit != Exit::Host && !self.network.has(packet.from) && packet.from != to.ip();
+        let policies_apply =
+            exit != RouteTarget::Host && !self.network.is_host_address(packet.from) && packet.from != to.ip();
         for direction in [Direction::Egress, Direction::Ingress].into_iter().filter(|_| policies_apply) {
             let verdict = (self.evaluate)(direction, packet);
-            let way = if direction == Direction::Egress { "out" } else { "in" };
+            let direction_word = if direction == Direction::Egress { "out" } else { "in" };
             match &verdict.allowed_by {
-                Some(policy) => steps.push(format!("network policy {policy} allows it {way}")),
+                Some(policy) => steps.push(format!("network policy {policy} allows it {direction_word}")),
                 None if verdict.is_allowed() => {}
                 None => {
                     let policies: Vec<String> = verdict.selecting.iter().map(Key::to_string).collect();
-                    wrong =
-                        wrong.or(Some(format!("no rule of network policy {} allows it {way}", policies.join(", "))));
+                    failure_reason = failure_reason.or(Some(format!(
+                        "no rule of network policy {} allows it {direction_word}",
+                        policies.join(", ")
+                    )));
                 }
             }
         }
         let node = |ip: IpAddr| self.nodes.get(&ip).map_or_else(|| ip.to_string(), |name| format!("{name} at {ip}"));
         match exit {
-            Exit::Host | Exit::Pod => match check_listener((self.find_listeners)(packet), to.ip()) {
+            RouteTarget::Host | RouteTarget::Pod => match check_listener((self.find_listeners)(packet), to.ip()) {
                 Ok(step) => steps.push(step.to_owned()),
-                Err(reason) => wrong = wrong.or(Some(reason)),
+                Err(reason) => failure_reason = failure_reason.or(Some(reason)),
             },
-            Exit::Node(ip, RouteKind::Direct) => steps.push(format!("goes to node {}", node(ip))),
-            Exit::Node(ip, RouteKind::Vxlan) => {
+            RouteTarget::Node(ip, RouteKind::Direct) => steps.push(format!("goes to node {}", node(ip))),
+            RouteTarget::Node(ip, RouteKind::Vxlan) => {
                 steps.push(format!("goes through the VXLAN tunnel to node {}", node(ip)))
             }
-            Exit::Node(ip, RouteKind::WireGuard { .. }) => {
+            RouteTarget::Node(ip, RouteKind::WireGuard { .. }) => {
                 steps.push(format!("goes through WireGuard to node {}", node(ip)))
             }
-            Exit::Node(ip, RouteKind::Closed) => {
-                wrong = wrong.or_else(|| Some(format!("only one of this node and node {} has --wireguard", node(ip))));
+            RouteTarget::Node(ip, RouteKind::Closed) => {
+                failure_reason = failure_reason
+                    .or_else(|| Some(format!("only one of this node and node {} has --wireguard", node(ip))));
             }
-            Exit::NoRoute => wrong = wrong.or_else(|| Some(format!("no node has pods at {}", to.ip()))),
-            Exit::Out => steps.push("leaves by the host's routes".to_owned()),
+            RouteTarget::NoRoute => {
+                failure_reason = failure_reason.or_else(|| Some(format!("no node has pods at {}", to.ip())))
+            }
+            RouteTarget::Out => steps.push("leaves by the host's routes".to_owned()),
         }
         if source != packet.from {
             steps.push(format!("is masqueraded as {source}"));
         }
-        steps.extend(wrong.clone());
+        steps.extend(failure_reason.clone());
         result.lines.push(format!("{} to {to}/{protocol}: {}", packet.from, steps.join("; ")));
         let next = match exit {
-            Exit::Node(ip, _) => self.nodes.get(&ip),
-            Exit::Out => self.nodes.get(&to.ip()),
-            Exit::Host | Exit::Pod | Exit::NoRoute => None,
+            RouteTarget::Node(ip, _) => self.nodes.get(&ip),
+            RouteTarget::Out => self.nodes.get(&to.ip()),
+            RouteTarget::Host | RouteTarget::Pod | RouteTarget::NoRoute => None,
         };
-        match (wrong, next) {
+        match (failure_reason, next) {
             (Some(reason), _) => result.fail(format!("{to}/{protocol} is unreachable: {reason}")),
-            (None, Some(node)) => result.onward.push(Onward { node: node.clone(), from: source, to }),
+            (None, Some(node)) => result.next_nodes.push(Onward { node: node.clone(), from: source, to }),
             (None, None) => {}
         }
     }
@@ -480,9 +491,9 @@ fn port_of(service: &Service, number: u16, protocol: Protocol) -> Option<&Port> 
     service.ports.iter().find(|port| port.number == number && port.protocol == protocol)
 }
 
-fn no_port(key: &Key, service: &Service, number: u16, protocol: Protocol) -> String {
-    let all: Vec<String> = service.ports.iter().map(|port| format!("{}/{}", port.number, port.protocol)).collect();
-    format!("service {key} has no port {number}/{protocol}: it has {}", all.join(", "))
+fn missing_port_message(key: &Key, service: &Service, number: u16, protocol: Protocol) -> String {
+    let ports: Vec<String> = service.ports.iter().map(|port| format!("{}/{}", port.number, port.protocol)).collect();
+    format!("service {key} has no port {number}/{protocol}: it has {}", ports.join(", "))
 }
 
 /// Checks whether a process accepts connections on `ip`.
@@ -490,10 +501,12 @@ fn check_listener(listeners: Listeners, ip: IpAddr) -> Result<&'static str, Stri
     match listeners {
         Listeners::Unknown => Ok("ends here"),
         Listeners::NoPod => Err(format!("no pod has the address {ip}")),
-        Listeners::At(ips) if ips.iter().any(|at| at.is_unspecified() || *at == ip) => Ok("a process is listening"),
+        Listeners::At(ips) if ips.iter().any(|address| address.is_unspecified() || *address == ip) => {
+            Ok("a process is listening")
+        }
         Listeners::At(ips) => Err(match ips.first() {
             None => "no process is listening".to_owned(),
-            Some(at) => format!("the port is bound only to {at}"),
+            Some(address) => format!("the port is bound only to {address}"),
         }),
     }
 }

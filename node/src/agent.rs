@@ -26,7 +26,7 @@ use crate::{
         csi,
         devices::{self, Devices},
         pod_resources::PodResourcesServer,
-        watcher::{self, Plugins},
+        watcher::{self, PluginWatcher},
     },
     pod::{
         self,
@@ -40,7 +40,7 @@ use crate::{
         credentials::JoinedNode,
         labels::{self, NodeFlags},
         lease, node_id,
-        node_status::{self, NodeFacts, RegistrationState},
+        node_status::{self, NodeProperties, RegistrationState},
         server_list,
     },
     runtime::{Runtime, RuntimeConfig, sysctl::AllowedSysctls},
@@ -83,8 +83,8 @@ impl Agent {
         let Prepared { labels, taints, registries, sysctls, locks } = Prepared::prepare(&config).await?;
         // Container users must be able to read the files created for them, whatever umask the agent inherited.
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
-        let real = |path: &Path| paths::real(path).map_err(Error::io("find", path));
-        let (data_dir, run_dir) = (real(&config.data_dir)?, real(&config.run_dir)?);
+        let resolve = |path: &Path| paths::canonical(path).map_err(Error::io("find", path));
+        let (data_dir, run_dir) = (resolve(&config.data_dir)?, resolve(&config.run_dir)?);
         let config = Config { data_dir, run_dir, ..config };
         let paths = Paths::new(&config.data_dir);
         uninstall::check_run_dir(&config.data_dir, &config.run_dir)?;
@@ -101,41 +101,42 @@ impl Agent {
         if let Err(error) = node_id::record_address(&paths.identity(), SocketAddr::new(node_ip, config.port)) {
             tracing::warn!(error = with_causes(&error), "failed to record the agent's address for `minik8s check`");
         }
-        let member = JoinedNode::join(&config, &servers, &config.node_name, node_ip, paths.identity()).await?;
-        let identity = &member.renewal.identity;
+        let joined = JoinedNode::join(&config, &servers, &config.node_name, node_ip, paths.identity()).await?;
+        let identity = &joined.renewal.identity;
         preflight::check_families(network::families(&identity.cluster)?).await?;
-        let maker = node_id::IdInputs { ca: &identity.ca, node_name: &config.node_name, data_dir: &config.data_dir };
-        let own = node_id::load_or_create(&paths.identity(), &maker)?;
+        let id_inputs =
+            node_id::IdInputs { ca: &identity.ca, node_name: &config.node_name, data_dir: &config.data_dir };
+        let node_identity = node_id::load_or_create(&paths.identity(), &id_inputs)?;
         let node_ips = network::node_ips(&config, node_ip, &identity.cluster)?;
-        let settings = network::settings(&config, Some(node_ips), &identity.cluster, &own.id)?;
+        let settings = network::settings(&config, Some(node_ips), &identity.cluster, &node_identity.id)?;
         let claim = Arc::new(network::claim(&settings, settings.prior_state()).await?);
         let runtime = Runtime::open(RuntimeConfig {
             data_dir: config.data_dir.clone(),
             run_dir: config.run_dir.clone(),
             node_name: config.node_name.clone(),
-            cgroup: own.cgroup,
+            cgroup: node_identity.cgroup,
             registries,
             shim_exe: None,
             sysctls: sysctls.clone(),
         })
         .map_err(Error::Runtime)?;
         runtime.images().preload_archives(&paths.archives()).await;
-        let now =
+        let current_flags =
             NodeFlags { labels: labels.keys().cloned().collect(), taints: config.taints.iter().cloned().collect() };
-        let mut facts = NodeFacts::gather(&config.node_name, node_ips, &labels, taints, config.data_dir.clone());
+        let mut facts = NodeProperties::gather(&config.node_name, node_ips, &labels, taints, config.data_dir.clone());
         facts.port = config.port;
-        facts.flags = labels::FlagChange { before: labels::load(&paths.identity())?, now };
-        let parts = Components { config, member, runtime, sysctls, paths, facts, settings, claim };
-        Ok(parts.run(listener, locks))
+        facts.flags = labels::FlagChange { previous: labels::load(&paths.identity())?, current: current_flags };
+        let components = Components { config, joined, runtime, sysctls, paths, facts, settings, claim };
+        Ok(components.run(listener, locks))
     }
 
     /// Runs the preflight checks for joining `cluster`, without joining it or keeping any lock or port.
     pub async fn check(config: &Config, cluster: &bootstrap::Cluster) -> Result<(), Error> {
         preflight::check().await?;
         preflight::check_families(network::families(cluster)?).await?;
-        network::check_clashes(config, cluster).await?;
+        network::check_conflicts(config, cluster).await?;
         // Last, because it creates directories.
-        let _basis = Prepared::prepare(config).await?;
+        let _prepared = Prepared::prepare(config).await?;
         listen(config, &config.servers()).await.map(drop)
     }
 
@@ -157,7 +158,7 @@ impl Agent {
         }
         let (dir, configured) = (self.paths.identity(), self.config.servers());
         let servers = || server_list::merged(&configured, &server_list::load(&dir).unwrap_or_default());
-        let find = async || bootstrap::source_address(&servers()).await.ok();
+        let find_node_ip = async || bootstrap::source_address(&servers()).await.ok();
         let second = async {
             match self.second_ip {
                 Some(from) => {
@@ -170,20 +171,20 @@ impl Agent {
             }
         };
         let (to, node_ip) = tokio::select! {
-            to = netdata::host::monitor::wait_for_address_change(self.node_ip, &find) => (to, to),
+            to = netdata::host::monitor::wait_for_address_change(self.node_ip, &find_node_ip) => (to, to),
             // On another network both addresses change, and the primary one identifies the node.
-            to = second => (to, find().await.unwrap_or(self.node_ip)),
+            to = second => (to, find_node_ip().await.unwrap_or(self.node_ip)),
         };
         if self.config.local_server.is_none() {
             // Keep managing pods until a server has accepted the new address.
-            let application = bootstrap::JoinParams {
+            let join_params = bootstrap::JoinParams {
                 servers: &servers(),
                 token: self.config.token.as_deref(),
                 node_name: &self.config.node_name,
                 node_ip,
                 dir,
             };
-            if let Err(error) = bootstrap::identity(&application).await {
+            if let Err(error) = bootstrap::identity(&join_params).await {
                 tracing::error!(%error, "failed to change the node IP to {to}");
             }
         }
@@ -196,7 +197,7 @@ impl Agent {
             self.shutdown.terminate_pods().await;
         }
         abort_tasks(&self.tasks).await;
-        if let Some(network) = self.network.now() {
+        if let Some(network) = self.network.current() {
             network.stop().await;
         }
         self.close().await;
@@ -207,13 +208,13 @@ impl Agent {
         abort_tasks(&self.tasks).await;
         self.close().await;
         let network = async {
-            match self.network.now() {
+            match self.network.current() {
                 Some(network) => network.remove_all().await,
                 None => self.claim.release().await,
             }
         };
-        for left in uninstall::clear(&self.runtime, &self.config.data_dir, &self.config.run_dir, network).await {
-            tracing::error!("{left}");
+        for leftover in uninstall::clear(&self.runtime, &self.config.data_dir, &self.config.run_dir, network).await {
+            tracing::error!("{leftover}");
         }
     }
 
@@ -273,27 +274,27 @@ async fn listen(config: &Config, servers: &[String]) -> Result<(IpAddr, TcpListe
 /// An agent about to run.
 struct Components {
     config: Config,
-    member: JoinedNode,
+    joined: JoinedNode,
     runtime: Runtime,
     sysctls: AllowedSysctls,
     paths: Paths,
-    facts: NodeFacts,
+    facts: NodeProperties,
     settings: netdata::Config,
     claim: Arc<HeldClaim>,
 }
 
 impl Components {
     fn run(self, listener: TcpListener, locks: Locks) -> Agent {
-        let (client, name) = (self.member.renewal.client.clone(), self.config.node_name.clone());
-        let (recorder, recording) = Recorder::new(client.clone(), Some(name.clone()));
-        let (network, up) = Network::new(self.settings.wiring());
+        let (client, name) = (self.joined.renewal.client.clone(), self.config.node_name.clone());
+        let (recorder, recorder_task) = Recorder::new(client.clone(), Some(name.clone()));
+        let (network, network_signals) = Network::new(self.settings.network_mode());
         let context = Arc::new(self.context(&network, Events::new(recorder)));
         let registration = watch::Sender::new(RegistrationState::Unregistered);
-        let served = server::KubeletState {
-            pods: client.cache_where(ListParams::fields(format!("spec.nodeName={name}"))),
+        let kubelet_state = server::KubeletState {
+            pods: client.cache_with_selectors(ListParams::fields(format!("spec.nodeName={name}"))),
             runtime: Arc::clone(&context.runtime),
             paths: self.paths.clone(),
-            pulses: client.watchdog().clone(),
+            watchdog: client.watchdog().clone(),
             tokens: Arc::new(server::auth::TokenAuth::new(client.clone(), name.clone())),
             network: network.clone(),
             volumes: Arc::clone(&context.volume_stats),
@@ -308,20 +309,28 @@ impl Components {
             dir: self.paths.identity(),
             trusted_proxies: self.config.trusted_proxies.clone(),
             has_access_log: self.config.has_access_log,
-            metrics: Arc::clone(&served.ingress),
+            metrics: Arc::clone(&kubelet_state.ingress),
             closing: closing.subscribe(),
         };
         let (mut tasks, mut listeners) = (JoinSet::new(), JoinSet::new());
-        self.spawn_loops(&context, &served.pods, up.ready.subscribe(), registration.clone(), &mut tasks);
-        listeners.spawn(supervise(&client, "loop/ingress", ingress::WITHIN, Arc::new(ingress), ingress::run));
-        tasks.spawn(recording.boxed());
-        let certificate = self.member.renewal.server.subscribe();
-        tasks.spawn(server::run(listener, self.member.servers.clone(), certificate, served).boxed());
-        let Components { config, member, runtime, paths, facts, settings, claim, .. } = self;
-        let (node_ip, servers) = (member.renewal.node_ip, member.servers.clone());
+        self.spawn_loops(
+            &context,
+            &kubelet_state.pods,
+            network_signals.ready.subscribe(),
+            registration.clone(),
+            &mut tasks,
+        );
+        listeners.spawn(supervise(&client, "loop/ingress", ingress::STALL_TIMEOUT, Arc::new(ingress), ingress::run));
+        tasks.spawn(recorder_task.boxed());
+        let certificate = self.joined.renewal.server.subscribe();
+        tasks.spawn(server::run(listener, self.joined.servers.clone(), certificate, kubelet_state).boxed());
+        let Components { config, joined, runtime, paths, facts, settings, claim, .. } = self;
+        let (node_ip, servers) = (joined.renewal.node_ip, joined.servers.clone());
         let second = settings.cluster_cidr.families().nth(1);
-        member.spawn_loops(client.cache(), &mut tasks);
-        tasks.spawn(network::bring_up(settings, Arc::clone(&claim), client, context.events.clone(), up).boxed());
+        joined.spawn_loops(client.cache(), &mut tasks);
+        tasks.spawn(
+            network::bring_up(settings, Arc::clone(&claim), client, context.events.clone(), network_signals).boxed(),
+        );
         Agent {
             runtime,
             network,
@@ -342,7 +351,7 @@ impl Components {
 
     /// Builds the context shared by all pod workers.
     fn context(&self, network: &Network, events: Events) -> Context {
-        let (client, cluster) = (&self.member.renewal.client, &self.member.renewal.identity.cluster);
+        let (client, cluster) = (&self.joined.renewal.client, &self.joined.renewal.identity.cluster);
         Context {
             client: client.clone(),
             runtime: Arc::new(self.runtime.clone()),
@@ -379,8 +388,8 @@ impl Components {
     ) {
         let Context { client, paths, drivers, devices, .. } = &**context;
         let name = &self.config.node_name;
-        let nodes: Arc<Cache<Node>> = client.cache_where(ListParams::fields(format!("metadata.name={name}")));
-        let own = StaticPods {
+        let nodes: Arc<Cache<Node>> = client.cache_with_selectors(ListParams::fields(format!("metadata.name={name}")));
+        let static_pod_loop = StaticPods {
             client: client.clone(),
             dir: self.config.pod_manifests.clone().unwrap_or_else(|| paths.pod_manifests()),
             node: name.clone(),
@@ -388,9 +397,9 @@ impl Components {
             pods: Arc::clone(pods),
         };
         let node = pod::node_affinity::OwnNode { nodes: Arc::clone(&nodes), registration: registration.subscribe() };
-        let follow = node_status::StatusLoop {
+        let status_loop = node_status::StatusLoop {
             client: client.clone(),
-            facts: self.facts.clone(),
+            properties: self.facts.clone(),
             nodes: Arc::clone(&nodes),
             network,
             devices: Arc::clone(devices),
@@ -398,19 +407,37 @@ impl Components {
             in_use: drivers.in_use.subscribe(),
             registration,
         };
-        let plugins = Plugins {
+        let plugins = PluginWatcher {
             client: client.clone(),
             node: name.clone(),
             kubelet: paths.kubelet(),
             storage: Arc::clone(drivers),
             devices: Arc::clone(&devices.claims),
         };
-        let monitors =
+        let pod_resources =
             PodResourcesServer { kubelet: paths.kubelet(), pods: Arc::clone(pods), devices: Arc::clone(devices) };
-        tasks.spawn(monitors.run().boxed());
-        tasks.spawn(supervise(client, "loop/static-pods", static_pods::WATCHDOG_TIMEOUT, own, StaticPods::run));
-        tasks.spawn(supervise(client, "loop/node-status", node_status::WATCHDOG_TIMEOUT, follow, node_status::run));
-        tasks.spawn(supervise(client, "loop/plugins", watcher::WATCHDOG_TIMEOUT, Arc::new(plugins), Plugins::run));
+        tasks.spawn(pod_resources.run().boxed());
+        tasks.spawn(supervise(
+            client,
+            "loop/static-pods",
+            static_pods::WATCHDOG_TIMEOUT,
+            static_pod_loop,
+            StaticPods::run,
+        ));
+        tasks.spawn(supervise(
+            client,
+            "loop/node-status",
+            node_status::WATCHDOG_TIMEOUT,
+            status_loop,
+            node_status::run,
+        ));
+        tasks.spawn(supervise(
+            client,
+            "loop/plugins",
+            watcher::WATCHDOG_TIMEOUT,
+            Arc::new(plugins),
+            PluginWatcher::run,
+        ));
         tasks.spawn(supervise(client, "loop/devices", devices::WATCHDOG_TIMEOUT, Arc::clone(devices), Devices::run));
         let lease = (client.clone(), name.clone(), nodes);
         tasks.spawn(supervise(
@@ -428,7 +455,7 @@ impl Components {
             storage,
             |(client, node, paths), heartbeat| local_provisioner::run(client, node, paths, heartbeat),
         ));
-        let measuring = VolumeStatsLoop {
+        let stats_loop = VolumeStatsLoop {
             stats: Arc::clone(&context.volume_stats),
             pods: Arc::clone(pods),
             directories: local_provisioner::directories(client, name),
@@ -439,7 +466,7 @@ impl Components {
             client,
             "loop/volume-stats",
             stats::WATCHDOG_TIMEOUT,
-            Arc::new(measuring),
+            Arc::new(stats_loop),
             VolumeStatsLoop::run,
         ));
         let images = (self.runtime.clone(), Arc::clone(pods));

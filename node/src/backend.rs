@@ -179,7 +179,7 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// Detaches a pod. Idempotent, and works after the network namespace is gone.
     fn detach(&self, pod_uid: String) -> BackendFuture<'_, (), String>;
     /// Returns which network implementation connects pods.
-    fn wiring(&self) -> NetworkMode;
+    fn mode(&self) -> NetworkMode;
     /// Checks the network of a pod that was found running. Waits until the network is up.
     fn check<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, PodNetworkStatus>;
     /// Watches the node's pod CIDRs; `None` while unknown or when CNI plugins assign IPs.

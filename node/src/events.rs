@@ -30,7 +30,7 @@ impl Events {
 
     /// Records an event for a PersistentVolumeClaim.
     pub fn claim(&self, claim: &Key, uid: &str, note: EventNote) {
-        let about = ObjectReference {
+        let involved_object = ObjectReference {
             api_version: Some("v1".to_owned()),
             kind: Some("PersistentVolumeClaim".to_owned()),
             namespace: Some(claim.namespace.clone()),
@@ -38,15 +38,15 @@ impl Events {
             uid: Some(uid.to_owned()),
             ..ObjectReference::default()
         };
-        self.recorder.record("kubelet", about, note);
+        self.recorder.record("kubelet", involved_object, note);
     }
 
     /// Records an event for this node.
     pub fn node(&self, name: &str, note: EventNote) {
         let (kind, name) = (Some("Node".to_owned()), Some(name.to_owned()));
         // `kubectl describe node` expects the node's name as the UID.
-        let about = ObjectReference { kind, uid: name.clone(), name, ..ObjectReference::default() };
-        self.recorder.record("kubelet", about, note);
+        let involved_object = ObjectReference { kind, uid: name.clone(), name, ..ObjectReference::default() };
+        self.recorder.record("kubelet", involved_object, note);
     }
 }
 

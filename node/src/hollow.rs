@@ -39,7 +39,7 @@ use crate::{
         bootstrap,
         credentials::JoinedNode,
         labels, lease,
-        node_status::{self, NodeFacts, Pressure},
+        node_status::{self, NodeProperties, Pressure},
     },
     util::dir_lock,
 };
@@ -83,17 +83,17 @@ impl Hollow {
         let lock = dir_lock::lock(&dir)?;
         let servers = bootstrap::servers(&config, &dir)?;
         let node_name = hollow::name(&agent, 0);
-        let member = JoinedNode::join(&config, &servers, &node_name, UNROUTABLE_IP, dir).await?;
-        let client = member.renewal.client.clone();
+        let joined = JoinedNode::join(&config, &servers, &node_name, UNROUTABLE_IP, dir).await?;
+        let client = joined.renewal.client.clone();
 
-        let mut facts = NodeFacts::gather(&node_name, UNROUTABLE_IP.into(), &labels, taints, config.data_dir);
+        let mut facts = NodeProperties::gather(&node_name, UNROUTABLE_IP.into(), &labels, taints, config.data_dir);
         let capacity = CAPACITY.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
         (facts.capacity, facts.allocatable) = (capacity.clone().into(), capacity.into());
         facts.info.container_runtime_version = format!("hollow://{}", env!("CARGO_PKG_VERSION"));
         let nodes = Arc::new(Nodes {
-            nodes: client.cache_where(ListParams::labels(format!("{HOLLOW}={agent}"))),
-            pods: client.cache_where(ListParams::fields(format!("{HOLLOW}={agent}"))),
-            families: network::families(&member.renewal.identity.cluster)?.collect(),
+            nodes: client.cache_with_selectors(ListParams::labels(format!("{HOLLOW}={agent}"))),
+            pods: client.cache_with_selectors(ListParams::fields(format!("{HOLLOW}={agent}"))),
+            families: network::families(&joined.renewal.identity.cluster)?.collect(),
             client: client.clone(),
             agent,
             count,
@@ -101,8 +101,8 @@ impl Hollow {
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(supervise(&client, "loop/hollow", CONTROLLER_STALL_TIMEOUT, nodes, Nodes::run));
-        let own = ListParams::fields("metadata.namespace=default,metadata.name=kubernetes");
-        member.spawn_loops(client.cache_where(own), &mut tasks);
+        let kubernetes_service = ListParams::fields("metadata.namespace=default,metadata.name=kubernetes");
+        joined.spawn_loops(client.cache_with_selectors(kubernetes_service), &mut tasks);
         Ok(Hollow { _tasks: tasks, _lock: lock })
     }
 }
@@ -126,7 +126,7 @@ struct Nodes {
     agent: String,
     count: usize,
     /// Shared by all nodes.
-    facts: NodeFacts,
+    facts: NodeProperties,
     families: Vec<Family>,
     nodes: Arc<Cache<Node>>,
     /// Pods that need action.
@@ -136,48 +136,48 @@ struct Nodes {
 impl Nodes {
     /// Simulates the nodes until dropped.
     async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
-        let (mut of_nodes, mut of_pods) = (self.nodes.subscribe(), self.pods.subscribe());
+        let (mut node_updates, mut pod_updates) = (self.nodes.subscribe(), self.pods.subscribe());
         let synced = async { tokio::join!(self.nodes.synced(), self.pods.synced()) };
         heartbeat.while_waiting(synced).await;
-        let (mut due, mut busy, mut work) = (self.all(), HashSet::new(), FuturesUnordered::new());
+        let (mut due, mut in_flight, mut work) = (self.all_work_items(), HashSet::new(), FuturesUnordered::new());
         // Round-robin, to spread renewals over time.
         let mut ticks = interval(renewal_interval(self.count) / u32::try_from(self.count).unwrap_or(u32::MAX).max(1));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut turn = 0;
+        let mut next_node = 0;
         loop {
             heartbeat.beat();
             while work.len() < CONCURRENCY {
-                let Some(next) = due.iter().find(|next| !busy.contains(*next)).cloned() else { break };
+                let Some(next) = due.iter().find(|next| !in_flight.contains(*next)).cloned() else { break };
                 due.remove(&next);
-                busy.insert(next.clone());
+                in_flight.insert(next.clone());
                 work.push(self.reconcile(next));
             }
             tokio::select! {
                 Some((done, result)) = work.next() => {
-                    busy.remove(&done);
+                    in_flight.remove(&done);
                     if result.is_err() {
                         due.insert(done);
                     }
                 }
                 _ = ticks.tick() => {
-                    due.insert(WorkItem::Node(turn));
-                    turn = (turn + 1) % self.count;
+                    due.insert(WorkItem::Node(next_node));
+                    next_node = (next_node + 1) % self.count;
                 }
-                update = of_nodes.next() => match update {
+                update = node_updates.next() => match update {
                     Some(CacheUpdate::Change(change)) => due.extend(self.unready_node(&change)),
-                    Some(CacheUpdate::Resync) => due.append(&mut self.all()),
+                    Some(CacheUpdate::Resync) => due.append(&mut self.all_work_items()),
                     None => return,
                 },
-                update = of_pods.next() => match update {
+                update = pod_updates.next() => match update {
                     Some(CacheUpdate::Change(change)) => due.extend(change.new.as_ref().map(|_| WorkItem::Pod(change.key.clone()))),
-                    Some(CacheUpdate::Resync) => due.append(&mut self.all()),
+                    Some(CacheUpdate::Resync) => due.append(&mut self.all_work_items()),
                     None => return,
                 },
             }
         }
     }
 
-    fn all(&self) -> BTreeSet<WorkItem> {
+    fn all_work_items(&self) -> BTreeSet<WorkItem> {
         let pods = self.pods.list();
         (0..self.count).map(WorkItem::Node).chain(pods.iter().map(|pod| WorkItem::Pod(Key::of(&**pod)))).collect()
     }
@@ -191,8 +191,8 @@ impl Nodes {
 
     async fn reconcile(&self, due: WorkItem) -> (WorkItem, Result<(), client::Error>) {
         let result = match &due {
-            WorkItem::Node(number) => self.node(&hollow::name(&self.agent, *number)).await,
-            WorkItem::Pod(key) => self.pod(key).await,
+            WorkItem::Node(number) => self.reconcile_node(&hollow::name(&self.agent, *number)).await,
+            WorkItem::Pod(key) => self.reconcile_pod(key).await,
         };
         if let Err(error) = &result {
             tracing::debug!(?due, %error, "failed to sync hollow node or pod");
@@ -202,13 +202,13 @@ impl Nodes {
     }
 
     /// Reconciles the Node and renews its Lease.
-    async fn node(&self, name: &str) -> Result<(), client::Error> {
+    async fn reconcile_node(&self, name: &str) -> Result<(), client::Error> {
         let cached = self.nodes.get("", name);
         let exists = cached.is_some();
         if let Some(node) = cached.filter(|node| !is_ready(node)) {
-            let before = node.status.clone().unwrap_or_default();
-            let now = self.status(&self.facts_of(name), &before);
-            let revision = node_status::push(&self.client, name, &now, &before).await?;
+            let old_status = node.status.clone().unwrap_or_default();
+            let new_status = self.status(&self.facts_of(name), &old_status);
+            let revision = node_status::patch_status(&self.client, name, &new_status, &old_status).await?;
             // A stale cache would cause a duplicate write.
             let _ = timeout(CACHE_WAIT_TIMEOUT, self.nodes.wait_for(revision)).await;
             self.restore_pod_readiness(name).await?;
@@ -216,24 +216,24 @@ impl Nodes {
             let facts = self.facts_of(name);
             node_status::register(&self.client, &facts, &self.status(&facts, &NodeStatus::default())).await?;
         }
-        let term = lease::LeaseTerms { node: name, renew: renewal_interval(self.count) };
-        match lease::renew(&self.client, &term, &self.nodes, exists).await {
+        let terms = lease::LeaseTerms { node: name, renew_interval: renewal_interval(self.count) };
+        match lease::renew(&self.client, &terms, &self.nodes, exists).await {
             // The Lease was deleted with the previous Node.
-            Err(error) if error.is_not_found() => lease::renew(&self.client, &term, &self.nodes, false).await,
+            Err(error) if error.is_not_found() => lease::renew(&self.client, &terms, &self.nodes, false).await,
             result => result,
         }
     }
 
-    fn facts_of(&self, name: &str) -> NodeFacts {
-        let mut facts = NodeFacts { name: name.to_owned(), ..self.facts.clone() };
+    fn facts_of(&self, name: &str) -> NodeProperties {
+        let mut facts = NodeProperties { name: name.to_owned(), ..self.facts.clone() };
         facts.labels.insert("kubernetes.io/hostname".to_owned(), name.to_owned());
         facts
     }
 
-    fn status(&self, facts: &NodeFacts, before: &NodeStatus) -> NodeStatus {
-        let mut status = node_status::status(facts, &Ok(()), Pressure::default(), before, Timestamp::now());
+    fn status(&self, facts: &NodeProperties, old_status: &NodeStatus) -> NodeStatus {
+        let mut status = node_status::status(facts, &Ok(()), Pressure::default(), old_status, Timestamp::now());
         // Publish no address that the API server could dial.
-        status.addresses.iter_mut().for_each(|all| all.retain(|address| address.type_ == "Hostname"));
+        status.addresses.iter_mut().for_each(|addresses| addresses.retain(|address| address.type_ == "Hostname"));
         status.daemon_endpoints = None;
         status
     }
@@ -247,7 +247,7 @@ impl Nodes {
         Ok(())
     }
 
-    async fn pod(&self, key: &Key) -> Result<(), client::Error> {
+    async fn reconcile_pod(&self, key: &Key) -> Result<(), client::Error> {
         let Some(pod) = self.pods.by_key(key) else { return Ok(()) };
         if let Some(revision) = self.sync_pod(&pod).await? {
             let _ = timeout(CACHE_WAIT_TIMEOUT, self.pods.wait_for(revision)).await;
@@ -258,7 +258,7 @@ impl Nodes {
     /// Syncs a pod. Returns the new revision if its status was written.
     async fn sync_pod(&self, pod: &Pod) -> Result<Option<u64>, client::Error> {
         let (namespace, name, uid) = (object::namespace(pod), object::name(pod), object::uid(pod));
-        let done = match plan(pod, &self.families, Timestamp::now()) {
+        let outcome = match plan(pod, &self.families, Timestamp::now()) {
             None => return Ok(None),
             Some(Action::UpdateStatus(status)) => {
                 let patch = Patch::Strategic(json!({"metadata": {"uid": uid}, "status": status}));
@@ -270,7 +270,7 @@ impl Nodes {
                 self.client.delete::<Pod>(namespace, name, &options).await.map(|()| None)
             }
         };
-        match done {
+        match outcome {
             // The pod was deleted or replaced.
             Err(error) if error.is_not_found() || error.is_conflict() => Ok(None),
             done => done,

@@ -29,12 +29,12 @@ pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Picks the oldest unused image past the minimum age. Pure.
 fn next_victim<'a>(images: &'a [(Image, Duration)], in_use: &BTreeSet<String>) -> Option<&'a str> {
-    let free = |(image, age): &&(Image, Duration)| !in_use.contains(&image.id) && *age >= MIN_AGE;
-    images.iter().filter(free).max_by_key(|(_, age)| *age).map(|(image, _)| image.id.as_str())
+    let is_removable = |(image, age): &&(Image, Duration)| !in_use.contains(&image.id) && *age >= MIN_AGE;
+    images.iter().filter(is_removable).max_by_key(|(_, age)| *age).map(|(image, _)| image.id.as_str())
 }
 
 /// Images of these pods, whether or not their containers have been created yet.
-fn wanted<'a>(images: &ImageStore, pods: impl IntoIterator<Item = &'a Pod>) -> BTreeSet<String> {
+fn pod_image_ids<'a>(images: &ImageStore, pods: impl IntoIterator<Item = &'a Pod>) -> BTreeSet<String> {
     let names = pods.into_iter().flat_map(|pod| {
         let all = pod.spec.iter().flat_map(containers);
         all.filter_map(|c| c.image.clone()).collect::<BTreeSet<String>>()
@@ -44,11 +44,11 @@ fn wanted<'a>(images: &ImageStore, pods: impl IntoIterator<Item = &'a Pod>) -> B
 
 /// Returns the images needed by checkpointed pods and preloaded archives, for callers without a pod cache, such as the
 /// CLI.
-pub fn wanted_by_node(images: &ImageStore, data_dir: &Path) -> std::io::Result<BTreeSet<String>> {
+pub fn required_image_ids(images: &ImageStore, data_dir: &Path) -> std::io::Result<BTreeSet<String>> {
     let pods = crate::pod::checkpoint::load_all(&crate::paths::Paths::new(data_dir).pods())?;
-    let mut wanted = wanted(images, pods.iter().filter_map(|(_, pod)| pod.as_ref()));
-    wanted.append(&mut images.preloaded_ids());
-    Ok(wanted)
+    let mut required = pod_image_ids(images, pods.iter().filter_map(|(_, pod)| pod.as_ref()));
+    required.append(&mut images.preloaded_ids());
+    Ok(required)
 }
 
 /// Checks disk usage periodically until dropped. Always removes unreferenced content at startup.
@@ -61,12 +61,12 @@ pub async fn run(runtime: Runtime, pods: Arc<Cache<Pod>>, heartbeat: Arc<Heartbe
         ticks.tick().await;
         heartbeat.beat();
         let (runtime, pods) = (runtime.clone(), Arc::clone(&pods));
-        let begin = std::mem::take(&mut first);
+        let is_startup = std::mem::take(&mut first);
         let work = move || {
-            if begin {
+            if is_startup {
                 let images = runtime.images();
-                let spared = runtime.unrecorded_images().into_iter().chain(images.preloaded_ids()).collect();
-                images.gc(&spared, Collect::Unreferenced)?;
+                let protected = runtime.unrecorded_images().into_iter().chain(images.preloaded_ids()).collect();
+                images.gc(&protected, Collect::Unreferenced)?;
             }
             free_space(&runtime, &pods)
         };
@@ -85,9 +85,9 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
         return Ok(());
     }
     let assigned = pods.list();
-    let mut spared = wanted(images, assigned.iter().map(AsRef::as_ref));
-    spared.append(&mut runtime.unrecorded_images());
-    spared.append(&mut images.preloaded_ids());
+    let mut protected = pod_image_ids(images, assigned.iter().map(AsRef::as_ref));
+    protected.append(&mut runtime.unrecorded_images());
+    protected.append(&mut images.preloaded_ids());
     // One round per image, as every round but the last removes one or spares one more.
     for _ in 0..=images.list()?.len() {
         let disk = disk_usage()?;
@@ -97,8 +97,8 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
         let now = SystemTime::now();
         let all: Vec<(Image, Duration)> =
             images.list()?.into_iter().map(|i| (i.clone(), images.age(&i, now))).collect();
-        spared.append(&mut images.in_use()?);
-        let Some(id) = next_victim(&all, &spared) else {
+        protected.append(&mut images.in_use()?);
+        let Some(id) = next_victim(&all, &protected) else {
             tracing::debug!(?disk, "the disk is nearly full, and every image is in use");
             break;
         };
@@ -106,12 +106,12 @@ fn free_space(runtime: &Runtime, pods: &Cache<Pod>) -> Result<(), ImageError> {
             Ok(_) => {}
             // It has come into use since.
             Err(ImageError::InUse { .. }) => {
-                spared.insert(id.to_owned());
+                protected.insert(id.to_owned());
                 continue;
             }
             Err(error) => return Err(error),
         }
-        let freed = images.gc(&spared, Collect::Unreferenced)?;
+        let freed = images.gc(&protected, Collect::Unreferenced)?;
         tracing::info!(image = id, bytes = freed.bytes, "removed an unused image, as the disk is nearly full");
     }
     Ok(())

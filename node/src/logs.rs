@@ -22,9 +22,9 @@ use tokio::{
 use crate::shim::log::{MAX_FILES, open_beneath, remove, with_number};
 
 /// The read size in bytes.
-const BLOCK: usize = 64 * 1024;
+const BLOCK_SIZE: usize = 64 * 1024;
 /// Longer records are dropped; the runtime already splits lines at 16 KiB.
-const LINE_MAX: usize = 256 * 1024;
+const MAX_LINE_BYTES: usize = 256 * 1024;
 /// An upper bound on the length of a record's time, stream and tag.
 const RECORD_HEAD: usize = 64;
 /// Attempts to find the next file while logs are being rotated.
@@ -51,14 +51,19 @@ pub enum Flow {
 pub struct Filter {
     since: Option<Timestamp>,
     timestamps: bool,
-    left: Option<u64>,
+    bytes_left: Option<u64>,
     /// The last record was a partial line.
-    open: bool,
+    in_partial_line: bool,
 }
 
 impl Filter {
     pub fn new(options: &Options) -> Filter {
-        Filter { since: options.since, timestamps: options.timestamps, left: options.limit, open: false }
+        Filter {
+            since: options.since,
+            timestamps: options.timestamps,
+            bytes_left: options.limit,
+            in_partial_line: false,
+        }
     }
 
     /// Takes one raw line without its newline.
@@ -71,26 +76,26 @@ impl Filter {
             return Flow::More;
         };
         if let Some(since) = self.since {
-            let at = std::str::from_utf8(time).ok().and_then(|t| t.parse::<Timestamp>().ok());
-            if at.is_none_or(|at| at < since) {
+            let timestamp = std::str::from_utf8(time).ok().and_then(|t| t.parse::<Timestamp>().ok());
+            if timestamp.is_none_or(|timestamp| timestamp < since) {
                 return Flow::More;
             }
         }
         let from = out.len();
-        if self.timestamps && !self.open {
+        if self.timestamps && !self.in_partial_line {
             out.extend_from_slice(time);
             out.push(b' ');
         }
         out.extend_from_slice(text);
-        self.open = tag.starts_with(b"P");
-        if !self.open {
+        self.in_partial_line = tag.starts_with(b"P");
+        if !self.in_partial_line {
             out.push(b'\n');
         }
-        if let Some(left) = &mut self.left {
-            let remaining = usize::try_from(*left).unwrap_or(usize::MAX);
+        if let Some(bytes_left) = &mut self.bytes_left {
+            let remaining = usize::try_from(*bytes_left).unwrap_or(usize::MAX);
             out.truncate(out.len().min(from.saturating_add(remaining)));
-            *left -= (out.len() - from) as u64;
-            if *left == 0 {
+            *bytes_left -= (out.len() - from) as u64;
+            if *bytes_left == 0 {
                 return Flow::Full;
             }
         }
@@ -136,24 +141,24 @@ impl Reader {
 
     /// Moves to the next file once this one is rotated and fully read.
     pub async fn advance(&mut self) -> io::Result<NextFile> {
-        let own = self.file.metadata().await?.ino();
+        let current_inode = self.file.metadata().await?.ino();
         // The inode is stable while the file is open, but names can change during the scan.
         for _ in 0..MAX_ROTATION_RETRIES {
-            let numbers: Vec<Option<u64>> = (0..MAX_FILES).map(|n| inode_of(&self.path, n)).collect();
-            let next = match numbers.iter().position(|number| *number == Some(own)) {
+            let inodes: Vec<Option<u64>> = (0..MAX_FILES).map(|n| inode_of(&self.path, n)).collect();
+            let next = match inodes.iter().position(|number| *number == Some(current_inode)) {
                 Some(0) => return Ok(NextFile::Nothing),
                 // The file was rotated, but may have grown since the last read.
                 _ if self.file.stream_position().await? < self.file.metadata().await?.len() => {
                     return Ok(NextFile::More);
                 }
-                Some(place) => place - 1,
+                Some(index) => index - 1,
                 // This file was rotated away; continue with the oldest remaining one.
-                None => match numbers.iter().rposition(Option::is_some) {
+                None => match inodes.iter().rposition(Option::is_some) {
                     Some(oldest) => oldest,
                     None => return Ok(NextFile::Pending),
                 },
             };
-            let Some(expected) = numbers[next] else { return Ok(NextFile::Pending) };
+            let Some(expected) = inodes[next] else { return Ok(NextFile::Pending) };
             let Ok(file) = open(&rotated_path(&self.path, next as u32)) else { continue };
             let file = File::from_std(file);
             if file.metadata().await?.ino() == expected {
@@ -167,7 +172,7 @@ impl Reader {
     /// Returns the next chunk; empty if nothing is available yet.
     pub async fn next(&mut self) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
-        let mut block = vec![0u8; BLOCK];
+        let mut block = vec![0u8; BLOCK_SIZE];
         while out.is_empty() && !self.done {
             let count = self.file.read(&mut block).await?;
             if count == 0 {
@@ -183,7 +188,7 @@ impl Reader {
                 start += length + 1;
             }
             self.partial.drain(..start);
-            if self.partial.len() > LINE_MAX {
+            if self.partial.len() > MAX_LINE_BYTES {
                 self.partial.clear();
             }
         }
@@ -216,18 +221,18 @@ async fn tail_offset(file: &mut File, lines: u64) -> io::Result<u64> {
     let mut next = end;
     let mut block = Vec::new();
     while position > 0 {
-        let size = usize::try_from(position).unwrap_or(BLOCK).min(BLOCK);
+        let size = usize::try_from(position).unwrap_or(BLOCK_SIZE).min(BLOCK_SIZE);
         position -= size as u64;
         // A record may begin at the end of one block and have its tag in the next.
-        let behind: Vec<u8> = block.iter().take(RECORD_HEAD).copied().collect();
+        let next_block_head: Vec<u8> = block.iter().take(RECORD_HEAD).copied().collect();
         block.resize(size, 0);
         file.seek(io::SeekFrom::Start(position)).await?;
         file.read_exact(&mut block).await?;
-        block.extend(behind);
+        block.extend(next_block_head);
         let after_newlines = (1..=size).rev().filter(|index| block[index - 1] == b'\n');
         for start in after_newlines.chain((position == 0).then_some(0)) {
-            let at = position + start as u64;
-            if at == end {
+            let offset = position + start as u64;
+            if offset == end {
                 continue;
             }
             // The last record counts as a line even if it is partial.
@@ -237,7 +242,7 @@ async fn tail_offset(file: &mut File, lines: u64) -> io::Result<u64> {
             if seen > lines {
                 return Ok(next);
             }
-            next = at;
+            next = offset;
         }
     }
     Ok(0)
@@ -290,8 +295,8 @@ impl Watcher {
 /// The log files of a container by attempt, the newest last.
 pub fn attempts(dir: &Path) -> Vec<(u32, PathBuf)> {
     // Do not follow a symlink in place of the directory.
-    let real = std::fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_dir());
-    let entries = std::fs::read_dir(dir).into_iter().filter(|_| real).flatten().flatten();
+    let is_real_dir = std::fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_dir());
+    let entries = std::fs::read_dir(dir).into_iter().filter(|_| is_real_dir).flatten().flatten();
     let number = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok();
     let mut out: Vec<_> = entries.map(|e| e.path()).filter_map(|path| Some((number(&path)?, path))).collect();
     out.sort();
@@ -300,10 +305,10 @@ pub fn attempts(dir: &Path) -> Vec<(u32, PathBuf)> {
 
 /// Removes all but the last earlier attempt's logs, so that a crash-looping container cannot fill the disk.
 pub fn prune_attempts(log: &Path) -> io::Result<()> {
-    let mut former = log.parent().map(attempts).unwrap_or_default();
-    former.retain(|(_, path)| path != log);
-    former.pop();
-    former.iter().try_for_each(|(_, path)| remove(path))
+    let mut earlier_attempts = log.parent().map(attempts).unwrap_or_default();
+    earlier_attempts.retain(|(_, path)| path != log);
+    earlier_attempts.pop();
+    earlier_attempts.iter().try_for_each(|(_, path)| remove(path))
 }
 
 #[cfg(test)]
@@ -335,16 +340,16 @@ mod tests {
     #[tokio::test]
     async fn options_filter_output() {
         let since = |text: &str| Some(text.parse().expect("a time"));
-        let all = Options::default();
+        let defaults = Options::default();
         let table = [
-            (all.clone(), "one\ntwo halves\n\nfour\n"),
-            (Options { since: since("2026-01-01T00:00:02.9Z"), ..all.clone() }, "\nfour\n"),
-            (Options { tail: Some(1), ..all.clone() }, "four\n"),
-            (Options { tail: Some(0), ..all.clone() }, ""),
-            (Options { tail: Some(4), ..all.clone() }, "two halves\n\nfour\n"),
-            (Options { tail: Some(100), limit: Some(5), ..all.clone() }, "one\nt"),
+            (defaults.clone(), "one\ntwo halves\n\nfour\n"),
+            (Options { since: since("2026-01-01T00:00:02.9Z"), ..defaults.clone() }, "\nfour\n"),
+            (Options { tail: Some(1), ..defaults.clone() }, "four\n"),
+            (Options { tail: Some(0), ..defaults.clone() }, ""),
+            (Options { tail: Some(4), ..defaults.clone() }, "two halves\n\nfour\n"),
+            (Options { tail: Some(100), limit: Some(5), ..defaults.clone() }, "one\nt"),
             (
-                Options { timestamps: true, limit: Some(200), tail: Some(4), ..all },
+                Options { timestamps: true, limit: Some(200), tail: Some(4), ..defaults },
                 "2026-01-01T00:00:02.000000000Z two halves\n2026-01-01T00:00:03.000000000Z \n2026-01-01T00:00:04.000000000Z four\n",
             ),
         ];
@@ -359,7 +364,7 @@ mod tests {
         let path = tmp.path().join("0.log");
         let time = "2026-01-01T00:00:01.000000001Z";
         // Blocks end before, in and behind the tags of both records of a line.
-        for length in BLOCK - 160..BLOCK {
+        for length in BLOCK_SIZE - 160..BLOCK_SIZE {
             let long = "x".repeat(length);
             let text =
                 format!("{time} stdout F one\n{time} stdout P {long}\n{time} stdout F two\n{time} stdout F end\n");
@@ -393,8 +398,8 @@ mod tests {
         symlink("/dev/zero", container("null")).expect("linked");
         assert!(Reader::open(&container("good"), &Options::default()).await.is_ok());
         for bad in ["link", "linked-dir", "pipe", "dir", "null"] {
-            let (path, all) = (container(bad), Options::default());
-            let opening = Reader::open(&path, &all);
+            let (path, defaults) = (container(bad), Options::default());
+            let opening = Reader::open(&path, &defaults);
             let opened = tokio::time::timeout(std::time::Duration::from_secs(10), opening).await.expect("no waiting");
             assert!(opened.is_err(), "{bad}");
         }
@@ -491,6 +496,6 @@ mod tests {
         }
         let lost = numbers.windows(2).filter(|pair| pair[1] != pair[0] + 1).count();
         assert!(numbers.starts_with(&(0..2900).collect::<Vec<_>>()), "{numbers:?}");
-        assert_eq!(lost, 1, "nothing is lost but what was not kept: {numbers:?}");
+        assert_eq!(lost, 1, "only lines in deleted log files may be lost: {numbers:?}");
     }
 }

@@ -40,28 +40,29 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// A network that may not be up yet.
 #[derive(Clone)]
 pub struct Network {
-    up: watch::Receiver<Option<Arc<Netdata>>>,
-    range: watch::Receiver<Option<Dual<Cidr>>>,
-    wiring: NetworkMode,
+    netdata: watch::Receiver<Option<Arc<Netdata>>>,
+    pod_cidrs: watch::Receiver<Option<Dual<Cidr>>>,
+    mode: NetworkMode,
 }
 
 impl Network {
     /// Creates a network that is not up yet, and the senders that announce it.
-    pub fn new(wiring: NetworkMode) -> (Network, NetworkPublisher) {
+    pub fn new(mode: NetworkMode) -> (Network, NetworkPublisher) {
         let not_yet = Err("the node's pod network is not up yet".to_owned());
-        let (network, range, ready) = (watch::Sender::new(None), watch::Sender::new(None), watch::Sender::new(not_yet));
+        let (network, pod_cidrs, ready) =
+            (watch::Sender::new(None), watch::Sender::new(None), watch::Sender::new(not_yet));
         (
-            Network { up: network.subscribe(), range: range.subscribe(), wiring },
-            NetworkPublisher { network, range, ready },
+            Network { netdata: network.subscribe(), pod_cidrs: pod_cidrs.subscribe(), mode },
+            NetworkPublisher { network, pod_cidrs, ready },
         )
     }
 
-    pub fn now(&self) -> Option<Arc<Netdata>> {
-        self.up.borrow().clone()
+    pub fn current(&self) -> Option<Arc<Netdata>> {
+        self.netdata.borrow().clone()
     }
 
     async fn wait(&self) -> Result<Arc<Netdata>, String> {
-        let mut up = self.up.clone();
+        let mut up = self.netdata.clone();
         let found = tokio::time::timeout(READY_TIMEOUT, up.wait_for(Option::is_some)).await;
         let Ok(Ok(network)) = found else { return Err("the node's pod network is not up".to_owned()) };
         network.clone().ok_or_else(|| "the node's pod network is not up".to_owned())
@@ -84,13 +85,13 @@ impl PodNetwork for Network {
         })
     }
 
-    fn wiring(&self) -> NetworkMode {
-        self.wiring
+    fn mode(&self) -> NetworkMode {
+        self.mode
     }
 
     fn check<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, PodNetworkStatus> {
         Box::pin(async move {
-            let network = self.up.clone().wait_for(Option::is_some).await.ok().and_then(|up| up.clone());
+            let network = self.netdata.clone().wait_for(Option::is_some).await.ok().and_then(|up| up.clone());
             match network {
                 Some(network) => network.check(pod_uid).await,
                 // The agent is stopping.
@@ -100,39 +101,39 @@ impl PodNetwork for Network {
     }
 
     fn pod_cidrs(&self) -> watch::Receiver<Option<Dual<Cidr>>> {
-        self.range.clone()
+        self.pod_cidrs.clone()
     }
 }
 
-fn networks(text: &str) -> Result<Dual<Cidr>, Error> {
+fn parse_cidrs(text: &str) -> Result<Dual<Cidr>, Error> {
     text.parse().map_err(|_| Error::Refused(format!("the server sent an invalid CIDR: {text:?}")))
 }
 
 /// Returns the cluster's IP families, primary first.
 pub fn families(cluster: &Cluster) -> Result<impl Iterator<Item = Family>, Error> {
-    Ok(networks(&cluster.cluster_cidr)?.families())
+    Ok(parse_cidrs(&cluster.cluster_cidr)?.families())
 }
 
 /// Returns the node's IP for each cluster family, primary first, given the IP that it joined with.
-pub fn node_ips(config: &Config, joined: IpAddr, cluster: &Cluster) -> Result<Dual<IpAddr>, Error> {
+pub fn node_ips(config: &Config, join_ip: IpAddr, cluster: &Cluster) -> Result<Dual<IpAddr>, Error> {
     let mut families = families(cluster)?;
     let (primary, second) = (families.next(), families.next());
-    if let Some(primary) = primary.filter(|primary| *primary != Family::of(joined)) {
+    if let Some(primary) = primary.filter(|primary| *primary != Family::of(join_ip)) {
         return Err(Error::Refused(format!(
-            "the cluster's primary IP family is {}, but the node IP is {joined}: list an address of that family first in --node-ip",
+            "the cluster's primary IP family is {}, but the node IP is {join_ip}: list an address of that family first in --node-ip",
             primary.name()
         )));
     }
-    let Some(second) = second else { return Ok(joined.into()) };
+    let Some(second) = second else { return Ok(join_ip.into()) };
     let configured = config.node_ips.map(|ips| ips.get(second));
-    match configured.unwrap_or_else(|| bootstrap::other_family_address(joined)) {
-        Some(other) => Ok(Dual::of([joined, other]).unwrap_or(joined.into())),
+    match configured.unwrap_or_else(|| bootstrap::other_family_address(join_ip)) {
+        Some(other) => Ok(Dual::from_values([join_ip, other]).unwrap_or(join_ip.into())),
         None => {
             tracing::warn!(
                 "other nodes cannot reach this node's pods over {}: neither the host nor --node-ip has such an address",
                 second.name()
             );
-            Ok(joined.into())
+            Ok(join_ip.into())
         }
     }
 }
@@ -144,13 +145,13 @@ pub fn settings(
     cluster: &Cluster,
     id: &str,
 ) -> Result<netdata::Config, Error> {
-    let cluster_cidr = networks(&cluster.cluster_cidr)?;
+    let cluster_cidr = parse_cidrs(&cluster.cluster_cidr)?;
     Ok(netdata::Config {
         names: Names::new(id),
         node_name: config.node_name.clone(),
         node_ips: node_ips.unwrap_or_else(|| cluster_cidr.map(|cidr| Family::of(cidr.base()).unspecified())),
         cluster_cidr,
-        service_cidr: networks(&cluster.service_cidr)?,
+        service_cidr: parse_cidrs(&cluster.service_cidr)?,
         cluster_dns: cluster.cluster_dns,
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
@@ -160,9 +161,9 @@ pub fn settings(
 }
 
 /// Checks for conflicts with other nodes on this host.
-pub async fn check_clashes(config: &Config, cluster: &Cluster) -> Result<(), Error> {
+pub async fn check_conflicts(config: &Config, cluster: &Cluster) -> Result<(), Error> {
     check_wireguard(config).await?;
-    let settings = settings(config, None, cluster, &known_id(config))?;
+    let settings = settings(config, None, cluster, &stored_node_id(config))?;
     let checked = reservations::check(Path::new(reservations::DIR), &settings.claim(), settings.prior_state()).await;
     checked.map_err(conflict_error)
 }
@@ -170,12 +171,12 @@ pub async fn check_clashes(config: &Config, cluster: &Cluster) -> Result<(), Err
 /// Checks that WireGuard is usable, if it is enabled.
 pub async fn check_wireguard(config: &Config) -> Result<(), Error> {
     let Some(port) = config.wireguard else { return Ok(()) };
-    netdata::podnet::wireguard::check(&Names::new(&known_id(config)), port).await.map_err(conflict_error)
+    netdata::podnet::wireguard::check(&Names::new(&stored_node_id(config)), port).await.map_err(conflict_error)
 }
 
 /// Empty before the node's first start.
-fn known_id(config: &Config) -> String {
-    node_id::known(&Paths::new(&config.data_dir).identity()).map_or_else(String::new, |own| own.id)
+fn stored_node_id(config: &Config) -> String {
+    node_id::load(&Paths::new(&config.data_dir).identity()).map_or_else(String::new, |identity| identity.id)
 }
 
 fn conflict_error(error: netdata::Error) -> Error {
@@ -186,8 +187,8 @@ fn conflict_error(error: netdata::Error) -> Error {
 }
 
 /// Reserves the node's network resources before anything on the host is changed.
-pub async fn claim(settings: &netdata::Config, home: PriorState) -> Result<HeldClaim, Error> {
-    HeldClaim::acquire(Path::new(reservations::DIR), &settings.claim(), home).await.map_err(conflict_error)
+pub async fn claim(settings: &netdata::Config, prior_state: PriorState) -> Result<HeldClaim, Error> {
+    HeldClaim::acquire(Path::new(reservations::DIR), &settings.claim(), prior_state).await.map_err(conflict_error)
 }
 
 /// Whether pods can be connected, and why not.
@@ -196,7 +197,7 @@ pub type NetworkState = Result<(), String>;
 /// Publishes the pod network and its state.
 pub struct NetworkPublisher {
     network: watch::Sender<Option<Arc<Netdata>>>,
-    range: watch::Sender<Option<Dual<Cidr>>>,
+    pod_cidrs: watch::Sender<Option<Dual<Cidr>>>,
     pub ready: watch::Sender<NetworkState>,
 }
 
@@ -207,9 +208,9 @@ pub async fn bring_up(
     claim: Arc<HeldClaim>,
     client: Client,
     events: Events,
-    up: NetworkPublisher,
+    publisher: NetworkPublisher,
 ) {
-    let mut pause = BACKOFF_MIN;
+    let mut backoff = BACKOFF_MIN;
     let mut last_error = None;
     let network = loop {
         match Netdata::start(settings.clone(), Arc::clone(&claim), client.clone()).await {
@@ -218,31 +219,31 @@ pub async fn bring_up(
                 let text = with_causes(&error);
                 if last_error.as_ref() != Some(&text) {
                     tracing::error!(error = text, "failed to start the pod network; retrying");
-                    up.ready.send_modify(|now| *now = Err(text.clone()));
+                    publisher.ready.send_modify(|current| *current = Err(text.clone()));
                     last_error = Some(text);
                 }
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(BACKOFF_MAX);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     };
     if last_error.is_some() {
         tracing::warn!("the pod network is up now");
     }
     let mut networks = network.networks();
-    up.network.send_replace(Some(Arc::clone(&network)));
-    let state = |broken: Option<String>| {
-        up.ready.send_if_modified(|now| {
-            let new = broken.map_or(Ok(()), Err);
-            let changed = *now != new;
-            *now = new;
+    publisher.network.send_replace(Some(Arc::clone(&network)));
+    let state = |failure: Option<String>| {
+        publisher.ready.send_if_modified(|current| {
+            let new = failure.map_or(Ok(()), Err);
+            let changed = *current != new;
+            *current = new;
             changed
         });
     };
     let ranges = async {
         loop {
-            let range = networks.borrow_and_update().map(|network| network.pods);
-            up.range.send_if_modified(|known| std::mem::replace(known, range) != range);
+            let pod_cidrs = networks.borrow_and_update().map(|network| network.pods);
+            publisher.pod_cidrs.send_if_modified(|published| std::mem::replace(published, pod_cidrs) != pod_cidrs);
             if networks.changed().await.is_err() {
                 // Keep the senders alive, so that receivers do not see a closed channel.
                 return std::future::pending::<()>().await;

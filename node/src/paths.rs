@@ -21,15 +21,15 @@ pub struct UnsafeName(pub String);
 
 /// Checks that a name stays within the directory it is joined to.
 pub fn component(name: &str) -> Result<&str, UnsafeName> {
-    let plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_'));
-    if name.is_empty() || name.len() > COMPONENT_MAX || name.starts_with('.') || !plain {
+    let has_safe_chars = name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_'));
+    if name.is_empty() || name.len() > COMPONENT_MAX || name.starts_with('.') || !has_safe_chars {
         return Err(UnsafeName(name.to_owned()));
     }
     Ok(name)
 }
 
 /// Resolves symlinks, giving the path that mountinfo shows.
-pub fn real(path: &Path) -> io::Result<PathBuf> {
+pub fn canonical(path: &Path) -> io::Result<PathBuf> {
     fs::canonicalize(path)
 }
 
@@ -58,29 +58,31 @@ pub struct KubeletDirs(PathBuf);
 
 impl KubeletDirs {
     /// Returns the real location of a well-known path.
-    pub fn resolve(&self, known: &Path) -> PathBuf {
-        let own = PATH_MAP.iter().find_map(|(path, own)| Some(self.0.join(own).join(known.strip_prefix(path).ok()?)));
-        own.filter(|_| self.0.is_absolute()).unwrap_or_else(|| known.to_owned())
+    pub fn resolve(&self, well_known: &Path) -> PathBuf {
+        let node_dir = PATH_MAP
+            .iter()
+            .find_map(|(path, node_dir)| Some(self.0.join(node_dir).join(well_known.strip_prefix(path).ok()?)));
+        node_dir.filter(|_| self.0.is_absolute()).unwrap_or_else(|| well_known.to_owned())
     }
 
-    /// Creates the well-known directory that contains `known`, if any. The kubelet directory becomes a shared mount, so
-    /// that mounts propagate between the node and plugins.
-    pub fn share(&self, known: &Path) -> io::Result<()> {
+    /// Creates the well-known directory that contains `well_known`, if any. The kubelet directory becomes a shared
+    /// mount, so that mounts propagate between the node and plugins.
+    pub fn share(&self, well_known: &Path) -> io::Result<()> {
         if !self.0.is_absolute() {
             return Ok(());
         }
-        if let Some(logs) = [POD_LOGS, LOG_LINKS].iter().find(|logs| known.starts_with(logs)) {
+        if let Some(logs) = [POD_LOGS, LOG_LINKS].iter().find(|logs| well_known.starts_with(logs)) {
             return fs::create_dir_all(self.resolve(Path::new(logs)));
         }
-        if !known.starts_with(KUBELET) {
+        if !well_known.starts_with(KUBELET) {
             return Ok(());
         }
-        let own = self.resolve(Path::new(KUBELET));
-        KUBELET_SUBDIRS.iter().try_for_each(|part| fs::create_dir_all(own.join(part)))?;
-        if !mounts::is_mounted(&own) {
+        let node_dir = self.resolve(Path::new(KUBELET));
+        KUBELET_SUBDIRS.iter().try_for_each(|part| fs::create_dir_all(node_dir.join(part)))?;
+        if !mounts::is_mounted(&node_dir) {
             let none = None::<&str>;
-            mount(Some(&own), &own, none, MsFlags::MS_BIND, none)?;
-            mount(none, &own, none, MsFlags::MS_SHARED, none)?;
+            mount(Some(&node_dir), &node_dir, none, MsFlags::MS_BIND, none)?;
+            mount(none, &node_dir, none, MsFlags::MS_SHARED, none)?;
         }
         Ok(())
     }
@@ -132,8 +134,8 @@ impl Paths {
 
     /// Resolves a Localhost seccomp profile under the kubelet's `seccomp` directory.
     pub fn seccomp_profile(&self, name: &str) -> Result<PathBuf, UnsafeName> {
-        let all = self.kubelet().resolve(&Path::new(KUBELET).join("seccomp"));
-        name.split('/').try_fold(all, |path, part| Ok(path.join(component(part)?)))
+        let profiles_dir = self.kubelet().resolve(&Path::new(KUBELET).join("seccomp"));
+        name.split('/').try_fold(profiles_dir, |path, part| Ok(path.join(component(part)?)))
     }
 
     /// One directory per local PersistentVolume, kept until it is released.
@@ -174,14 +176,14 @@ mod tests {
     #[test]
     fn maps_well_known_paths_to_node_directories() {
         let kubelet = Paths::new(Path::new("/data")).kubelet();
-        for (known, here) in [
+        for (well_known, expected) in [
             ("/var/lib/kubelet", "/data/agent/kubelet/"),
             ("/var/lib/kubelet/pods/u", "/data/agent/kubelet/pods/u"),
             ("/var/lib/kubelets", "/var/lib/kubelets"),
             ("/var/log/pods", "/data/agent/logs"),
             ("/var/log", "/var/log"),
         ] {
-            assert_eq!(kubelet.resolve(Path::new(known)), Path::new(here));
+            assert_eq!(kubelet.resolve(Path::new(well_known)), Path::new(expected));
         }
     }
 

@@ -13,17 +13,17 @@ use crate::{Error, host::cgroup::Cgroups, runtime};
 
 /// Whether a requirement is mandatory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
-    Must,
+pub enum Necessity {
+    Required,
     /// The node runs without it, with reduced functionality.
-    Should,
+    Optional,
 }
 
 /// One thing that a node needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Requirement {
-    pub what: &'static str,
-    pub need: Need,
+    pub name: &'static str,
+    pub necessity: Necessity,
     /// The problem and its remedy.
     pub state: Result<(), String>,
 }
@@ -31,8 +31,8 @@ pub struct Requirement {
 /// Fails if the host cannot be a node.
 pub async fn check() -> Result<(), Error> {
     // Check again on failure: the problem may have been fixed since the cached result.
-    let looked = tokio::task::spawn_blocking(|| ensure(cached_checks()).or_else(|_| ensure(&run_checks()))).await;
-    looked.map_err(|error| Error::Internal(format!("run preflight checks: {error}")))?
+    let result = tokio::task::spawn_blocking(|| ensure(cached_checks()).or_else(|_| ensure(&run_checks()))).await;
+    result.map_err(|error| Error::Internal(format!("run preflight checks: {error}")))?
 }
 
 /// Runs the extra checks for an IPv6 cluster. The families are unknown before joining, so [`check`] covers only IPv4.
@@ -40,17 +40,17 @@ pub async fn check_families(mut families: impl Iterator<Item = Family>) -> Resul
     if !families.any(|family| family == Family::V6) {
         return Ok(());
     }
-    let looked = tokio::task::spawn_blocking(|| ensure(&check_ipv6())).await;
-    looked.map_err(|error| Error::Internal(format!("run IPv6 preflight checks: {error}")))?
+    let result = tokio::task::spawn_blocking(|| ensure(&check_ipv6())).await;
+    result.map_err(|error| Error::Internal(format!("run IPv6 preflight checks: {error}")))?
 }
 
 /// Fails if the existing data directory cannot hold container filesystems.
 pub async fn check_disk(data_dir: &Path) -> Result<(), Error> {
     let dir = data_dir.to_owned();
-    let tried =
+    let result =
         tokio::task::spawn_blocking(move || runtime::check_overlay_support(&dir.canonicalize()?.join("agent"))).await;
-    let tried = tried.map_err(|error| Error::Internal(format!("check the data directory: {error}")))?;
-    tried.map_err(|error| {
+    let result = result.map_err(|error| Error::Internal(format!("check the data directory: {error}")))?;
+    result.map_err(|error| {
         Error::Refused(format!(
             "cannot create container filesystems in {}: {error}. Use a disk with ext4, xfs or btrfs: set --data-dir, or mount one there (in Docker, use a volume)",
             data_dir.display()
@@ -59,11 +59,11 @@ pub async fn check_disk(data_dir: &Path) -> Result<(), Error> {
 }
 
 fn check_ipv6() -> Vec<Requirement> {
-    let state = v6();
-    let is_tried = state.is_err() || network::is_known_good(Family::V6);
-    let tried = if is_tried { Vec::new() } else { network::check_kernel(Family::V6) };
-    let all = [Requirement { what: "IPv6", need: Need::Must, state }].into_iter();
-    all.chain(tried.into_iter().map(|(part, result)| of_network(part, result))).collect()
+    let state = check_ipv6_sysctls();
+    let skip_probes = state.is_err() || network::is_known_good(Family::V6);
+    let probe_results = if skip_probes { Vec::new() } else { network::check_kernel(Family::V6) };
+    let requirements = [Requirement { name: "IPv6", necessity: Necessity::Required, state }].into_iter();
+    requirements.chain(probe_results.into_iter().map(|(feature, result)| kernel_requirement(feature, result))).collect()
 }
 
 /// Runs the quick checks and starts the rest in the background. An agent in this process waits for them.
@@ -81,10 +81,10 @@ fn cached_checks() -> &'static [Requirement] {
 
 /// Fails on the first unmet mandatory requirement.
 fn ensure(requirements: &[Requirement]) -> Result<(), Error> {
-    let missing = |r: &&Requirement| r.need == Need::Must && r.state.is_err();
+    let missing = |r: &&Requirement| r.necessity == Necessity::Required && r.state.is_err();
     match requirements.iter().find(missing) {
-        Some(Requirement { what, state: Err(reason), .. }) => {
-            Err(Error::Refused(format!("this machine cannot be a node yet: {what}: {reason}")))
+        Some(Requirement { name, state: Err(reason), .. }) => {
+            Err(Error::Refused(format!("this machine cannot be a node yet: {name}: {reason}")))
         }
         _ => Ok(()),
     }
@@ -92,12 +92,14 @@ fn ensure(requirements: &[Requirement]) -> Result<(), Error> {
 
 /// Runs all checks, in the order in which to fix them. Blocks for about 30 ms.
 pub fn run_checks() -> Vec<Requirement> {
-    let mut all = quick_checks();
+    let mut requirements = quick_checks();
     // Without root and nft, every kernel probe would fail for that reason.
-    if all.iter().all(|r| r.state.is_ok() || !PROBE_PREREQUISITES.contains(&r.what)) {
-        all.extend(network::check_kernel(Family::V4).into_iter().map(|(part, result)| of_network(part, result)));
+    if requirements.iter().all(|r| r.state.is_ok() || !PROBE_PREREQUISITES.contains(&r.name)) {
+        requirements.extend(
+            network::check_kernel(Family::V4).into_iter().map(|(feature, result)| kernel_requirement(feature, result)),
+        );
     }
-    all
+    requirements
 }
 
 /// The prerequisites of the kernel probes.
@@ -105,11 +107,11 @@ const PROBE_PREREQUISITES: [&str; 2] = ["root", "nft"];
 
 /// Runs the checks that need no kernel probe.
 fn quick_checks() -> Vec<Requirement> {
-    let must = |what, state| Requirement { what, need: Need::Must, state };
+    let must = |name, state| Requirement { name, necessity: Necessity::Required, state };
     vec![
         must("root", root()),
         must("nft", nft()),
-        must("overlayfs", known_to_kernel("overlay")),
+        must("overlayfs", check_filesystem("overlay")),
         must("cgroups", cgroups()),
         must("IP forwarding", forwarding("/proc/sys/net/ipv4/ip_forward")),
     ]
@@ -135,7 +137,7 @@ fn nft() -> Result<(), String> {
 }
 
 /// Checks that the kernel has a filesystem or can load it.
-fn known_to_kernel(name: &str) -> Result<(), String> {
+fn check_filesystem(name: &str) -> Result<(), String> {
     let present = fs::read_to_string("/proc/filesystems").unwrap_or_default();
     if present.lines().any(|line| line.split_whitespace().next_back() == Some(name)) {
         return Ok(());
@@ -161,7 +163,7 @@ fn cgroups() -> Result<(), String> {
     }
 }
 
-fn v6() -> Result<(), String> {
+fn check_ipv6_sysctls() -> Result<(), String> {
     if !Path::new("/proc/sys/net/ipv6/conf").exists() {
         return Err("the cluster uses IPv6, but it is disabled in this kernel: boot without ipv6.disable=1".to_owned());
     }
@@ -169,41 +171,41 @@ fn v6() -> Result<(), String> {
 }
 
 fn forwarding(path: &str) -> Result<(), String> {
-    let set = fs::read_to_string(path).is_ok_and(|text| text.trim() == "1");
+    let is_enabled = fs::read_to_string(path).is_ok_and(|text| text.trim() == "1");
     // Tests writability without writing.
     match fs::OpenOptions::new().write(true).open(path) {
         Ok(_) => Ok(()),
-        Err(_) if set => Ok(()),
+        Err(_) if is_enabled => Ok(()),
         Err(error) => Err(format!(
             "{path} is 0 and cannot be written ({error}): set it to 1 outside, or run a container --privileged"
         )),
     }
 }
 
-fn of_network(part: KernelFeature, result: netdata::Result<()>) -> Requirement {
-    let (what, need, help) = match part {
-        KernelFeature::Namespace => ("network namespaces", Need::Must, "in a container, run it --privileged"),
+fn kernel_requirement(feature: KernelFeature, result: netdata::Result<()>) -> Requirement {
+    let (name, necessity, help) = match feature {
+        KernelFeature::Namespace => ("network namespaces", Necessity::Required, "in a container, run it --privileged"),
         KernelFeature::Interfaces => {
-            ("bridge and veth", Need::Must, "the kernel needs CONFIG_BRIDGE and CONFIG_VETH, as Debian's has")
+            ("bridge and veth", Necessity::Required, "the kernel needs CONFIG_BRIDGE and CONFIG_VETH, as Debian's has")
         }
         KernelFeature::Rules => (
             "nftables",
-            Need::Must,
+            Necessity::Required,
             "the kernel needs CONFIG_NF_TABLES_IPV4, NFT_NAT, NFT_MASQ, NFT_FIB_IPV4, NFT_REJECT_IPV4, \
                 NFT_NUMGEN and NFT_CT, as Debian's has; for a cluster of IPv6 also those that end in IPV6",
         ),
         KernelFeature::BridgeRules => (
             "nftables for bridges",
-            Need::Should,
+            Necessity::Optional,
             "pods can spoof each other's addresses without it; the kernel needs CONFIG_NF_TABLES_BRIDGE",
         ),
         KernelFeature::Tunnels => (
             "vxlan",
-            Need::Should,
+            Necessity::Optional,
             "pods on nodes in different subnets cannot reach each other without it; the kernel needs CONFIG_VXLAN",
         ),
     };
-    Requirement { what, need, state: result.map_err(|error| format!("{}: {help}", with_causes(&error))) }
+    Requirement { name, necessity, state: result.map_err(|error| format!("{}: {help}", with_causes(&error))) }
 }
 
 #[cfg(test)]
@@ -212,18 +214,22 @@ mod tests {
 
     #[test]
     fn only_mandatory_requirements_fail() {
-        let row = |what, need, state: Result<(), &str>| Requirement { what, need, state: state.map_err(str::to_owned) };
-        let good = row("root", Need::Must, Ok(()));
-        let optional = row("vxlan", Need::Should, Err("none"));
-        assert!(ensure(&[good.clone(), optional.clone()]).is_ok());
-        let missing = row("nft", Need::Must, Err("install nftables"));
-        let refused = ensure(&[good, optional, missing]).expect_err("refused");
-        assert_eq!(refused.to_string(), "this machine cannot be a node yet: nft: install nftables");
+        let row = |name, necessity, state: Result<(), &str>| Requirement {
+            name,
+            necessity,
+            state: state.map_err(str::to_owned),
+        };
+        let met = row("root", Necessity::Required, Ok(()));
+        let optional = row("vxlan", Necessity::Optional, Err("none"));
+        assert!(ensure(&[met.clone(), optional.clone()]).is_ok());
+        let missing = row("nft", Necessity::Required, Err("install nftables"));
+        let error = ensure(&[met, optional, missing]).expect_err("refused");
+        assert_eq!(error.to_string(), "this machine cannot be a node yet: nft: install nftables");
     }
 
     #[test]
     fn error_names_missing_filesystem() {
-        assert_eq!(known_to_kernel("proc"), Ok(()));
-        assert!(known_to_kernel("no-such-fs").is_err_and(|reason| reason.contains("no-such-fs")));
+        assert_eq!(check_filesystem("proc"), Ok(()));
+        assert!(check_filesystem("no-such-fs").is_err_and(|reason| reason.contains("no-such-fs")));
     }
 }

@@ -13,13 +13,13 @@ use k8s_openapi::api::core::v1::{Container, Probe};
 use tokio::{sync::mpsc, time::Instant};
 
 use check::ProbeError;
-use state::{Tally, Verdict};
+use state::{ThresholdCounter, Verdict};
 
 use crate::{backend::ContainerRuntime, runtime::ContainerId};
 
 /// The first retry delay of a startup or readiness probe that has not succeeded yet; it doubles. A 10 s period must not
 /// delay a pod that is ready in 50 ms. Fast retries end with the first period.
-const EAGER_FIRST: Duration = Duration::from_millis(50);
+const INITIAL_FAST_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ProbeKind {
@@ -71,26 +71,27 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
     let period = seconds(spec.probe.period_seconds, 10).max(Duration::from_secs(1));
     let timeout = seconds(spec.probe.timeout_seconds, 1).max(Duration::from_secs(1));
     let delay = seconds(spec.probe.initial_delay_seconds, 0).saturating_sub(spec.age);
-    let mut tally = Tally::new(spec.kind, &spec.probe);
-    let mut eager = (spec.kind != ProbeKind::Liveness && delay.is_zero()).then_some(EAGER_FIRST);
-    let begun = Instant::now();
-    let mut due = begun + delay;
+    let mut tally = ThresholdCounter::new(spec.kind, &spec.probe);
+    let mut fast_retry_delay =
+        (spec.kind != ProbeKind::Liveness && delay.is_zero()).then_some(INITIAL_FAST_RETRY_DELAY);
+    let started = Instant::now();
+    let mut due = started + delay;
     loop {
         tokio::time::sleep_until(due).await;
         let result = check::attempt(&spec, runtime.as_ref(), timeout).await;
         due = (due + period).max(Instant::now());
-        if let (Err(_), Some(pause)) = (&result, eager.filter(|_| begun.elapsed() < period)) {
+        if let (Err(_), Some(retry_delay)) = (&result, fast_retry_delay.filter(|_| started.elapsed() < period)) {
             // These early attempts do not count: a slow start must not look like a failure.
-            let soon = Instant::now() + pause;
-            eager = (pause * 2 < period).then_some(pause * 2);
-            due = soon;
+            let retry_at = Instant::now() + retry_delay;
+            fast_retry_delay = (retry_delay * 2 < period).then_some(retry_delay * 2);
+            due = retry_at;
             continue;
         }
-        eager = None;
+        fast_retry_delay = None;
         let kind = spec.kind.name();
         let (verdict, failure) = match result {
-            Ok(()) => (tally.count(true), None),
-            Err(ProbeError::Failed(reason)) => (tally.count(false), Some(format!("{kind} probe failed: {reason}"))),
+            Ok(()) => (tally.record(true), None),
+            Err(ProbeError::Failed(reason)) => (tally.record(false), Some(format!("{kind} probe failed: {reason}"))),
             // Discarded, as by the kubelet: it counts neither as a success nor as a failure.
             Err(ProbeError::Errored(reason)) => {
                 (None, Some(format!("{kind} probe errored and resulted in unknown state: {reason}")))
@@ -135,11 +136,11 @@ mod tests {
             age: Duration::ZERO,
         };
         let (reports, mut received) = mpsc::channel(1);
-        let begun = Instant::now();
+        let started = Instant::now();
         let prober = tokio::spawn(run(spec, FakeRuntime::new(), reports));
         assert!(received.recv().await.expect("a report").failure.is_some());
         // Five attempts that do not count would take longer.
-        assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
+        assert!(started.elapsed() < Duration::from_secs(6), "{:?}", started.elapsed());
         prober.abort();
     }
 
@@ -203,7 +204,7 @@ mod tests {
         let runtime = Arc::new(Runtime::open(config).expect("a runtime"));
         let spec = liveness(json!({"exec": {"command": ["true"]}}));
         let pod_dir = tmp.path().join("run/pods/u");
-        let bundle = pod_dir.join("containers").join(spec.id.local());
+        let bundle = pod_dir.join("containers").join(spec.id.local_name());
         std::fs::create_dir_all(&bundle).expect("a bundle");
         std::fs::write(bundle.join("config.json"), r#"{"process": {}}"#).expect("a configuration");
         // First there is no shim, then one that never reads its socket.

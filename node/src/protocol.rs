@@ -12,7 +12,7 @@ mod state;
 
 pub use frame::{FrameReader, send};
 pub use message::{Create, OnHangup, Request, ShimContainer, ShimResponse};
-pub use spec::{Qos, Resources, SandboxSpec, own_namespaces};
+pub use spec::{Qos, Resources, SandboxSpec, private_namespaces};
 pub use state::{Exit, RunState, read_exit, write_exit};
 
 /// The pod's [`SandboxSpec`].

@@ -63,7 +63,7 @@ pub struct Runtime {
 struct Inner {
     config: RuntimeConfig,
     images: ImageStore,
-    machine: HostFeatures,
+    host_features: HostFeatures,
     shim: SealedExe,
     /// `/minik8s/<node's group>`.
     cgroup: String,
@@ -74,7 +74,7 @@ struct Inner {
     warned: Mutex<HashSet<&'static str>>,
     /// The IDs of images in use whose leases could not be written.
     unrecorded: Mutex<BTreeSet<String>>,
-    busy: Semaphore,
+    operation_permits: Semaphore,
 }
 
 impl Runtime {
@@ -88,7 +88,7 @@ impl Runtime {
         let containers = config.data_dir.join("containers");
         private_dir(&containers).map_err(Error::io("protect directory", &containers))?;
         let images = ImageStore::open(&config.data_dir, config.registries.clone())?;
-        let machine = HostFeatures::detect().map_err(Error::io("inspect", "/proc"))?;
+        let host_features = HostFeatures::detect().map_err(Error::io("inspect", "/proc"))?;
         let program = match &config.shim_exe {
             Some(path) => path.clone(),
             None => PathBuf::from("/proc/self/exe"),
@@ -98,11 +98,11 @@ impl Runtime {
         component(&config.cgroup).map_err(Error::invalid_name("cgroup"))?;
         let cgroup = format!("{CGROUP_ROOT}/{}", config.cgroup);
         let legacy_cgroup = format!("{CGROUP_ROOT}/{}", config.node_name);
-        let busy = Semaphore::new(MAX_CONCURRENT_OPS);
+        let operation_permits = Semaphore::new(MAX_CONCURRENT_OPS);
         let inner = Inner {
             config,
             images,
-            machine,
+            host_features,
             shim,
             cgroup,
             legacy_cgroup,
@@ -110,7 +110,7 @@ impl Runtime {
             watched: Mutex::default(),
             warned: Mutex::default(),
             unrecorded: Mutex::default(),
-            busy,
+            operation_permits,
         };
         let runtime = Runtime { inner: Arc::new(inner) };
         runtime.restore_leases()?;
@@ -128,7 +128,7 @@ impl Runtime {
 
     /// Removes the node's cgroups and pod directory once no pod is left.
     pub fn remove_node_resources(&self) -> Result<(), Error> {
-        let cgroups = &self.inner.machine.cgroups;
+        let cgroups = &self.inner.host_features.cgroups;
         cgroups.remove(&self.inner.cgroup).map_err(Error::io("remove the cgroups of", &self.inner.cgroup))?;
         // Another node may have pods in the legacy cgroup.
         for group in ["/shims", "/burstable", "/besteffort", ""] {
@@ -152,13 +152,13 @@ impl Runtime {
 
     async fn permit(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed; without a permit the work is just not throttled.
-        self.inner.busy.acquire().await.ok()
+        self.inner.operation_permits.acquire().await.ok()
     }
 
     /// Logs a host limitation once, not per pod.
-    fn warn_once(&self, what: &'static str, detail: &str) {
-        if lock(&self.inner.warned).insert(what) {
-            tracing::warn!(what, detail, "the host rejects this setting; continuing without it");
+    fn warn_once(&self, setting: &'static str, detail: &str) {
+        if lock(&self.inner.warned).insert(setting) {
+            tracing::warn!(setting, detail, "the host rejects this setting; continuing without it");
         }
     }
 }

@@ -76,7 +76,7 @@ pub struct KubeletState {
     pub pods: Arc<Cache<Pod>>,
     pub runtime: Arc<dyn ContainerRuntime>,
     pub paths: Paths,
-    pub pulses: Watchdog,
+    pub watchdog: Watchdog,
     pub tokens: Arc<TokenAuth>,
     pub network: Network,
     pub volumes: Arc<VolumeStats>,
@@ -85,15 +85,15 @@ pub struct KubeletState {
 }
 
 impl KubeletState {
-    async fn used(&self) -> (HostStats, Vec<PodStats>) {
-        let used = stats::used(&self.pods, &*self.runtime, &self.volumes).await;
-        let machine = HostStats {
+    async fn collect_stats(&self) -> (HostStats, Vec<PodStats>) {
+        let pod_stats = stats::collect_pod_stats(&self.pods, &*self.runtime, &self.volumes).await;
+        let host_stats = HostStats {
             cores: host::info::cores(),
             memory: host::info::meminfo("MemTotal"),
             usage: host::info::usage(),
-            disk: volumes::stats::of_file_system(&self.paths.pods()).ok(),
+            disk: volumes::stats::file_system_stats(&self.paths.pods()).ok(),
         };
-        (machine, used)
+        (host_stats, pod_stats)
     }
 }
 
@@ -110,8 +110,8 @@ pub async fn run(
     kubelet: KubeletState,
 ) {
     // The listener accepts each connection at once.
-    let (tunnel_sender, called_back) = mpsc::channel(1);
-    let sources = listener::ConnectionSources { listener, tunneled: called_back };
+    let (tunnel_sender, tunnel_receiver) = mpsc::channel(1);
+    let sources = listener::ConnectionSources { listener, tunneled: tunnel_receiver };
     tokio::join!(
         listener::serve(sources, config, router(kubelet), listener::LIMITS),
         reverse_tunnel::run(servers, tunnel_sender)
@@ -134,11 +134,11 @@ fn router(kubelet: KubeletState) -> Router {
         .route("/healthz", get(healthz))
         .route_layer(axum::middleware::from_fn_with_state(kubelet.clone(), authorize))
         .with_state(kubelet);
-    guarded(routes)
+    catch_panics(routes)
 }
 
 /// Confines a handler's panic to its request, since others share the connection.
-fn guarded(routes: Router) -> Router {
+fn catch_panics(routes: Router) -> Router {
     let guard = |request: Request, next: Next| async move {
         let bug = (StatusCode::INTERNAL_SERVER_ERROR, "the request ran into a bug; see the node's log\n");
         AssertUnwindSafe(next.run(request)).catch_unwind().await.unwrap_or_else(|_| bug.into_response())
@@ -147,21 +147,21 @@ fn guarded(routes: Router) -> Router {
 }
 
 async fn resource(State(kubelet): State<KubeletState>) -> Response {
-    let (machine, used) = kubelet.used().await;
-    metrics_response(stats::resource(&machine, &used).into_text())
+    let (host_stats, pod_stats) = kubelet.collect_stats().await;
+    metrics_response(stats::resource(&host_stats, &pod_stats).into_text())
 }
 
 async fn cadvisor(State(kubelet): State<KubeletState>) -> Response {
-    let (machine, used) = kubelet.used().await;
-    metrics_response(stats::cadvisor(&machine, &used).into_text())
+    let (host_stats, pod_stats) = kubelet.collect_stats().await;
+    metrics_response(stats::cadvisor(&host_stats, &pod_stats).into_text())
 }
 
 async fn summary(State(kubelet): State<KubeletState>) -> Response {
-    let (machine, used) = kubelet.used().await;
+    let (host_stats, pod_stats) = kubelet.collect_stats().await;
     json_response(&stats::summary(
         kubelet.tokens.node(),
-        &machine,
-        &used,
+        &host_stats,
+        &pod_stats,
         &mut lock(&kubelet.readings),
         Timestamp::now(),
     ))
@@ -178,16 +178,16 @@ fn json_response(value: &Value) -> Response {
 
 async fn metrics(State(kubelet): State<KubeletState>) -> Response {
     let mut page = MetricsPage::default();
-    kubelet.pulses.write_metrics(&mut page);
+    kubelet.watchdog.write_metrics(&mut page);
     let pods = kubelet.pods.list();
     stats::node(&mut page, kubelet.tokens.node(), &pods);
     stats::volumes(&mut page, &kubelet.volumes.claims(&pods));
     kubelet.ingress.write(&mut page);
-    let of_network = match kubelet.network.now() {
+    let network_metrics = match kubelet.network.current() {
         Some(network) => network.metrics().await,
         None => String::new(),
     };
-    metrics_response(page.into_text() + &of_network)
+    metrics_response(page.into_text() + &network_metrics)
 }
 
 fn metrics_response(text: String) -> Response {
@@ -200,7 +200,7 @@ async fn trace(State(kubelet): State<KubeletState>, uri: Uri) -> Response {
     let Some(request) = TraceRequest::read(|name| value(&query, name)) else {
         return (StatusCode::BAD_REQUEST, "the destination, port and protocol are required\n").into_response();
     };
-    let Some(network) = kubelet.network.now() else {
+    let Some(network) = kubelet.network.current() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "the node's pod network is not up\n").into_response();
     };
     match network.trace(request).await {
@@ -211,16 +211,16 @@ async fn trace(State(kubelet): State<KubeletState>, uri: Uri) -> Response {
 
 /// Returns `ok` or the stalled components; all checks with `?verbose`.
 async fn healthz(State(kubelet): State<KubeletState>, uri: Uri) -> Response {
-    health_response(&kubelet.pulses.components(), &query(&uri))
+    health_response(&kubelet.watchdog.components(), &query(&uri))
 }
 
-fn health_response(parts: &[ComponentHealth], query: &[(String, String)]) -> Response {
-    let healthy = !parts.iter().any(ComponentHealth::is_stalled);
+fn health_response(components: &[ComponentHealth], query: &[(String, String)]) -> Response {
+    let healthy = !components.iter().any(ComponentHealth::is_stalled);
     if healthy && value(query, "verbose").is_none() {
         return "ok".into_response();
     }
     let checks: Vec<Check> =
-        std::iter::once(Check::new("ping", None)).chain(parts.iter().map(ComponentHealth::check)).collect();
+        std::iter::once(Check::new("ping", None)).chain(components.iter().map(ComponentHealth::check)).collect();
     let code = if healthy { StatusCode::OK } else { StatusCode::INTERNAL_SERVER_ERROR };
     (code, metrics::verbose("healthz", &checks)).into_response()
 }
@@ -287,16 +287,16 @@ mod tests {
 
     #[test]
     fn healthz_fails_on_stalled_component() {
-        let part = |since: u64| ComponentHealth {
+        let component = |since: u64| ComponentHealth {
             name: "loop/pods".into(),
             heartbeat_age: Duration::from_secs(since),
             timeout: Duration::from_secs(300),
             restarts: 0,
         };
         let verbose = query(&"/healthz?verbose".parse().expect("a URI"));
-        assert_eq!(health_response(&[part(10)], &[]).status(), StatusCode::OK);
-        assert_eq!(health_response(&[part(10)], &verbose).status(), StatusCode::OK);
-        assert_eq!(health_response(&[part(10), part(301)], &[]).status(), StatusCode::INTERNAL_SERVER_ERROR);
+        assert_eq!(health_response(&[component(10)], &[]).status(), StatusCode::OK);
+        assert_eq!(health_response(&[component(10)], &verbose).status(), StatusCode::OK);
+        assert_eq!(health_response(&[component(10), component(301)], &[]).status(), StatusCode::INTERNAL_SERVER_ERROR);
     }
 
     #[test]
@@ -317,11 +317,11 @@ mod tests {
         async fn broken() -> &'static str {
             panic!("a bug")
         }
-        let routes = guarded(Router::new().route("/bug", get(broken)).route("/ok", get(|| async { "ok" })));
+        let routes = catch_panics(Router::new().route("/bug", get(broken)).route("/ok", get(|| async { "ok" })));
         let service = TowerToHyperService::new(routes);
         for (path, code, text) in [("/bug", 500, "ran into a bug"), ("/ok", 200, "ok")] {
             let request = Request::get(path).body(axum::body::Body::empty()).expect("a request");
-            let response = service.call(request).await.expect("an answer");
+            let response = service.call(request).await.expect("a response");
             assert_eq!(response.status(), code);
             let body = response.into_body().collect().await.expect("a body").to_bytes();
             assert!(String::from_utf8_lossy(&body).contains(text), "{body:?}");

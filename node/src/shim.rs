@@ -84,9 +84,9 @@ fn parse(mut args: impl Iterator<Item = OsString>) -> io::Result<(PathBuf, Strin
 fn take_listener() -> io::Result<UnixListener> {
     use std::os::fd::FromRawFd;
     let stdin = io::stdin();
-    let high = fcntl(&stdin, FcntlArg::F_DUPFD_CLOEXEC(3))?;
+    let duplicate = fcntl(&stdin, FcntlArg::F_DUPFD_CLOEXEC(3))?;
     // SAFETY: F_DUPFD_CLOEXEC has just created this descriptor, so it has no other owner.
-    let listener = UnixListener::from(unsafe { OwnedFd::from_raw_fd(high) });
+    let listener = UnixListener::from(unsafe { OwnedFd::from_raw_fd(duplicate) });
     let null = fs::File::open("/dev/null")?;
     nix::unistd::dup2_stdin(&null)?;
     listener.set_nonblocking(true)?;

@@ -33,7 +33,7 @@ const RUN_DIR: &str = "run-dir";
 /// Subdirectories that may be mounted from separate disks, such as keys or volumes.
 const MOUNTABLE_DIRS: [&str; 8] =
     ["agent/storage", "agent", "containers", "images", "manifests", "snapshots", "store", "tls"];
-/// Pods removed at once when the whole node goes.
+/// The number of pods removed concurrently.
 const CONCURRENT_REMOVALS: usize = 8;
 
 /// Records the run directory of a data directory.
@@ -48,17 +48,17 @@ pub fn run_dir(data_dir: &Path) -> Result<Option<PathBuf>, Error> {
 }
 
 /// Rejects a different run directory while pods exist in the old one: they would be orphaned and run twice.
-pub fn check_run_dir(data_dir: &Path, wanted: &Path) -> Result<(), Error> {
+pub fn check_run_dir(data_dir: &Path, new_dir: &Path) -> Result<(), Error> {
     // A missing directory has no pods.
-    let former = run_dir(data_dir)?.and_then(|former| paths::real(&former).ok());
-    let Some(former) = former.filter(|former| former != wanted) else { return Ok(()) };
-    if fs::read_dir(former.join("pods")).map_or(0, Iterator::count) == 0 {
+    let old_dir = run_dir(data_dir)?.and_then(|old_dir| paths::canonical(&old_dir).ok());
+    let Some(old_dir) = old_dir.filter(|old_dir| old_dir != new_dir) else { return Ok(()) };
+    if fs::read_dir(old_dir.join("pods")).map_or(0, Iterator::count) == 0 {
         return Ok(());
     }
-    let (former, wanted) = (former.display(), wanted.display());
+    let (old_dir, new_dir) = (old_dir.display(), new_dir.display());
     Err(Error::Refused(format!(
-        "pods of this node run from {former} and would be orphaned by {wanted}: keep using --run-dir \
-         {former}, or drain the node first"
+        "pods of this node run from {old_dir} and would be orphaned by {new_dir}: keep using --run-dir \
+         {old_dir}, or drain the node first"
     )))
 }
 
@@ -74,8 +74,8 @@ impl Installed {
     pub fn find(data_dir: &Path, run_dir: &Path) -> Result<Installed, Error> {
         let locks = Locks::take(data_dir, run_dir)?;
         // mountinfo lists canonical paths.
-        let real = |path: &Path| paths::real(path).map_err(Error::io("find", path));
-        Ok(Installed { data_dir: real(data_dir)?, run_dir: real(run_dir)?, _locks: locks })
+        let canonicalize = |path: &Path| paths::canonical(path).map_err(Error::io("find", path));
+        Ok(Installed { data_dir: canonicalize(data_dir)?, run_dir: canonicalize(run_dir)?, _locks: locks })
     }
 
     /// Removes the node's pods, mounts, cgroups and network. Returns its node name, if it ever joined.
@@ -86,12 +86,12 @@ impl Installed {
             return Ok(None);
         };
         let inputs = node_id::IdInputs { ca: &identity.ca, node_name: &node_name, data_dir: &self.data_dir };
-        let own = node_id::load_or_create(&paths.identity(), &inputs)?;
+        let node_ids = node_id::load_or_create(&paths.identity(), &inputs)?;
         let runtime = Runtime::open(RuntimeConfig {
             data_dir: self.data_dir.clone(),
             run_dir: self.run_dir.clone(),
             node_name: node_name.clone(),
-            cgroup: own.cgroup.clone(),
+            cgroup: node_ids.cgroup.clone(),
             registries: Registries::default(),
             shim_exe: None,
             sysctls: Default::default(),
@@ -104,7 +104,7 @@ impl Installed {
             ..Config::default()
         };
         // Node IPs do not matter for cleanup.
-        let settings = network::settings(&config, None, &identity.cluster, &own.id)?;
+        let settings = network::settings(&config, None, &identity.cluster, &node_ids.id)?;
         let claim = network::claim(&settings, PriorState::Removing).await?;
         let failures = clear(&runtime, &self.data_dir, &self.run_dir, Netdata::remove(&settings, &claim)).await;
         match &failures[..] {
@@ -190,46 +190,46 @@ mod tests {
     #[test]
     fn rejects_new_run_dir_while_pods_exist() {
         let tmp = tempfile::tempdir().expect("a directory");
-        let tmp = tmp.path().canonicalize().expect("its place");
-        let (data_dir, former, next) = (tmp.join("data"), tmp.join("run"), tmp.join("next"));
+        let tmp = tmp.path().canonicalize().expect("canonical path");
+        let (data_dir, old_dir, next) = (tmp.join("data"), tmp.join("run"), tmp.join("next"));
         check_run_dir(&data_dir, &next).expect("a new node");
         let paths = Paths::new(&data_dir);
         fs::create_dir_all(paths.identity()).expect("made");
-        record_run_dir(&paths, &former).expect("written");
-        fs::create_dir_all(former.join("pods")).expect("made");
+        record_run_dir(&paths, &old_dir).expect("written");
+        fs::create_dir_all(old_dir.join("pods")).expect("made");
         check_run_dir(&data_dir, &next).expect("no pod runs");
-        fs::create_dir(former.join("pods/u")).expect("made");
-        check_run_dir(&data_dir, &former).expect("the same");
+        fs::create_dir(old_dir.join("pods/u")).expect("made");
+        check_run_dir(&data_dir, &old_dir).expect("an unchanged run directory is accepted");
         let error = check_run_dir(&data_dir, &next).expect_err("a pod runs").to_string();
-        assert!(error.contains(&format!("--run-dir {}", former.display())), "{error}");
+        assert!(error.contains(&format!("--run-dir {}", old_dir.display())), "{error}");
     }
 
     #[test]
     fn empties_own_disks_but_not_other_mounts() {
         for is_disk in [true, false] {
             let tmp = tempfile::tempdir().expect("a directory");
-            let tmp = tmp.path().canonicalize().expect("its place");
-            let make = |path: &str| {
+            let tmp = tmp.path().canonicalize().expect("canonical path");
+            let create_dir = |path: &str| {
                 let dir = tmp.join(path);
                 fs::create_dir_all(&dir).expect("made");
                 dir
             };
-            let at = |from: &str, to: &str| {
-                let (from, to) = (make(from), make(to));
+            let bind_mount = |from: &str, to: &str| {
+                let (from, to) = (create_dir(from), create_dir(to));
                 fs::write(from.join("file"), "").expect("written");
                 mount(Some(&from), &to, None::<&str>, MsFlags::MS_BIND, None::<&str>).expect("mounted");
             };
-            let data_dir = make("data");
+            let data_dir = create_dir("data");
             if is_disk {
-                at("disk", "data");
+                bind_mount("disk", "data");
             }
-            at("keys", "data/tls");
-            at("others", "data/agent/pods/u/volume");
+            bind_mount("keys", "data/tls");
+            bind_mount("others", "data/agent/pods/u/volume");
             remove_files(&data_dir).expect("removed");
             assert_eq!(mounts::is_mounted(&data_dir), is_disk);
             mounts::unmount_below(&tmp).expect("unmounted");
-            let failures = |path: &str| fs::read_dir(tmp.join(path)).map_or(0, Iterator::count);
-            assert_eq!((failures("disk"), failures("keys"), failures("others")), (0, 0, 1), "{is_disk}");
+            let entry_count = |path: &str| fs::read_dir(tmp.join(path)).map_or(0, Iterator::count);
+            assert_eq!((entry_count("disk"), entry_count("keys"), entry_count("others")), (0, 0, 1), "{is_disk}");
             assert_eq!(data_dir.exists(), is_disk);
         }
     }

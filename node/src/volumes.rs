@@ -32,7 +32,7 @@ use k8s_openapi::api::core::v1::{
     VolumeDevice, VolumeMount,
 };
 use nix::mount::{MsFlags, mount};
-use shared::storage::{LOCAL, claim_of, is_block, size};
+use shared::storage::{LOCAL_PROVISIONER, claim_of, is_block, size};
 
 use self::payload::{Budget, Secrecy};
 use crate::{
@@ -89,7 +89,7 @@ pub fn volume_dir(pod_dir: &Path, volume: &str) -> Result<PathBuf, VolumeError> 
     Ok(pod_dir.join("volumes").join(name))
 }
 
-fn group(pod: &Pod) -> Option<u32> {
+fn fs_group(pod: &Pod) -> Option<u32> {
     pod.spec.as_ref()?.security_context.as_ref()?.fs_group.and_then(|g| u32::try_from(g).ok())
 }
 
@@ -127,13 +127,13 @@ fn prepare_one(
         let (files, secrecy) = files.map_err(|error| VolumeError::set_up(&volume.name, error))?;
         fs::create_dir_all(dir).map_err(failed)?;
         if secrecy == Secrecy::Secret && !mounts::is_mounted(dir) {
-            in_memory(dir, "mode=0755").map_err(failed)?;
+            mount_tmpfs(dir, "mode=0755").map_err(failed)?;
         }
-        atomic_writer::write(dir, &files, group(pod)).map_err(failed)?;
+        atomic_writer::write(dir, &files, fs_group(pod)).map_err(failed)?;
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Projected));
     }
     if let Some(source) = &volume.empty_dir {
-        empty_dir(dir, source, sources.memory, group(pod)).map_err(failed)?;
+        empty_dir(dir, source, sources.memory, fs_group(pod)).map_err(failed)?;
         return Ok(PreparedVolume::new(dir.to_owned(), Access::Write));
     }
     if let Some(source) = &volume.host_path {
@@ -143,11 +143,11 @@ fn prepare_one(
     if let Some(source) = &volume.csi {
         let path = csi::mount_point(&sources.node.kubelet, pod, &volume.name)
             .map_err(|error| VolumeError::set_up(&volume.name, error))?;
-        return Ok(PreparedVolume::new(path, allowed(source.read_only)));
+        return Ok(PreparedVolume::new(path, access_for(source.read_only)));
     }
     if let Some(source) = &volume.nfs {
         nfs::provide(dir, source, &[]).map_err(|error| VolumeError::set_up(&volume.name, error))?;
-        return Ok(PreparedVolume::new(dir.to_owned(), allowed(source.read_only)));
+        return Ok(PreparedVolume::new(dir.to_owned(), access_for(source.read_only)));
     }
     if volume.image.is_some() {
         // Already mounted by the image pull.
@@ -156,17 +156,17 @@ fn prepare_one(
     if let Some(claim) = claim_of(pod, volume) {
         let found = sources.claimed.get(&claim).cloned();
         let found = found.unwrap_or_else(|| Err(format!("persistentvolumeclaim {claim:?} not found")));
-        let access = allowed(volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only));
+        let access = access_for(volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only));
         let found = found.map_err(|error| VolumeError::set_up(&volume.name, error))?.volume;
-        let path = persistent(&found, dir, &sources.node, pod, access)
+        let path = prepare_persistent_volume(&found, dir, &sources.node, pod, access)
             .map_err(|error| VolumeError::set_up(&volume.name, error))?;
         let create_if_missing = found.spec.as_ref().and_then(|spec| spec.host_path.as_ref()).is_some_and(is_untyped);
         return Ok(PreparedVolume { path, access, create_if_missing });
     }
-    let kind = kind(volume);
+    let kind = source_type(volume);
     Err(VolumeError::set_up(
         &volume.name,
-        format!("its kind is {kind}, and this node provides {} only", PROVIDED_VOLUMES.join(", ")),
+        format!("unsupported volume type: {kind}; supported types: {}", PROVIDED_VOLUMES.join(", ")),
     ))
 }
 
@@ -174,14 +174,14 @@ fn is_untyped(source: &HostPathVolumeSource) -> bool {
     source.type_.as_deref().unwrap_or_default().is_empty()
 }
 
-fn allowed(read_only: Option<bool>) -> Access {
+fn access_for(read_only: Option<bool>) -> Access {
     if read_only == Some(true) { Access::Read } else { Access::Write }
 }
 
 /// Prepares a PersistentVolume and returns its path: a local directory, or the pod's mount point.
-fn persistent(
+fn prepare_persistent_volume(
     volume: &PersistentVolume,
-    place: &Path,
+    mount_point: &Path,
     node: &NodeView,
     pod: &Pod,
     access: Access,
@@ -190,11 +190,11 @@ fn persistent(
     let mount_options = spec.mount_options.as_deref().unwrap_or_default();
     // Read-only users, such as backups, leave ownership unchanged.
     let local = |dir| {
-        let dir = if access == Access::Write { apply_fs_group(dir, place, pod)? } else { dir };
-        with_options(dir, place, mount_options)
+        let dir = if access == Access::Write { apply_fs_group(dir, mount_point, pod)? } else { dir };
+        with_options(dir, mount_point, mount_options)
     };
     if let Some(source) = &spec.csi {
-        if source.driver != LOCAL {
+        if source.driver != LOCAL_PROVISIONER {
             // Already mounted by the CSI driver.
             return csi::mount_point(&node.kubelet, pod, object::name(volume));
         }
@@ -207,8 +207,8 @@ fn persistent(
         return host_path(source, &node.kubelet).map_err(|error| error.to_string());
     }
     if let Some(source) = &spec.nfs {
-        nfs::provide(place, source, mount_options)?;
-        return Ok(place.to_owned());
+        nfs::provide(mount_point, source, mount_options)?;
+        return Ok(mount_point.to_owned());
     }
     match spec.local.map(|local| PathBuf::from(local.path)) {
         Some(path) if is_block(volume) => Ok(path),
@@ -218,44 +218,44 @@ fn persistent(
     }
 }
 
-/// Bind-mounts a local directory at `place` if mount flags apply. Returns the path to use.
-fn with_options(dir: PathBuf, place: &Path, options: &[String]) -> Result<PathBuf, String> {
+/// Bind-mounts a local directory at `mount_point` if mount flags apply. Returns the path to use.
+fn with_options(dir: PathBuf, mount_point: &Path, options: &[String]) -> Result<PathBuf, String> {
     let (flags, _) = mount_options::split(options);
     if flags.is_empty() {
         return Ok(dir);
     }
-    let bound = mount_options::bind(&dir, place, flags);
+    let bound = mount_options::bind(&dir, mount_point, flags);
     bound.map_err(|error| format!("mount {} with mountOptions {}: {error}", dir.display(), options.join(",")))?;
-    Ok(place.to_owned())
+    Ok(mount_point.to_owned())
 }
 
-/// Applies `fsGroup` to a local directory once per pod, with `place` as the marker, since another pod may use another
-/// group.
-fn apply_fs_group(dir: PathBuf, place: &Path, pod: &Pod) -> Result<PathBuf, String> {
-    let Some(group) = group(pod).filter(|_| !place.exists()) else { return Ok(dir) };
+/// Applies `fsGroup` to a local directory once per pod, with `mount_point` as the marker, since another pod may use
+/// another group.
+fn apply_fs_group(dir: PathBuf, mount_point: &Path, pod: &Pod) -> Result<PathBuf, String> {
+    let Some(group) = fs_group(pod).filter(|_| !mount_point.exists()) else { return Ok(dir) };
     let policy = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group_change_policy.as_deref());
     let apply = || match policy != Some("Always") && fs_tree::has_group_ownership(&dir, group)? {
-        true => fs::create_dir_all(place),
-        false => fs_tree::set_group_ownership(&dir, group).and_then(|()| fs::create_dir_all(place)),
+        true => fs::create_dir_all(mount_point),
+        false => fs_tree::set_group_ownership(&dir, group).and_then(|()| fs::create_dir_all(mount_point)),
     };
     apply().map_err(|error: io::Error| format!("failed to apply fsGroup {group} to {}: {error}", dir.display()))?;
     Ok(dir)
 }
 
 /// Describes a volume's source type for an error message.
-fn kind(volume: &Volume) -> String {
-    let whole = object::to_value(volume).unwrap_or_default();
-    let source = whole.as_object().into_iter().flatten().find(|(field, _)| *field != "name");
+fn source_type(volume: &Volume) -> String {
+    let json = object::to_value(volume).unwrap_or_default();
+    let source = json.as_object().into_iter().flatten().find(|(field, _)| *field != "name");
     match source {
         Some((field, source)) => match source.get("claimName").and_then(serde_json::Value::as_str) {
             Some(claim) => format!("{field} (of {claim})"),
             None => field.clone(),
         },
-        None => "not given".to_owned(),
+        None => "none".to_owned(),
     }
 }
 
-fn in_memory(dir: &Path, options: &str) -> io::Result<()> {
+fn mount_tmpfs(dir: &Path, options: &str) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     Ok(mount(Some("tmpfs"), dir, Some("tmpfs"), flags, Some(options))?)
 }
@@ -268,13 +268,13 @@ fn tmpfs_size(source: &EmptyDirVolumeSource, memory: Option<i64>) -> Option<i64>
 }
 
 fn empty_dir(dir: &Path, source: &EmptyDirVolumeSource, memory: Option<i64>, group: Option<u32>) -> io::Result<()> {
-    let fresh = !dir.exists();
+    let is_new = !dir.exists();
     fs::create_dir_all(dir)?;
     if source.medium.as_deref() == Some("Memory") && !mounts::is_mounted(dir) {
         let options =
             tmpfs_size(source, memory).map_or_else(|| "mode=0777".to_owned(), |size| format!("mode=0777,size={size}"));
-        in_memory(dir, &options)?;
-    } else if !fresh {
+        mount_tmpfs(dir, &options)?;
+    } else if !is_new {
         return Ok(());
     }
     // Files that containers create belong to the pod's group.
@@ -299,43 +299,43 @@ pub fn files(
     prepared: &PreparedVolumes,
     container: &Container,
 ) -> HashMap<(String, String), Result<Option<String>, String>> {
-    let read = |wanted: &FileKeySelector| {
-        let volume = prepared.get(&wanted.volume_name).ok_or("there is no such volume")?;
-        let found = subpath::read(&volume.path, Path::new(&wanted.path), MAX_ENV_FILE_BYTES);
+    let read = |selector: &FileKeySelector| {
+        let volume = prepared.get(&selector.volume_name).ok_or("there is no such volume")?;
+        let found = subpath::read(&volume.path, Path::new(&selector.path), MAX_ENV_FILE_BYTES);
         let text = found.map_err(|error| error.to_string())?.map(String::from_utf8).transpose();
         text.map_err(|_| "not valid UTF-8".to_owned())
     };
     let (mut files, mut bytes) = (HashMap::new(), 0);
-    for wanted in env::files(container) {
-        files.entry((wanted.volume_name.clone(), wanted.path.clone())).or_insert_with(|| {
+    for selector in env::files(container) {
+        files.entry((selector.volume_name.clone(), selector.path.clone())).or_insert_with(|| {
             if bytes >= MAX_ENV_FILES_BYTES {
                 return Err(format!("the container's env files are larger than {} MiB", MAX_ENV_FILES_BYTES >> 20));
             }
-            read(wanted).inspect(|text| bytes += text.as_ref().map_or(0, String::len))
+            read(selector).inspect(|text| bytes += text.as_ref().map_or(0, String::len))
         });
     }
     files
 }
 
 fn host_path(source: &HostPathVolumeSource, kubelet: &KubeletDirs) -> Result<PathBuf, VolumeError> {
-    let known = Path::new(&source.path);
-    if !known.is_absolute() || known.components().any(|c| c == std::path::Component::ParentDir) {
+    let requested_path = Path::new(&source.path);
+    if !requested_path.is_absolute() || requested_path.components().any(|c| c == std::path::Component::ParentDir) {
         return Err(VolumeError::Other(format!("hostPath {:?} is not an absolute path without \"..\"", source.path)));
     }
-    let shared = kubelet.share(known);
-    shared.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be made: {error}", source.path)))?;
-    let path = &kubelet.resolve(known);
+    let shared = kubelet.share(requested_path);
+    shared.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be created: {error}", source.path)))?;
+    let path = &kubelet.resolve(requested_path);
     let kind = source.type_.as_deref().unwrap_or_default();
-    let make = |made: io::Result<()>| {
-        made.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be created: {error}", source.path)))
+    let check_created = |created: io::Result<()>| {
+        created.map_err(|error| VolumeError::Other(format!("hostPath {} cannot be created: {error}", source.path)))
     };
     match kind {
-        "DirectoryOrCreate" if !path.exists() => make(fs::create_dir_all(path))?,
-        "FileOrCreate" if !path.exists() => make(fs::File::create(path).map(drop))?,
+        "DirectoryOrCreate" if !path.exists() => check_created(fs::create_dir_all(path))?,
+        "FileOrCreate" if !path.exists() => check_created(fs::File::create(path).map(drop))?,
         _ => {}
     }
     let found = fs::metadata(path).ok().map(|meta| meta.file_type());
-    let (good, what) = match kind {
+    let (type_matches, expected_type) = match kind {
         "" => (true, ""),
         "Directory" | "DirectoryOrCreate" => (found.is_some_and(|t| t.is_dir()), "directory"),
         "File" | "FileOrCreate" => (found.is_some_and(|t| t.is_file()), "file"),
@@ -344,10 +344,10 @@ fn host_path(source: &HostPathVolumeSource, kubelet: &KubeletDirs) -> Result<Pat
         "BlockDevice" => (found.is_some_and(|t| t.is_block_device()), "block device"),
         other => return Err(VolumeError::Other(format!("hostPath type {other:?} is not known"))),
     };
-    if good {
+    if type_matches {
         return Ok(path.clone());
     }
-    Err(VolumeError::Other(format!("hostPath type check failed: {} is not a {what}", source.path)))
+    Err(VolumeError::Other(format!("hostPath type check failed: {} is not a {expected_type}", source.path)))
 }
 
 /// The mounts of one container, subPaths resolved and pinned.
@@ -358,38 +358,42 @@ pub fn mounts(
     env: &Environment,
 ) -> Result<Vec<Mount>, VolumeError> {
     let mut out = Vec::new();
-    for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
-        let Some(volume) = prepared.get(&wanted.name) else {
+    for (index, mount_spec) in container.volume_mounts.iter().flatten().enumerate() {
+        let Some(volume) = prepared.get(&mount_spec.name) else {
             return Err(VolumeError::Other(format!(
                 "volume {:?} of container {} is not prepared",
-                wanted.name, container.name
+                mount_spec.name, container.name
             )));
         };
         // Errors show the path as the pod spells it: once expanded, it may hold a Secret's value.
-        let sub = match (&wanted.sub_path_expr, &wanted.sub_path) {
+        let resolved_sub_path = match (&mount_spec.sub_path_expr, &mount_spec.sub_path) {
             (Some(expression), _) if !expression.is_empty() => Some((sub_path(expression, env)?, expression)),
             (_, Some(path)) if !path.is_empty() => Some((path.clone(), path)),
             _ => None,
         };
-        let host_path = match sub {
+        let host_path = match resolved_sub_path {
             None => {
                 // A hostPath without a type may not exist yet. The runtime needs a directory to mount.
                 if !volume.path.exists() {
                     if !volume.create_if_missing {
-                        return Err(VolumeError::set_up(&wanted.name, format!("{} is missing", volume.path.display())));
+                        return Err(VolumeError::set_up(
+                            &mount_spec.name,
+                            format!("{} is missing", volume.path.display()),
+                        ));
                     }
-                    let made = fs::create_dir_all(&volume.path);
-                    made.map_err(|error| VolumeError::Other(format!("create {}: {error}", volume.path.display())))?;
+                    let created = fs::create_dir_all(&volume.path);
+                    created
+                        .map_err(|error| VolumeError::Other(format!("create {}: {error}", volume.path.display())))?;
                 }
                 volume.path.clone()
             }
-            Some((path, written)) => {
+            Some((path, spec_path)) => {
                 let name = component(&container.name).map_err(|error| VolumeError::Other(error.to_string()))?;
                 let pin = pod_dir.join("subpaths").join(format!("{name}-{index}"));
                 pin_sub_path(&volume.path, Path::new(&path), &pin).map_err(|error| {
                     VolumeError::Other(format!(
-                        "subPath {written:?} of volume {:?} cannot be mounted: {error}",
-                        wanted.name
+                        "subPath {spec_path:?} of volume {:?} cannot be mounted: {error}",
+                        mount_spec.name
                     ))
                 })?;
                 pin
@@ -397,9 +401,9 @@ pub fn mounts(
         };
         out.push(Mount {
             host_path,
-            container_path: PathBuf::from(&wanted.mount_path),
-            access: access(volume, wanted),
-            propagation: match wanted.mount_propagation.as_deref() {
+            container_path: PathBuf::from(&mount_spec.mount_path),
+            access: access(volume, mount_spec),
+            propagation: match mount_spec.mount_propagation.as_deref() {
                 Some("HostToContainer") => Propagation::HostToContainer,
                 Some("Bidirectional") => Propagation::Bidirectional,
                 Some(_) | None => Propagation::None,
@@ -411,24 +415,25 @@ pub fn mounts(
 
 /// Returns a container's raw block volumes as device nodes.
 pub fn devices(prepared: &PreparedVolumes, container: &Container) -> Result<Vec<DeviceNode>, VolumeError> {
-    let device = |wanted: &VolumeDevice| {
-        let volume = prepared.get(&wanted.name);
-        let volume = volume.ok_or_else(|| VolumeError::Other(format!("volume {:?} is not in the pod", wanted.name)))?;
+    let device = |volume_device: &VolumeDevice| {
+        let volume = prepared.get(&volume_device.name);
+        let volume =
+            volume.ok_or_else(|| VolumeError::Other(format!("volume {:?} is not in the pod", volume_device.name)))?;
         if !fs::metadata(&volume.path).is_ok_and(|found| found.file_type().is_block_device()) {
-            let message = format!("volume {:?} is in volumeDevices, but is not a block device", wanted.name);
+            let message = format!("volume {:?} is in volumeDevices, but is not a block device", volume_device.name);
             return Err(VolumeError::Other(message));
         }
         let permissions = Some(if volume.access == Access::Write { "rwm" } else { "r" }.to_owned());
-        let (path, host_path) = (PathBuf::from(&wanted.device_path), Some(volume.path.clone()));
+        let (path, host_path) = (PathBuf::from(&volume_device.device_path), Some(volume.path.clone()));
         Ok(DeviceNode { path, host_path, permissions, ..DeviceNode::default() })
     };
     container.volume_devices.iter().flatten().map(device).collect()
 }
 
-fn access(volume: &PreparedVolume, wanted: &VolumeMount) -> Access {
-    match (volume.access, wanted.recursive_read_only.as_deref()) {
+fn access(volume: &PreparedVolume, mount_spec: &VolumeMount) -> Access {
+    match (volume.access, mount_spec.recursive_read_only.as_deref()) {
         (Access::Projected, _) => Access::Projected,
-        (Access::Write, _) if wanted.read_only != Some(true) => Access::Write,
+        (Access::Write, _) if mount_spec.read_only != Some(true) => Access::Write,
         // Every supported kernel has recursive read-only mounts.
         (_, Some("Enabled" | "IfPossible")) => Access::ReadAll,
         (_, _) => Access::Read,
@@ -482,35 +487,35 @@ mod tests {
         serde_json::from_value(value).expect("a pod")
     }
 
-    fn error(volumes: serde_json::Value) -> String {
-        let home = tempfile::tempdir().expect("a directory");
+    fn prepare_error(volumes: serde_json::Value) -> String {
+        let temp_dir = tempfile::tempdir().expect("a directory");
         assert!(
             volumes[0]["name"] != "v"
-                || prepare(home.path(), &pod(volumes.clone(), json!([])), &Sources::default()).is_ok(),
+                || prepare(temp_dir.path(), &pod(volumes.clone(), json!([])), &Sources::default()).is_ok(),
             "unused"
         );
         let result =
-            prepare(home.path(), &pod(volumes, json!([{"name": "v", "mountPath": "/v"}])), &Sources::default());
+            prepare(temp_dir.path(), &pod(volumes, json!([{"name": "v", "mountPath": "/v"}])), &Sources::default());
         result.expect_err("an error").to_string()
     }
 
     #[test]
     fn empty_dirs_and_host_paths() {
-        let home = tempfile::tempdir().expect("a directory");
-        let host = home.path().join("host/made");
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let host = temp_dir.path().join("host/made");
         let volumes = json!([
             {"name": "scratch", "emptyDir": {}},
             {"name": "about", "downwardAPI": {}},
             {"name": "host", "hostPath": {"path": host, "type": "DirectoryOrCreate"}},
         ]);
-        let mounts_of = json!([
+        let volume_mounts = json!([
             {"name": "scratch", "mountPath": "/scratch"},
             {"name": "host", "mountPath": "/host", "readOnly": true},
             {"name": "host", "mountPath": "/all", "readOnly": true, "recursiveReadOnly": "Enabled"},
             {"name": "about", "mountPath": "/about", "readOnly": true},
         ]);
-        let pod = pod(volumes, mounts_of);
-        let pod_dir = home.path().join("pod");
+        let pod = pod(volumes, volume_mounts);
+        let pod_dir = temp_dir.path().join("pod");
         let prepared = prepare(&pod_dir, &pod, &Sources::default()).expect("prepared");
         fs::write(prepared["scratch"].path.join("kept"), "x").expect("written");
         assert_eq!(prepare(&pod_dir, &pod, &Sources::default()).expect("again"), prepared);
@@ -518,9 +523,9 @@ mod tests {
 
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
         let mounts = mounts(&pod_dir, &prepared, container, &Environment::default()).expect("mounts");
-        let shown: Vec<_> = mounts.iter().map(|m| (m.container_path.to_str(), m.access)).collect();
+        let actual: Vec<_> = mounts.iter().map(|m| (m.container_path.to_str(), m.access)).collect();
         assert_eq!(
-            shown,
+            actual,
             [
                 (Some("/scratch"), Access::Write),
                 (Some("/host"), Access::Read),
@@ -554,66 +559,70 @@ mod tests {
     #[test]
     fn applies_fs_group_to_local_volume_once_per_pod() {
         use std::os::unix::fs::MetadataExt;
-        let home = tempfile::tempdir().expect("a directory");
-        let disk = home.path().join("disk");
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let disk = temp_dir.path().join("disk");
         fs::create_dir(&disk).expect("made");
         fs::write(disk.join("file"), "x").expect("written");
-        let volume: PersistentVolume = serde_json::from_value(json!({"spec": {"local": {"path": disk}}})).expect("one");
+        let volume: PersistentVolume =
+            serde_json::from_value(json!({"spec": {"local": {"path": disk}}})).expect("a volume");
         let provide_for = |name: &str, security: serde_json::Value, access| {
             let pod = json!({"spec": {"containers": [], "securityContext": security}});
             let pod = serde_json::from_value(pod).expect("a pod");
             let found =
-                persistent(&volume, &home.path().join(name), &NodeView::default(), &pod, access).expect("provided");
+                prepare_persistent_volume(&volume, &temp_dir.path().join(name), &NodeView::default(), &pod, access)
+                    .expect("provided");
             assert_eq!(found, disk);
             fs::metadata(disk.join("file")).expect("a file").gid()
         };
         let provide = |name, security| provide_for(name, security, Access::Write);
-        let own = fs::metadata(&disk).expect("a directory").gid();
-        assert_eq!(provide("free", json!({})), own);
+        let original_gid = fs::metadata(&disk).expect("a directory").gid();
+        assert_eq!(provide("free", json!({})), original_gid);
         assert_eq!(provide("a", json!({"fsGroup": 2000})), 2000);
         assert_eq!(provide("b", json!({"fsGroup": 3000})), 3000);
         assert_eq!(provide("a", json!({"fsGroup": 2000})), 3000, "applied only once per pod");
         assert_eq!(provide_for("reader", json!({"fsGroup": 4000}), Access::Read), 3000);
         std::os::unix::fs::chown(disk.join("file"), None, Some(1)).expect("changed");
-        assert_eq!(provide("c", json!({"fsGroup": 3000})), 1, "its top is the group's");
+        assert_eq!(provide("c", json!({"fsGroup": 3000})), 1, "skipped if the root already has the group");
         assert_eq!(provide("d", json!({"fsGroup": 3000, "fsGroupChangePolicy": "Always"})), 3000);
     }
 
     #[test]
     fn local_volume_combines_mount_flags() {
         use nix::sys::statvfs::{FsFlags, statvfs};
-        let home = tempfile::tempdir().expect("a directory");
-        let home = home.path().canonicalize().expect("its place");
-        let (disk, pod_dir) = (home.join("disk"), home.join("pod"));
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let temp_dir = temp_dir.path().canonicalize().expect("canonical path");
+        let (disk, pod_dir) = (temp_dir.join("disk"), temp_dir.join("pod"));
         fs::create_dir(&disk).expect("made");
-        in_memory(&disk, "mode=0755").expect("mounted");
+        mount_tmpfs(&disk, "mode=0755").expect("mounted");
         fs::write(disk.join("file"), "x").expect("written");
         let volume = json!({"spec": {"local": {"path": disk}, "mountOptions": ["noexec,ro", "noatime", "discard"]}});
         let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
-        let provide = || persistent(&volume, &pod_dir.join("v"), &NodeView::default(), &Pod::default(), Access::Write);
+        let provide = || {
+            prepare_persistent_volume(&volume, &pod_dir.join("v"), &NodeView::default(), &Pod::default(), Access::Write)
+        };
         let flags = |path: &Path| statvfs(path).expect("a file system").flags();
         let found = [provide(), provide()].map(|path| flags(&path.expect("provided").join("file")));
         remove(&pod_dir).expect("removed");
-        let left = flags(&disk.join("file"));
-        mounts::unmount_below(&home).expect("unmounted");
-        let (own, requested) =
+        let remaining_flags = flags(&disk.join("file"));
+        mounts::unmount_below(&temp_dir).expect("unmounted");
+        let (base_flags, requested) =
             (FsFlags::ST_NOSUID | FsFlags::ST_NODEV, FsFlags::ST_NOEXEC | FsFlags::ST_RDONLY | FsFlags::ST_NOATIME);
-        assert_eq!((found, left & (own | requested)), ([own | requested; 2], own));
+        assert_eq!((found, remaining_flags & (base_flags | requested)), ([base_flags | requested; 2], base_flags));
     }
 
     #[test]
-    fn a_directory_made_for_a_sub_path_has_the_volume_s_permissions() {
-        let home = tempfile::tempdir().expect("a directory");
-        let volume = home.path().join("volume");
+    fn sub_path_directories_inherit_volume_mode() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let volume = temp_dir.path().join("volume");
         for mode in [0o777, 0o2777, 0o755] {
-            let pin = home.path().join("pin");
+            let pin = temp_dir.path().join("pin");
             fs::create_dir_all(&volume).expect("made");
             fs::set_permissions(&volume, fs::Permissions::from_mode(mode)).expect("set");
             pin_sub_path(&volume, Path::new("a/b"), &pin).expect("pinned");
-            for made in [volume.join("a"), volume.join("a/b"), pin.clone()] {
-                assert_eq!(fs::metadata(&made).expect("there").permissions().mode() & 0o7777, mode, "{made:?}");
+            for dir in [volume.join("a"), volume.join("a/b"), pin.clone()] {
+                assert_eq!(fs::metadata(&dir).expect("there").permissions().mode() & 0o7777, mode, "{dir:?}");
             }
-            remove(home.path().join("pin").as_path()).expect("removed");
+            remove(temp_dir.path().join("pin").as_path()).expect("removed");
             remove(&volume).expect("removed");
         }
     }
@@ -630,11 +639,11 @@ mod tests {
     /// Special characters are allowed, and the type check follows symlinks.
     #[test]
     fn host_paths_with_special_names_and_symlinks() {
-        let home = tempfile::tempdir().expect("a directory");
-        let at = |name: &str| home.path().join(name);
-        fs::create_dir(at("real")).expect("made");
-        fs::write(at("real/file"), "").expect("written");
-        std::os::unix::fs::symlink(at("real"), at("link")).expect("linked");
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let temp_path = |name: &str| temp_dir.path().join(name);
+        fs::create_dir(temp_path("real")).expect("made");
+        fs::write(temp_path("real/file"), "").expect("written");
+        std::os::unix::fs::symlink(temp_path("real"), temp_path("link")).expect("linked");
         let kubelet = Sources::default().node.kubelet;
         for (name, kind, expected_error) in [
             ("a\nb c;$(x)", "DirectoryOrCreate", None),
@@ -644,53 +653,55 @@ mod tests {
             ("link/../real", "Directory", Some("is not an absolute path without \"..\"")),
             ("a\0b", "FileOrCreate", Some("cannot be created")),
         ] {
-            let source = HostPathVolumeSource { path: at(name).display().to_string(), type_: Some(kind.to_owned()) };
+            let source =
+                HostPathVolumeSource { path: temp_path(name).display().to_string(), type_: Some(kind.to_owned()) };
             match (host_path(&source, &kubelet), expected_error) {
-                (Ok(path), None) => assert_eq!(path, at(name)),
+                (Ok(path), None) => assert_eq!(path, temp_path(name)),
                 (Err(error), Some(message)) => assert!(error.to_string().contains(message), "{error}"),
                 (got, _) => panic!("{name:?}: {got:?}"),
             }
         }
-        assert_eq!(fs::read_dir(home.path()).expect("listed").count(), 3, "nothing else is made");
+        assert_eq!(fs::read_dir(temp_dir.path()).expect("listed").count(), 3, "nothing else is created");
     }
 
     #[test]
     fn reports_invalid_volumes() {
         assert_eq!(
-            error(json!([{"name": "v", "hostPath": {"path": "/proc/version", "type": "Directory"}}])),
+            prepare_error(json!([{"name": "v", "hostPath": {"path": "/proc/version", "type": "Directory"}}])),
             "hostPath type check failed: /proc/version is not a directory"
         );
         assert_eq!(
-            error(json!([{"name": "v", "hostPath": {"path": "/a/../b"}}])),
+            prepare_error(json!([{"name": "v", "hostPath": {"path": "/a/../b"}}])),
             "hostPath \"/a/../b\" is not an absolute path without \"..\""
         );
-        let only = "and this node provides configMap, secret, downwardAPI, projected, emptyDir, hostPath, persistentVolumeClaim, ephemeral, image, nfs, csi only";
+        let suffix = "supported types: configMap, secret, downwardAPI, projected, emptyDir, hostPath, persistentVolumeClaim, ephemeral, image, nfs, csi";
         for (volume, kind) in [
             (json!({"name": "v", "gitRepo": {"repository": "https://example.org"}}), "gitRepo"),
-            (json!({"name": "v"}), "not given"),
+            (json!({"name": "v"}), "none"),
         ] {
-            let expected = format!("MountVolume.SetUp failed for volume \"v\" : its kind is {kind}, {only}");
-            assert_eq!(error(json!([volume])), expected);
+            let expected =
+                format!("MountVolume.SetUp failed for volume \"v\" : unsupported volume type: {kind}; {suffix}");
+            assert_eq!(prepare_error(json!([volume])), expected);
         }
-        assert_eq!(error(json!([{"name": "../v", "emptyDir": {}}])), "\"../v\" is not a valid file name");
+        assert_eq!(prepare_error(json!([{"name": "../v", "emptyDir": {}}])), "\"../v\" is not a valid file name");
         assert_eq!(
-            error(json!([{"name": "v", "configMap": {"name": "no"}}])),
+            prepare_error(json!([{"name": "v", "configMap": {"name": "no"}}])),
             "MountVolume.SetUp failed for volume \"v\" : configmap \"no\" not found"
         );
     }
 
     #[test]
     fn container_start_creates_only_untyped_host_paths() {
-        let home = tempfile::tempdir().expect("a directory");
-        let host = home.path().join("host");
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let host = temp_dir.path().join("host");
         for (kind, is_created) in [("Directory", false), ("", true)] {
             fs::create_dir(&host).expect("created");
             let volumes = json!([{"name": "v", "hostPath": {"path": host, "type": kind}}]);
             let pod = pod(volumes, json!([{"name": "v", "mountPath": "/v"}]));
-            let prepared = prepare(home.path(), &pod, &Sources::default()).expect("prepared");
+            let prepared = prepare(temp_dir.path(), &pod, &Sources::default()).expect("prepared");
             fs::remove_dir(&host).expect("removed");
             let container = &pod.spec.as_ref().expect("a spec").containers[0];
-            let result = mounts(home.path(), &prepared, container, &Environment::default());
+            let result = mounts(temp_dir.path(), &prepared, container, &Environment::default());
             assert_eq!((result.is_ok(), host.exists()), (is_created, is_created), "{kind:?}");
         }
     }

@@ -9,9 +9,9 @@ use std::process::Command;
 use common::{DEADLINE, Host, host};
 use node::{image::Image, runtime::*, volumes::atomic_writer};
 
-const ALONE: &str = "MINIK8S_TEST_CGROUP2_ALONE";
+const CGROUP_V2_ONLY_ENV: &str = "MINIK8S_TEST_CGROUP2_ALONE";
 
-fn words(list: &[&str]) -> Vec<String> {
+fn strings(list: &[&str]) -> Vec<String> {
     list.iter().map(|s| (*s).to_owned()).collect()
 }
 
@@ -41,13 +41,13 @@ async fn image_with_devices(host: &Host) -> Image {
     host.runtime.images().import(&archive).await.unwrap().remove(0)
 }
 
-async fn devices_are_out_of_reach(host: &Host) {
+async fn assert_devices_unusable(host: &Host) {
     let image = image_with_devices(host).await;
     host.runtime.create_sandbox(&host.sandbox("nodes-1")).await.unwrap();
     let volume = host.dir.join("volume");
     fs::create_dir(&volume).unwrap();
-    let (kind, all) = (nix::sys::stat::SFlag::S_IFCHR, nix::sys::stat::Mode::from_bits_truncate(0o666));
-    nix::sys::stat::mknod(&volume.join("kmsg"), kind, all, nix::sys::stat::makedev(1, 11)).unwrap();
+    let (kind, mode) = (nix::sys::stat::SFlag::S_IFCHR, nix::sys::stat::Mode::from_bits_truncate(0o666));
+    nix::sys::stat::mknod(&volume.join("kmsg"), kind, mode, nix::sys::stat::makedev(1, 11)).unwrap();
     let script = "for d in /kmsg /zero /volume/kmsg; do head -c 1 $d >/dev/null 2>&1 && echo opened $d; done; \
         mknod /dev/k c 1 11; chmod 666 /dev/k; head -c 1 /dev/k >/dev/null 2>&1 && echo opened made; \
         mknod /k c 1 11; head -c 1 /k >/dev/null 2>&1 && echo opened made in root; \
@@ -57,7 +57,7 @@ async fn devices_are_out_of_reach(host: &Host) {
             image: image.id.clone(),
             attempt,
             user: UserSpec { uid: Some(uid), ..Default::default() },
-            security: Security { capabilities_add: words(&["MKNOD"]), ..Default::default() },
+            security: Security { capabilities_add: strings(&["MKNOD"]), ..Default::default() },
             mounts: vec![Mount {
                 host_path: volume.clone(),
                 container_path: "/volume".into(),
@@ -78,19 +78,19 @@ async fn devices_are_out_of_reach(host: &Host) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn device_nodes_are_unusable() {
-    devices_are_out_of_reach(&host("devices").await).await;
+    assert_devices_unusable(&host("devices").await).await;
 }
 
 /// Re-executes a test with only cgroup v2 mounted, as on current distributions. Returns whether this is that run.
 fn rerun_on_cgroup_v2(test: &str) -> bool {
-    if std::env::var_os(ALONE).is_some() {
+    if std::env::var_os(CGROUP_V2_ONLY_ENV).is_some() {
         return true;
     }
     let script = "umount -R /sys/fs/cgroup/* 2>/dev/null; mount -t cgroup2 cgroup2 /sys/fs/cgroup && \
                   exec \"$0\" --exact \"$1\" --nocapture";
     let mut run = Command::new("unshare");
     run.args(["-m", "--propagation", "private", "sh", "-c", script]).arg(std::env::current_exe().unwrap()).arg(test);
-    let status = run.env(ALONE, "1").status().unwrap();
+    let status = run.env(CGROUP_V2_ONLY_ENV, "1").status().unwrap();
     assert!(status.success(), "{status}");
     false
 }
@@ -98,12 +98,12 @@ fn rerun_on_cgroup_v2(test: &str) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn device_nodes_are_unusable_on_cgroup_v2() {
     if rerun_on_cgroup_v2("device_nodes_are_unusable_on_cgroup_v2") {
-        devices_are_out_of_reach(&host("devices2").await).await;
+        assert_devices_unusable(&host("devices2").await).await;
     }
 }
 
 /// Checks that a container sees its own cgroup and limits, as language runtimes expect, and nothing above.
-async fn limits_are_read(host: &Host) {
+async fn assert_limits_visible(host: &Host) {
     host.runtime.create_sandbox(&host.sandbox("limits")).await.unwrap();
     let script = "cd /sys/fs/cgroup; grep ' /sys/fs/cgroup' /proc/self/mountinfo; cat /proc/self/cgroup; ls; \
         for f in memory.max memory/memory.limit_in_bytes cpu.max cpu/cpu.cfs_quota_us; do [ -e $f ] && echo $f $(cat $f); done; \
@@ -114,13 +114,13 @@ async fn limits_are_read(host: &Host) {
         ..host.container("limits", script)
     };
     let (_, text) = host.output(&limited).await;
-    let has = |line: &str| text.lines().any(|l| l == line);
-    if std::env::var_os(ALONE).is_some() {
+    let has_line = |line: &str| text.lines().any(|l| l == line);
+    if std::env::var_os(CGROUP_V2_ONLY_ENV).is_some() {
         // The host may have bound its controllers to v1, leaving no limits to read.
-        assert!(has("own .") && has("0::/"), "{text}");
+        assert!(has_line("own .") && has_line("0::/"), "{text}");
     } else {
         for line in ["memory/memory.limit_in_bytes 67108864", "cpu/cpu.cfs_quota_us 50000", "own memory", "own cpu"] {
-            assert!(has(line), "{line}: {text}");
+            assert!(has_line(line), "{line}: {text}");
         }
     }
     assert!(!text.contains("writable"), "{text}");
@@ -131,13 +131,13 @@ async fn limits_are_read(host: &Host) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_container_reads_its_limits() {
-    limits_are_read(&host("limits").await).await;
+    assert_limits_visible(&host("limits").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_reads_its_limits_on_cgroup_v2() {
     if rerun_on_cgroup_v2("container_reads_its_limits_on_cgroup_v2") {
-        limits_are_read(&host("limits2").await).await;
+        assert_limits_visible(&host("limits2").await).await;
     }
 }
 
@@ -149,8 +149,8 @@ fn scanner(host: &Host, uid: &str) -> ContainerSpec {
     );
     ContainerSpec {
         security: Security {
-            capabilities_drop: words(&["ALL"]),
-            capabilities_add: words(&["SYS_PTRACE"]),
+            capabilities_drop: strings(&["ALL"]),
+            capabilities_add: strings(&["SYS_PTRACE"]),
             ..Default::default()
         },
         ..host.container(uid, &script)
@@ -159,15 +159,15 @@ fn scanner(host: &Host, uid: &str) -> ContainerSpec {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entering_process_does_not_expose_host_files() {
-    const TIMES: u32 = 60;
+    const ATTEMPTS: u32 = 60;
     let host = host("ptrace").await;
     fs::write(host.dir.join("secret"), "the node's").unwrap();
     let pod = SandboxSpec { share_process_namespace: true, ..host.sandbox("ptrace") };
     host.runtime.create_sandbox(&pod).await.unwrap();
-    let looking = scanner(&host, "ptrace");
-    let id = host.run(&looking).await;
-    for attempt in 0..TIMES {
-        let out = host.runtime.exec_sync(&id, &words(&["true"]), DEADLINE).await.unwrap();
+    let scanner_spec = scanner(&host, "ptrace");
+    let id = host.run(&scanner_spec).await;
+    for attempt in 0..ATTEMPTS {
+        let out = host.runtime.exec_sync(&id, &strings(&["true"]), DEADLINE).await.unwrap();
         assert_eq!(out.status.code, 0, "{}", String::from_utf8_lossy(&out.stderr));
         let second = ContainerSpec {
             name: "second".into(),
@@ -186,21 +186,22 @@ async fn entering_process_does_not_expose_host_files() {
         ..host.container("ptrace", "true")
     };
     host.runtime.create_container(&waiting).await.unwrap();
-    let open = host.runtime.exec_sync(&id, &words(&["sh", "-c", "ls -l /proc/[0-9]*/fd"]), DEADLINE).await.unwrap();
-    let open = String::from_utf8_lossy(&open.stdout).into_owned();
-    assert!(open.contains("pipe:") && !open.contains(&*host.dir.display().to_string()), "{open}");
-    assert!(!open.lines().any(|line| line.ends_with("-> /")), "{open}");
+    let fd_listing =
+        host.runtime.exec_sync(&id, &strings(&["sh", "-c", "ls -l /proc/[0-9]*/fd"]), DEADLINE).await.unwrap();
+    let fd_listing = String::from_utf8_lossy(&fd_listing.stdout).into_owned();
+    assert!(fd_listing.contains("pipe:") && !fd_listing.contains(&*host.dir.display().to_string()), "{fd_listing}");
+    assert!(!fd_listing.lines().any(|line| line.ends_with("-> /")), "{fd_listing}");
     // The scanner still responds, so it was not left frozen.
-    let cpu = host.runtime.exec_sync(&id, &words(&["cat", "/proc/self/status"]), DEADLINE).await.unwrap();
-    assert!(String::from_utf8_lossy(&cpu.stdout).contains("Seccomp:\t2"));
-    assert_eq!(host.text(&looking.log_path), "");
+    let proc_status = host.runtime.exec_sync(&id, &strings(&["cat", "/proc/self/status"]), DEADLINE).await.unwrap();
+    assert!(String::from_utf8_lossy(&proc_status.stdout).contains("Seccomp:\t2"));
+    assert_eq!(host.log_text(&scanner_spec.log_path), "");
     host.runtime.remove_sandbox("ptrace").await.unwrap();
     host.assert_gone("ptrace");
     host.runtime.remove_node_resources().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_s_user_can_open_its_own_streams() {
+async fn non_root_user_can_open_its_stdio() {
     let host = host("stdio").await;
     host.runtime.create_sandbox(&host.sandbox("stdio")).await.unwrap();
     let script = "echo out > /dev/stdout; echo err > /dev/stderr; echo $HOME; exec sleep 1000";
@@ -214,12 +215,12 @@ async fn a_container_s_user_can_open_its_own_streams() {
     (tty.name, tty.tty, tty.log_path) = ("tty".into(), true, host.dir.join("logs/stdio/tty.log"));
     for spec in [&pipes, &tty] {
         let id = host.run(spec).await;
-        common::until("the lines are there", || host.text(&spec.log_path).lines().count() == 3).await;
-        let mut lines: Vec<String> = host.text(&spec.log_path).lines().map(|l| l.trim().to_owned()).collect();
+        common::wait_until("all three lines are logged", || host.log_text(&spec.log_path).lines().count() == 3).await;
+        let mut lines: Vec<String> = host.log_text(&spec.log_path).lines().map(|l| l.trim().to_owned()).collect();
         lines.sort();
         assert_eq!(lines, ["/", "err", "out"], "{}", spec.name);
         let out =
-            host.runtime.exec_sync(&id, &words(&["sh", "-c", "echo x > /dev/stdout; pwd"]), DEADLINE).await.unwrap();
+            host.runtime.exec_sync(&id, &strings(&["sh", "-c", "echo x > /dev/stdout; pwd"]), DEADLINE).await.unwrap();
         assert_eq!(String::from_utf8_lossy(&out.stdout), "x\n/\n", "{}", String::from_utf8_lossy(&out.stderr));
     }
     host.runtime.remove_sandbox("stdio").await.unwrap();
@@ -236,9 +237,9 @@ async fn orders_mounts_and_protects_proc() {
         fs::create_dir(dir).unwrap();
     }
     fs::write(inner.join("file"), "inner").unwrap();
-    let mount = |host_path: &std::path::Path, at: &str| Mount {
+    let mount = |host_path: &std::path::Path, container_path: &str| Mount {
         host_path: host_path.to_owned(),
-        container_path: at.into(),
+        container_path: container_path.into(),
         access: Access::Write,
         propagation: Propagation::None,
     };
@@ -248,13 +249,15 @@ async fn orders_mounts_and_protects_proc() {
         ..host.container("mounts", "cat /x/y/file")
     };
     assert_eq!(host.output(&base).await.1, "inner");
-    for (attempt, at) in ["/proc/sys", "/proc/self", "/proc/self/x", "/proc", "/proc/1/../sys", "/tmp/../proc/sys"]
-        .into_iter()
-        .enumerate()
+    for (attempt, container_path) in
+        ["/proc/sys", "/proc/self", "/proc/self/x", "/proc", "/proc/1/../sys", "/tmp/../proc/sys"]
+            .into_iter()
+            .enumerate()
     {
-        let spec = ContainerSpec { attempt: attempt as u32 + 1, mounts: vec![mount(&inner, at)], ..base.clone() };
+        let spec =
+            ContainerSpec { attempt: attempt as u32 + 1, mounts: vec![mount(&inner, container_path)], ..base.clone() };
         let error = host.runtime.create_container(&spec).await.unwrap_err();
-        assert!(matches!(error, Error::Invalid { .. }), "{at}: {error}");
+        assert!(matches!(error, Error::Invalid { .. }), "{container_path}: {error}");
     }
     // A symlink in the image cannot redirect a mount there either.
     let mut tar = tar::Builder::new(Vec::new());
@@ -266,13 +269,13 @@ async fn orders_mounts_and_protects_proc() {
     fs::write(&archive, common::docker_archive("links:1", &layers, "")).unwrap();
     let image = host.runtime.images().import(&archive).await.unwrap().remove(0).id;
     // (Without any /proc libcontainer does not get far enough to say why.)
-    for (attempt, at, expected) in
+    for (attempt, container_path, expected) in
         [(10, "/all", ""), (11, "/some", "a mount covers /proc/sys, which belongs to the kernel")]
     {
-        let (image, mounts) = (image.clone(), vec![mount(&inner, at)]);
+        let (image, mounts) = (image.clone(), vec![mount(&inner, container_path)]);
         let spec = ContainerSpec { attempt, image, mounts, ..base.clone() };
         let error = host.runtime.create_container(&spec).await.unwrap_err().to_string();
-        assert!(error.contains(expected), "{at}: {error}");
+        assert!(error.contains(expected), "{container_path}: {error}");
     }
     host.runtime.remove_sandbox("mounts").await.unwrap();
     host.assert_gone("mounts");
@@ -280,7 +283,7 @@ async fn orders_mounts_and_protects_proc() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_s_volumes_are_writable_under_a_read_only_root() {
+async fn image_volumes_are_writable_with_read_only_root() {
     let host = host("volumes").await;
     let archive = host.dir.join("volumes.tar");
     let layers: [&[u8]; 1] = [&common::busybox_layer()];
@@ -314,16 +317,16 @@ async fn start_errors_are_readable() {
     let script = host.dir.join("script");
     fs::write(&script, "#!/no/interpreter\n").unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    let plain = host.dir.join("plain");
-    fs::write(&plain, "no program").unwrap();
-    fs::set_permissions(&plain, fs::Permissions::from_mode(0o755)).unwrap();
-    let mount = |host_path: &std::path::Path, at: &str| Mount {
+    let not_a_program = host.dir.join("plain");
+    fs::write(&not_a_program, "no program").unwrap();
+    fs::set_permissions(&not_a_program, fs::Permissions::from_mode(0o755)).unwrap();
+    let mount = |host_path: &std::path::Path, container_path: &str| Mount {
         host_path: host_path.to_owned(),
-        container_path: at.into(),
+        container_path: container_path.into(),
         access: Access::Read,
         propagation: Propagation::None,
     };
-    let command = |list: &[&str]| ContainerSpec { command: words(list), ..base.clone() };
+    let command = |list: &[&str]| ContainerSpec { command: strings(list), ..base.clone() };
     let table = [
         (command(&["nosuch"]), "exec: \"nosuch\": executable file not found in $PATH"),
         (command(&["/no/such"]), "exec: \"/no/such\": stat /no/such: no such file or directory"),
@@ -332,7 +335,7 @@ async fn start_errors_are_readable() {
             ContainerSpec { mounts: vec![mount(&script, "/s")], ..command(&["/s"]) },
             "exec /s: no such file or directory",
         ),
-        (ContainerSpec { mounts: vec![mount(&plain, "/p")], ..command(&["/p"]) }, "exec /p: exec format error"),
+        (ContainerSpec { mounts: vec![mount(&not_a_program, "/p")], ..command(&["/p"]) }, "exec /p: exec format error"),
     ];
     for (attempt, (spec, want)) in table.into_iter().enumerate() {
         let spec = ContainerSpec { attempt: attempt as u32, ..spec };
@@ -341,20 +344,20 @@ async fn start_errors_are_readable() {
             Err(Error::Shim { message, .. }) => assert_eq!(message, want),
             other => panic!("{want}: {other:?}"),
         }
-        assert!(!spec.log_path.exists(), "{want}: there is nothing to show");
+        assert!(!spec.log_path.exists(), "{want}: no log file is created");
         host.runtime
             .remove(&ContainerId { pod_uid: "words".into(), name: "main".into(), attempt: spec.attempt })
             .await
             .unwrap();
     }
     // libcontainer's other errors have a cause, without debug structs or repetition.
-    let odd = [
+    let libcontainer_cases = [
         (
             ContainerSpec { mounts: vec![mount(&host.dir.join("gone"), "/m")], ..base.clone() },
             "No such file or directory",
         ),
         (
-            ContainerSpec { mounts: vec![mount(&plain, "/bin")], ..base.clone() },
+            ContainerSpec { mounts: vec![mount(&not_a_program, "/bin")], ..base.clone() },
             "failed to mount /bin: invalid argument",
         ),
         (
@@ -362,7 +365,7 @@ async fn start_errors_are_readable() {
             "failed to chdir: not a directory",
         ),
     ];
-    for (attempt, (spec, want)) in odd.into_iter().enumerate() {
+    for (attempt, (spec, want)) in libcontainer_cases.into_iter().enumerate() {
         let spec = ContainerSpec { attempt: attempt as u32 + 100, ..spec };
         let error = host.runtime.create_container(&spec).await.unwrap_err().to_string();
         for struct_like in ["{ ", "Some(", "Nix(", "Os {", "MountError", "err="] {
@@ -377,7 +380,7 @@ async fn start_errors_are_readable() {
         ("nosuch", 127, "exec: \"nosuch\": executable file not found in $PATH"),
         ("/etc/passwd", 126, "exec: \"/etc/passwd\": permission denied"),
     ] {
-        match host.runtime.exec_sync(&id, &words(&[program]), DEADLINE).await {
+        match host.runtime.exec_sync(&id, &strings(&[program]), DEADLINE).await {
             Err(error @ Error::Command { .. }) => {
                 assert_eq!(error.to_string(), want);
                 assert!(matches!(error, Error::Command { code: c, .. } if c == code), "{error:?}");
@@ -410,17 +413,17 @@ async fn host_users_cannot_reach_container_files() {
     let id =
         host.run(&host.container("suid", "cp /bin/busybox /tmp/suid; chmod 4755 /tmp/suid; exec sleep 1000")).await;
     let upper = host.runtime.writable(&id);
-    common::until("the program is there", || {
+    common::wait_until("the setuid program exists", || {
         fs::metadata(upper.join("tmp/suid")).is_ok_and(|m| m.permissions().mode() & 0o4000 != 0)
     })
     .await;
-    let root = host.dir.join("run/pods/suid/containers").join(id.local()).join("rootfs");
+    let root = host.dir.join("run/pods/suid/containers").join(id.local_name()).join("rootfs");
     for program in [upper.join("tmp/suid"), root.join("tmp/suid")] {
-        let closed = program
+        let is_inaccessible = program
             .ancestors()
             .take_while(|dir| dir.starts_with(&host.dir))
             .any(|dir| dir.is_dir() && fs::metadata(dir).unwrap().permissions().mode() & 0o011 == 0);
-        assert!(program.exists() && closed, "{}", program.display());
+        assert!(program.exists() && is_inaccessible, "{}", program.display());
     }
     host.runtime.remove_sandbox("suid").await.unwrap();
     host.assert_gone("suid");
@@ -435,12 +438,12 @@ async fn enforces_pod_pid_limit() {
     let script = "i=0; while [ $i -lt 30 ]; do sleep 1000 & i=$((i+1)); echo $i; done; echo all";
     let (_, text) = host.output(&host.container("forks", script)).await;
     assert!(!text.contains("all") && text.contains("fork"), "{text}");
-    // Many such pods leave the node a part of the numbers there are.
-    let numbers: u64 = fs::read_to_string("/proc/sys/kernel/pid_max").unwrap().trim().parse().unwrap();
+    // All pods together are limited to three quarters of the node's PIDs.
+    let pid_max: u64 = fs::read_to_string("/proc/sys/kernel/pid_max").unwrap().trim().parse().unwrap();
     let groups = common::find_cgroups(&host.name);
-    let bounds: Vec<String> = groups.iter().filter_map(|g| fs::read_to_string(g.join("pids.max")).ok()).collect();
-    let bounded = |text: &String| text.trim().parse::<u64>().is_ok_and(|bound| bound <= numbers / 4 * 3);
-    assert!(!bounds.is_empty() && bounds.iter().all(bounded), "{bounds:?}");
+    let limits: Vec<String> = groups.iter().filter_map(|g| fs::read_to_string(g.join("pids.max")).ok()).collect();
+    let is_bounded = |text: &String| text.trim().parse::<u64>().is_ok_and(|limit| limit <= pid_max / 4 * 3);
+    assert!(!limits.is_empty() && limits.iter().all(is_bounded), "{limits:?}");
     host.runtime.remove_sandbox("forks").await.unwrap();
     host.assert_gone("forks");
     host.runtime.remove_node_resources().unwrap();
@@ -453,21 +456,26 @@ async fn applies_localhost_seccomp_profile() {
     let file = host.dir.join("no-directories.json");
     let rule = r#"{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO", "errnoRet": 1}"#;
     fs::write(&file, format!(r#"{{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{rule}]}}"#)).unwrap();
-    let profiled = |file: &std::path::Path| ContainerSpec {
+    let with_profile = |file: &std::path::Path| ContainerSpec {
         security: Security { seccomp: Seccomp::Profile(file.to_owned()), ..Default::default() },
         ..host.container("filter", "touch /x && mkdir /y || echo no directory; grep Seccomp: /proc/self/status")
     };
-    let missing = host.runtime.create_container(&profiled(&host.dir.join("none.json"))).await;
+    let missing = host.runtime.create_container(&with_profile(&host.dir.join("none.json"))).await;
     assert!(matches!(missing, Err(Error::Io { operation: "read the seccomp profile", .. })), "{missing:?}");
-    let (_, text) = host.output(&profiled(&file)).await;
+    let (_, text) = host.output(&with_profile(&file)).await;
     assert!(text.contains("Operation not permitted") && text.contains("Seccomp:\t2"), "{text}");
     host.runtime.remove_sandbox("filter").await.unwrap();
     host.assert_gone("filter");
     host.runtime.remove_node_resources().unwrap();
 }
 
-fn bind(host_path: &std::path::Path, at: &str, access: Access) -> Mount {
-    Mount { host_path: host_path.to_owned(), container_path: at.into(), access, propagation: Propagation::None }
+fn bind(host_path: &std::path::Path, container_path: &str, access: Access) -> Mount {
+    Mount {
+        host_path: host_path.to_owned(),
+        container_path: container_path.into(),
+        access,
+        propagation: Propagation::None,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -488,8 +496,8 @@ async fn creates_mount_points_behind_symlinks_and_in_projected_volumes() {
     };
     write("1");
     let mut tar = tar::Builder::new(Vec::new());
-    let away = outside.join("made").display().to_string();
-    for (name, target) in [("var/run", "/run"), ("etc/resolv.conf", "../run/resolve/stub"), ("away", &away)] {
+    let outside_target = outside.join("made").display().to_string();
+    for (name, target) in [("var/run", "/run"), ("etc/resolv.conf", "../run/resolve/stub"), ("away", &outside_target)] {
         tar.append_link(&mut header(tar::EntryType::Symlink, 0o777), name, target).unwrap();
     }
     let archive = host.dir.join("links.tar");
@@ -508,20 +516,23 @@ async fn creates_mount_points_behind_symlinks_and_in_projected_volumes() {
         ..host.container("points", "exec sleep 1000")
     };
     let id = host.run(&spec).await;
-    let sees = async |files: &str| {
-        let command = words(&["sh", "-c", &format!("cd /run/secrets; touch new && echo written; cat {files}")]);
+    let read_files = async |files: &str| {
+        let command = strings(&["sh", "-c", &format!("cd /run/secrets; touch new && echo written; cat {files}")]);
         String::from_utf8(host.runtime.exec_sync(&id, &command, DEADLINE).await.unwrap().stdout).unwrap()
     };
-    assert!(!write("1"), "mount points are no change");
-    assert_eq!(sees("key dir/file /etc/resolv.conf /away/file").await, "1iii");
+    assert!(!write("1"), "mount points do not count as a change");
+    assert_eq!(read_files("key dir/file /etc/resolv.conf /away/file").await, "1iii");
     assert!(write("2"));
-    assert_eq!(sees("key file kubernetes.io/account/file").await, "2ii");
+    assert_eq!(read_files("key file kubernetes.io/account/file").await, "2ii");
     // No mount point is created in a read-only host directory.
-    for (attempt, source, at) in [(1, &inner, "/host/dir"), (2, &file, "/host/file")] {
-        let mounts = vec![bind(&outside, "/host", Access::Read), bind(source, at, Access::Write)];
+    for (attempt, source, container_path) in [(1, &inner, "/host/dir"), (2, &file, "/host/file")] {
+        let mounts = vec![bind(&outside, "/host", Access::Read), bind(source, container_path, Access::Write)];
         let error =
             host.runtime.create_container(&ContainerSpec { attempt, mounts, ..spec.clone() }).await.unwrap_err();
-        assert!(error.to_string().ends_with(&format!("failed to mount {at}: read-only file system")), "{error}");
+        assert!(
+            error.to_string().ends_with(&format!("failed to mount {container_path}: read-only file system")),
+            "{error}"
+        );
     }
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     host.runtime.remove_sandbox("points").await.unwrap();

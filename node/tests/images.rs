@@ -49,9 +49,9 @@ impl Registry {
             Command::new("docker-registry").arg("serve").arg(&file).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let child = child.expect("the Debian package docker-registry");
         let registry = Registry { child, dir, host: format!("127.0.0.1:{port}"), http: reqwest::Client::new() };
-        let end = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + DEADLINE;
         while registry.http.get(registry.url("")).send().await.is_err() {
-            assert!(Instant::now() < end, "the registry does not come up");
+            assert!(Instant::now() < deadline, "the registry did not start");
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
         registry
@@ -92,7 +92,7 @@ impl Registry {
     /// An image of these layers, given as (uncompressed, as stored).
     async fn push(&self, repository: &str, tag: &str, layers: &[(Vec<u8>, Vec<u8>)]) -> (String, u64) {
         let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-        let ids: Vec<String> = layers.iter().map(|(plain, _)| digest(plain)).collect();
+        let ids: Vec<String> = layers.iter().map(|(uncompressed, _)| digest(uncompressed)).collect();
         let config = json!({"architecture": architecture, "os": "linux", "config": {"Cmd": ["/bin/sh"], "User": "web"},
             "rootfs": {"type": "layers", "diff_ids": ids}})
         .to_string();
@@ -114,14 +114,14 @@ impl Registry {
     }
 }
 
-fn gzip(plain: &[u8]) -> Vec<u8> {
+fn gzip(uncompressed: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    encoder.write_all(plain).unwrap();
+    encoder.write_all(uncompressed).unwrap();
     encoder.finish().unwrap()
 }
 
-fn zstd(plain: &[u8]) -> Vec<u8> {
-    ruzstd::encoding::compress_to_vec(plain, ruzstd::encoding::CompressionLevel::Fastest)
+fn zstd(uncompressed: &[u8]) -> Vec<u8> {
+    ruzstd::encoding::compress_to_vec(uncompressed, ruzstd::encoding::CompressionLevel::Fastest)
 }
 
 fn small_layer(path: &str, text: &str) -> Vec<u8> {
@@ -156,12 +156,12 @@ async fn an_image_is_pulled_through_a_mirror_and_runs() {
     let (manifest, length) =
         registry.push("library/web", "v1", &[(base.clone(), gzip(&base)), (top.clone(), zstd(&top))]).await;
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-    let other = json!({"mediaType": MANIFEST, "digest": manifest, "size": length, "platform": {"os": "linux", "architecture": "mips"}});
-    let ours = json!({"mediaType": MANIFEST, "digest": manifest, "size": length, "platform": {"os": "linux", "architecture": architecture}});
-    let platforms = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [other, ours]});
-    let within = registry.push_manifest("library/web", "platforms", INDEX, &platforms).await;
+    let foreign_platform = json!({"mediaType": MANIFEST, "digest": manifest, "size": length, "platform": {"os": "linux", "architecture": "mips"}});
+    let native_platform = json!({"mediaType": MANIFEST, "digest": manifest, "size": length, "platform": {"os": "linux", "architecture": architecture}});
+    let platforms = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [foreign_platform, native_platform]});
+    let inner_index = registry.push_manifest("library/web", "platforms", INDEX, &platforms).await;
     // Some tools put an index into an index.
-    let platforms = json!({"mediaType": INDEX, "digest": within, "size": platforms.to_string().len()});
+    let platforms = json!({"mediaType": INDEX, "digest": inner_index, "size": platforms.to_string().len()});
     let list = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [platforms]});
     let index = registry.push_manifest("library/web", "latest", INDEX, &list).await;
     let dir = tempfile::tempdir().unwrap();
@@ -185,7 +185,7 @@ async fn an_image_is_pulled_through_a_mirror_and_runs() {
     assert_tmp_empty(&dir.path().join("data"));
     let by_digest = runtime.images().pull(&format!("web@{manifest}"), None, PullPolicy::Always).await.unwrap();
     assert_eq!(by_digest.id, image.id);
-    // And what was pulled runs, as the user the image names.
+    // The pulled image runs as its configured user.
     let uid = "pulled";
     let sandbox = SandboxSpec {
         uid: uid.into(),
@@ -227,10 +227,10 @@ async fn an_image_is_pulled_through_a_mirror_and_runs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_pull_reports_cause_and_keeps_nothing() {
     let registry = Registry::start().await;
-    let plain = small_layer("a", &"something to compress ".repeat(200));
+    let uncompressed = small_layer("a", &"something to compress ".repeat(200));
     let dir = tempfile::tempdir().unwrap();
     let images = store(dir.path(), registry.registries());
-    let own = |name: &str| format!("{}/{name}", registry.host);
+    let image_name = |name: &str| format!("{}/{name}", registry.host);
     let plain_http =
         Registries::parse(&format!("mirrors: {{'{0}': {{endpoint: ['http://{0}']}}}}", registry.host)).unwrap();
     let direct_dir = tempfile::tempdir().unwrap();
@@ -238,49 +238,53 @@ async fn failed_pull_reports_cause_and_keeps_nothing() {
 
     assert_eq!(images.pull("web", None, PullPolicy::Never).await, Err(ImageError::NeverPull("web".into())));
     assert!(matches!(images.pull("WEB", None, PullPolicy::Always).await, Err(ImageError::InvalidName { .. })));
-    let missing = direct.pull(&own("no/such:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err().to_string();
+    let missing = direct.pull(&image_name("no/such:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err().to_string();
     assert!(missing.contains("not found") && missing.contains("no/such:v1"), "{missing}");
 
     // One byte of a layer is corrupt.
-    registry.push("web", "v1", &[(plain.clone(), gzip(&plain))]).await;
-    let layer = digest(&gzip(&plain));
+    registry.push("web", "v1", &[(uncompressed.clone(), gzip(&uncompressed))]).await;
+    let layer = digest(&gzip(&uncompressed));
     let file = registry.blob_file(&layer);
     let good = fs::read(&file).unwrap();
     let mut bad = good.clone();
     let middle = bad.len() / 2;
     bad[middle] ^= 1;
     fs::write(&file, &bad).unwrap();
-    let error = direct.pull(&own("web:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
-    let want =
-        ImageError::Corrupt { image: own("web:v1"), blob: layer.clone(), expected: layer.clone(), got: digest(&bad) };
+    let error = direct.pull(&image_name("web:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
+    let want = ImageError::Corrupt {
+        image: image_name("web:v1"),
+        blob: layer.clone(),
+        expected: layer.clone(),
+        got: digest(&bad),
+    };
     assert_eq!(error, want);
     // The layer is truncated.
     fs::write(&file, &good[..middle]).unwrap();
-    let error = direct.pull(&own("web:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
+    let error = direct.pull(&image_name("web:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
     assert!(error.to_string().contains(&layer), "{error}");
     assert_eq!(layers_in(direct_dir.path()), 0);
     assert_tmp_empty(direct_dir.path());
     assert!(direct.list().unwrap().is_empty());
     // Once repaired, the same store pulls it.
     fs::write(&file, &good).unwrap();
-    assert_eq!(direct.pull(&own("web:v1"), None, PullPolicy::IfNotPresent).await.unwrap().layers, [layer]);
+    assert_eq!(direct.pull(&image_name("web:v1"), None, PullPolicy::IfNotPresent).await.unwrap().layers, [layer]);
 
     // The blob's digest matches, but its diff ID does not.
-    let lie = small_layer("a", "another text");
-    registry.push("lie", "v1", &[(plain.clone(), gzip(&lie))]).await;
-    let error = direct.pull(&own("lie:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
+    let mismatched_layer = small_layer("a", "another text");
+    registry.push("lie", "v1", &[(uncompressed.clone(), gzip(&mismatched_layer))]).await;
+    let error = direct.pull(&image_name("lie:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
     assert!(matches!(error, ImageError::Corrupt { .. }), "{error}");
-    // No archive at all.
+    // The layer is not a tar archive.
     let noise = vec![b'x'; 5000];
     registry.push("noise", "v1", &[(noise.clone(), noise)]).await;
-    let error = direct.pull(&own("noise:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
+    let error = direct.pull(&image_name("noise:v1"), None, PullPolicy::IfNotPresent).await.unwrap_err();
     assert!(matches!(error, ImageError::Unpack { .. }), "{error}");
     assert_eq!(layers_in(direct_dir.path()), 1);
     assert_tmp_empty(direct_dir.path());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_artifact_has_files_for_a_volume() {
+async fn pulls_oci_artifact_files() {
     let registry = Registry::start().await;
     let empty = registry.push_blob("notes", b"{}").await;
     let (text, archive) = (b"by its name".as_slice(), gzip(&small_layer("dir/b", "packed")));
@@ -312,15 +316,15 @@ async fn pull_authorization_persists() {
     let name = format!("{}/own:v1", registry.host);
     let dir = tempfile::tempdir().unwrap();
     let secret = |uid: &str| PullSecret { uid: uid.to_owned(), auth: Auth::Bearer(uid.to_owned()) };
-    for (by, admitted) in
+    for (pulled_by, admitted) in
         [(Some("a"), [true, false, false]), (Some("b"), [true, true, false]), (None, [true, true, true])]
     {
         let images = store(dir.path(), Registries::default());
-        images.pull(&name, by.map(secret), PullPolicy::Always).await.unwrap();
-        let later = store(dir.path(), Registries::default());
+        images.pull(&name, pulled_by.map(secret), PullPolicy::Always).await.unwrap();
+        let reopened = store(dir.path(), Registries::default());
         for (uid, is_admitted) in ["a", "b", "c"].into_iter().zip(admitted) {
-            let found = later.pull(&name, Some(secret(uid)), PullPolicy::Never).await;
-            assert_eq!(found.is_ok(), is_admitted, "{uid} after {by:?}: {found:?}");
+            let found = reopened.pull(&name, Some(secret(uid)), PullPolicy::Never).await;
+            assert_eq!(found.is_ok(), is_admitted, "{uid} after {pulled_by:?}: {found:?}");
         }
     }
 }
@@ -356,7 +360,7 @@ async fn pull_always_follows_moved_tag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn archives_of_both_kinds_are_imported() {
+async fn imports_docker_and_oci_archives() {
     let dir = tempfile::tempdir().unwrap();
     let images = store(dir.path(), Registries::default());
     let layer = small_layer("a", "b");
@@ -408,9 +412,9 @@ async fn archives_of_both_kinds_are_imported() {
     fs::write(&file, archive(b"not the layer")).unwrap();
     assert!(matches!(images.import(&file).await, Err(ImageError::Corrupt { .. })));
     fs::write(&file, archive(&stored)).unwrap();
-    let laid_out = images.import(&file).await.unwrap();
-    assert_eq!(laid_out[0].reference, "quay.io/team/tool:v2");
-    assert_eq!(laid_out[0].digest, digest(manifest.as_bytes()));
+    let from_oci_layout = images.import(&file).await.unwrap();
+    assert_eq!(from_oci_layout[0].reference, "quay.io/team/tool:v2");
+    assert_eq!(from_oci_layout[0].digest, digest(manifest.as_bytes()));
     assert_eq!(images.list().unwrap().len(), 2);
     fs::write(&file, "nothing of the kind").unwrap();
     assert!(images.import(&file).await.is_err());
@@ -428,13 +432,13 @@ async fn check_preload(archive: &Path) {
     fs::write(preload_dir.join("notes.txt"), "no archive").unwrap();
     fs::write(preload_dir.join(".tool2.tar"), "half of one").unwrap();
     images.preload_archives(&preload_dir).await;
-    let taken = images.get("tool:v1").expect("the image of the archive");
-    assert_eq!(images.preloaded_ids(), BTreeSet::from([taken.id.clone()]));
+    let preloaded = images.get("tool:v1").expect("the image of the archive");
+    assert_eq!(images.preloaded_ids(), BTreeSet::from([preloaded.id.clone()]));
     assert_eq!(images.gc(&images.preloaded_ids(), Collect::Unused).unwrap().images.len(), 0);
     let index = || fs::metadata(images.root().join("index.json")).unwrap().modified().unwrap();
     let before = index();
     images.preload_archives(&preload_dir).await;
-    assert_eq!(index(), before, "it was taken in again");
+    assert_eq!(index(), before, "the archive was imported again");
     // A removed image is imported again while its archive exists.
     assert!(images.remove("tool:v1").unwrap() && images.get("tool:v1").is_none());
     images.preload_archives(&preload_dir).await;

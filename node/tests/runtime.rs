@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::time::{Duration, Instant};
 
-use common::{DEADLINE, host, until};
+use common::{DEADLINE, host, wait_until};
 use node::runtime::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -34,7 +34,7 @@ async fn a_container_runs_logs_and_leaves_nothing() {
     println!("start: {:?}", started.elapsed());
     let exit = host.exit(&id, &mut events).await;
     assert_eq!((exit.code, exit.signal, exit.oom_killed), (7, None, false));
-    let mut lines: Vec<String> = host.text(&host.log("u1")).lines().map(str::to_owned).collect();
+    let mut lines: Vec<String> = host.log_text(&host.log("u1")).lines().map(str::to_owned).collect();
     lines.sort();
     assert_eq!(lines, ["1", "1 two words", "end", "err", "pod-host"]);
     assert_eq!(host.runtime.images().in_use().unwrap().len(), 1);
@@ -94,13 +94,13 @@ async fn container_is_confined_by_default() {
         text.contains("CapBnd:\t0000000000000000") && text.contains("NoNewPrivs:\t1") && text.contains("Seccomp:\t2"),
         "{text}"
     );
-    let open = ContainerSpec {
+    let privileged_spec = ContainerSpec {
         name: "open".into(),
         security: Security { privileged: true, ..Default::default() },
         log_path: host.dir.join("logs/u2/open.log"),
         ..host.container("u2", "grep Seccomp: /proc/self/status; mount -t tmpfs x /tmp && echo mounted; ls /dev")
     };
-    let (_, text) = host.output(&open).await;
+    let (_, text) = host.output(&privileged_spec).await;
     assert!(text.contains("Seccomp:\t0") && text.contains("mounted"), "{text}");
     host.runtime.remove_sandbox("u2").await.unwrap();
     host.assert_gone("u2");
@@ -116,10 +116,10 @@ async fn an_exec_is_as_confined_as_its_container() {
         ..host.container("u3", "exec sleep 1000")
     };
     let id = host.run(&spec).await;
-    let words = |w: &[&str]| w.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
+    let strings = |w: &[&str]| w.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
     let script = "id -u; grep -E '^(Cap|NoNew|Seccomp:|SigIgn)' /proc/self/status; echo $FROM_IMAGE; ls /proc/self/fd | wc -l; exit 3";
     let started = Instant::now();
-    let out = host.runtime.exec_sync(&id, &words(&["sh", "-c", script]), DEADLINE).await.unwrap();
+    let out = host.runtime.exec_sync(&id, &strings(&["sh", "-c", script]), DEADLINE).await.unwrap();
     println!("exec: {:?}", started.elapsed());
     let text = String::from_utf8(out.stdout).unwrap();
     assert_eq!(out.status.code, 3, "{text} {}", String::from_utf8_lossy(&out.stderr));
@@ -136,32 +136,35 @@ async fn an_exec_is_as_confined_as_its_container() {
     assert!(text.ends_with("1\n4\n"), "{text}");
     let strict = ContainerSpec {
         name: "strict".into(),
-        security: Security { no_new_privs: true, capabilities_drop: words(&["ALL"]), ..Default::default() },
+        security: Security { no_new_privs: true, capabilities_drop: strings(&["ALL"]), ..Default::default() },
         log_path: host.dir.join("logs/u3/strict.log"),
         ..spec.clone()
     };
     let strict = host.run(&strict).await;
-    let out = host.runtime.exec_sync(&strict, &words(&["cat", "/proc/self/status"]), DEADLINE).await.unwrap();
+    let out = host.runtime.exec_sync(&strict, &strings(&["cat", "/proc/self/status"]), DEADLINE).await.unwrap();
     let text = String::from_utf8(out.stdout).unwrap();
     for want in ["Seccomp:\t2", "NoNewPrivs:\t1", "CapBnd:\t0000000000000000"] {
         assert!(text.contains(want), "{want} in {text}");
     }
     for slow in [&["sleep", "1000"][..], &["sh", "-c", "sleep 1000; true"]] {
-        let slow = host.runtime.exec_sync(&id, &words(slow), Duration::from_millis(300)).await;
+        let slow = host.runtime.exec_sync(&id, &strings(slow), Duration::from_millis(300)).await;
         assert!(matches!(slow, Err(Error::Timeout { .. })), "{slow:?}");
     }
-    let missing = host.runtime.exec_sync(&id, &words(&["no-such-program"]), DEADLINE).await.unwrap_err().to_string();
+    let missing = host.runtime.exec_sync(&id, &strings(&["no-such-program"]), DEADLINE).await.unwrap_err().to_string();
     assert!(missing.contains("executable file not found in $PATH"), "{missing}");
     let ps = ["ps".to_owned()];
-    let pids = || host.runtime.exec_sync(&id, &ps, DEADLINE);
-    let end = Instant::now() + DEADLINE;
-    while String::from_utf8(pids().await.unwrap().stdout).unwrap().matches("sleep 1000").count() > 1 {
-        assert!(Instant::now() < end, "the timed out process lives on");
+    let list_processes = || host.runtime.exec_sync(&id, &ps, DEADLINE);
+    let deadline = Instant::now() + DEADLINE;
+    while String::from_utf8(list_processes().await.unwrap().stdout).unwrap().matches("sleep 1000").count() > 1 {
+        assert!(Instant::now() < deadline, "the timed-out process is still running");
     }
     // Stdin is echoed to stdout, and closing stdin ends the process.
     let mut session = host
         .runtime
-        .exec(&id, ExecSpec { command: words(&["cat"]), stdin: true, stdout: true, stderr: true, ..Default::default() })
+        .exec(
+            &id,
+            ExecSpec { command: strings(&["cat"]), stdin: true, stdout: true, stderr: true, ..Default::default() },
+        )
         .await
         .unwrap();
     let mut stdin = session.stdin.take().unwrap();
@@ -173,7 +176,7 @@ async fn an_exec_is_as_confined_as_its_container() {
     // A terminal, with a size.
     let mut session = host
         .runtime
-        .exec(&id, ExecSpec { command: words(&["sh"]), stdin: true, stdout: true, tty: true, ..Default::default() })
+        .exec(&id, ExecSpec { command: strings(&["sh"]), stdin: true, stdout: true, tty: true, ..Default::default() })
         .await
         .unwrap();
     session.resizer.as_ref().unwrap().resize(101, 33).await.unwrap();
@@ -223,7 +226,7 @@ async fn containers_share_pod_namespaces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_outlive_the_agent_and_are_found_again() {
+async fn containers_survive_agent_restart() {
     let host = host("adopt").await;
     host.runtime.create_sandbox(&host.sandbox("u5")).await.unwrap();
     let script = "trap 'exit 9' TERM; : >/trapped; while true; do sleep 0.01; done";
@@ -234,28 +237,32 @@ async fn containers_outlive_the_agent_and_are_found_again() {
     let before = host.runtime.status("u5").await.unwrap()[0].pid;
     assert!(before.is_some());
     // A second runtime on the same directories simulates an agent restart.
-    let again = Runtime::open(common::config(&host.dir, &host.name)).unwrap();
-    let mut events = again.events();
-    let found = again.sandboxes().await.unwrap();
+    let restarted = Runtime::open(common::config(&host.dir, &host.name)).unwrap();
+    let mut events = restarted.events();
+    let found = restarted.sandboxes().await.unwrap();
     assert_eq!((found.len(), found[0].state, found[0].spec.hostname.as_str()), (1, SandboxState::Ready, "pod-host"));
-    assert_eq!(again.status("u5").await.unwrap()[0].pid, before);
-    again.signal(&id, 15).await.unwrap();
+    assert_eq!(restarted.status("u5").await.unwrap()[0].pid, before);
+    restarted.signal(&id, 15).await.unwrap();
     let event = tokio::time::timeout(DEADLINE, events.recv()).await.unwrap().unwrap();
     assert_eq!(
         event,
-        RuntimeEvent { pod_uid: "u5".into(), what: RuntimeChange::Exited { name: "main".into(), attempt: 0 } }
+        RuntimeEvent { pod_uid: "u5".into(), change: RuntimeChange::Exited { name: "main".into(), attempt: 0 } }
     );
-    let RunState::Exited(exit) = &again.status("u5").await.unwrap()[0].state else { panic!("it has exited") };
+    let RunState::Exited(exit) = &restarted.status("u5").await.unwrap()[0].state else {
+        panic!("expected an exited container")
+    };
     assert_eq!(exit.code, 9);
     // After the shim dies, recorded exits are still known and the pod can be removed.
     let pid: i32 = fs::read_to_string(host.dir.join("run/pods/u5/shim.pid")).unwrap().parse().unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).unwrap();
     let event = tokio::time::timeout(DEADLINE, events.recv()).await.unwrap().unwrap();
-    assert_eq!(event.what, RuntimeChange::ShimLost);
-    assert_eq!(again.sandboxes().await.unwrap()[0].state, SandboxState::Dead);
-    let RunState::Exited(exit) = &again.status("u5").await.unwrap()[0].state else { panic!("it has exited") };
+    assert_eq!(event.change, RuntimeChange::ShimLost);
+    assert_eq!(restarted.sandboxes().await.unwrap()[0].state, SandboxState::Dead);
+    let RunState::Exited(exit) = &restarted.status("u5").await.unwrap()[0].state else {
+        panic!("expected an exited container")
+    };
     assert_eq!(exit.code, 9);
-    again.remove_sandbox("u5").await.unwrap();
+    restarted.remove_sandbox("u5").await.unwrap();
     host.assert_gone("u5");
     host.runtime.remove_node_resources().unwrap();
 }
@@ -270,7 +277,7 @@ async fn removes_containers_of_dead_shim() {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).unwrap();
     host.runtime.remove_sandbox("u6").await.unwrap();
     host.assert_gone("u6");
-    until("the container's process ends", || {
+    wait_until("the container's process ends", || {
         fs::read_to_string(format!("/proc/{container}/stat")).map_or(true, |s| s.contains(") Z"))
     })
     .await;
@@ -300,7 +307,7 @@ async fn enforces_limits_and_reports_oom() {
     };
     let (exit, text) = host.output(&spec).await;
     assert_eq!((exit.code, exit.signal, exit.oom_killed), (137, Some(9), true), "{text}");
-    // A shell that has only passed on how its child ended.
+    // A shell that only propagates the exit status of its OOM-killed child.
     let spec = ContainerSpec {
         name: "shell".into(),
         command: vec!["/bin/sh".into(), "-c".into(), "tail -n 1 /dev/zero; exit $?".into()],
@@ -329,7 +336,7 @@ async fn failed_create_reports_cause_and_leaves_nothing() {
         (ContainerSpec { command: vec!["nothing-here".into()], ..base.clone() }, "executable file not found in $PATH"),
         (ContainerSpec { image: "sha256:00".into(), ..base.clone() }, "not on this node"),
         (
-            ContainerSpec { user: UserSpec { must_not_be_root: true, ..Default::default() }, ..base.clone() },
+            ContainerSpec { user: UserSpec { run_as_non_root: true, ..Default::default() }, ..base.clone() },
             "runAsNonRoot",
         ),
         (ContainerSpec { working_dir: Some("/etc/passwd/x".into()), ..base.clone() }, "chdir"),
@@ -367,13 +374,13 @@ async fn failed_create_reports_cause_and_leaves_nothing() {
         assert!(host.runtime.status("u8").await.unwrap().is_empty(), "{want}");
     }
     let (exit, _) = host.output(&base).await;
-    assert_eq!(exit.code, 0, "the pod is still good");
+    assert_eq!(exit.code, 0, "the sandbox is still usable");
     assert!(matches!(host.runtime.create_sandbox(&host.sandbox("u8")).await, Err(Error::Invalid { .. })));
     host.runtime.remove_sandbox("u8").await.unwrap();
     host.assert_gone("u8");
-    let unruly =
+    let bad_sysctl =
         SandboxSpec { sysctls: [("net.ipv4.tcp_rmem".to_owned(), "some".to_owned())].into(), ..host.sandbox("u9") };
-    let error = host.runtime.create_sandbox(&unruly).await.unwrap_err().to_string();
+    let error = host.runtime.create_sandbox(&bad_sysctl).await.unwrap_err().to_string();
     assert!(error.contains("sysctl net.ipv4.tcp_rmem=some"), "{error}");
     host.assert_gone("u9");
     assert!(host.runtime.create_sandbox(&host.sandbox("../x")).await.is_err());
@@ -381,7 +388,7 @@ async fn failed_create_reports_cause_and_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn attached_clients_talk_to_the_container() {
+async fn attach_streams_stdin_and_stdout() {
     let host = host("attach").await;
     host.runtime.create_sandbox(&host.sandbox("u10")).await.unwrap();
     for (name, tty) in [("plain", false), ("terminal", true)] {
@@ -406,7 +413,7 @@ async fn attached_clients_talk_to_the_container() {
         tokio::time::timeout(DEADLINE, stdout.read_to_string(&mut text)).await.unwrap().unwrap();
         assert!(text.contains("got hello"), "{text:?}");
         assert_eq!(session.wait().await.unwrap().code, 4);
-        assert!(host.text(&spec.log_path).contains("got hello"));
+        assert!(host.log_text(&spec.log_path).contains("got hello"));
         host.runtime.remove(&id).await.unwrap();
     }
     // A late attach, as by `kubectl run -i` or `kubectl debug -i`, gets the earlier output.
@@ -419,7 +426,8 @@ async fn attached_clients_talk_to_the_container() {
             ..host.container("u10", "echo early; read word; echo $word")
         };
         let id = host.run(&spec).await;
-        until("it has spoken", || fs::metadata(&spec.log_path).is_ok_and(|m| m.len() > 0)).await;
+        wait_until("the container has written output", || fs::metadata(&spec.log_path).is_ok_and(|m| m.len() > 0))
+            .await;
         let mut session =
             host.runtime.attach(&id, AttachSpec { stdin: true, stdout: true, ..Default::default() }).await.unwrap();
         session.stdin.as_mut().unwrap().write_all(b"late\n").await.unwrap();
@@ -433,7 +441,7 @@ async fn attached_clients_talk_to_the_container() {
     let id = host.runtime.create_container(&spec).await.unwrap();
     let mut session = host.runtime.attach(&id, AttachSpec { stdout: true, ..Default::default() }).await.unwrap();
     host.runtime.start(&id).await.unwrap();
-    until("output is in the log", || fs::metadata(&spec.log_path).is_ok_and(|m| m.len() > 0)).await;
+    wait_until("output is in the log", || fs::metadata(&spec.log_path).is_ok_and(|m| m.len() > 0)).await;
     let mut bytes = Vec::new();
     let mut stdout = session.stdout.take().unwrap();
     tokio::time::timeout(DEADLINE, stdout.read_to_end(&mut bytes)).await.unwrap().unwrap();
@@ -448,9 +456,9 @@ async fn mounts_honor_access_modes() {
     let host = host("mounts").await;
     host.runtime.create_sandbox(&host.sandbox("u11")).await.unwrap();
     let (shared, config) = (host.dir.join("shared"), host.dir.join("config"));
-    let below = shared.join("below");
-    fs::create_dir_all(&below).unwrap();
-    nix::mount::mount(Some("tmpfs"), &below, Some("tmpfs"), nix::mount::MsFlags::empty(), None::<&str>).unwrap();
+    let submount = shared.join("below");
+    fs::create_dir_all(&submount).unwrap();
+    nix::mount::mount(Some("tmpfs"), &submount, Some("tmpfs"), nix::mount::MsFlags::empty(), None::<&str>).unwrap();
     fs::write(&config, "from the node").unwrap();
     let mount = |host_path: &std::path::Path, container_path: &str, access: Access, propagation: Propagation| Mount {
         host_path: host_path.to_owned(),
@@ -471,7 +479,7 @@ async fn mounts_honor_access_modes() {
              for d in /ro /all; do (echo w > $d/below/c) 2>/dev/null && echo written below $d; done; true")
     };
     let (_, text) = host.output(&spec).await;
-    nix::mount::umount(&below).unwrap();
+    nix::mount::umount(&submount).unwrap();
     assert_eq!(text, "x\nread-only\nfrom the node\nread-only-file\nwritten below /ro");
     assert_eq!(fs::read_to_string(&config).unwrap(), "changed\n");
     assert!(shared.join("a").exists() && !shared.join("b").exists());
@@ -487,21 +495,21 @@ async fn mounting_host_dev_does_not_modify_it() {
     use nix::sys::stat::{Mode, SFlag, makedev, mknod};
     let host = host("dev").await;
     host.runtime.create_sandbox(&host.sandbox("u14")).await.unwrap();
-    let (dev, words) = (host.dir.join("dev"), host.dir.join("words"));
+    let (dev, termination_log) = (host.dir.join("dev"), host.dir.join("words"));
     fs::create_dir(&dev).unwrap();
     mount(Some("tmpfs"), &dev, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
     mknod(&dev.join("null"), SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(1, 3)).unwrap();
     fs::write(dev.join("ptmx"), "the node's").unwrap();
-    fs::write(&words, "").unwrap();
-    let mount = |host_path: &std::path::Path, at: &str, propagation: Propagation| Mount {
+    fs::write(&termination_log, "").unwrap();
+    let mount = |host_path: &std::path::Path, container_path: &str, propagation: Propagation| Mount {
         host_path: host_path.to_owned(),
-        container_path: at.into(),
+        container_path: container_path.into(),
         access: Access::Write,
         propagation,
     };
     let spec = ContainerSpec {
         mounts: vec![
-            mount(&words, "/dev/termination-log", Propagation::None),
+            mount(&termination_log, "/dev/termination-log", Propagation::None),
             mount(&dev, "/dev", Propagation::Bidirectional),
         ],
         ..host.container("u14", "ls /dev; echo x >/dev/null; echo new >/dev/sda; echo last >/dev/termination-log")
@@ -512,12 +520,13 @@ async fn mounting_host_dev_does_not_modify_it() {
         let (exit, text) = host.output(&ContainerSpec { name: name.into(), security, ..spec.clone() }).await;
         let found: Vec<&str> = text.lines().filter(|line| *line != "sda").collect();
         assert_eq!((exit.code, found), (0, vec!["null", "ptmx", "termination-log"]), "{text}");
-        assert_eq!(fs::read_to_string(&words).unwrap(), "last\n");
+        assert_eq!(fs::read_to_string(&termination_log).unwrap(), "last\n");
         fs::remove_file(host.log("u14")).unwrap();
     }
-    let mut left: Vec<_> = fs::read_dir(&dev).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
-    left.sort();
-    assert_eq!(left, ["null", "ptmx", "sda", "termination-log"]);
+    let mut entries: Vec<_> =
+        fs::read_dir(&dev).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+    entries.sort();
+    assert_eq!(entries, ["null", "ptmx", "sda", "termination-log"]);
     assert_eq!(fs::read_to_string(dev.join("ptmx")).unwrap(), "the node's");
     host.runtime.remove_sandbox("u14").await.unwrap();
     host.assert_gone("u14");
@@ -526,7 +535,7 @@ async fn mounting_host_dev_does_not_modify_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pod_on_the_host_s_network_has_the_host_s_namespaces() {
+async fn host_namespace_pod_shares_host_namespaces() {
     let host = host("hostnet").await;
     let sandbox = SandboxSpec { host_network: true, host_pid: true, host_ipc: true, ..host.sandbox("u12") };
     assert_eq!(host.runtime.create_sandbox(&sandbox).await.unwrap().netns, None);
@@ -535,11 +544,11 @@ async fn a_pod_on_the_host_s_network_has_the_host_s_namespaces() {
     let (exit, text) = host.output(&spec).await;
     assert_eq!(exit.code, 0, "{text}");
     for (kind, same) in [("net", true), ("uts", true), ("ipc", true), ("pid", true), ("mnt", false)] {
-        let own = fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
-        assert_eq!(text.contains(&own), same, "{kind}: {own} in {text}");
+        let host_namespace = fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
+        assert_eq!(text.contains(&host_namespace), same, "{kind}: {host_namespace} in {text}");
     }
-    let named = host.container("u12", "[ $HOSTNAME = $(hostname) ]");
-    assert_eq!(host.output(&named).await.0.code, 0, "the variable has the machine's name, too");
+    let hostname_check = host.container("u12", "[ $HOSTNAME = $(hostname) ]");
+    assert_eq!(host.output(&hostname_check).await.0.code, 0, "HOSTNAME is the host's name");
     host.runtime.remove_sandbox("u12").await.unwrap();
     host.assert_gone("u12");
     host.runtime.remove_node_resources().unwrap();
@@ -598,7 +607,7 @@ async fn hostile_images_do_not_reach_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_pods_come_and_go_at_once() {
+async fn creates_and_removes_many_pods_concurrently() {
     const PODS: usize = 30;
     let host = std::sync::Arc::new(host("many").await);
     let started = Instant::now();
@@ -618,15 +627,15 @@ async fn many_pods_come_and_go_at_once() {
     }
     println!("{PODS} pods run after {:?}", started.elapsed());
     let started = Instant::now();
-    let ends: Vec<_> = ids
+    let removals: Vec<_> = ids
         .iter()
         .map(|id| {
             let (host, uid) = (host.clone(), id.pod_uid.clone());
             tokio::spawn(async move { host.runtime.remove_sandbox(&uid).await })
         })
         .collect();
-    for end in ends {
-        end.await.unwrap().unwrap();
+    for removal in removals {
+        removal.await.unwrap().unwrap();
     }
     println!("{PODS} pods gone after {:?}", started.elapsed());
     for id in &ids {

@@ -22,14 +22,14 @@ const REQUIRED_FILTERS: [&str; 2] = ["VolumeBinding", "DynamicResources"];
 /// Parses the file's content. Errors start with the field path.
 pub fn read(file: &Value) -> Result<Profiles, String> {
     let file = Field { value: file, path: String::new() };
-    file.has_only(&format!("percentageOfNodesToScore profiles {IGNORED_FIELDS}"))?;
+    file.allow_only(&format!("percentageOfNodesToScore profiles {IGNORED_FIELDS}"))?;
     file.get("apiVersion").one_of(&["kubescheduler.config.k8s.io/v1"])?;
     file.get("kind").one_of(&["KubeSchedulerConfiguration"])?;
     let percent_scored = file.get("percentageOfNodesToScore").number(0..=100)?.unwrap_or_default() as usize;
     let base = Profile { percent_scored, ..Profile::default() };
     let mut profiles = Profiles(Vec::new());
     for field in file.get("profiles").items()? {
-        let profile = profile(&field, base.clone())?;
+        let profile = parse_profile(&field, base.clone())?;
         if profiles.named(&profile.name).is_some() {
             return Err(field.get("schedulerName").error(&format!("duplicate profile name {}", profile.name)));
         }
@@ -38,8 +38,8 @@ pub fn read(file: &Value) -> Result<Profiles, String> {
     Ok(if profiles.0.is_empty() { Profiles(vec![Arc::new(base)]) } else { profiles })
 }
 
-fn profile(field: &Field<'_>, mut profile: Profile) -> Result<Profile, String> {
-    field.has_only("schedulerName percentageOfNodesToScore plugins pluginConfig")?;
+fn parse_profile(field: &Field<'_>, mut profile: Profile) -> Result<Profile, String> {
+    field.allow_only("schedulerName percentageOfNodesToScore plugins pluginConfig")?;
     if !field.get("schedulerName").value.is_null() {
         field.get("schedulerName").text()?.clone_into(&mut profile.name);
     }
@@ -49,7 +49,7 @@ fn profile(field: &Field<'_>, mut profile: Profile) -> Result<Profile, String> {
     // A specific extension point overrides `multiPoint`. `preFilter` and `preScore` are ignored: plugins prepare on
     // demand.
     let (plugins, points) = (field.get("plugins"), "multiPoint preFilter filter postFilter preScore score");
-    plugins.has_only(points)?;
+    plugins.allow_only(points)?;
     for point in points.split(' ') {
         apply_plugins(&mut profile, point, &plugins.get(point))?;
     }
@@ -57,62 +57,63 @@ fn profile(field: &Field<'_>, mut profile: Profile) -> Result<Profile, String> {
         return Err(plugins.error(&format!("the filter of {name} cannot be disabled")));
     }
     for config in field.get("pluginConfig").items()? {
-        config.has_only("name args")?;
+        config.allow_only("name args")?;
         config.get("name").one_of(&["NodeResourcesFit"])?;
-        config.get("args").has_only("apiVersion kind scoringStrategy")?;
-        fit(&mut profile.fit, &config.get("args").get("scoringStrategy"))?;
+        config.get("args").allow_only("apiVersion kind scoringStrategy")?;
+        parse_scoring_strategy(&mut profile.fit, &config.get("args").get("scoringStrategy"))?;
     }
     Ok(profile)
 }
 
 /// Applies an extension point's `disabled` list, then its `enabled` list.
 fn apply_plugins(profile: &mut Profile, point: &str, field: &Field<'_>) -> Result<(), String> {
-    field.has_only("disabled enabled")?;
-    let is_at = |own: &str| point == own || point == "multiPoint";
-    let mut known: Vec<&str> = filter::ALL.iter().map(|filter| filter.name).chain([PREEMPTION, "*"]).collect();
-    known.extend(score::ALL.iter().map(|score| score.name).filter(|name| filter::ALL.iter().all(|f| f.name != *name)));
-    for (list, is_on) in [("disabled", false), ("enabled", true)] {
+    field.allow_only("disabled enabled")?;
+    let applies_to = |candidate: &str| point == candidate || point == "multiPoint";
+    let mut allowed: Vec<&str> = filter::ALL.iter().map(|filter| filter.name).chain([PREEMPTION, "*"]).collect();
+    allowed
+        .extend(score::ALL.iter().map(|score| score.name).filter(|name| filter::ALL.iter().all(|f| f.name != *name)));
+    for (list, is_enabled) in [("disabled", false), ("enabled", true)] {
         for plugin in field.get(list).items()? {
-            plugin.has_only("name weight")?;
-            if is_on && ALWAYS_ENABLED.iter().any(|always| plugin.value["name"] == *always) {
+            plugin.allow_only("name weight")?;
+            if is_enabled && ALWAYS_ENABLED.iter().any(|always| plugin.value["name"] == *always) {
                 continue;
             }
-            let name = plugin.get("name").one_of(&known)?;
-            let matches_name = |own: &str| name == own || name == "*";
+            let name = plugin.get("name").one_of(&allowed)?;
+            let matches_name = |candidate: &str| name == candidate || name == "*";
             // As in Kubernetes, a plugin listed without a weight gets 1, not its default weight.
             let weight = plugin.get("weight").number(0..=i32::MAX.into())?.unwrap_or(1).max(1);
-            for row in filter::ALL.iter().filter(|row| is_at("filter") && matches_name(row.name)) {
-                match is_on {
+            for row in filter::ALL.iter().filter(|row| applies_to("filter") && matches_name(row.name)) {
+                match is_enabled {
                     true => profile.disabled_filters.remove(row.name),
                     false => profile.disabled_filters.insert(row.name),
                 };
             }
-            let scores = score::ALL.iter().filter(|row| is_at("score") && matches_name(row.name));
-            profile.weights.extend(scores.map(|row| (row.name, if is_on { weight } else { 0 })));
-            if is_at("postFilter") && matches_name(PREEMPTION) {
-                profile.preempts = is_on;
+            let scores = score::ALL.iter().filter(|row| applies_to("score") && matches_name(row.name));
+            profile.weights.extend(scores.map(|row| (row.name, if is_enabled { weight } else { 0 })));
+            if applies_to("postFilter") && matches_name(PREEMPTION) {
+                profile.preempts = is_enabled;
             }
         }
     }
     Ok(())
 }
 
-fn fit(fit: &mut Fit, field: &Field<'_>) -> Result<(), String> {
+fn parse_scoring_strategy(fit: &mut Fit, field: &Field<'_>) -> Result<(), String> {
     if field.value.is_null() {
         return Ok(());
     }
-    field.has_only("type resources requestedToCapacityRatio")?;
+    field.allow_only("type resources requestedToCapacityRatio")?;
     fit.strategy = match field.get("type").one_of(&["LeastAllocated", "MostAllocated", "RequestedToCapacityRatio"])? {
         "LeastAllocated" => Strategy::LeastAllocated,
         "MostAllocated" => Strategy::MostAllocated,
-        _ => Strategy::Shape(shape(&field.get("requestedToCapacityRatio").get("shape"))?),
+        _ => Strategy::Shape(parse_shape(&field.get("requestedToCapacityRatio").get("shape"))?),
     };
     let resources = field.get("resources").items()?;
     if !resources.is_empty() {
         fit.resources.clear();
     }
     for field in resources {
-        field.has_only("name weight")?;
+        field.allow_only("name weight")?;
         let resource = match field.get("name").text()? {
             "cpu" => Resource::Cpu,
             "memory" => Resource::Memory,
@@ -125,12 +126,12 @@ fn fit(fit: &mut Fit, field: &Field<'_>) -> Result<(), String> {
 }
 
 /// Parses a shape, scaling the file's scores from 0-10 to 0-100.
-fn shape(field: &Field<'_>) -> Result<Vec<(i64, i64)>, String> {
+fn parse_shape(field: &Field<'_>) -> Result<Vec<(i64, i64)>, String> {
     let mut points: Vec<(i64, i64)> = Vec::new();
     for point in field.items()? {
-        point.has_only("utilization score")?;
+        point.allow_only("utilization score")?;
         let used = point.get("utilization").number(0..=100)?.unwrap_or_default();
-        if points.last().is_some_and(|(before, _)| *before >= used) {
+        if points.last().is_some_and(|(previous, _)| *previous >= used) {
             return Err(point.get("utilization").error("must be more than the one before it"));
         }
         points.push((used, 10 * point.get("score").number(0..=10)?.unwrap_or_default()));
@@ -156,12 +157,12 @@ impl<'a> Field<'a> {
     }
 
     /// Rejects fields other than the space-separated `names`.
-    fn has_only(&self, names: &str) -> Result<(), String> {
+    fn allow_only(&self, names: &str) -> Result<(), String> {
         let fields = match self.value {
             Value::Null => return Ok(()),
             value => value.as_object().ok_or_else(|| self.error("must be a map"))?,
         };
-        match fields.keys().find(|name| !names.split(' ').any(|known| known == *name)) {
+        match fields.keys().find(|name| !names.split(' ').any(|allowed| allowed == *name)) {
             Some(name) => {
                 Err(self.get(name).error(&format!("not supported; supported fields are {}", names.replace(' ', ", "))))
             }
@@ -170,7 +171,7 @@ impl<'a> Field<'a> {
     }
 
     fn items(&self) -> Result<Vec<Field<'a>>, String> {
-        let item = |(nth, value)| Field { value, path: format!("{}[{nth}]", self.path) };
+        let item = |(index, value)| Field { value, path: format!("{}[{index}]", self.path) };
         match self.value {
             Value::Null => Ok(Vec::new()),
             Value::Array(items) => Ok(items.iter().enumerate().map(item).collect()),
@@ -182,9 +183,9 @@ impl<'a> Field<'a> {
         self.value.as_str().filter(|text| !text.is_empty()).ok_or_else(|| self.error("must be a name"))
     }
 
-    fn one_of(&self, known: &[&str]) -> Result<&'a str, String> {
-        let text = self.value.as_str().filter(|text| known.contains(text));
-        text.ok_or_else(|| self.error(&format!("must be one of {}", known.join(", "))))
+    fn one_of(&self, allowed: &[&str]) -> Result<&'a str, String> {
+        let text = self.value.as_str().filter(|text| allowed.contains(text));
+        text.ok_or_else(|| self.error(&format!("must be one of {}", allowed.join(", "))))
     }
 
     fn number(&self, range: RangeInclusive<i64>) -> Result<Option<i64>, String> {
@@ -203,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    fn with(profiles: Value) -> Result<Profiles, String> {
+    fn read_profiles(profiles: Value) -> Result<Profiles, String> {
         read(&json!({
             "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
             "clientConnection": {"kubeconfig": "/etc/scheduler.conf"}, "profiles": profiles,
@@ -216,7 +217,7 @@ mod tests {
 
     #[test]
     fn profile_overrides_defaults() {
-        assert_eq!(with(Value::Null), Ok(Profiles::default()));
+        assert_eq!(read_profiles(Value::Null), Ok(Profiles::default()));
         let shape = json!({"shape": [{"utilization": 0, "score": 0}, {"utilization": 90, "score": 10}]});
         let field = json!([{}, {
             "schedulerName": "packed", "percentageOfNodesToScore": 50,
@@ -239,12 +240,12 @@ mod tests {
             percent_scored: 50,
             fit: Fit { strategy: Strategy::Shape(vec![(0, 0), (90, 100)]), resources },
         };
-        assert_eq!(with(field), Ok(Profiles(vec![Arc::default(), Arc::new(packed)])));
+        assert_eq!(read_profiles(field), Ok(Profiles(vec![Arc::default(), Arc::new(packed)])));
     }
 
     #[test]
     fn rejects_unsupported_fields_with_path() {
-        let falling = json!({"shape": [{"utilization": 50}, {"utilization": 50}]});
+        let non_increasing = json!({"shape": [{"utilization": 50}, {"utilization": 50}]});
         for (field, expected) in [
             (json!({}), "profiles: must be a list"),
             (json!([{}, {}]), "profiles[1].schedulerName: duplicate profile name default-scheduler"),
@@ -267,11 +268,11 @@ mod tests {
                 "profiles[0].pluginConfig[0].name: must be one of NodeResourcesFit",
             ),
             (
-                json!([{"pluginConfig": scoring(json!({"type": "RequestedToCapacityRatio", "requestedToCapacityRatio": falling}))}]),
+                json!([{"pluginConfig": scoring(json!({"type": "RequestedToCapacityRatio", "requestedToCapacityRatio": non_increasing}))}]),
                 "profiles[0].pluginConfig[0].args.scoringStrategy.requestedToCapacityRatio.shape[1].utilization: must be more",
             ),
         ] {
-            let error = with(field).expect_err(expected);
+            let error = read_profiles(field).expect_err(expected);
             assert!(error.starts_with(expected), "{error}");
         }
         assert_eq!(read(&json!([])), Err("the file: must be a map".to_owned()));

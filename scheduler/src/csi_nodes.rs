@@ -15,9 +15,9 @@ pub type CsiVolume = (String, String);
 #[derive(Debug, Default, PartialEq)]
 pub struct CsiConstraints {
     /// Nodes on which the pod would exceed a driver's volume limit.
-    full: HashSet<String>,
+    full_nodes: HashSet<String>,
     /// The drivers that the pod requires, each with the nodes that have it.
-    needed: Vec<(String, HashSet<String>)>,
+    required_drivers: Vec<(String, HashSet<String>)>,
 }
 
 impl CsiConstraints {
@@ -28,38 +28,42 @@ impl CsiConstraints {
     }
 
     /// Computes the constraints for `new` volumes, given the `attached` ones by node name.
-    pub fn of(
+    pub fn compute(
         new: &BTreeSet<CsiVolume>,
         nodes: &[Arc<CSINode>],
         attached: &HashMap<String, BTreeSet<CsiVolume>>,
-        is_needed: impl Fn(&str) -> bool,
+        is_required: impl Fn(&str) -> bool,
     ) -> CsiConstraints {
-        let none = BTreeSet::new();
+        let no_volumes = BTreeSet::new();
         let is_full = |node: &&Arc<CSINode>| {
-            let attached = attached.get(object::name(&***node)).unwrap_or(&none);
+            let attached = attached.get(object::name(&***node)).unwrap_or(&no_volumes);
             let mut limits = limits(node);
             limits.any(|(driver, limit)| {
-                let is_own = |volume: &&CsiVolume| volume.0 == driver;
-                let (had, more) =
-                    (attached.iter().filter(is_own).count(), new.difference(attached).filter(is_own).count());
-                more > 0 && had + more > limit
+                let uses_driver = |volume: &&CsiVolume| volume.0 == driver;
+                let (attached_count, new_count) =
+                    (attached.iter().filter(uses_driver).count(), new.difference(attached).filter(uses_driver).count());
+                new_count > 0 && attached_count + new_count > limit
             })
         };
         let names = |nodes: Vec<&Arc<CSINode>>| nodes.iter().map(|node| object::name(&***node).to_owned()).collect();
         let mut drivers: Vec<&str> = new.iter().map(|(driver, _)| driver.as_str()).collect();
         drivers.dedup();
-        let needed = drivers.into_iter().filter(|driver| is_needed(driver)).map(|driver| {
-            let has = |node: &&Arc<CSINode>| node.spec.drivers.iter().any(|registered| registered.name == driver);
-            (driver.to_owned(), names(nodes.iter().filter(has).collect()))
+        let required_drivers = drivers.into_iter().filter(|driver| is_required(driver)).map(|driver| {
+            let has_driver =
+                |node: &&Arc<CSINode>| node.spec.drivers.iter().any(|registered| registered.name == driver);
+            (driver.to_owned(), names(nodes.iter().filter(has_driver).collect()))
         });
-        CsiConstraints { full: names(nodes.iter().filter(is_full).collect()), needed: needed.collect() }
+        CsiConstraints {
+            full_nodes: names(nodes.iter().filter(is_full).collect()),
+            required_drivers: required_drivers.collect(),
+        }
     }
 
     pub fn check(&self, node: &str) -> Result<(), String> {
-        if let Some((driver, _)) = self.needed.iter().find(|(_, nodes)| !nodes.contains(node)) {
+        if let Some((driver, _)) = self.required_drivers.iter().find(|(_, nodes)| !nodes.contains(node)) {
             return Err(format!("{driver} CSI driver is not installed on the node"));
         }
-        if self.full.contains(node) { Err("node(s) exceed max volume count".to_owned()) } else { Ok(()) }
+        if self.full_nodes.contains(node) { Err("node(s) exceed max volume count".to_owned()) } else { Ok(()) }
     }
 }
 
@@ -103,13 +107,14 @@ mod tests {
             (&["e/x"], &["d/a", "d/b"], true),
         ] {
             let attached = HashMap::from([("two".to_owned(), volumes(attached))]);
-            let drivers = CsiConstraints::of(&volumes(new), &nodes, &attached, |_| false);
-            assert_eq!(drivers.check("two").is_ok(), fits, "{new:?} beside {attached:?}");
+            let drivers = CsiConstraints::compute(&volumes(new), &nodes, &attached, |_| false);
+            assert_eq!(drivers.check("two").is_ok(), fits, "{new:?} with attached {attached:?}");
             assert!(drivers.check("any").is_ok() && drivers.check("unknown").is_ok());
             assert_eq!(drivers.check("none").is_ok(), new == ["e/x"]);
         }
-        let needed = CsiConstraints::of(&volumes(&["d/x"]), &nodes, &HashMap::new(), |driver| driver == "d");
-        assert!(needed.check("two").is_ok());
-        assert_eq!(needed.check("unknown"), Err("d CSI driver is not installed on the node".to_owned()));
+        let required_drivers =
+            CsiConstraints::compute(&volumes(&["d/x"]), &nodes, &HashMap::new(), |driver| driver == "d");
+        assert!(required_drivers.check("two").is_ok());
+        assert_eq!(required_drivers.check("unknown"), Err("d CSI driver is not installed on the node".to_owned()));
     }
 }

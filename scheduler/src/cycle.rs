@@ -42,19 +42,19 @@ impl Cursor {
 /// feasible: its volumes may be ready by now, or its victims gone.
 pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decision {
     let slots = snapshot.slots();
-    let enough = MIN_FEASIBLE_NODES.max(snapshot.node_count() * pod.profile().percent_scored / 100);
-    let peers = InterPodState::of(pod, snapshot).with_preferences(pod, snapshot);
+    let max_feasible = MIN_FEASIBLE_NODES.max(snapshot.node_count() * pod.profile().percent_scored / 100);
+    let inter_pod = InterPodState::for_pod(pod, snapshot).with_preferences(pod, snapshot);
     let nominated = pod.node.as_deref().and_then(|node| snapshot.slot_of(node));
     let mut feasible: Vec<Candidate> = Vec::new();
     let (mut reasons, mut remedy) = (BTreeMap::new(), Remedy::Nodes);
-    for at in Cursor(nominated.unwrap_or(cursor.0)).slots_from_here(slots.len()) {
-        let node = &slots[at];
+    for slot in Cursor(nominated.unwrap_or(cursor.0)).slots_from_here(slots.len()) {
+        let node = &slots[slot];
         let Some(facts) = &node.facts else { continue };
-        let candidate = Candidate { slot: at, node, facts, inter_pod: &peers };
+        let candidate = Candidate { slot: slot, node, facts, inter_pod: &inter_pod };
         match filter::check(pod, &candidate) {
             Ok(()) => {
                 feasible.push(candidate);
-                if nominated == Some(at) || feasible.len() == enough {
+                if nominated == Some(slot) || feasible.len() == max_feasible {
                     break;
                 }
             }
@@ -69,22 +69,22 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
             cursor.advance_past(candidate.slot);
             Decision::Node(candidate.facts.name.clone())
         }
-        None => Decision::Unschedulable(explain(snapshot.node_count(), reasons), remedy),
+        None => Decision::Unschedulable(unschedulable_message(snapshot.node_count(), reasons), remedy),
     }
 }
 
 /// `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable.`
-fn explain(nodes: usize, reasons: BTreeMap<Cow<str>, usize>) -> String {
+fn unschedulable_message(nodes: usize, reasons: BTreeMap<Cow<str>, usize>) -> String {
     if nodes == 0 {
         return "no nodes available to schedule pods".to_owned();
     }
-    let mut counted: BTreeMap<String, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for (reason, count) in reasons {
         for part in reason.split(", ") {
-            *counted.entry(part.to_owned()).or_default() += count;
+            *counts.entry(part.to_owned()).or_default() += count;
         }
     }
-    let mut parts: Vec<String> = counted.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+    let mut parts: Vec<String> = counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
     parts.sort();
     format!("0/{nodes} nodes are available: {}.", parts.join(", "))
 }
@@ -130,12 +130,13 @@ mod tests {
 
     #[test]
     fn explains_why_no_node_fits() {
-        let ask = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "3", "memory": "8Gi"}}}]});
+        let large_request =
+            json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "3", "memory": "8Gi"}}}]});
         let cases = [
             (vec![], json!({}), "no nodes available to schedule pods"),
             (
                 vec![node("a", json!({})), node("b", json!({"/spec/unschedulable": true}))],
-                ask.clone(),
+                large_request.clone(),
                 "0/2 nodes are available: 1 Insufficient cpu, 1 Insufficient memory, 1 node(s) were unschedulable.",
             ),
             (
@@ -182,8 +183,8 @@ mod tests {
     #[test]
     fn prefers_nominated_node() {
         let a = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]});
-        let wishes = json!([{"weight": 1, "preference": a}]);
-        let affinity = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": wishes}});
+        let preferences = json!([{"weight": 1, "preference": a}]);
+        let affinity = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferences}});
         let nodes =
             || vec![node("a", json!({})), node("b", json!({})), node("c", json!({"/spec/unschedulable": true}))];
         for (nominated, expected) in [(None, "a"), (Some("b"), "b"), (Some("c"), "a"), (Some("gone"), "a")] {

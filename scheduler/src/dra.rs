@@ -60,10 +60,10 @@ pub struct PodClaim {
 }
 
 pub fn pod_claims(pod: &Pod) -> Vec<PodClaim> {
-    let made = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
+    let statuses = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
     let claims = pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
     let claim = |claim: &k8s_openapi::api::core::v1::PodResourceClaim| PodClaim {
-        name: name_of(claim, made).map(str::to_owned),
+        name: name_of(claim, statuses).map(str::to_owned),
         is_generated: claim.resource_claim_template_name.is_some(),
     };
     claims.map(claim).collect()
@@ -101,18 +101,18 @@ pub type ClaimAllocation = (Arc<ResourceClaim>, Option<AllocationResult>);
 
 impl ClaimState {
     pub fn check(&self, node: Node<'_>) -> Result<(), String> {
-        let is_here = |claim: &Arc<ResourceClaim>| {
+        let is_on_node = |claim: &Arc<ResourceClaim>| {
             let allocation = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
             let nodes = allocation.and_then(|allocation| allocation.node_selector.as_ref());
             nodes.is_none_or(|nodes| nodes.node_selector_terms.iter().any(|term| node.matches(term)))
         };
-        if !self.allocated.iter().all(is_here) {
+        if !self.allocated.iter().all(is_on_node) {
             return Err("resourceclaim not available on the node".to_owned());
         }
         if self.has_failed {
             return Err("resourceclaim has devices that cannot be made ready".to_owned());
         }
-        if self.tainted.iter().any(|at| self.problem.inventory.items[*at].may_be_on(node.name)) {
+        if self.tainted.iter().any(|index| self.problem.inventory.items[*index].may_be_on(node.name)) {
             return Err("resourceclaim has tainted devices".to_owned());
         }
         if self.problem.requests.is_empty() { Ok(()) } else { allocate(&self.problem, node).map(drop) }
@@ -120,10 +120,10 @@ impl ClaimState {
 
     /// Returns the claims to reserve and allocate for a pod on a node.
     pub fn allocations(&self, pod_uid: &str, node: Node<'_>) -> Result<Vec<ClaimAllocation>, String> {
-        let known = self.allocated.iter().filter(|claim| !is_reserved_for(claim, pod_uid));
-        let known = known.map(|claim| (Arc::clone(claim), None));
+        let unreserved = self.allocated.iter().filter(|claim| !is_reserved_for(claim, pod_uid));
+        let unreserved = unreserved.map(|claim| (Arc::clone(claim), None));
         let new = self.problem.claims.iter().cloned().zip(allocate(&self.problem, node)?.into_iter().map(Some));
-        Ok(known.chain(new).collect())
+        Ok(unreserved.chain(new).collect())
     }
 
     /// Returns the allocated claims that can be deallocated when the pod fits nowhere.
@@ -149,7 +149,7 @@ pub struct DraManager {
     pub changes: mpsc::Receiver<Option<Key>>,
     /// The inventory and the cache revisions that it was built from.
     inventory: Option<([u64; 2], Arc<Inventory>)>,
-    selection: SelectorCache,
+    selector_cache: SelectorCache,
     /// Allocations being written. Each counts while its writer holds the `Arc`.
     pending: Vec<Weak<Vec<ClaimAllocation>>>,
     /// Temporarily excluded devices, held in the same way.
@@ -159,9 +159,9 @@ pub struct DraManager {
 impl DraManager {
     pub fn new(client: Client) -> DraManager {
         let (changed, changes) = mpsc::channel(CHANGE_BUFFER);
-        let selection = SelectorCache::default();
+        let selector_cache = SelectorCache::default();
         let (pending, excluded) = (Vec::new(), Vec::new());
-        DraManager { client, caches: None, changed, changes, inventory: None, selection, pending, excluded }
+        DraManager { client, caches: None, changed, changes, inventory: None, selector_cache, pending, excluded }
     }
 
     /// Resolves a pod's claims. The first call starts the caches.
@@ -171,36 +171,38 @@ impl DraManager {
             self.caches.get_or_insert_with(|| start_caches(client, changed));
         let (claims, classes, slices, rules) = (claims.read()?, classes.read()?, slices.read()?, rules.read()?);
         let revision = [slices.revision(), rules.revision()];
-        if self.inventory.as_ref().is_none_or(|(known, _)| *known != revision) {
-            let all = slices.list();
-            self.selection.retain(&all);
-            self.inventory = Some((revision, Arc::new(Inventory::new(all).with_taint_rules(&rules.list()))));
+        if self.inventory.as_ref().is_none_or(|(built_from, _)| *built_from != revision) {
+            let all_slices = slices.list();
+            self.selector_cache.retain(&all_slices);
+            self.inventory = Some((revision, Arc::new(Inventory::new(all_slices).with_taint_rules(&rules.list()))));
         }
         let inventory = self.inventory.as_ref().map(|(_, inventory)| Arc::clone(inventory)).unwrap_or_default();
         let pending: Vec<Arc<Vec<ClaimAllocation>>> = self.pending.iter().filter_map(Weak::upgrade).collect();
-        let promised =
+        let assumed =
             || pending.iter().flat_map(|allocations| allocations.iter()).filter(|(_, allocation)| allocation.is_some());
-        let (mut allocated, mut open, mut requests) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut allocated, mut unallocated, mut requests) = (Vec::new(), Vec::new(), Vec::new());
         let (mut tainted, mut has_failed, now) = (Vec::new(), false, binding_conditions::now());
-        for claimed in pod.claims {
-            let claim = find(claims, pod, claimed)?;
+        for pod_claim in pod.claims {
+            let claim = find_claim(claims, pod, pod_claim)?;
             if is_allocated(&claim) {
                 if !is_reserved_for(&claim, pod.uid) && consumers(&claim).len() >= MAX_CONSUMERS {
                     return Err(Unschedulable("resourceclaim in use".to_owned()));
                 }
                 has_failed |= binding_conditions::time_left(&claim, now).is_err();
-                for it in allocated_devices(&claim) {
-                    let tolerations = it.tolerations.as_deref().unwrap_or_default();
-                    let all = inventory.find(&id(&it.driver, &it.pool, &it.device)).iter();
-                    tainted.extend(all.filter(|at| inventory.items[**at].is_tainted(tolerations, now)));
+                for allocated_device in allocated_devices(&claim) {
+                    let tolerations = allocated_device.tolerations.as_deref().unwrap_or_default();
+                    let indexes = inventory
+                        .find(&id(&allocated_device.driver, &allocated_device.pool, &allocated_device.device))
+                        .iter();
+                    tainted.extend(indexes.filter(|index| inventory.items[**index].is_tainted(tolerations, now)));
                 }
                 allocated.push(claim);
                 continue;
             }
-            if promised().any(|(other, _)| object::uid(&**other) == object::uid(&*claim)) {
+            if assumed().any(|(other, _)| object::uid(&**other) == object::uid(&*claim)) {
                 return Err(ClaimPending);
             }
-            self.selection.start_claim(&claim, now);
+            self.selector_cache.start_claim(&claim, now);
             for request in requested_devices(&claim).into_iter().flat_map(|devices| devices.requests.iter().flatten()) {
                 let mut choices = Vec::new();
                 for alternative in DeviceAlternative::all(request) {
@@ -209,7 +211,7 @@ impl DraManager {
                             format!("request {}: device class {} does not exist", alternative.name, alternative.class);
                         return Err(Unschedulable(message));
                     };
-                    let Some(choice) = self.selection.choice(&inventory, &claim, alternative, class) else {
+                    let Some(choice) = self.selector_cache.choice(&inventory, &claim, alternative, class) else {
                         let message = format!(
                             "claim {}: its device selectors exceed the evaluation cost limit",
                             Key::of(&*claim)
@@ -218,23 +220,31 @@ impl DraManager {
                     };
                     choices.push(choice);
                 }
-                requests.push(Request { claim: open.len(), choices });
+                requests.push(Request { claim: unallocated.len(), choices });
             }
-            open.push(claim);
+            unallocated.push(claim);
         }
         let (mut taken, mut shared) = (HashSet::new(), HashMap::<usize, Vec<Share>>::new());
         if !requests.is_empty() {
-            let all = claims.list();
-            let written = all.iter().filter_map(|claim| claim.status.as_ref()?.allocation.as_ref());
+            let all_claims = claims.list();
+            let persisted = all_claims.iter().filter_map(|claim| claim.status.as_ref()?.allocation.as_ref());
             // Do not count allocations twice once the cache shows them.
-            let known: HashSet<&str> = all.iter().filter(|it| is_allocated(it)).map(|it| object::uid(&**it)).collect();
-            let promised = promised().filter(|(claim, _)| !known.contains(object::uid(&**claim)));
-            let had = written.chain(promised.filter_map(|(_, allocation)| allocation.as_ref())).flat_map(devices);
-            for it in had.filter(|device| device.admin_access != Some(true)) {
-                for at in inventory.find(&id(&it.driver, &it.pool, &it.device)) {
-                    match it.share_id {
-                        None => drop(taken.insert(*at)),
-                        Some(_) => shared.entry(*at).or_default().push(capacity::consumed_capacity(it)),
+            let cached_uids: HashSet<&str> = all_claims
+                .iter()
+                .filter(|cached_claim| is_allocated(cached_claim))
+                .map(|cached_claim| object::uid(&**cached_claim))
+                .collect();
+            let assumed = assumed().filter(|(claim, _)| !cached_uids.contains(object::uid(&**claim)));
+            let in_use = persisted.chain(assumed.filter_map(|(_, allocation)| allocation.as_ref())).flat_map(devices);
+            for allocated_device in in_use.filter(|device| device.admin_access != Some(true)) {
+                for index in
+                    inventory.find(&id(&allocated_device.driver, &allocated_device.pool, &allocated_device.device))
+                {
+                    match allocated_device.share_id {
+                        None => drop(taken.insert(*index)),
+                        Some(_) => {
+                            shared.entry(*index).or_default().push(capacity::consumed_capacity(allocated_device))
+                        }
                     }
                 }
             }
@@ -242,7 +252,7 @@ impl DraManager {
         for excluded in self.excluded.iter().filter_map(Weak::upgrade) {
             taken.extend(excluded.iter().flat_map(|device| inventory.find(device)));
         }
-        let problem = AllocationProblem { inventory, taken, shared, claims: open, requests };
+        let problem = AllocationProblem { inventory, taken, shared, claims: unallocated, requests };
         Ok(Arc::new(ClaimState { allocated, tainted, has_failed, problem }))
     }
 
@@ -295,8 +305,8 @@ fn forward_changes<K: Object>(
 
 /// A claim affects other pods only when it releases devices.
 fn affected_claim(change: &Change<ResourceClaim>) -> Option<Key> {
-    let had = allocation(change.old.as_ref());
-    let is_released = had.is_some() && had != allocation(change.new.as_ref());
+    let old_allocation = allocation(change.old.as_ref());
+    let is_released = old_allocation.is_some() && old_allocation != allocation(change.new.as_ref());
     (!is_released).then(|| change.key.clone())
 }
 
@@ -304,13 +314,13 @@ fn allocation(claim: Option<&Arc<ResourceClaim>>) -> Option<&AllocationResult> {
     claim?.status.as_ref()?.allocation.as_ref()
 }
 
-fn find(
+fn find_claim(
     claims: &Cache<ResourceClaim>,
     pod: Claimant<'_>,
-    claimed: &PodClaim,
+    pod_claim: &PodClaim,
 ) -> Result<Arc<ResourceClaim>, PreFilterError> {
     let Key { namespace, name: pod_name } = pod.key;
-    let name = claimed.name.as_ref().ok_or(ClaimPending)?;
+    let name = pod_claim.name.as_ref().ok_or(ClaimPending)?;
     let claim =
         claims.get(namespace, name).ok_or_else(|| Unschedulable(format!("resourceclaim \"{name}\" not found")))?;
     if object::is_deleting(&*claim) {
@@ -318,7 +328,7 @@ fn find(
     }
     let is_for_pod = object::annotation(&*claim, POD_CLAIM_NAME).is_some()
         && object::controller(&*claim).is_some_and(|owner| owner.uid == pod.uid);
-    if claimed.is_generated && !is_for_pod {
+    if pod_claim.is_generated && !is_for_pod {
         let message = "was not created for pod";
         return Err(Unschedulable(format!(
             "ResourceClaim {namespace}/{name} {message} {namespace}/{pod_name} (pod is not owner)"

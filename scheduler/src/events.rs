@@ -45,25 +45,27 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub(crate) fn bound(&self, pod: PodInfo, node: &str) {
-        self.with(|pending| {
+        self.update_pending(|pending| {
             // A late report would mark a bound pod as unschedulable.
             pending.unschedulable.remove(&pod.key);
             if pending.bound.len() == MAX_BOUND_BACKLOG {
                 pending.bound.pop_front();
             }
-            pending.bound.push_back((unlabelled(pod), node.to_owned()));
+            pending.bound.push_back((without_labels(pod), node.to_owned()));
         });
     }
 
     pub(crate) fn unschedulable(&self, pod: PodInfo, message: String) {
-        self.with(|pending| drop(pending.unschedulable.insert(pod.key.clone(), (unlabelled(pod), message))));
+        self.update_pending(|pending| {
+            drop(pending.unschedulable.insert(pod.key.clone(), (without_labels(pod), message)))
+        });
     }
 
     pub(crate) fn record(&self, pod: PodInfo, note: EventNote) {
-        self.with(|pending| pending.events.push((unlabelled(pod), note)));
+        self.update_pending(|pending| pending.events.push((without_labels(pod), note)));
     }
 
-    fn with(&self, change: impl FnOnce(&mut Pending)) {
+    fn update_pending(&self, change: impl FnOnce(&mut Pending)) {
         change(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner));
         self.arrived.notify_one();
     }
@@ -113,7 +115,7 @@ impl Reporter {
 }
 
 /// Drops the labels, which would keep an old version of the pod in memory while the report waits.
-fn unlabelled(pod: PodInfo) -> PodInfo {
+fn without_labels(pod: PodInfo) -> PodInfo {
     PodInfo { labels: Labels::default(), ..pod }
 }
 

@@ -34,7 +34,7 @@ impl Remedy {
         Rejection { message: message.into(), remedy: self }
     }
 
-    fn unless(self, passes: bool, message: &'static str) -> Result<(), Rejection> {
+    fn reject_unless(self, passes: bool, message: &'static str) -> Result<(), Rejection> {
         if passes { Ok(()) } else { Err(self.reject(message)) }
     }
 }
@@ -77,7 +77,7 @@ fn node_name(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), R
         names.all(|field| field.values.iter().flatten().any(|name| *name == facts.name))
     };
     let passes = required.is_none_or(|required| required.node_selector_terms.iter().any(is_named));
-    Remedy::Nodes.unless(passes, "node(s) didn't satisfy plugin(s) [NodeAffinity]")
+    Remedy::Nodes.reject_unless(passes, "node(s) didn't satisfy plugin(s) [NodeAffinity]")
 }
 
 fn unschedulable(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
@@ -87,53 +87,54 @@ fn unschedulable(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(
         ..Taint::default()
     };
     let passes = !facts.unschedulable || pod.tolerations.iter().any(|t| tolerates(t, &cordon()));
-    Remedy::Nodes.unless(passes, "node(s) were unschedulable")
+    Remedy::Nodes.reject_unless(passes, "node(s) were unschedulable")
 }
 
 fn taints(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    Remedy::Nodes.unless(untolerated(pod, facts).is_none(), "node(s) had untolerated taint(s)")
+    Remedy::Nodes.reject_unless(untolerated(pod, facts).is_none(), "node(s) had untolerated taint(s)")
 }
 
 fn affinity(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    Remedy::Nodes.unless(selects(pod, facts), "node(s) didn't match Pod's node affinity/selector")
+    Remedy::Nodes.reject_unless(selects(pod, facts), "node(s) didn't match Pod's node affinity/selector")
 }
 
 fn ports(pod: &PodInfo, Candidate { node, .. }: &Candidate) -> Result<(), Rejection> {
-    let taken = pod.host_ports.iter().any(|want| node.host_ports.iter().any(|have| have.conflicts(want)));
-    Remedy::Pods.unless(!taken, "node(s) didn't have free ports for the requested pod ports")
+    let has_conflict =
+        pod.host_ports.iter().any(|requested| node.host_ports.iter().any(|used| used.conflicts(requested)));
+    Remedy::Pods.reject_unless(!has_conflict, "node(s) didn't have free ports for the requested pod ports")
 }
 
 fn devices(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    let checked = pod.devices.as_ref().map_or(Ok(()), |need| need.check(facts.as_selected()));
+    let checked = pod.devices.as_ref().map_or(Ok(()), |claim_state| claim_state.check(facts.as_affinity_node()));
     checked.map_err(|message| Remedy::Pods.reject(message))
 }
 
-fn volume_restrictions(_: &PodInfo, Candidate { inter_pod: peers, .. }: &Candidate) -> Result<(), Rejection> {
-    const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already \
+fn volume_restrictions(_: &PodInfo, Candidate { inter_pod: inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
+    const IN_USE_MESSAGE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already \
         in-use by another pod";
-    Remedy::Pods.unless(!peers.volume_in_use, TAKEN)
+    Remedy::Pods.reject_unless(!inter_pod.volume_in_use, IN_USE_MESSAGE)
 }
 
 fn volume_limits(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
     pod.volumes
         .as_ref()
-        .map_or(Ok(()), |needs| needs.drivers.check(&facts.name))
+        .map_or(Ok(()), |volumes| volumes.drivers.check(&facts.name))
         .map_err(|message| Remedy::Pods.reject(message))
 }
 
 fn volumes(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    pod.volumes.as_ref().map_or(Ok(()), |needs| needs.check(facts)).map_err(|message| Remedy::Pods.reject(message))
+    pod.volumes.as_ref().map_or(Ok(()), |volumes| volumes.check(facts)).map_err(|message| Remedy::Pods.reject(message))
 }
 
 fn fits(pod: &PodInfo, Candidate { node, facts, .. }: &Candidate) -> Result<(), Rejection> {
-    let all = |one: Rejection, other: Rejection| {
-        one.remedy.min(other.remedy).reject(format!("{}, {}", one.message, other.message))
+    let merge = |first: Rejection, second: Rejection| {
+        first.remedy.min(second.remedy).reject(format!("{}, {}", first.message, second.message))
     };
-    insufficient_resources(pod, node, facts).reduce(all).map_or(Ok(()), Err)
+    insufficient_resources(pod, node, facts).reduce(merge).map_or(Ok(()), Err)
 }
 
 /// Returns whether the node has the requested resources, ignoring other filters.
-pub fn has_room(pod: &PodInfo, node: &NodeInfo) -> bool {
+pub fn has_capacity_for(pod: &PodInfo, node: &NodeInfo) -> bool {
     node.facts.as_ref().is_some_and(|facts| insufficient_resources(pod, node, facts).next().is_none())
 }
 
@@ -142,37 +143,44 @@ fn insufficient_resources<'a>(
     node: &'a NodeInfo,
     facts: &'a NodeFacts,
 ) -> impl Iterator<Item = Rejection> + use<'a> {
-    let all = [&pod.requests, &node.requested, &facts.allocatable];
-    let lack = |[want, used, have]: [i64; 3]| {
-        (want > 0 && want > have.saturating_sub(used)).then_some(if want > have { Remedy::Nodes } else { Remedy::Pods })
+    let resources = [&pod.requests, &node.requested, &facts.allocatable];
+    let remedy_for = |[requested, used, allocatable]: [i64; 3]| {
+        (requested > 0 && requested > allocatable.saturating_sub(used)).then_some(if requested > allocatable {
+            Remedy::Nodes
+        } else {
+            Remedy::Pods
+        })
     };
     let basic = [
         ("Too many pods", [1, node.pods, facts.pods_allowed]),
-        ("Insufficient cpu", all.map(|all| all.milli_cpu)),
-        ("Insufficient memory", all.map(|all| all.memory)),
-        ("Insufficient ephemeral-storage", all.map(|all| all.ephemeral_storage)),
+        ("Insufficient cpu", resources.map(|resources| resources.milli_cpu)),
+        ("Insufficient memory", resources.map(|resources| resources.memory)),
+        ("Insufficient ephemeral-storage", resources.map(|resources| resources.ephemeral_storage)),
     ];
-    let basic = basic.into_iter().filter_map(move |(message, amounts)| Some(lack(amounts)?.reject(message)));
+    let basic = basic.into_iter().filter_map(move |(message, amounts)| Some(remedy_for(amounts)?.reject(message)));
     basic.chain(pod.requests.extended.keys().filter_map(move |name| {
-        let amounts = all.map(|all| all.extended.get(name).copied().unwrap_or(0));
-        Some(lack(amounts)?.reject(format!("Insufficient {name}")))
+        let amounts = resources.map(|resources| resources.extended.get(name).copied().unwrap_or(0));
+        Some(remedy_for(amounts)?.reject(format!("Insufficient {name}")))
     }))
 }
 
-fn spread(_: &PodInfo, Candidate { facts, inter_pod: peers, .. }: &Candidate) -> Result<(), Rejection> {
-    peers.spread(facts).try_for_each(|has_room| match has_room {
-        Some(has_room) => Remedy::Pods.unless(has_room, "node(s) didn't match pod topology spread constraints"),
+fn spread(_: &PodInfo, Candidate { facts, inter_pod: inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
+    inter_pod.spread(facts).try_for_each(|within_skew| match within_skew {
+        Some(within_skew) => {
+            Remedy::Pods.reject_unless(within_skew, "node(s) didn't match pod topology spread constraints")
+        }
         None => {
             Err(Remedy::Nodes.reject("node(s) didn't match pod topology spread constraints (missing required label)"))
         }
     })
 }
 
-fn inter_pod_affinity(_: &PodInfo, Candidate { facts, inter_pod: peers, .. }: &Candidate) -> Result<(), Rejection> {
-    Remedy::Pods.unless(peers.satisfies_affinity(facts), "node(s) didn't match pod affinity rules")?;
-    Remedy::Pods.unless(peers.satisfies_anti_affinity(facts), "node(s) didn't match pod anti-affinity rules")?;
-    Remedy::Pods.unless(
-        !peers.violates_existing_anti_affinity(facts),
+fn inter_pod_affinity(_: &PodInfo, Candidate { facts, inter_pod: inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
+    Remedy::Pods.reject_unless(inter_pod.satisfies_affinity(facts), "node(s) didn't match pod affinity rules")?;
+    Remedy::Pods
+        .reject_unless(inter_pod.satisfies_anti_affinity(facts), "node(s) didn't match pod anti-affinity rules")?;
+    Remedy::Pods.reject_unless(
+        !inter_pod.violates_existing_anti_affinity(facts),
         "node(s) didn't satisfy existing pods anti-affinity rules",
     )
 }

@@ -32,14 +32,14 @@ pub struct InterPodState<'a> {
     /// Weighted counts of existing pods whose affinity terms match this pod.
     existing_affinity: Vec<&'a DomainCounts>,
     /// The pod matches its own affinity terms and no other pod does yet. It is allowed, or the group could never start.
-    goes_first: bool,
+    is_first_of_group: bool,
     /// Whether another pod uses one of its `ReadWriteOncePod` claims.
     pub volume_in_use: bool,
     has_owner: bool,
     /// Pods of the same owner on each node, by slot.
     siblings: Option<&'a HashMap<usize, u32>>,
-    /// The same for each zone.
-    siblings_in: Option<&'a DomainCounts>,
+    /// Pods of the same owner in each zone.
+    siblings_by_zone: Option<&'a DomainCounts>,
     /// For each hard spread constraint, the most pods that a domain may already have.
     max_pods: Vec<i64>,
     soft_spread: &'a [SpreadConstraint],
@@ -48,7 +48,7 @@ pub struct InterPodState<'a> {
 }
 
 impl<'a> InterPodState<'a> {
-    pub fn of(pod: &'a PodInfo, snapshot: &'a Snapshot) -> InterPodState<'a> {
+    pub fn for_pod(pod: &'a PodInfo, snapshot: &'a Snapshot) -> InterPodState<'a> {
         let namespaces = snapshot.namespaces();
         let mut inter_pod = InterPodState {
             constraint_counts: snapshot.constraint_counts(pod),
@@ -57,12 +57,12 @@ impl<'a> InterPodState<'a> {
             ..InterPodState::default()
         };
         if let (Some(rules), Some(constraint_counts)) = (pod.constraints.as_deref(), &inter_pod.constraint_counts) {
-            inter_pod.goes_first = pod.matches_all_terms(&rules.affinity, namespaces)
+            inter_pod.is_first_of_group = pod.matches_all_terms(&rules.affinity, namespaces)
                 && constraint_counts.affinity.iter().all(DomainCounts::is_empty);
-            let own = |rule| i64::from(pod.is_counted(rule, &pod.key.namespace));
+            let self_count = |rule| i64::from(pod.is_counted(rule, &pod.key.namespace));
             let rules = rules.spread.iter().zip(&constraint_counts.spread);
             inter_pod.max_pods =
-                rules.map(|(rule, domains)| domains.min_pods(rule) + rule.max_skew - own(rule)).collect();
+                rules.map(|(rule, domains)| domains.min_pods(rule) + rule.max_skew - self_count(rule)).collect();
         }
         inter_pod
     }
@@ -79,7 +79,7 @@ impl<'a> InterPodState<'a> {
         self.soft_spread = pod.constraints.as_ref().map_or(&[], |rules| &rules.soft_spread);
         if let Some(owner) = &pod.owner {
             self.has_owner = true;
-            (self.siblings, self.siblings_in) =
+            (self.siblings, self.siblings_by_zone) =
                 (snapshot.siblings(owner), snapshot.existing_terms().siblings.get(owner));
         }
         self
@@ -87,8 +87,8 @@ impl<'a> InterPodState<'a> {
 
     /// Returns whether the node satisfies the pod's required affinity.
     pub fn satisfies_affinity(&self, facts: &NodeFacts) -> bool {
-        let mut all = self.constraint_counts.iter().flat_map(|constraint_counts| &constraint_counts.affinity);
-        all.all(|count| count.at(facts).is_some_and(|pods| pods > 0 || self.goes_first))
+        let mut term_counts = self.constraint_counts.iter().flat_map(|constraint_counts| &constraint_counts.affinity);
+        term_counts.all(|count| count.count_for(facts).is_some_and(|pods| pods > 0 || self.is_first_of_group))
     }
 
     /// Returns whether the node satisfies the pod's required anti-affinity.
@@ -112,66 +112,74 @@ impl<'a> InterPodState<'a> {
         )
     }
 
-    /// For each hard spread constraint, returns whether the node's domain has room, or `None` if it lacks the label.
+    /// For each hard spread constraint, returns whether the node's domain is within `maxSkew`, or `None` if the node
+    /// lacks the label.
     pub fn spread(&self, facts: &NodeFacts) -> impl Iterator<Item = Option<bool>> {
-        let all =
+        let term_counts =
             self.constraint_counts.iter().flat_map(|constraint_counts| &constraint_counts.spread).zip(&self.max_pods);
-        all.map(move |(domains, max_pods)| Some(domains.pods.at(facts)? <= *max_pods))
+        term_counts.map(move |(domains, max_pods)| Some(domains.pods.count_for(facts)? <= *max_pods))
     }
 
     /// Returns each candidate's raw spread score, or `None` if it lacks a topology label.
     pub fn spread_scores(&self, candidates: &[Candidate]) -> Vec<Option<i64>> {
-        let all = self.constraint_counts.iter().flat_map(|constraint_counts| &constraint_counts.soft_spread);
-        let counts: Vec<&DomainCounts> = all.map(|domains| &domains.pods).collect();
+        let term_counts = self.constraint_counts.iter().flat_map(|constraint_counts| &constraint_counts.soft_spread);
+        let counts: Vec<&DomainCounts> = term_counts.map(|domains| &domains.pods).collect();
         if counts.is_empty() {
             return self.default_spread_scores(candidates);
         }
-        let is_known = |candidate: &&Candidate| counts.iter().all(|count| count.domain(candidate.facts).is_some());
-        let known: Vec<&Candidate> = candidates.iter().filter(is_known).collect();
+        let has_all_labels =
+            |candidate: &&Candidate| counts.iter().all(|count| count.domain(candidate.facts).is_some());
+        let labelled: Vec<&Candidate> = candidates.iter().filter(has_all_labels).collect();
         let weigh = |count: &&DomainCounts| {
-            weight(distinct(known.iter().filter_map(|candidate| count.domain(candidate.facts))))
+            weight(count_distinct(labelled.iter().filter_map(|candidate| count.domain(candidate.facts))))
         };
         let weights: Vec<f64> = counts.iter().map(weigh).collect();
-        let around = |candidate: &Candidate| {
+        let raw_score = |candidate: &Candidate| {
             let rules = counts.iter().zip(&weights).zip(self.soft_spread);
-            let crowds =
-                rules.map(|((count, weight), rule)| Some(crowd(count.at(candidate.facts)?, *weight, rule.max_skew)));
-            crowds.sum::<Option<f64>>().map(rounded)
+            let scores = rules.map(|((count, weight), rule)| {
+                Some(domain_score(count.count_for(candidate.facts)?, *weight, rule.max_skew))
+            });
+            scores.sum::<Option<f64>>().map(rounded)
         };
-        candidates.iter().map(around).collect()
+        candidates.iter().map(raw_score).collect()
     }
 
     /// The default constraints, which spread an owner's pods over nodes and zones.
     fn default_spread_scores(&self, candidates: &[Candidate]) -> Vec<Option<i64>> {
-        const SKEW_OF_NODES: i64 = 3;
-        const SKEW_OF_ZONES: i64 = 5;
+        const DEFAULT_NODE_SKEW: i64 = 3;
+        const DEFAULT_ZONE_SKEW: i64 = 5;
         if !self.has_owner || !self.max_pods.is_empty() {
             return vec![Some(0); candidates.len()];
         }
         let (node, zone) =
-            (weight(candidates.len()), weight(distinct(candidates.iter().filter_map(|p| p.facts.zone()))));
-        let around = |candidate: &Candidate| {
-            let here = self.siblings.and_then(|slots| slots.get(&candidate.slot)).map_or(0, |count| i64::from(*count));
-            let near = candidate.facts.zone().map(|_| sum(self.siblings_in, candidate.facts));
-            let near = near.map_or(0.0, |count| crowd(count, zone, SKEW_OF_ZONES));
-            Some(rounded(crowd(here, node, SKEW_OF_NODES) + near))
+            (weight(candidates.len()), weight(count_distinct(candidates.iter().filter_map(|p| p.facts.zone()))));
+        let raw_score = |candidate: &Candidate| {
+            let on_node =
+                self.siblings.and_then(|slots| slots.get(&candidate.slot)).map_or(0, |count| i64::from(*count));
+            let in_zone = candidate.facts.zone().map(|_| sum(self.siblings_by_zone, candidate.facts));
+            let in_zone = in_zone.map_or(0.0, |count| domain_score(count, zone, DEFAULT_ZONE_SKEW));
+            Some(rounded(domain_score(on_node, node, DEFAULT_NODE_SKEW) + in_zone))
         };
-        candidates.iter().map(around).collect()
+        candidates.iter().map(raw_score).collect()
     }
 }
 
 /// Returns the counts of the terms that match the pod.
 fn matching_counts<'a>(
     pod: &PodInfo,
-    all: &'a HashMap<AffinityTerm, DomainCounts>,
+    term_counts: &'a HashMap<AffinityTerm, DomainCounts>,
     snapshot: &Snapshot,
 ) -> Vec<&'a DomainCounts> {
-    all.iter().filter(|(term, _)| pod.matches_term(term, snapshot.namespaces())).map(|(_, count)| count).collect()
+    term_counts
+        .iter()
+        .filter(|(term, _)| pod.matches_term(term, snapshot.namespaces()))
+        .map(|(_, count)| count)
+        .collect()
 }
 
 /// Sums the counts of the node's domains.
 fn sum<'a>(counts: impl IntoIterator<Item = &'a DomainCounts>, facts: &NodeFacts) -> i64 {
-    counts.into_iter().filter_map(|count| count.at(facts)).sum()
+    counts.into_iter().filter_map(|count| count.count_for(facts)).sum()
 }
 
 /// With more domains each has fewer pods, so one pod weighs more.
@@ -179,22 +187,22 @@ fn weight(domains: usize) -> f64 {
     (domains as f64 + 2.0).ln()
 }
 
-fn distinct<'a>(values: impl Iterator<Item = &'a str>) -> usize {
+fn count_distinct<'a>(values: impl Iterator<Item = &'a str>) -> usize {
     values.collect::<HashSet<&str>>().len()
 }
 
 /// A larger `maxSkew` makes each pod matter relatively less.
-fn crowd(pods: i64, weight: f64, max_skew: i64) -> f64 {
+fn domain_score(pods: i64, weight: f64, max_skew: i64) -> f64 {
     pods as f64 * weight + (max_skew - 1) as f64
 }
 
-fn rounded(crowd: f64) -> i64 {
-    crowd.round() as i64
+fn rounded(score: f64) -> i64 {
+    score.round() as i64
 }
 
 fn is_volume_in_use(pod: &PodInfo, snapshot: &Snapshot) -> bool {
-    let mut alone = pod.volumes.iter().flat_map(|needs| &needs.exclusive_claims);
-    alone.any(|claim| snapshot.pods().any(|other| other.has_claim(&pod.key.namespace, claim)))
+    let mut exclusive_claims = pod.volumes.iter().flat_map(|volumes| &volumes.exclusive_claims);
+    exclusive_claims.any(|claim| snapshot.pods().any(|other| other.has_claim(&pod.key.namespace, claim)))
 }
 
 #[cfg(test)]
@@ -243,9 +251,9 @@ mod tests {
         snapshot
     }
 
-    fn term(app: &str, topology: &str, more: Value) -> Value {
+    fn term(app: &str, topology: &str, extra: Value) -> Value {
         let mut term = json!({"labelSelector": {"matchLabels": {"app": app}}, "topologyKey": topology});
-        let fields = more.as_object().expect("an object").clone();
+        let fields = extra.as_object().expect("an object").clone();
         term.as_object_mut().expect("an object").extend(fields);
         term
     }
@@ -254,96 +262,126 @@ mod tests {
         json!({"affinity": {kind: {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}})
     }
 
-    fn near(app: &str, topology: &str, more: Value) -> Value {
-        required("podAffinity", term(app, topology, more))
+    fn affinity_to(app: &str, topology: &str, extra: Value) -> Value {
+        required("podAffinity", term(app, topology, extra))
     }
 
-    fn apart(app: &str, topology: &str, more: Value) -> Value {
-        required("podAntiAffinity", term(app, topology, more))
+    fn anti_affinity_to(app: &str, topology: &str, extra: Value) -> Value {
+        required("podAntiAffinity", term(app, topology, extra))
     }
 
-    fn spread(app: &str, topology: &str, more: Value) -> Value {
+    fn spread(app: &str, topology: &str, extra: Value) -> Value {
         let mut constraint = term(app, topology, json!({"maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}));
-        constraint.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+        constraint.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
         json!({"topologySpreadConstraints": [constraint]})
     }
 
     /// Like `spread`, for a pod that must run in zone a.
-    fn spread_in_a(more: Value) -> Value {
-        let mut spec = spread("new", ZONE, more);
+    fn spread_in_a(extra: Value) -> Value {
+        let mut spec = spread("new", ZONE, extra);
         spec["nodeSelector"] = json!({ZONE: "a"});
         spec
     }
 
     /// Returns each node's rejection message, empty if it is feasible.
     fn rejections(snapshot: &Snapshot, pod: &PodInfo) -> Vec<String> {
-        let inter_pod = InterPodState::of(pod, snapshot);
-        let answer = |(slot, node): (usize, &NodeInfo)| {
+        let inter_pod = InterPodState::for_pod(pod, snapshot);
+        let rejection_message = |(slot, node): (usize, &NodeInfo)| {
             let facts = node.facts.as_ref().expect("a known node");
             let candidate = Candidate { slot, node, facts, inter_pod: &inter_pod };
             filter::ALL
                 .iter()
                 .find_map(|f| (f.check)(pod, &candidate).err())
-                .map(|refusal| refusal.message.into())
+                .map(|rejection| rejection.message.into())
                 .unwrap_or_default()
         };
-        snapshot.slots().iter().enumerate().map(answer).collect()
+        snapshot.slots().iter().enumerate().map(rejection_message).collect()
     }
 
     #[test]
     fn filters_by_affinity_and_spread() {
-        let plain = || json!({});
-        let web = [("web", "a1", plain())];
-        let other = [("other/web", "a1", plain())];
-        let blue = |team: &str| json!({"namespaceSelector": {"matchLabels": {"team": team}}});
+        let no_constraints = || json!({});
+        let web = [("web", "a1", no_constraints())];
+        let other = [("other/web", "a1", no_constraints())];
+        let team_selector = |team: &str| json!({"namespaceSelector": {"matchLabels": {"team": team}}});
         let cases = [
-            ("apart by host", &web[..], apart("web", HOST, json!({})), [ANTI_AFFINITY, "", "", ""]),
-            ("apart by zone", &web, apart("web", ZONE, json!({})), [ANTI_AFFINITY, ANTI_AFFINITY, "", ""]),
-            ("apart from others", &web, apart("db", HOST, json!({})), [""; 4]),
-            ("another namespace", &other, apart("web", HOST, json!({})), [""; 4]),
-            ("named", &other, apart("web", HOST, json!({"namespaces": ["other"]})), [ANTI_AFFINITY, "", "", ""]),
-            ("all", &other, apart("web", HOST, json!({"namespaceSelector": {}})), [ANTI_AFFINITY, "", "", ""]),
-            ("selected", &other, apart("web", HOST, blue("blue")), [ANTI_AFFINITY, "", "", ""]),
-            ("not selected", &other, apart("web", HOST, blue("red")), [""; 4]),
+            ("anti-affinity by host", &web[..], anti_affinity_to("web", HOST, json!({})), [ANTI_AFFINITY, "", "", ""]),
+            (
+                "anti-affinity by zone",
+                &web,
+                anti_affinity_to("web", ZONE, json!({})),
+                [ANTI_AFFINITY, ANTI_AFFINITY, "", ""],
+            ),
+            ("anti-affinity matches no pod", &web, anti_affinity_to("db", HOST, json!({})), [""; 4]),
+            ("another namespace", &other, anti_affinity_to("web", HOST, json!({})), [""; 4]),
+            (
+                "named",
+                &other,
+                anti_affinity_to("web", HOST, json!({"namespaces": ["other"]})),
+                [ANTI_AFFINITY, "", "", ""],
+            ),
+            (
+                "all",
+                &other,
+                anti_affinity_to("web", HOST, json!({"namespaceSelector": {}})),
+                [ANTI_AFFINITY, "", "", ""],
+            ),
+            ("selected", &other, anti_affinity_to("web", HOST, team_selector("blue")), [ANTI_AFFINITY, "", "", ""]),
+            ("not selected", &other, anti_affinity_to("web", HOST, team_selector("red")), [""; 4]),
             (
                 "same version",
                 &web,
-                apart("web", HOST, json!({"matchLabelKeys": ["version"]})),
+                anti_affinity_to("web", HOST, json!({"matchLabelKeys": ["version"]})),
                 [ANTI_AFFINITY, "", "", ""],
             ),
-            ("other version", &web, apart("web", HOST, json!({"mismatchLabelKeys": ["version"]})), [""; 4]),
-            ("kept away", &[("db", "b1", apart("new", ZONE, json!({})))], plain(), ["", "", EXISTING, ""]),
-            ("near by zone", &web, near("web", ZONE, json!({})), ["", "", AFFINITY, AFFINITY]),
-            ("near to none", &web, near("db", ZONE, json!({})), [AFFINITY; 4]),
-            ("the first", &web, near("new", ZONE, json!({})), ["", "", "", AFFINITY]),
-            ("the second", &[("new", "b1", plain())], near("new", ZONE, json!({})), [AFFINITY, AFFINITY, "", AFFINITY]),
+            ("other version", &web, anti_affinity_to("web", HOST, json!({"mismatchLabelKeys": ["version"]})), [""; 4]),
+            (
+                "anti-affinity of an existing pod",
+                &[("db", "b1", anti_affinity_to("new", ZONE, json!({})))],
+                no_constraints(),
+                ["", "", EXISTING, ""],
+            ),
+            ("affinity by zone", &web, affinity_to("web", ZONE, json!({})), ["", "", AFFINITY, AFFINITY]),
+            ("affinity matches no pod", &web, affinity_to("db", ZONE, json!({})), [AFFINITY; 4]),
+            ("first pod of a self-affine group", &web, affinity_to("new", ZONE, json!({})), ["", "", "", AFFINITY]),
+            (
+                "second pod of a self-affine group",
+                &[("new", "b1", no_constraints())],
+                affinity_to("new", ZONE, json!({})),
+                [AFFINITY, AFFINITY, "", AFFINITY],
+            ),
             (
                 "spread by zone",
-                &[("new", "a1", plain())],
+                &[("new", "a1", no_constraints())],
                 spread("new", ZONE, json!({})),
                 [SPREAD, SPREAD, "", NO_LABEL],
             ),
             (
                 "more skew",
-                &[("new", "a1", plain())],
+                &[("new", "a1", no_constraints())],
                 spread("new", ZONE, json!({"maxSkew": 2})),
                 ["", "", "", NO_LABEL],
             ),
             ("spread others", &web, spread("web", ZONE, json!({})), ["", "", "", NO_LABEL]),
             (
                 "too few domains",
-                &[("new", "a1", plain()), ("new2", "b1", plain())],
+                &[("new", "a1", no_constraints()), ("new2", "b1", no_constraints())],
                 spread("new", ZONE, json!({"minDomains": 3, "labelSelector": {}})),
                 [SPREAD, SPREAD, SPREAD, NO_LABEL],
             ),
-            ("one zone", &[("new", "a1", plain())], spread_in_a(json!({})), ["", "", SELECTOR, SELECTOR]),
+            ("one zone", &[("new", "a1", no_constraints())], spread_in_a(json!({})), ["", "", SELECTOR, SELECTOR]),
             (
-                "one zone of all",
-                &[("new", "a1", plain())],
+                "nodeAffinityPolicy Ignore",
+                &[("new", "a1", no_constraints())],
                 spread_in_a(json!({"nodeAffinityPolicy": "Ignore"})),
                 [SPREAD, SPREAD, SELECTOR, SELECTOR],
             ),
-            ("any will do", &web, spread("web", ZONE, json!({"whenUnsatisfiable": "ScheduleAnyway"})), [""; 4]),
+            (
+                "ScheduleAnyway does not filter",
+                &web,
+                spread("web", ZONE, json!({"whenUnsatisfiable": "ScheduleAnyway"})),
+                [""; 4],
+            ),
         ];
         for (name, running, spec, expected) in cases {
             assert_eq!(rejections(&cluster(running), &pod("new", None, spec)), expected, "{name}");
@@ -352,19 +390,29 @@ mod tests {
 
     #[test]
     fn scores_by_preferred_terms() {
-        let wish = |kind: &str, weight: i64, topology: &str| {
+        let preferred = |kind: &str, weight: i64, topology: &str| {
             let term = json!({"weight": weight, "podAffinityTerm": term("web", topology, json!({}))});
             json!({"affinity": {kind: {"preferredDuringSchedulingIgnoredDuringExecution": [term]}}})
         };
-        let softly = |topology: &str| spread("web", topology, json!({"whenUnsatisfiable": "ScheduleAnyway"}));
+        let soft_spread = |topology: &str| spread("web", topology, json!({"whenUnsatisfiable": "ScheduleAnyway"}));
         let web = |node: &'static str| ("web", node, json!({}));
         let cases = [
-            ("near", vec![web("b1")], wish("podAffinity", 1, HOST), vec!["b1"]),
-            ("apart", vec![web("b1")], wish("podAntiAffinity", 1, HOST), vec!["a1", "a2", "x"]),
-            ("apart by zone", vec![web("a1")], wish("podAntiAffinity", 100, ZONE), vec!["b1", "x"]),
-            ("wanted by one that runs", vec![("db", "a2", wish("podAffinity", 1, HOST))], json!({}), vec!["a2"]),
-            ("needed by one that runs", vec![("db", "a2", near("web", HOST, json!({})))], json!({}), vec!["a2"]),
-            ("spread", vec![web("a1")], softly(ZONE), vec!["b1"]),
+            ("near", vec![web("b1")], preferred("podAffinity", 1, HOST), vec!["b1"]),
+            ("apart", vec![web("b1")], preferred("podAntiAffinity", 1, HOST), vec!["a1", "a2", "x"]),
+            ("anti-affinity by zone", vec![web("a1")], preferred("podAntiAffinity", 100, ZONE), vec!["b1", "x"]),
+            (
+                "preferred affinity of an existing pod",
+                vec![("db", "a2", preferred("podAffinity", 1, HOST))],
+                json!({}),
+                vec!["a2"],
+            ),
+            (
+                "required affinity of an existing pod",
+                vec![("db", "a2", affinity_to("web", HOST, json!({})))],
+                json!({}),
+                vec!["a2"],
+            ),
+            ("spread", vec![web("a1")], soft_spread(ZONE), vec!["b1"]),
         ];
         for (name, running, spec, expected) in cases {
             let (snapshot, pod) = (cluster(&running), pod("web", None, spec));
@@ -372,7 +420,7 @@ mod tests {
             // The cursor rotates through the nodes with equal scores.
             let chosen = (0..4).map(|_| match decide(&snapshot, &pod, &mut cursor) {
                 Decision::Node(node) => node,
-                Decision::Unschedulable(why, _) => why,
+                Decision::Unschedulable(message, _) => message,
             });
             let chosen: std::collections::BTreeSet<String> = chosen.collect();
             assert_eq!(chosen.into_iter().collect::<Vec<_>>(), expected, "{name}");
@@ -406,22 +454,22 @@ mod tests {
         let mut cursor = Cursor::default();
         let mut waiting = Vec::new();
         for name in ["r1", "r2", "r3", "r4", "r5", "r6"] {
-            let mut replica = pod(name, None, apart("r", HOST, json!({"labelSelector": {}})));
+            let mut replica = pod(name, None, anti_affinity_to("r", HOST, json!({"labelSelector": {}})));
             match decide(&snapshot, &replica, &mut cursor) {
                 Decision::Node(node) => {
                     replica.node = Some(node);
                     snapshot.set_pod(replica);
                 }
-                Decision::Unschedulable(why, _) => waiting.push(why),
+                Decision::Unschedulable(message, _) => waiting.push(message),
             }
         }
-        let why = "0/4 nodes are available: 4 node(s) didn't match pod anti-affinity rules.";
-        assert_eq!(waiting, [why, why]);
+        let message = "0/4 nodes are available: 4 node(s) didn't match pod anti-affinity rules.";
+        assert_eq!(waiting, [message, message]);
     }
 
     #[test]
     fn identical_terms_share_one_entry_until_removed() {
-        let rule = || apart("db", HOST, json!({}));
+        let rule = || anti_affinity_to("db", HOST, json!({}));
         let mut snapshot = cluster(&[("web", "a1", json!({})), ("db", "a1", rule()), ("db2", "a2", rule())]);
         assert_eq!(snapshot.existing_terms().anti_affinity.len(), 1);
         for name in ["db", "db2"] {
@@ -433,15 +481,15 @@ mod tests {
     #[test]
     fn new_pod_helps_pods_whose_terms_match() {
         let cases = [
-            (near("web", ZONE, json!({})), true),
-            (near("db", ZONE, json!({})), false),
+            (affinity_to("web", ZONE, json!({})), true),
+            (affinity_to("db", ZONE, json!({})), false),
             (spread("web", ZONE, json!({})), true),
             // A new pod never helps a pod with anti-affinity to it.
-            (apart("web", ZONE, json!({})), false),
+            (anti_affinity_to("web", ZONE, json!({})), false),
         ];
         for (spec, expected) in cases {
-            let (waiting, comes) = (pod("new", None, spec.clone()), pod("web", Some("a1"), json!({})));
-            assert_eq!(waiting.is_helped_by(&comes, cluster(&[]).namespaces()), expected, "{spec}");
+            let (waiting, new_pod) = (pod("new", None, spec.clone()), pod("web", Some("a1"), json!({})));
+            assert_eq!(waiting.is_helped_by(&new_pod, cluster(&[]).namespaces()), expected, "{spec}");
         }
     }
 }

@@ -7,7 +7,9 @@ use crate::{node_info::NodeFacts, pod_info::PodInfo};
 
 /// Whether the pod's node selector and required node affinity allow the node.
 pub fn selects(pod: &PodInfo, facts: &NodeFacts) -> bool {
-    facts.as_selected().satisfies(pod.node_selector.iter().map(|(key, value)| (key, value)), pod.node_affinity.as_ref())
+    facts
+        .as_affinity_node()
+        .satisfies(pod.node_selector.iter().map(|(key, value)| (key, value)), pod.node_affinity.as_ref())
 }
 
 /// The first taint that keeps the pod off the node.

@@ -29,7 +29,7 @@ impl NodeFacts {
         self.labels.get(ZONE).map(String::as_str)
     }
 
-    pub fn as_selected(&self) -> node_affinity::Node<'_> {
+    pub fn as_affinity_node(&self) -> node_affinity::Node<'_> {
         node_affinity::Node { name: &self.name, labels: &self.labels }
     }
 
@@ -64,7 +64,7 @@ pub struct NodeInfo {
     pub facts: Option<NodeFacts>,
     pub requested: Resources,
     /// The pods' requests with non-zero defaults, for scoring.
-    pub expected: Compute,
+    pub non_zero_requested: Compute,
     pub pods: i64,
     pub host_ports: Vec<HostPort>,
 }

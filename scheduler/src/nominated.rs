@@ -1,4 +1,4 @@
-//! Nominated pods, for which room is reserved on a node while victims terminate or volumes are provisioned. Pure.
+//! Nominated pods, for which capacity is reserved on a node while victims terminate or volumes are provisioned. Pure.
 //!
 //! Invariant: each counts on its node in the snapshot, except during [`Nominated::with_view_for`].
 
@@ -46,10 +46,10 @@ impl Nominated {
     /// Runs `f` on the snapshot without the pod's own nomination and those of lower priority.
     pub fn with_view_for<T>(&self, snapshot: &mut Snapshot, pod: &PodInfo, f: impl FnOnce(&mut Snapshot) -> T) -> T {
         let lower = self.by_priority.iter().take_while(|(priority, _)| *priority < pod.priority).map(|(_, key)| key);
-        let own = self.priorities.contains_key(&pod.key).then_some(&pod.key);
-        let aside: Vec<_> = lower.chain(own).filter_map(|key| snapshot.remove_pod(key)).collect();
-        let found = f(snapshot);
-        aside.into_iter().for_each(|pod| snapshot.set_pod(pod));
-        found
+        let own_key = self.priorities.contains_key(&pod.key).then_some(&pod.key);
+        let removed: Vec<_> = lower.chain(own_key).filter_map(|key| snapshot.remove_pod(key)).collect();
+        let result = f(snapshot);
+        removed.into_iter().for_each(|pod| snapshot.set_pod(pod));
+        result
     }
 }

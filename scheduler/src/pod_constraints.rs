@@ -29,7 +29,7 @@ pub struct PodConstraints {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AffinityTerm {
     /// The topology key. Nodes with the same value form a domain.
-    pub topology: String,
+    pub topology_key: String,
     pods: Selector,
     namespaces: Vec<String>,
     namespace_selector: Selector,
@@ -38,7 +38,7 @@ pub struct AffinityTerm {
 /// A topology spread constraint.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SpreadConstraint {
-    pub topology: String,
+    pub topology_key: String,
     pub pods: Selector,
     pub max_skew: i64,
     /// With fewer domains than this, the global minimum is zero.
@@ -68,31 +68,32 @@ impl PodConstraints {
         let terms =
             |terms: &Option<Vec<PodAffinityTerm>>| terms.iter().flatten().map(|t| AffinityTerm::new(pod, t)).collect();
         let preferred = |sign: i64, terms: &Option<Vec<WeightedPodAffinityTerm>>| -> Vec<(i64, AffinityTerm)> {
-            let each = terms.iter().flatten();
-            each.map(|t| (sign * i64::from(t.weight), AffinityTerm::new(pod, &t.pod_affinity_term))).collect()
+            let weighted_terms = terms.iter().flatten();
+            weighted_terms.map(|t| (sign * i64::from(t.weight), AffinityTerm::new(pod, &t.pod_affinity_term))).collect()
         };
-        if let Some(near) = &affinity.pod_affinity {
-            self.affinity = terms(&near.required_during_scheduling_ignored_during_execution);
-            self.preferred.extend(preferred(1, &near.preferred_during_scheduling_ignored_during_execution));
+        if let Some(pod_affinity) = &affinity.pod_affinity {
+            self.affinity = terms(&pod_affinity.required_during_scheduling_ignored_during_execution);
+            self.preferred.extend(preferred(1, &pod_affinity.preferred_during_scheduling_ignored_during_execution));
         }
-        if let Some(apart) = &affinity.pod_anti_affinity {
-            self.anti_affinity = terms(&apart.required_during_scheduling_ignored_during_execution);
-            self.preferred.extend(preferred(-1, &apart.preferred_during_scheduling_ignored_during_execution));
+        if let Some(pod_anti_affinity) = &affinity.pod_anti_affinity {
+            self.anti_affinity = terms(&pod_anti_affinity.required_during_scheduling_ignored_during_execution);
+            self.preferred
+                .extend(preferred(-1, &pod_anti_affinity.preferred_during_scheduling_ignored_during_execution));
         }
     }
 }
 
 impl AffinityTerm {
     fn new(pod: &Pod, term: &PodAffinityTerm) -> AffinityTerm {
-        let own = pod.metadata.namespace.clone().unwrap_or_default();
+        let pod_namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let named = term.namespaces.clone().unwrap_or_default();
         let is_unset = named.is_empty() && term.namespace_selector.is_none();
-        let same = keyed(pod, "In", term.match_label_keys.as_deref());
-        let other = keyed(pod, "NotIn", term.mismatch_label_keys.as_deref());
+        let match_keys = label_key_requirements(pod, "In", term.match_label_keys.as_deref());
+        let mismatch_keys = label_key_requirements(pod, "NotIn", term.mismatch_label_keys.as_deref());
         AffinityTerm {
-            topology: term.topology_key.clone(),
-            pods: selector(term.label_selector.as_ref(), same.chain(other)),
-            namespaces: if is_unset { vec![own] } else { named },
+            topology_key: term.topology_key.clone(),
+            pods: selector(term.label_selector.as_ref(), match_keys.chain(mismatch_keys)),
+            namespaces: if is_unset { vec![pod_namespace] } else { named },
             namespace_selector: selector(term.namespace_selector.as_ref(), []),
         }
     }
@@ -106,10 +107,10 @@ impl AffinityTerm {
 
 impl SpreadConstraint {
     fn new(pod: &Pod, constraint: &TopologySpreadConstraint) -> SpreadConstraint {
-        let same = keyed(pod, "In", constraint.match_label_keys.as_deref());
+        let match_keys = label_key_requirements(pod, "In", constraint.match_label_keys.as_deref());
         SpreadConstraint {
-            topology: constraint.topology_key.clone(),
-            pods: selector(constraint.label_selector.as_ref(), same),
+            topology_key: constraint.topology_key.clone(),
+            pods: selector(constraint.label_selector.as_ref(), match_keys),
             max_skew: i64::from(constraint.max_skew),
             min_domains: constraint.min_domains.and_then(|n| usize::try_from(n).ok()).unwrap_or(1),
             ignores_node_affinity: constraint.node_affinity_policy.as_deref() == Some("Ignore"),
@@ -120,23 +121,29 @@ impl SpreadConstraint {
 
 /// An absent selector matches nothing, even with additions. An existing requirement for a key wins: it was merged in
 /// when the pod was created, and its labels may have changed since.
-fn selector(selector: Option<&LabelSelector>, more: impl IntoIterator<Item = LabelSelectorRequirement>) -> Selector {
+fn selector(selector: Option<&LabelSelector>, extra: impl IntoIterator<Item = LabelSelectorRequirement>) -> Selector {
     let Some(selector) = selector else { return Selector::nothing() };
     let mut selector = selector.clone();
     let requirements = selector.match_expressions.get_or_insert_default();
-    let is_present = |it: &LabelSelectorRequirement, requirements: &[LabelSelectorRequirement]| {
-        requirements.iter().any(|had| (&had.key, &had.operator) == (&it.key, &it.operator))
+    let is_present = |requirement: &LabelSelectorRequirement, requirements: &[LabelSelectorRequirement]| {
+        requirements
+            .iter()
+            .any(|existing| (&existing.key, &existing.operator) == (&requirement.key, &requirement.operator))
     };
-    for it in more {
-        if !is_present(&it, requirements) {
-            requirements.push(it);
+    for requirement in extra {
+        if !is_present(&requirement, requirements) {
+            requirements.push(requirement);
         }
     }
     Selector::from_typed(&selector)
 }
 
 /// Expands `matchLabelKeys` or `mismatchLabelKeys` with the pod's own label values.
-fn keyed(pod: &Pod, operator: &str, keys: Option<&[String]>) -> impl Iterator<Item = LabelSelectorRequirement> {
+fn label_key_requirements(
+    pod: &Pod,
+    operator: &str,
+    keys: Option<&[String]>,
+) -> impl Iterator<Item = LabelSelectorRequirement> {
     let labels = pod.metadata.labels.as_ref();
     keys.unwrap_or_default().iter().filter_map(move |key| {
         let values = Some(vec![labels?.get(key)?.clone()]);

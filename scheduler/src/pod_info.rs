@@ -31,7 +31,7 @@ pub struct PodInfo {
     pub preempts: bool,
     pub requests: Resources,
     /// Its requests with non-zero defaults, for scoring.
-    pub expected: Compute,
+    pub non_zero_requests: Compute,
     pub node_selector: Vec<(String, String)>,
     pub node_affinity: Option<NodeAffinity>,
     pub tolerations: Arc<[Toleration]>,
@@ -90,7 +90,7 @@ impl PodInfo {
             priority: spec.and_then(|s| s.priority).unwrap_or(0),
             preempts: spec.and_then(|s| s.preemption_policy.as_deref()) != Some("Never"),
             requests: Resources::of_pod(pod),
-            expected: Resources::non_zero_requests(pod),
+            non_zero_requests: Resources::non_zero_requests(pod),
             node_selector: spec.and_then(|s| s.node_selector.clone()).unwrap_or_default().into_iter().collect(),
             node_affinity: spec.and_then(node_affinity),
             tolerations: spec.and_then(|s| s.tolerations.clone()).unwrap_or_default(),
@@ -115,8 +115,8 @@ impl PodInfo {
     }
 
     /// Returns whether the named claim belongs to one of this pod's ephemeral volumes.
-    pub fn has_own_claim(&self, name: &str) -> bool {
-        self.labels.0.as_ref().is_some_and(|pod| pod.ephemeral_claims().any(|own| own == name))
+    pub fn has_ephemeral_claim(&self, name: &str) -> bool {
+        self.labels.0.as_ref().is_some_and(|pod| pod.ephemeral_claims().any(|pod_claim| pod_claim == name))
     }
 
     /// The images of its containers, each with its tag.
@@ -140,8 +140,8 @@ impl PodInfo {
     }
 
     pub fn has_device_claim(&self, claim: &Key) -> bool {
-        let is_it = |own: &PodClaim| own.name.as_ref() == Some(&claim.name);
-        self.key.namespace == claim.namespace && self.device_claims.iter().any(is_it)
+        let has_name = |pod_claim: &PodClaim| pod_claim.name.as_ref() == Some(&claim.name);
+        self.key.namespace == claim.namespace && self.device_claims.iter().any(has_name)
     }
 
     /// Returns whether an affinity term matches this pod.
@@ -180,7 +180,7 @@ pub fn scheduler_name(pod: &Pod) -> &str {
 }
 
 /// Returns whether the pod needs scheduling now.
-pub fn is_waiting(pod: &Pod) -> bool {
+pub fn needs_scheduling(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let unbound = spec.node_name.as_deref().unwrap_or_default().is_empty();
     let gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
@@ -195,5 +195,5 @@ fn node_affinity(spec: &PodSpec) -> Option<NodeAffinity> {
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let sidecars = spec.init_containers.iter().flatten().filter(|c| is_sidecar(c.restart_policy.as_deref()));
     let ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
-    ports.filter_map(HostPort::of).collect()
+    ports.filter_map(HostPort::from_container_port).collect()
 }

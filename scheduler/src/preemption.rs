@@ -40,11 +40,11 @@ pub fn find_candidate(
     budgets: &[Budget],
     cursor: &mut Cursor,
 ) -> Option<PreemptionCandidate> {
-    let all = cursor.slots_from_here(snapshot.slots().len());
-    let found = all.filter_map(|slot| Some((slot, select_victims(snapshot, pod, budgets, slot)?)));
-    let (slot, (_, room)) = found.take(MAX_CANDIDATES).min_by_key(|(_, (cost, _))| *cost)?;
+    let slots = cursor.slots_from_here(snapshot.slots().len());
+    let found = slots.filter_map(|slot| Some((slot, select_victims(snapshot, pod, budgets, slot)?)));
+    let (slot, (_, candidate)) = found.take(MAX_CANDIDATES).min_by_key(|(_, (cost, _))| *cost)?;
     cursor.advance_past(slot);
-    Some(room)
+    Some(candidate)
 }
 
 /// Selects the victims on one node, if preemption helps there.
@@ -55,30 +55,31 @@ fn select_victims(
     slot: usize,
 ) -> Option<(Cost, PreemptionCandidate)> {
     let lower = snapshot.pods_on(slot).iter().filter(|other| other.priority < pod.priority);
-    let mut others: Vec<Arc<PodInfo>> = lower.cloned().collect();
-    let node = snapshot.slots()[slot].facts.as_ref().filter(|_| !others.is_empty())?.name.clone();
-    for other in &others {
+    let mut lower_priority_pods: Vec<Arc<PodInfo>> = lower.cloned().collect();
+    let node = snapshot.slots()[slot].facts.as_ref().filter(|_| !lower_priority_pods.is_empty())?.name.clone();
+    for other in &lower_priority_pods {
         snapshot.remove_pod(&other.key);
     }
     if !fits(snapshot, pod, slot) {
-        others.into_iter().for_each(|other| snapshot.set_pod(other));
+        lower_priority_pods.into_iter().for_each(|other| snapshot.set_pod(other));
         return None;
     }
     // Terminating pods free their resources anyway.
-    let terminating: Vec<_> = others.extract_if(.., |other| other.terminating).collect();
+    let terminating: Vec<_> = lower_priority_pods.extract_if(.., |other| other.terminating).collect();
     // Reprieve as many pods as possible: budget-violating ones first, then by priority.
-    others.sort_by(|one, other| (Reverse(one.priority), &one.key).cmp(&(Reverse(other.priority), &other.key)));
-    let violating = budget_violations(&others, budgets);
-    others.sort_by_key(|other| !violating.contains(&other.key));
+    lower_priority_pods
+        .sort_by(|left, other| (Reverse(left.priority), &left.key).cmp(&(Reverse(other.priority), &other.key)));
+    let violating = budget_violations(&lower_priority_pods, budgets);
+    lower_priority_pods.sort_by_key(|other| !violating.contains(&other.key));
     let mut victims = Vec::new();
-    for other in others {
+    for other in lower_priority_pods {
         snapshot.set_pod(Arc::clone(&other));
         if !fits(snapshot, pod, slot) {
             snapshot.remove_pod(&other.key);
             victims.push(other);
         }
     }
-    victims.iter().chain(&terminating).for_each(|gone| snapshot.set_pod(Arc::clone(gone)));
+    victims.iter().chain(&terminating).for_each(|removed| snapshot.set_pod(Arc::clone(removed)));
     let cost = (
         victims.iter().filter(|victim| violating.contains(&victim.key)).count(),
         victims.iter().map(|victim| victim.priority).max().unwrap_or(i32::MIN),
@@ -90,21 +91,21 @@ fn select_victims(
 }
 
 /// Returns the pods whose eviction, in this order, would violate a budget.
-fn budget_violations(others: &[Arc<PodInfo>], budgets: &[Budget]) -> HashSet<Key> {
+fn budget_violations(lower_priority_pods: &[Arc<PodInfo>], budgets: &[Budget]) -> HashSet<Key> {
     let mut violating = HashSet::new();
     for budget in budgets {
         let is_selected =
             |other: &&Arc<PodInfo>| budget.namespace == other.key.namespace && budget.pods.matches(other.labels.get());
-        let spared = usize::try_from(budget.allowed).unwrap_or(0);
-        violating.extend(others.iter().filter(is_selected).skip(spared).map(|other| other.key.clone()));
+        let allowed = usize::try_from(budget.allowed).unwrap_or(0);
+        violating.extend(lower_priority_pods.iter().filter(is_selected).skip(allowed).map(|other| other.key.clone()));
     }
     violating
 }
 
 fn fits(snapshot: &Snapshot, pod: &PodInfo, slot: usize) -> bool {
-    let (peers, node) = (InterPodState::of(pod, snapshot), &snapshot.slots()[slot]);
+    let (inter_pod, node) = (InterPodState::for_pod(pod, snapshot), &snapshot.slots()[slot]);
     let Some(facts) = &node.facts else { return false };
-    let candidate = Candidate { slot, node, facts, inter_pod: &peers };
+    let candidate = Candidate { slot, node, facts, inter_pod: &inter_pod };
     filter::check(pod, &candidate).is_ok()
 }
 
@@ -145,19 +146,19 @@ mod tests {
             pod("b-two", "b", 2, 500),
             pod("c-same", "c", 10, 1000),
         ];
-        let victims_for = |wanted: &PodInfo, (label, value, allowed): (&str, &str, i32)| {
+        let victims_for = |preemptor: &PodInfo, (label, value, allowed): (&str, &str, i32)| {
             let mut snapshot = Snapshot::default();
             for name in ["a", "b", "c"] {
                 snapshot.set_node(node(name));
             }
             running.iter().for_each(|pod| snapshot.set_pod(pod.clone()));
             let budget = Budget { namespace: "d".into(), pods: Selector::from_pairs([(label, value)]), allowed };
-            let room = find_candidate(&mut snapshot, wanted, &[budget], &mut Cursor::default());
-            assert_eq!(snapshot.pods().count(), running.len(), "all are counted again");
-            let names = |room: PreemptionCandidate| {
-                room.victims.iter().map(|it| it.key.name.clone()).collect::<Vec<_>>().join(" ")
+            let candidate = find_candidate(&mut snapshot, preemptor, &[budget], &mut Cursor::default());
+            assert_eq!(snapshot.pods().count(), running.len(), "the snapshot is restored");
+            let names = |candidate: PreemptionCandidate| {
+                candidate.victims.iter().map(|victim| victim.key.name.clone()).collect::<Vec<_>>().join(" ")
             };
-            room.map(names).unwrap_or_default()
+            candidate.map(names).unwrap_or_default()
         };
         let no_budget = ("name", "", 0);
         assert_eq!(victims_for(&pod("p", "", 10, 500), no_budget), "a-low");
@@ -171,16 +172,16 @@ mod tests {
         );
         assert_eq!(victims_for(&pod("p", "", 2, 600), no_budget), "");
         assert_eq!(victims_for(&pod("p", "", 1, 100), no_budget), "", "no pod has a lower priority");
-        assert_eq!(victims_for(&pod("p", "", 10, 2000), no_budget), "", "no node is as large");
+        assert_eq!(victims_for(&pod("p", "", 10, 2000), no_budget), "", "no node is large enough");
 
         let mut snapshot = Snapshot::default();
         snapshot.set_node(node("b"));
         snapshot.set_pod(PodInfo { terminating: true, ..pod("a-leaving", "b", 2, 500) });
         snapshot.set_pod(pod("b-well", "b", 1, 500));
         for (cpu, victims) in [(500, 0), (1000, 1)] {
-            let room =
+            let candidate =
                 find_candidate(&mut snapshot, &pod("p", "", 10, cpu), &[], &mut Cursor::default()).expect("room");
-            assert_eq!((&*room.node, room.victims.len(), snapshot.pods().count()), ("b", victims, 2));
+            assert_eq!((&*candidate.node, candidate.victims.len(), snapshot.pods().count()), ("b", victims, 2));
         }
     }
 }

@@ -68,17 +68,17 @@ pub enum Resource {
 }
 
 impl Strategy {
-    /// Returns a score from 0 to 100. `have` must be positive.
-    pub fn score(&self, used: i64, have: i64) -> i64 {
-        let percent = |part: i64| part.clamp(0, have).saturating_mul(100) / have;
+    /// Returns a score from 0 to 100. `allocatable` must be positive.
+    pub fn score(&self, used: i64, allocatable: i64) -> i64 {
+        let percent = |part: i64| part.clamp(0, allocatable).saturating_mul(100) / allocatable;
         match self {
-            Strategy::LeastAllocated => percent(have.saturating_sub(used)),
+            Strategy::LeastAllocated => percent(allocatable.saturating_sub(used)),
             Strategy::MostAllocated => percent(used),
             Strategy::Shape(points) => {
-                let at = percent(used);
-                let (below, above) = points.split_at(points.partition_point(|(from, _)| *from < at));
+                let utilization = percent(used);
+                let (below, above) = points.split_at(points.partition_point(|(from, _)| *from < utilization));
                 match (below.last(), above.first()) {
-                    (Some((from, low)), Some((to, high))) => low + (high - low) * (at - from) / (to - from),
+                    (Some((from, low)), Some((to, high))) => low + (high - low) * (utilization - from) / (to - from),
                     (Some((_, point_score)), None) | (None, Some((_, point_score))) => *point_score,
                     (None, None) => 0,
                 }

@@ -30,7 +30,7 @@ enum State {
     Ready,
     /// Being scheduled. Returns through [`SchedulingQueue::park`], [`SchedulingQueue::retry`] or
     /// [`SchedulingQueue::forget`].
-    Taken,
+    InFlight,
     /// Unschedulable at the last attempt.
     Parked(Remedy),
     /// Backing off until this time after a failed write.
@@ -75,7 +75,7 @@ impl SchedulingQueue {
                 return;
             }
             let same_position = entry.position.0 == Reverse(pod.priority) && entry.pod.uid == pod.uid;
-            if entry.state == State::Taken && same_position {
+            if entry.state == State::InFlight && same_position {
                 entry.pod = pod;
                 return;
             }
@@ -92,30 +92,30 @@ impl SchedulingQueue {
         let Some(entry) = self.entries.remove(key) else { return };
         match entry.state {
             State::Ready => drop(self.ready.remove(&entry.position)),
-            State::Retrying(at) => drop(self.retrying.remove(&(at, entry.position))),
+            State::Retrying(retry_at) => drop(self.retrying.remove(&(retry_at, entry.position))),
             State::Parked(_) => {
                 self.parked -= 1;
                 self.parked_with_constraints.remove(key);
             }
-            State::Taken => {}
+            State::InFlight => {}
         }
     }
 
-    pub fn retain(&mut self, stays: impl Fn(&Key) -> bool) {
-        let others: Vec<Key> = self.entries.keys().filter(|key| !stays(key)).cloned().collect();
-        others.iter().for_each(|key| self.forget(key));
+    pub fn retain(&mut self, keep: impl Fn(&Key) -> bool) {
+        let removed: Vec<Key> = self.entries.keys().filter(|key| !keep(key)).cloned().collect();
+        removed.iter().for_each(|key| self.forget(key));
     }
 
     pub fn pop(&mut self) -> Option<PodInfo> {
         let (_, key) = self.ready.pop_first()?;
         let entry = self.entries.get_mut(&key)?;
-        entry.state = State::Taken;
+        entry.state = State::InFlight;
         Some(entry.pod.clone())
     }
 
     /// Marks a pod unschedulable until [`SchedulingQueue::wake`].
     pub fn park(&mut self, key: &Key, remedy: Remedy) {
-        if let Some(entry) = self.entries.get_mut(key).filter(|e| e.state == State::Taken) {
+        if let Some(entry) = self.entries.get_mut(key).filter(|e| e.state == State::InFlight) {
             entry.state = State::Parked(remedy);
             self.parked += 1;
             if entry.pod.constraints.is_some() {
@@ -126,7 +126,7 @@ impl SchedulingQueue {
 
     /// Retries a pod with backoff after a failed binding.
     pub fn retry(&mut self, key: &Key, now: Instant) {
-        if let Some(entry) = self.entries.get_mut(key).filter(|e| e.state == State::Taken) {
+        if let Some(entry) = self.entries.get_mut(key).filter(|e| e.state == State::InFlight) {
             let wait = INITIAL_BACKOFF.saturating_mul(1 << entry.failures.min(10)).min(MAX_BACKOFF);
             entry.failures += 1;
             entry.state = State::Retrying(now + wait);
@@ -189,12 +189,12 @@ impl SchedulingQueue {
     }
 
     /// Activates pods whose backoff has expired, and returns the next expiry.
-    pub fn due(&mut self, now: Instant) -> Option<Instant> {
-        while let Some((&(at, position), _)) = self.retrying.first_key_value() {
-            if at > now {
-                return Some(at);
+    pub fn flush_backoff(&mut self, now: Instant) -> Option<Instant> {
+        while let Some((&(retry_at, position), _)) = self.retrying.first_key_value() {
+            if retry_at > now {
+                return Some(retry_at);
             }
-            if let Some(key) = self.retrying.remove(&(at, position))
+            if let Some(key) = self.retrying.remove(&(retry_at, position))
                 && let Some(entry) = self.entries.get_mut(&key)
             {
                 entry.state = State::Ready;
@@ -237,9 +237,9 @@ mod tests {
     fn retained_in_flight_pod_can_be_parked() {
         let mut queue = SchedulingQueue::default();
         ["a", "b"].iter().for_each(|name| queue.upsert(pod(name, 0)));
-        let taken = queue.pop().expect("one").key;
-        queue.retain(|key| *key == taken);
-        queue.park(&taken, Remedy::Pods);
+        let popped_pod = queue.pop().expect("one").key;
+        queue.retain(|key| *key == popped_pod);
+        queue.park(&popped_pod, Remedy::Pods);
         queue.wake();
         assert_eq!(popped(&mut queue), ["a"]);
     }
@@ -248,16 +248,16 @@ mod tests {
     fn a_parked_pod_waits_for_a_change() {
         let mut queue = SchedulingQueue::default();
         queue.upsert(pod("a", 0));
-        let taken = queue.pop().expect("one");
-        queue.park(&taken.key, Remedy::Pods);
+        let popped_pod = queue.pop().expect("one");
+        queue.park(&popped_pod.key, Remedy::Pods);
         assert_eq!(queue.counts(), PendingCounts { ready: 0, retrying: 0, parked: 1 });
         queue.upsert(pod("a", 0));
-        assert!(!queue.has_ready(), "the same pod again is no change");
+        assert!(!queue.has_ready(), "an unchanged pod stays parked");
         queue.wake();
         assert_eq!(popped(&mut queue), ["a"]);
-        queue.park(&taken.key, Remedy::Pods);
+        queue.park(&popped_pod.key, Remedy::Pods);
         queue.upsert(PodInfo { node_selector: vec![("x".into(), "y".into())], ..pod("a", 0) });
-        assert_eq!(popped(&mut queue), ["a"], "a changed pod is looked at again");
+        assert_eq!(popped(&mut queue), ["a"], "a changed pod is retried");
         assert_eq!(queue.counts(), PendingCounts { ready: 0, retrying: 0, parked: 0 });
     }
 
@@ -292,14 +292,11 @@ mod tests {
         assert_eq!(queue.counts(), PendingCounts { ready: 1, retrying: 0, parked: 1 });
         assert_eq!(popped(&mut queue), ["b"]);
         queue.wake_constrained(|_| true);
-        assert!(!queue.has_ready(), "one that is looked at is not parked");
+        assert!(!queue.has_ready(), "an in-flight pod is not woken");
     }
 
     #[test]
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "any instant will do to start from, and there is no other way to make one"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary start instant")]
     fn failed_binding_backs_off() {
         let mut queue = SchedulingQueue::default();
         let start = Instant::now();
@@ -307,15 +304,15 @@ mod tests {
         let mut waits = Vec::new();
         let mut now = start;
         for _ in 0..9 {
-            let taken = queue.pop().expect("due");
-            queue.retry(&taken.key, now);
-            let at = queue.due(now).expect("not yet");
-            waits.push((at - now).as_millis());
-            now = at;
-            assert_eq!(queue.due(now), None);
+            let popped_pod = queue.pop().expect("due");
+            queue.retry(&popped_pod.key, now);
+            let retry_at = queue.flush_backoff(now).expect("still backing off");
+            waits.push((retry_at - now).as_millis());
+            now = retry_at;
+            assert_eq!(queue.flush_backoff(now), None);
         }
         assert_eq!(waits, [100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
         queue.forget(&Key::new("d", "a"));
-        assert!(queue.pop().is_none() && queue.due(now).is_none());
+        assert!(queue.pop().is_none() && queue.flush_backoff(now).is_none());
     }
 }

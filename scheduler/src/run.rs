@@ -30,7 +30,7 @@ use crate::{
     filter::Remedy,
     node_info::NodeFacts,
     nominated::Nominated,
-    pod_info::{PodInfo, is_finished, is_waiting, scheduler_name},
+    pod_info::{PodInfo, is_finished, needs_scheduling, scheduler_name},
     prefilter::PreFilterError,
     profile::{self, Profiles},
     queue::{PendingCounts, SchedulingQueue},
@@ -79,10 +79,10 @@ impl PendingGauges {
         PendingGauges { active: gauge("active"), backoff: gauge("backoff"), unschedulable: gauge("unschedulable") }
     }
 
-    fn update(&self, waiting: &PendingCounts) {
-        self.active.store(waiting.ready as i64, Ordering::Relaxed);
-        self.backoff.store(waiting.retrying as i64, Ordering::Relaxed);
-        self.unschedulable.store(waiting.parked as i64, Ordering::Relaxed);
+    fn update(&self, counts: &PendingCounts) {
+        self.active.store(counts.ready as i64, Ordering::Relaxed);
+        self.backoff.store(counts.retrying as i64, Ordering::Relaxed);
+        self.unschedulable.store(counts.parked as i64, Ordering::Relaxed);
     }
 }
 
@@ -95,14 +95,14 @@ async fn schedule(client: Client, profiles: Profiles, heartbeat: &Heartbeat) {
         (caches.volumes.claims.subscribe(), caches.volumes.volumes.subscribe());
     let (mut class_changes, mut driver_changes) =
         (caches.volumes.classes.subscribe(), caches.volumes.drivers.subscribe());
-    let (mut host_changes, mut capacity_changes) =
+    let (mut csi_node_changes, mut capacity_changes) =
         (caches.volumes.csi_nodes.subscribe(), caches.volumes.capacities.subscribe());
     let mut attachment_changes = caches.volumes.attachments.subscribe();
     // The caches report their own sync delays.
     let synced = async { tokio::join!(caches.pods.synced(), caches.nodes.synced(), caches.namespaces.synced()) };
     heartbeat.while_waiting(synced).await;
     // Few pods need the other caches. Those are parked until they sync.
-    let others = [
+    let secondary_caches = [
         caches.volumes.claims.informer(),
         caches.volumes.volumes.informer(),
         caches.volumes.classes.informer(),
@@ -112,7 +112,8 @@ async fn schedule(client: Client, profiles: Profiles, heartbeat: &Heartbeat) {
         caches.volumes.attachments.informer(),
         caches.budgets.informer(),
     ];
-    let mut late: JoinSet<()> = others.into_iter().cloned().map(|cache| async move { cache.synced().await }).collect();
+    let mut pending_syncs: JoinSet<()> =
+        secondary_caches.into_iter().cloned().map(|cache| async move { cache.synced().await }).collect();
 
     let reporter = Reporter::default();
     let mut reports = JoinSet::new();
@@ -124,39 +125,39 @@ async fn schedule(client: Client, profiles: Profiles, heartbeat: &Heartbeat) {
         heartbeat.beat();
         pending.update(&scheduler.queue.counts());
         scheduler.schedule_batch();
-        let due = scheduler.queue.due(now());
+        let due = scheduler.queue.flush_backoff(now());
         tokio::select! {
             biased;
             Some(update) = namespace_changes.next() => scheduler.namespace_update(update),
             Some(update) = node_changes.next() => {
                 with_queued(update, &mut node_changes).for_each(|update| scheduler.node_update(update));
             }
-            Some(update) = claim_changes.next() => scheduler.queue.wake_on_volume_claim(update.change().map(|it| &it.key)),
+            Some(update) = claim_changes.next() => scheduler.queue.wake_on_volume_claim(update.change().map(|claim_change| &claim_change.key)),
             Some(update) = volume_changes.next() => {
                 let volume = update.change().and_then(|change| change.new.as_ref());
                 scheduler.queue.wake_on_volume_claim(volume.and_then(|volume| claim_ref(volume)).as_ref());
             }
             Some(_) = class_changes.next() => scheduler.queue.wake_on_volume_claim(None),
             Some(_) = driver_changes.next() => scheduler.queue.wake_on_volume_claim(None),
-            Some(_) = host_changes.next() => scheduler.queue.wake_on_volume_claim(None),
+            Some(_) = csi_node_changes.next() => scheduler.queue.wake_on_volume_claim(None),
             Some(_) = capacity_changes.next() => scheduler.queue.wake_on_volume_claim(None),
             // A deleted attachment frees a volume slot.
             Some(update) = attachment_changes.next() => if update.change().is_none_or(|change| change.new.is_none()) {
                 scheduler.queue.wake_on_volume_claim(None);
             },
-            Some(_) = late.join_next() => scheduler.queue.wake(),
+            Some(_) = pending_syncs.join_next() => scheduler.queue.wake(),
             Some(claim) = scheduler.devices.changes.recv() => scheduler.queue.wake_on_resource_claim(claim.as_ref()),
             Some(update) = pod_changes.next() => {
                 with_queued(update, &mut pod_changes).for_each(|update| scheduler.pod_update(update));
             }
-            Some(done) = scheduler.bindings.join_next() => scheduler.finish_binding(done),
-            Some(done) = scheduler.evictions.join_next() => if !matches!(done, Ok(true)) { scheduler.resync() },
-            Some(done) = scheduler.selections.join_next() => if !matches!(done, Ok(true)) {
+            Some(result) = scheduler.bindings.join_next() => scheduler.finish_binding(result),
+            Some(result) = scheduler.evictions.join_next() => if !matches!(result, Ok(true)) { scheduler.resync() },
+            Some(result) = scheduler.claim_writes.join_next() => if !matches!(result, Ok(true)) {
                 scheduler.queue.wake_on_volume_claim(None);
                 scheduler.queue.wake_on_resource_claim(None);
             },
-            () = std::future::ready(()), if scheduler.can_decide() => tokio::task::yield_now().await,
-            () = tokio::time::sleep_until(due.map_or_else(tick, |due| due.min(tick())).into()) => {}
+            () = std::future::ready(()), if scheduler.can_schedule() => tokio::task::yield_now().await,
+            () = tokio::time::sleep_until(due.map_or_else(next_heartbeat, |due| due.min(next_heartbeat())).into()) => {}
         }
     }
 }
@@ -166,11 +167,11 @@ fn with_queued<T: Object>(
     first: CacheUpdate<T>,
     changes: &mut Subscription<T>,
 ) -> impl Iterator<Item = CacheUpdate<T>> {
-    let waiting = std::iter::from_fn(|| changes.next().now_or_never().flatten());
-    [first].into_iter().chain(waiting).take(CHANGE_BATCH)
+    let queued = std::iter::from_fn(|| changes.next().now_or_never().flatten());
+    [first].into_iter().chain(queued).take(CHANGE_BATCH)
 }
 
-fn tick() -> Instant {
+fn next_heartbeat() -> Instant {
     now() + watchdog::HEARTBEAT_INTERVAL
 }
 
@@ -221,9 +222,9 @@ struct Scheduler {
     assumed: HashMap<Key, PodInfo>,
     bindings: JoinSet<Binding>,
     /// Held by each binding that waits for devices. That can take minutes and must not count against the binding limit.
-    waiting: Arc<()>,
+    device_waiters: Arc<()>,
     /// Claim writes. Each returns whether it succeeded; if not, pods that wait for claims or devices are retried.
-    selections: JoinSet<bool>,
+    claim_writes: JoinSet<bool>,
     nominated: Nominated,
     evictions: JoinSet<bool>,
     /// The last message reported for each pending pod, to avoid repeating it.
@@ -254,22 +255,22 @@ impl Scheduler {
             cursor: Cursor::default(),
             assumed: HashMap::new(),
             bindings: JoinSet::new(),
-            waiting: Arc::default(),
-            selections: JoinSet::new(),
+            device_waiters: Arc::default(),
+            claim_writes: JoinSet::new(),
             nominated: Nominated::default(),
             evictions: JoinSet::new(),
             last_messages: HashMap::new(),
         }
     }
 
-    fn can_decide(&self) -> bool {
-        let waiting = Arc::strong_count(&self.waiting) - 1;
+    fn can_schedule(&self) -> bool {
+        let waiting = Arc::strong_count(&self.device_waiters) - 1;
         self.queue.has_ready() && self.bindings.len().saturating_sub(waiting) < MAX_BINDINGS
     }
 
     fn schedule_batch(&mut self) {
         for _ in 0..DECISION_BATCH {
-            if !self.can_decide() {
+            if !self.can_schedule() {
                 return;
             }
             let Some(mut pod) = self.queue.pop() else { return };
@@ -291,7 +292,7 @@ impl Scheduler {
                 .nominated
                 .with_view_for(&mut self.snapshot, &pod, |snapshot| decide(snapshot, &pod, &mut self.cursor))
             {
-                Decision::Node(node) if pod.volumes.as_ref().is_none_or(|needs| needs.are_bound()) => {
+                Decision::Node(node) if pod.volumes.as_ref().is_none_or(|volumes| volumes.are_bound()) => {
                     self.bind(pod, node);
                 }
                 Decision::Node(node) => self.select_node_for_claims(pod, node),
@@ -323,28 +324,29 @@ impl Scheduler {
 
     fn bind(&mut self, mut pod: PodInfo, node: String) {
         tracing::debug!(%node, "bind");
-        let grants = match self.allocate_devices(&pod, &node) {
-            Ok(grants) => grants,
+        let allocations = match self.allocate_devices(&pod, &node) {
+            Ok(allocations) => allocations,
             Err(message) => return self.reject_everywhere(pod, &message),
         };
         (pod.node, pod.devices, pod.volumes) = (Some(node.clone()), None, None);
         self.clear_nomination(&pod.key, Some(&node));
         self.place(pod.clone());
         self.assumed.insert(pod.key.clone(), pod.clone());
-        let (client, reporter, waiting) = (self.client.clone(), self.reporter.clone(), Arc::downgrade(&self.waiting));
+        let (client, reporter, waiting) =
+            (self.client.clone(), self.reporter.clone(), Arc::downgrade(&self.device_waiters));
         self.bindings.spawn(async move {
-            if let Err(error) = dra::reserve_claims(&client, pod.as_claimant(), &grants).await {
+            if let Err(error) = dra::reserve_claims(&client, pod.as_claimant(), &allocations).await {
                 return Binding { pod, result: Err(BindError::Api(error)) };
             }
-            if dra::has_binding_conditions(&grants) {
-                let what = format!("waiting for binding conditions for device on node {node}");
-                reporter.record(pod.clone(), EventNote::normal("BindingConditionsPending", what));
+            if dra::has_binding_conditions(&allocations) {
+                let description = format!("waiting for binding conditions for device on node {node}");
+                reporter.record(pod.clone(), EventNote::normal("BindingConditionsPending", description));
             }
             // The cache now reflects the allocations.
-            drop(grants);
-            let held = waiting.upgrade();
+            drop(allocations);
+            let waiter = waiting.upgrade();
             let ready = dra::wait_until_ready(&client, pod.as_claimant()).await;
-            drop(held);
+            drop(waiter);
             let result = match ready {
                 Ok(()) => client.bind(&pod.key, &pod.uid, &node).await.map_err(BindError::Api),
                 Err(failure) => Err(BindError::DevicesNotReady(failure)),
@@ -355,25 +357,25 @@ impl Scheduler {
 
     /// Allocates a pod's devices on its node. They count as taken until the returned value is dropped.
     fn allocate_devices(&mut self, pod: &PodInfo, node: &str) -> Result<Arc<Vec<dra::ClaimAllocation>>, String> {
-        let Some(need) = &pod.devices else { return Ok(Arc::default()) };
+        let Some(claim_state) = &pod.devices else { return Ok(Arc::default()) };
         let facts = self.snapshot.slot_of(node).and_then(|slot| self.snapshot.slots()[slot].facts.as_ref());
-        let grants = need.allocations(&pod.uid, facts.ok_or("the node is gone")?.as_selected())?;
-        Ok(self.devices.assume(grants))
+        let allocations = claim_state.allocations(&pod.uid, facts.ok_or("the node is gone")?.as_affinity_node())?;
+        Ok(self.devices.assume(allocations))
     }
 
     /// Releases the devices of a pod that fits on none of their nodes, so that it can get others.
     fn release_devices(&mut self, pod: &PodInfo) {
-        let claims = pod.devices.as_ref().map(|need| need.deallocatable(&pod.uid)).unwrap_or_default();
+        let claims = pod.devices.as_ref().map(|claim_state| claim_state.deallocatable(&pod.uid)).unwrap_or_default();
         if !claims.is_empty() {
             tracing::info!(pod = %pod.key, "releasing devices: the pod fits on none of their nodes");
             let (client, uid) = (self.client.clone(), pod.uid.clone());
-            self.selections.spawn(async move {
-                let taken = dra::release_claims(&client, &uid, &claims).await;
-                if let Err(error) = &taken {
+            self.claim_writes.spawn(async move {
+                let released = dra::release_claims(&client, &uid, &claims).await;
+                if let Err(error) = &released {
                     tracing::debug!(%error, "failed to release devices; retrying");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                taken.is_ok()
+                released.is_ok()
             });
         }
     }
@@ -382,13 +384,13 @@ impl Scheduler {
     fn select_node_for_claims(&mut self, pod: PodInfo, node: String) {
         self.clear_nomination(&pod.key, Some(&node));
         self.queue.park(&pod.key, Remedy::Pods);
-        let needs = pod.volumes.iter().flat_map(|needs| &needs.claims);
-        let open = pod.claims.iter().zip(needs).filter_map(|(claim, need)| match need {
-            ClaimBinding::Unbound(open) => Some((Key::new(&pod.key.namespace, claim), open.version.clone())),
+        let volumes = pod.volumes.iter().flat_map(|volumes| &volumes.claims);
+        let unbound = pod.claims.iter().zip(volumes).filter_map(|(claim, claim_state)| match claim_state {
+            ClaimBinding::Unbound(unbound) => Some((Key::new(&pod.key.namespace, claim), unbound.version.clone())),
             ClaimBinding::Bound(_) | ClaimBinding::Provisioning(_) => None,
         });
-        self.selections.spawn(selected_node::select(self.client.clone(), open.collect(), node.clone()));
-        // Reserve its room in the meantime.
+        self.claim_writes.spawn(selected_node::select(self.client.clone(), unbound.collect(), node.clone()));
+        // Reserve its capacity in the meantime.
         self.nominated.nominate(&mut self.snapshot, PodInfo { node: Some(node), ..pod });
     }
 
@@ -424,24 +426,24 @@ impl Scheduler {
         }
     }
 
-    fn finish_binding(&mut self, done: Result<Binding, tokio::task::JoinError>) {
+    fn finish_binding(&mut self, joined: Result<Binding, tokio::task::JoinError>) {
         // It is unknown which binding panicked, so forget all. Those that succeed will show up in the cache.
-        let Ok(Binding { pod, result }) = done else {
+        let Ok(Binding { pod, result }) = joined else {
             self.assumed.clear();
             return self.resync();
         };
         let node = pod.node.clone().unwrap_or_default();
         match result {
             Ok(()) => self.reporter.bound(pod, &node),
-            Err(unbound) => {
-                match unbound {
+            Err(bind_error) => {
+                match bind_error {
                     BindError::Api(error) => tracing::debug!(pod = %pod.key, %node, %error, "failed to bind pod"),
                     BindError::DevicesNotReady(dra::BindingFailure { message, devices }) => {
                         // Its condition no longer shows the last reported message.
                         self.last_messages.remove(&pod.key);
                         self.reporter.unschedulable(pod.clone(), message);
                         let excluded = self.devices.exclude(devices);
-                        self.selections.spawn(async move {
+                        self.claim_writes.spawn(async move {
                             tokio::time::sleep(DEVICE_COOLDOWN).await;
                             drop(excluded);
                             // Wake the pods that wait for devices.
@@ -456,7 +458,7 @@ impl Scheduler {
                     return;
                 }
                 if self.assumed.remove(&pod.key).is_some() {
-                    self.vacate(&pod.key);
+                    self.remove_from_snapshot(&pod.key);
                 }
                 // If the pod was deleted, the cache event will remove it from the queue.
                 self.queue.retry(&pod.key, now());
@@ -513,7 +515,7 @@ impl Scheduler {
             self.queue.forget(&info.key);
             self.clear_nomination(&info.key, info.node.as_deref());
             self.place(info);
-        } else if !is_waiting(pod) || profile.is_none() {
+        } else if !needs_scheduling(pod) || profile.is_none() {
             self.remove_pod(&info.key);
         } else if self.assumed.get(&info.key).is_none_or(|assumed| assumed.uid != info.uid) {
             self.queue.upsert(PodInfo { profile: profile.cloned(), ..info });
@@ -525,12 +527,13 @@ impl Scheduler {
         self.nominated.forget(key);
         self.last_messages.remove(key);
         self.queue.forget(key);
-        self.vacate(key);
+        self.remove_from_snapshot(key);
     }
 
     /// Rebuilds all state from the caches, keeping only operations in flight.
     fn resync(&mut self) {
-        let kept: Vec<PodInfo> = self.nominated.keys().filter_map(|key| self.snapshot.pod(key).cloned()).collect();
+        let nominations: Vec<PodInfo> =
+            self.nominated.keys().filter_map(|key| self.snapshot.pod(key).cloned()).collect();
         (self.snapshot, self.nominated) = Default::default();
         for namespace in self.caches.namespaces.list() {
             let labels = namespace.metadata.labels.clone().unwrap_or_default();
@@ -546,7 +549,7 @@ impl Scheduler {
         self.last_messages.retain(|key, _| exists(key));
         // Keep assumed pods queued, because their binding may still fail.
         self.queue.retain(|key| self.assumed.contains_key(key));
-        for pod in kept.into_iter().filter(|pod| exists(&pod.key)) {
+        for pod in nominations.into_iter().filter(|pod| exists(&pod.key)) {
             self.nominated.nominate(&mut self.snapshot, pod);
         }
         for info in self.assumed.values() {
@@ -565,7 +568,7 @@ impl Scheduler {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the shell is where time comes in")]
+#[expect(clippy::disallowed_methods, reason = "the main loop is the only source of time")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -37,8 +37,8 @@ pub fn best<'a, 'b>(pod: &PodInfo, candidates: &'a [Candidate<'b>]) -> Option<&'
         return candidates.first();
     }
     let mut totals = vec![0; candidates.len()];
-    let weighed = ALL.iter().map(|score| (score, *pod.profile().weights.get(score.name).unwrap_or(&score.weight)));
-    for (score, weight) in weighed.filter(|(_, weight)| *weight > 0) {
+    let weighted = ALL.iter().map(|score| (score, *pod.profile().weights.get(score.name).unwrap_or(&score.weight)));
+    for (score, weight) in weighted.filter(|(_, weight)| *weight > 0) {
         let scores = (score.score)(pod, candidates);
         totals.iter_mut().zip(scores).for_each(|(total, scores)| *total += weight * scores);
     }
@@ -57,11 +57,12 @@ fn soft_taints(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
 fn preferred(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
     let affinity = pod.node_affinity.as_ref();
     let terms = affinity.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_deref());
-    let met = |candidate: &Candidate| {
-        let met = terms.unwrap_or_default().iter().filter(|t| candidate.facts.as_selected().matches(&t.preference));
-        met.map(|term| i64::from(term.weight)).sum()
+    let matched_weight = |candidate: &Candidate| {
+        let matched_weight =
+            terms.unwrap_or_default().iter().filter(|t| candidate.facts.as_affinity_node().matches(&t.preference));
+        matched_weight.map(|term| i64::from(term.weight)).sum()
     };
-    normalize(candidates.iter().map(met))
+    normalize(candidates.iter().map(matched_weight))
 }
 
 /// Normalizes numbers to percentages of the largest.
@@ -73,19 +74,20 @@ fn normalize(numbers: impl Iterator<Item = i64>) -> Vec<i64> {
 
 /// Prefers domains with fewer matching pods. The difference fades as the counts grow.
 fn spread(_: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
-    let crowds = candidates.first().map(|candidate| candidate.inter_pod.spread_scores(candidates)).unwrap_or_default();
-    let (min, max) = bounds(crowds.iter().flatten().copied());
-    let room = |crowd: i64| if max == 0 { 100 } else { 100 * (max + min - crowd) / max };
-    crowds.into_iter().map(|crowd| crowd.map_or(0, room)).collect()
+    let raw_scores =
+        candidates.first().map(|candidate| candidate.inter_pod.spread_scores(candidates)).unwrap_or_default();
+    let (min, max) = bounds(raw_scores.iter().flatten().copied());
+    let normalize_score = |raw_score: i64| if max == 0 { 100 } else { 100 * (max + min - raw_score) / max };
+    raw_scores.into_iter().map(|raw_score| raw_score.map_or(0, normalize_score)).collect()
 }
 
 fn inter_pod_affinity(_: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
-    let worth: Vec<i64> =
+    let raw_score: Vec<i64> =
         candidates.iter().map(|candidate| candidate.inter_pod.affinity_score(candidate.facts)).collect();
-    let (worst, best) = bounds(worth.iter().copied());
+    let (worst, best) = bounds(raw_score.iter().copied());
     // Matches kube-scheduler's floating-point truncation: 57 of 100 gives 56.
-    let share = |worth: i64| 100.0 * ((worth - worst) as f64 / (best - worst).max(1) as f64);
-    worth.into_iter().map(|worth| share(worth) as i64).collect()
+    let share = |raw_score: i64| 100.0 * ((raw_score - worst) as f64 / (best - worst).max(1) as f64);
+    raw_score.into_iter().map(|raw_score| share(raw_score) as i64).collect()
 }
 
 fn bounds(numbers: impl Iterator<Item = i64> + Clone) -> (i64, i64) {
@@ -97,48 +99,54 @@ fn bounds(numbers: impl Iterator<Item = i64> + Clone) -> (i64, i64) {
 fn fit(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
     let Fit { strategy, resources } = &pod.profile().fit;
     let is_shape = matches!(strategy, Strategy::Shape(_));
-    let rate = |Candidate { node, facts, .. }: &Candidate| {
+    let score_node = |Candidate { node, facts, .. }: &Candidate| {
         let (mut scores, mut weights) = (0, 0);
         for (resource, weight) in resources {
-            let all = [&pod.requests, &node.requested, &facts.allocatable];
-            let [want, used, have] = match resource {
-                Resource::Cpu => [pod.expected.milli_cpu, node.expected.milli_cpu, facts.allocatable.milli_cpu],
-                Resource::Memory => [pod.expected.memory, node.expected.memory, facts.allocatable.memory],
-                Resource::EphemeralStorage => all.map(|all| all.ephemeral_storage),
+            let amounts = [&pod.requests, &node.requested, &facts.allocatable];
+            let [requested, used, allocatable] = match resource {
+                Resource::Cpu => {
+                    [pod.non_zero_requests.milli_cpu, node.non_zero_requested.milli_cpu, facts.allocatable.milli_cpu]
+                }
+                Resource::Memory => {
+                    [pod.non_zero_requests.memory, node.non_zero_requested.memory, facts.allocatable.memory]
+                }
+                Resource::EphemeralStorage => amounts.map(|amounts| amounts.ephemeral_storage),
                 Resource::Extended(name) if !pod.requests.extended.contains_key(name) => continue,
-                Resource::Extended(name) => all.map(|all| all.extended.get(name).copied().unwrap_or_default()),
+                Resource::Extended(name) => {
+                    amounts.map(|amounts| amounts.extended.get(name).copied().unwrap_or_default())
+                }
             };
             // With a shape, kube-scheduler skips zero scores and rounds.
-            let resource_score = (have > 0).then(|| strategy.score(used.saturating_add(want), have));
+            let resource_score = (allocatable > 0).then(|| strategy.score(used.saturating_add(requested), allocatable));
             if let Some(resource_score) = resource_score.filter(|resource_score| !is_shape || *resource_score > 0) {
                 (scores, weights) = (scores + resource_score * weight, weights + weight);
             }
         }
         (scores + if is_shape { weights / 2 } else { 0 }) / weights.max(1)
     };
-    candidates.iter().map(rate).collect()
+    candidates.iter().map(score_node).collect()
 }
 
 /// Scores from 50, if the pod unbalances CPU and memory, to 100, if it balances them.
 fn balanced(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
-    let wants = Compute { milli_cpu: pod.requests.milli_cpu, memory: pod.requests.memory };
-    if wants == Compute::default() {
+    let requested = Compute { milli_cpu: pod.requests.milli_cpu, memory: pod.requests.memory };
+    if requested == Compute::default() {
         return vec![0; candidates.len()];
     }
-    let rate = |Candidate { node, facts, .. }: &Candidate| {
+    let score_node = |Candidate { node, facts, .. }: &Candidate| {
         let used = Compute { milli_cpu: node.requested.milli_cpu, memory: node.requested.memory };
-        let then = Compute {
-            milli_cpu: used.milli_cpu.saturating_add(wants.milli_cpu),
-            memory: used.memory.saturating_add(wants.memory),
+        let used_after = Compute {
+            milli_cpu: used.milli_cpu.saturating_add(requested.milli_cpu),
+            memory: used.memory.saturating_add(requested.memory),
         };
-        (150 + balance(then, facts) - balance(used, facts)) / 2
+        (150 + balance(used_after, facts) - balance(used, facts)) / 2
     };
-    candidates.iter().map(rate).collect()
+    candidates.iter().map(score_node).collect()
 }
 
 /// Returns 100 for equal CPU and memory utilization, and 50 if one is full and the other unused.
 fn balance(used: Compute, facts: &NodeFacts) -> i64 {
-    let share = |used: i64, have: i64| (used as f64 / have.max(1) as f64).min(1.0);
+    let share = |used: i64, allocatable: i64| (used as f64 / allocatable.max(1) as f64).min(1.0);
     let cpu = share(used.milli_cpu, facts.allocatable.milli_cpu);
     (100.0 - 50.0 * (cpu - share(used.memory, facts.allocatable.memory)).abs()) as i64
 }
@@ -148,20 +156,22 @@ fn images(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
     if candidates.first().is_none_or(|candidate| candidate.inter_pod.images.is_empty()) {
         return vec![0; candidates.len()];
     }
-    const SMALL: i64 = 23 << 20;
-    const LARGE: i64 = 1000 << 20;
+    const MIN_IMAGE_BYTES: i64 = 23 << 20;
+    const MAX_IMAGE_BYTES: i64 = 1000 << 20;
     let containers = pod.images().count() as i64;
-    let rate = |Candidate { slot, inter_pod: peers, .. }: &Candidate| {
-        let sizes = peers.images.iter().filter_map(|(share, sizes)| Some((*sizes.get(slot)? as f64 * share) as i64));
-        100 * (sizes.fold(0, i64::saturating_add).clamp(SMALL, LARGE * containers) - SMALL)
-            / (LARGE * containers - SMALL)
+    let score_node = |Candidate { slot, inter_pod: inter_pod, .. }: &Candidate| {
+        let sizes =
+            inter_pod.images.iter().filter_map(|(share, sizes)| Some((*sizes.get(slot)? as f64 * share) as i64));
+        100 * (sizes.fold(0, i64::saturating_add).clamp(MIN_IMAGE_BYTES, MAX_IMAGE_BYTES * containers)
+            - MIN_IMAGE_BYTES)
+            / (MAX_IMAGE_BYTES * containers - MIN_IMAGE_BYTES)
     };
-    candidates.iter().map(rate).collect()
+    candidates.iter().map(score_node).collect()
 }
 
 fn storage(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
-    let open = pod.volumes.as_ref().filter(|needs| !needs.are_bound());
-    candidates.iter().map(|candidate| open.map_or(0, |needs| needs.score(candidate.facts))).collect()
+    let unbound = pod.volumes.as_ref().filter(|volumes| !volumes.are_bound());
+    candidates.iter().map(|candidate| unbound.map_or(0, |volumes| volumes.score(candidate.facts))).collect()
 }
 
 #[cfg(test)]
@@ -186,11 +196,11 @@ mod tests {
     /// Three nodes: one with a pod and half the memory, one with more soft taints, and one with an image and no zone.
     fn cluster() -> Snapshot {
         let mut snapshot = Snapshot::default();
-        let spare = |key: &str| json!({"key": key, "effect": "PreferNoSchedule"});
+        let soft_taint = |key: &str| json!({"key": key, "effect": "PreferNoSchedule"});
         let image = json!({"names": ["r.example:80/i:latest"], "sizeBytes": 850_000_000});
         for (name, memory, zone, taints, images) in [
-            ("a", "8Gi", json!({"zone": "z"}), json!([spare("k")]), json!([])),
-            ("b", "16Gi", json!({"zone": "z"}), json!([spare("k"), spare("l")]), json!([])),
+            ("a", "8Gi", json!({"zone": "z"}), json!([soft_taint("k")]), json!([])),
+            ("b", "16Gi", json!({"zone": "z"}), json!([soft_taint("k"), soft_taint("l")]), json!([])),
             ("c", "16Gi", json!({}), json!([]), json!([image])),
         ] {
             let status = json!({"allocatable": {"cpu": "4", "memory": memory, "pods": "9"}, "images": images});
@@ -200,8 +210,8 @@ mod tests {
             snapshot.set_images(&node);
             snapshot.set_node(NodeFacts::new(&node));
         }
-        let runs = pod(requests("350m", "1Gi"));
-        snapshot.set_pod(PodInfo { key: client::Key::new("d", "runs"), node: Some("a".to_owned()), ..runs });
+        let running = pod(requests("350m", "1Gi"));
+        snapshot.set_pod(PodInfo { key: client::Key::new("d", "runs"), node: Some("a".to_owned()), ..running });
         snapshot
     }
 
@@ -212,9 +222,9 @@ mod tests {
             let term = json!({"matchExpressions": [{"key": "zone", "operator": operator}]});
             json!({"weight": weight, "preference": term})
         };
-        let wishes = json!([zone(100, "DoesNotExist"), zone(57, "Exists")]);
+        let preferences = json!([zone(100, "DoesNotExist"), zone(57, "Exists")]);
         let selector = json!({"matchLabels": {"app": "p"}});
-        let near = |weight: i64, key: &str| {
+        let preferred_term = |weight: i64, key: &str| {
             let term = json!({"labelSelector": selector, "topologyKey": key});
             json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": weight, "podAffinityTerm": term}]})
         };
@@ -225,13 +235,13 @@ mod tests {
             ("TaintToleration", json!({"tolerations": [{"operator": "Exists"}]}), [100; 3]),
             (
                 "NodeAffinity",
-                json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": wishes}}}),
+                json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferences}}}),
                 [57, 57, 100],
             ),
             ("PodTopologySpread", json!({}), [100; 3]),
             ("PodTopologySpread", json!({"topologySpreadConstraints": [rule]}), [100, 100, 0]),
-            ("InterPodAffinity", json!({"affinity": {"podAffinity": near(7, "zone")}}), [100, 100, 0]),
-            ("InterPodAffinity", json!({"affinity": {"podAntiAffinity": near(7, "zone")}}), [0, 0, 100]),
+            ("InterPodAffinity", json!({"affinity": {"podAffinity": preferred_term(7, "zone")}}), [100, 100, 0]),
+            ("InterPodAffinity", json!({"affinity": {"podAntiAffinity": preferred_term(7, "zone")}}), [0, 0, 100]),
             // A container without requests counts as 100m and 200Mi.
             ("NodeResourcesFit", json!({"containers": [{"name": "c"}]}), [86, 97, 97]),
             ("NodeResourcesFit", requests("1", "1Gi"), [70, 84, 84]),
@@ -241,16 +251,16 @@ mod tests {
             ("VolumeBinding", json!({}), [0; 3]),
         ] {
             let pod = pod(spec.clone());
-            let peers = InterPodState::of(&pod, &snapshot).with_preferences(&pod, &snapshot);
+            let inter_pod = InterPodState::for_pod(&pod, &snapshot).with_preferences(&pod, &snapshot);
             let candidates: Vec<Candidate> = snapshot
                 .slots()
                 .iter()
                 .enumerate()
                 .filter_map(|(slot, node)| {
-                    Some(Candidate { slot, node, facts: node.facts.as_ref()?, inter_pod: &peers })
+                    Some(Candidate { slot, node, facts: node.facts.as_ref()?, inter_pod: &inter_pod })
                 })
                 .collect();
-            let score = ALL.iter().find(|score| score.name == name).expect("a row");
+            let score = ALL.iter().find(|score| score.name == name).expect("a known plugin");
             assert_eq!((score.score)(&pod, &candidates), expected, "{name} {spec}");
         }
     }

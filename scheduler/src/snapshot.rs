@@ -31,10 +31,10 @@ pub struct Snapshot {
     pods: Vec<Vec<Arc<PodInfo>>>,
     // Invariant: the number of `nodes` whose Node object is known, not only their pods.
     node_count: usize,
-    names: HashMap<String, usize>,
-    free: Vec<usize>,
+    slots_by_name: HashMap<String, usize>,
+    free_slots: Vec<usize>,
     // Invariant: the slot of each of `pods`.
-    placed: HashMap<Key, usize>,
+    pod_slots: HashMap<Key, usize>,
     // Invariant: how many of `pods` have each priority.
     priorities: BTreeMap<i32, usize>,
     // Invariant: how many of `pods` each owner has, by their slots.
@@ -67,7 +67,7 @@ impl Snapshot {
 
     /// Returns a node's index in [`Snapshot::slots`].
     pub fn slot_of(&self, node: &str) -> Option<usize> {
-        self.names.get(node).copied()
+        self.slots_by_name.get(node).copied()
     }
 
     pub fn slots(&self) -> &[NodeInfo] {
@@ -75,7 +75,7 @@ impl Snapshot {
     }
 
     pub fn pod(&self, key: &Key) -> Option<&PodInfo> {
-        self.pods[*self.placed.get(key)?].iter().map(|pod| &**pod).find(|pod| pod.key == *key)
+        self.pods[*self.pod_slots.get(key)?].iter().map(|pod| &**pod).find(|pod| pod.key == *key)
     }
 
     /// Returns all pods on nodes.
@@ -90,7 +90,7 @@ impl Snapshot {
 
     /// Returns whether any pod on a node has a lower priority than this one.
     pub fn has_lower_priority(&self, pod: &PodInfo) -> bool {
-        self.priorities.first_key_value().is_some_and(|(least, _)| *least < pod.priority)
+        self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < pod.priority)
     }
 
     pub fn existing_terms(&self) -> &ExistingTerms {
@@ -101,26 +101,26 @@ impl Snapshot {
     /// [`Snapshot::track_constraints`], and otherwise computed now.
     pub fn constraint_counts(&self, pod: &PodInfo) -> Option<Cow<'_, ConstraintCounts>> {
         let rules = pod.constraints.as_deref()?;
-        if let Some(kept) = self.cached_counts.iter().find(|census| census.applies_to(pod)) {
-            return Some(Cow::Borrowed(kept));
+        if let Some(cached) = self.cached_counts.iter().find(|counts| counts.applies_to(pod)) {
+            return Some(Cow::Borrowed(cached));
         }
-        let mut census = ConstraintCounts::new(pod, rules);
+        let mut counts = ConstraintCounts::new(pod, rules);
         for (node, pods) in self.nodes.iter().zip(&self.pods) {
             let Some(facts) = &node.facts else { continue };
-            census.count_node(facts, Delta::Add);
-            pods.iter().for_each(|other| census.count(other, facts, &self.namespaces, Delta::Add));
+            counts.count_node(facts, Delta::Add);
+            pods.iter().for_each(|other| counts.count(other, facts, &self.namespaces, Delta::Add));
         }
-        Some(Cow::Owned(census))
+        Some(Cow::Owned(counts))
     }
 
     /// Maintains counts for this pod and those with equal constraints from now on. Affects only speed.
     pub fn track_constraints(&mut self, pod: &PodInfo) {
-        let kept =
-            pod.constraints.as_ref().and_then(|_| self.cached_counts.iter().position(|census| census.applies_to(pod)));
-        let kept = kept.and_then(|at| self.cached_counts.remove(at));
-        if let Some(census) = kept.or_else(|| self.constraint_counts(pod).map(Cow::into_owned)) {
+        let cached =
+            pod.constraints.as_ref().and_then(|_| self.cached_counts.iter().position(|counts| counts.applies_to(pod)));
+        let cached = cached.and_then(|index| self.cached_counts.remove(index));
+        if let Some(counts) = cached.or_else(|| self.constraint_counts(pod).map(Cow::into_owned)) {
             self.cached_counts.truncate(MAX_CACHED_COUNTS - 1);
-            self.cached_counts.push_front(census);
+            self.cached_counts.push_front(counts);
         }
     }
 
@@ -163,8 +163,8 @@ impl Snapshot {
     pub fn set_images(&mut self, node: &Node) {
         let slot = self.slot(object::name(node));
         // Most node updates leave the images unchanged.
-        let known = self.images_of.get(&slot).into_iter().flatten();
-        if images(node).eq(known.map(|(name, size)| (&**name, *size))) {
+        let current = self.images_of.get(&slot).into_iter().flatten();
+        if images(node).eq(current.map(|(name, size)| (&**name, *size))) {
             return;
         }
         self.forget_images(slot);
@@ -187,7 +187,7 @@ impl Snapshot {
     }
 
     pub fn remove_node(&mut self, name: &str) {
-        let Some(slot) = self.names.get(name).copied() else { return };
+        let Some(slot) = self.slots_by_name.get(name).copied() else { return };
         self.forget_images(slot);
         self.count_node(slot, Delta::Remove);
         self.node_count -= usize::from(self.nodes[slot].facts.take().is_some());
@@ -202,7 +202,7 @@ impl Snapshot {
         let slot = self.slot(node);
         let info = &mut self.nodes[slot];
         info.requested.add(&pod.requests);
-        combine(&mut info.expected, pod.expected, i64::saturating_add);
+        combine(&mut info.non_zero_requested, pod.non_zero_requests, i64::saturating_add);
         info.pods += 1;
         info.host_ports.extend(pod.host_ports.iter().cloned());
         if let Some(owner) = &pod.owner {
@@ -210,37 +210,37 @@ impl Snapshot {
         }
         *self.priorities.entry(pod.priority).or_default() += 1;
         self.count(slot, &pod, Delta::Add);
-        self.placed.insert(pod.key.clone(), slot);
+        self.pod_slots.insert(pod.key.clone(), slot);
         self.pods[slot].push(pod);
     }
 
     /// Removes a pod from its node and returns it.
     pub fn remove_pod(&mut self, key: &Key) -> Option<Arc<PodInfo>> {
-        let slot = self.placed.remove(key)?;
-        let at = self.pods[slot].iter().rposition(|pod| pod.key == *key)?;
-        let pod = self.pods[slot].swap_remove(at);
+        let slot = self.pod_slots.remove(key)?;
+        let index = self.pods[slot].iter().rposition(|pod| pod.key == *key)?;
+        let pod = self.pods[slot].swap_remove(index);
         self.count(slot, &pod, Delta::Remove);
-        if let Entry::Occupied(mut same) = self.priorities.entry(pod.priority) {
-            *same.get_mut() -= 1;
-            if *same.get() == 0 {
-                same.remove();
+        if let Entry::Occupied(mut priority_count) = self.priorities.entry(pod.priority) {
+            *priority_count.get_mut() -= 1;
+            if *priority_count.get() == 0 {
+                priority_count.remove();
             }
         }
         let info = &mut self.nodes[slot];
         if is_saturated(info) {
-            (info.requested, info.expected) = Default::default();
-            for left in &self.pods[slot] {
-                info.requested.add(&left.requests);
-                combine(&mut info.expected, left.expected, i64::saturating_add);
+            (info.requested, info.non_zero_requested) = Default::default();
+            for remaining in &self.pods[slot] {
+                info.requested.add(&remaining.requests);
+                combine(&mut info.non_zero_requested, remaining.non_zero_requests, i64::saturating_add);
             }
         } else {
             info.requested.subtract(&pod.requests);
-            combine(&mut info.expected, pod.expected, i64::saturating_sub);
+            combine(&mut info.non_zero_requested, pod.non_zero_requests, i64::saturating_sub);
         }
         info.pods -= 1;
         for port in &pod.host_ports {
-            if let Some(at) = info.host_ports.iter().position(|p| p == port) {
-                info.host_ports.swap_remove(at);
+            if let Some(index) = info.host_ports.iter().position(|p| p == port) {
+                info.host_ports.swap_remove(index);
             }
         }
         if let Some(owner) = &pod.owner
@@ -262,59 +262,60 @@ impl Snapshot {
     /// Counts a node and its pods, if it is known.
     fn count_node(&mut self, slot: usize, delta: Delta) {
         let Some(facts) = &self.nodes[slot].facts else { return };
-        self.cached_counts.iter_mut().for_each(|census| census.count_node(facts, delta));
+        self.cached_counts.iter_mut().for_each(|counts| counts.count_node(facts, delta));
         self.pods[slot].clone().iter().for_each(|pod| self.count(slot, pod, delta));
     }
 
     fn count(&mut self, slot: usize, pod: &PodInfo, delta: Delta) {
         let Some(facts) = &self.nodes[slot].facts else { return };
         self.existing_terms.count(pod, facts, delta);
-        self.cached_counts.iter_mut().for_each(|census| census.count(pod, facts, &self.namespaces, delta));
+        self.cached_counts.iter_mut().for_each(|counts| counts.count(pod, facts, &self.namespaces, delta));
     }
 
     fn slot(&mut self, name: &str) -> usize {
-        if let Some(slot) = self.names.get(name) {
+        if let Some(slot) = self.slots_by_name.get(name) {
             return *slot;
         }
-        let slot = self.free.pop().unwrap_or_else(|| {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.nodes.push(NodeInfo::default());
             self.pods.push(Vec::new());
             self.nodes.len() - 1
         });
-        self.names.insert(name.to_owned(), slot);
+        self.slots_by_name.insert(name.to_owned(), slot);
         slot
     }
 
     /// Frees a slot once neither the node nor any pod on it is known.
     fn release(&mut self, node: &str) {
-        let Some(slot) = self.names.get(node).copied() else { return };
+        let Some(slot) = self.slots_by_name.get(node).copied() else { return };
         let info = &mut self.nodes[slot];
         if info.facts.is_none() && info.pods == 0 {
             *info = NodeInfo::default();
-            self.names.remove(node);
-            self.free.push(slot);
+            self.slots_by_name.remove(node);
+            self.free_slots.push(slot);
         }
     }
 }
 
 /// The names of a node's images, each with its size.
 fn images(node: &Node) -> impl Iterator<Item = (&str, i64)> {
-    let all = node.status.iter().flat_map(|status| status.images.iter().flatten());
-    all.flat_map(|image| image.names.iter().flatten().map(move |name| (name.as_str(), image.size_bytes.unwrap_or(0))))
+    let node_images = node.status.iter().flat_map(|status| status.images.iter().flatten());
+    node_images
+        .flat_map(|image| image.names.iter().flatten().map(move |name| (name.as_str(), image.size_bytes.unwrap_or(0))))
 }
 
-/// Whether a sum has overflowed, so that subtracting from it would give too little. A pod that names its node is counted
+/// Whether a sum has saturated, so that subtracting from it would give too little. A pod with `nodeName` set is counted
 /// whatever it requests.
-fn is_saturated(NodeInfo { requested, expected, .. }: &NodeInfo) -> bool {
+fn is_saturated(NodeInfo { requested, non_zero_requested: expected, .. }: &NodeInfo) -> bool {
     let basic =
         [requested.milli_cpu, requested.memory, requested.ephemeral_storage, expected.milli_cpu, expected.memory];
     basic.iter().chain(requested.extended.values()).any(|sum| *sum == i64::MAX)
 }
 
 /// Saturates, because a pod bound without the scheduler may request more than an `i64` holds.
-fn combine(sum: &mut Compute, other: Compute, with: fn(i64, i64) -> i64) {
-    sum.milli_cpu = with(sum.milli_cpu, other.milli_cpu);
-    sum.memory = with(sum.memory, other.memory);
+fn combine(sum: &mut Compute, other: Compute, operation: fn(i64, i64) -> i64) {
+    sum.milli_cpu = operation(sum.milli_cpu, other.milli_cpu);
+    sum.memory = operation(sum.memory, other.memory);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -367,16 +368,16 @@ mod tests {
 
     /// A pod whose namespace, label, owner, termination and constraints derive from `bits`.
     fn constrained_pod(name: u8, bits: u16) -> PodInfo {
-        let bit = |nth: u16| usize::from(bits >> nth & 1);
-        let term = |nth| {
-            let mut term = json!({"labelSelector": {"matchLabels": {"app": bit(nth).to_string()}}});
-            term["topologyKey"] = [ZONE, "host"][bit(nth + 1)].into();
-            term["namespaceSelector"] = [Value::Null, json!({"matchLabels": {"team": "1"}})][bit(nth + 2)].clone();
+        let bit = |index: u16| usize::from(bits >> index & 1);
+        let term = |index| {
+            let mut term = json!({"labelSelector": {"matchLabels": {"app": bit(index).to_string()}}});
+            term["topologyKey"] = [ZONE, "host"][bit(index + 1)].into();
+            term["namespaceSelector"] = [Value::Null, json!({"matchLabels": {"team": "1"}})][bit(index + 2)].clone();
             term
         };
-        let rules = |nth| {
-            json!({"requiredDuringSchedulingIgnoredDuringExecution": [term(nth)],
-                "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "podAffinityTerm": term(nth + 1)}]})
+        let rules = |index| {
+            json!({"requiredDuringSchedulingIgnoredDuringExecution": [term(index)],
+                "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "podAffinityTerm": term(index + 1)}]})
         };
         let mut spread = term(8);
         spread["whenUnsatisfiable"] = ["DoNotSchedule", "ScheduleAnyway"][bit(11)].into();
@@ -397,28 +398,28 @@ mod tests {
             steps in prop::collection::vec((0..8_u8, 0..4_u8, any::<u16>()), 0..60),
         ) {
             let pending: Vec<PodInfo> = pending.into_iter().map(|bits| constrained_pod(0, bits)).collect();
-            let mut kept = Snapshot::default();
-            for (step, nth, bits) in steps {
-                pending.iter().for_each(|pod| kept.track_constraints(pod));
-                let (name, value) = (nth.to_string(), (bits % 3).to_string());
+            let mut incremental = Snapshot::default();
+            for (step, index, bits) in steps {
+                pending.iter().for_each(|pod| incremental.track_constraints(pod));
+                let (name, value) = (index.to_string(), (bits % 3).to_string());
                 let labels = [(ZONE, &value), ("host", &name), ("team", &value)].into_iter().skip(usize::from(bits >> 15));
                 let labels: Labels = labels.map(|(key, value)| (key.to_owned(), value.clone())).collect();
                 match step {
-                    0 | 1 => _ = kept.set_node(NodeFacts { name, labels, ..NodeFacts::default() }),
-                    2 => kept.remove_node(&name),
-                    3 => _ = kept.set_namespace(&name, Some(labels)),
-                    4 => drop(kept.remove_pod(&constrained_pod(nth, bits).key)),
-                    _ => kept.set_pod(PodInfo { node: Some(value), ..constrained_pod(nth, bits) }),
+                    0 | 1 => _ = incremental.set_node(NodeFacts { name, labels, ..NodeFacts::default() }),
+                    2 => incremental.remove_node(&name),
+                    3 => _ = incremental.set_namespace(&name, Some(labels)),
+                    4 => drop(incremental.remove_pod(&constrained_pod(index, bits).key)),
+                    _ => incremental.set_pod(PodInfo { node: Some(value), ..constrained_pod(index, bits) }),
                 }
             }
-            let mut rebuilt = Snapshot { namespaces: kept.namespaces.clone(), ..Snapshot::default() };
-            kept.nodes.iter().filter_map(|node| node.facts.clone()).for_each(|node| _ = rebuilt.set_node(node));
-            kept.pods().for_each(|pod| rebuilt.set_pod(pod.clone()));
-            prop_assert_eq!((kept.existing_terms(), &kept.priorities), (rebuilt.existing_terms(), &rebuilt.priorities));
+            let mut rebuilt = Snapshot { namespaces: incremental.namespaces.clone(), ..Snapshot::default() };
+            incremental.nodes.iter().filter_map(|node| node.facts.clone()).for_each(|node| _ = rebuilt.set_node(node));
+            incremental.pods().for_each(|pod| rebuilt.set_pod(pod.clone()));
+            prop_assert_eq!((incremental.existing_terms(), &incremental.priorities), (rebuilt.existing_terms(), &rebuilt.priorities));
             for pod in &pending {
-                let [kept, rebuilt] = [&kept, &rebuilt].map(|snapshot| snapshot.constraint_counts(pod).expect("it has rules"));
-                prop_assert_eq!((&kept.affinity, &kept.anti_affinity, &kept.preferred), (&rebuilt.affinity, &rebuilt.anti_affinity, &rebuilt.preferred));
-                prop_assert_eq!((&kept.spread, &kept.soft_spread), (&rebuilt.spread, &rebuilt.soft_spread));
+                let [incremental, rebuilt] = [&incremental, &rebuilt].map(|snapshot| snapshot.constraint_counts(pod).expect("the pod has constraints"));
+                prop_assert_eq!((&incremental.affinity, &incremental.anti_affinity, &incremental.preferred), (&rebuilt.affinity, &rebuilt.anti_affinity, &rebuilt.preferred));
+                prop_assert_eq!((&incremental.spread, &incremental.soft_spread), (&rebuilt.spread, &rebuilt.soft_spread));
             }
         }
     }
@@ -426,14 +427,14 @@ mod tests {
     #[test]
     fn cached_counts_are_bounded() {
         let mut snapshot = Snapshot::default();
-        let asker = |nth: usize| constrained_pod(0, (nth as u16) << 4);
-        for nth in 0..2 * MAX_CACHED_COUNTS {
-            snapshot.track_constraints(&asker(0));
-            snapshot.track_constraints(&asker(nth));
+        let pending_pod = |index: usize| constrained_pod(0, (index as u16) << 4);
+        for index in 0..2 * MAX_CACHED_COUNTS {
+            snapshot.track_constraints(&pending_pod(0));
+            snapshot.track_constraints(&pending_pod(index));
         }
-        let is_kept = |nth| matches!(snapshot.constraint_counts(&asker(nth)), Some(Cow::Borrowed(_)));
+        let is_cached = |index| matches!(snapshot.constraint_counts(&pending_pod(index)), Some(Cow::Borrowed(_)));
         assert_eq!(
-            (snapshot.cached_counts.len(), [0, 1, 2 * MAX_CACHED_COUNTS - 1].map(is_kept)),
+            (snapshot.cached_counts.len(), [0, 1, 2 * MAX_CACHED_COUNTS - 1].map(is_cached)),
             (MAX_CACHED_COUNTS, [true, false, true])
         );
     }
@@ -461,9 +462,9 @@ mod tests {
         let mut snapshot = Snapshot::default();
         for name in ["x", "y"] {
             let expected = Compute { milli_cpu: 1, memory: i64::MAX };
-            snapshot.set_pod(PodInfo { expected, ..pod(name, "a", 1) });
+            snapshot.set_pod(PodInfo { non_zero_requests: expected, ..pod(name, "a", 1) });
         }
-        assert_eq!(snapshot.slots()[0].expected, Compute { milli_cpu: 2, memory: i64::MAX });
+        assert_eq!(snapshot.slots()[0].non_zero_requested, Compute { milli_cpu: 2, memory: i64::MAX });
     }
 
     #[test]
@@ -471,12 +472,12 @@ mod tests {
         let mut snapshot = Snapshot::default();
         for (name, cpu) in [("small", 100), ("huge", i64::MAX), ("vast", i64::MAX)] {
             let expected = Compute { milli_cpu: cpu, memory: 0 };
-            snapshot.set_pod(PodInfo { expected, ..pod(name, "a", cpu) });
+            snapshot.set_pod(PodInfo { non_zero_requests: expected, ..pod(name, "a", cpu) });
         }
         for name in ["huge", "vast"] {
             snapshot.remove_pod(&Key::new("d", name));
         }
         let info = &snapshot.slots()[0];
-        assert_eq!((info.requested.milli_cpu, info.expected.milli_cpu), (100, 100));
+        assert_eq!((info.requested.milli_cpu, info.non_zero_requested.milli_cpu), (100, 100));
     }
 }

@@ -27,23 +27,23 @@ pub enum Delta {
 /// A number per domain, that is, per value of a node label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DomainCounts {
-    topology: String,
+    topology_key: String,
     // Invariant: none is 0.
     by_value: HashMap<String, i64>,
 }
 
 impl DomainCounts {
-    pub fn new(topology: &str) -> DomainCounts {
-        DomainCounts { topology: topology.to_owned(), by_value: HashMap::new() }
+    pub fn new(topology_key: &str) -> DomainCounts {
+        DomainCounts { topology_key: topology_key.to_owned(), by_value: HashMap::new() }
     }
 
     /// Returns the node's domain, or `None` if it lacks the label.
     pub fn domain<'a>(&self, node: &'a NodeFacts) -> Option<&'a str> {
-        node.labels.get(&self.topology).map(String::as_str)
+        node.labels.get(&self.topology_key).map(String::as_str)
     }
 
     /// Returns the count of the node's domain.
-    pub fn at(&self, node: &NodeFacts) -> Option<i64> {
+    pub fn count_for(&self, node: &NodeFacts) -> Option<i64> {
         Some(self.by_value.get(self.domain(node)?).copied().unwrap_or(0))
     }
 
@@ -51,12 +51,12 @@ impl DomainCounts {
         self.by_value.is_empty()
     }
 
-    pub fn add(&mut self, node: &NodeFacts, more: i64) {
-        let Some(domain) = self.domain(node).filter(|_| more != 0) else { return };
+    pub fn add(&mut self, node: &NodeFacts, amount: i64) {
+        let Some(domain) = self.domain(node).filter(|_| amount != 0) else { return };
         match self.by_value.get_mut(domain) {
-            Some(number) if *number + more != 0 => *number += more,
+            Some(number) if *number + amount != 0 => *number += amount,
             Some(_) => drop(self.by_value.remove(domain)),
-            None => drop(self.by_value.insert(domain.to_owned(), more)),
+            None => drop(self.by_value.insert(domain.to_owned(), amount)),
         }
     }
 }
@@ -79,27 +79,33 @@ impl ExistingTerms {
         }
         let Some(rules) = &pod.constraints else { return };
         for term in &rules.anti_affinity {
-            add(&mut self.anti_affinity, term, &term.topology, node, delta as i64);
+            add(&mut self.anti_affinity, term, &term.topology_key, node, delta as i64);
         }
-        let needs = rules.affinity.iter().map(|term| (HARD_AFFINITY_WEIGHT, term));
-        for (weight, term) in needs.chain(rules.preferred.iter().map(|(weight, term)| (*weight, term))) {
-            add(&mut self.affinity_weights, term, &term.topology, node, weight * delta as i64);
+        let required = rules.affinity.iter().map(|term| (HARD_AFFINITY_WEIGHT, term));
+        for (weight, term) in required.chain(rules.preferred.iter().map(|(weight, term)| (*weight, term))) {
+            add(&mut self.affinity_weights, term, &term.topology_key, node, weight * delta as i64);
         }
     }
 }
 
 /// Adds to a count and drops it when empty.
-fn add<K: Clone + Eq + Hash>(all: &mut HashMap<K, DomainCounts>, key: &K, topology: &str, node: &NodeFacts, more: i64) {
-    if !node.labels.contains_key(topology) {
+fn add<K: Clone + Eq + Hash>(
+    counts_by_key: &mut HashMap<K, DomainCounts>,
+    key: &K,
+    topology_key: &str,
+    node: &NodeFacts,
+    amount: i64,
+) {
+    if !node.labels.contains_key(topology_key) {
         return;
     }
-    let count = match all.get_mut(key) {
+    let count = match counts_by_key.get_mut(key) {
         Some(count) => count,
-        None => all.entry(key.clone()).or_insert(DomainCounts::new(topology)),
+        None => counts_by_key.entry(key.clone()).or_insert(DomainCounts::new(topology_key)),
     };
-    count.add(node, more);
+    count.add(node, amount);
     if count.is_empty() {
-        all.remove(key);
+        counts_by_key.remove(key);
     }
 }
 
@@ -136,17 +142,17 @@ impl Domains {
 impl ConstraintCounts {
     /// Creates empty counts.
     pub fn new(pod: &PodInfo, rules: &PodConstraints) -> ConstraintCounts {
-        let counts = |terms: &[AffinityTerm]| terms.iter().map(|term| DomainCounts::new(&term.topology)).collect();
+        let counts = |terms: &[AffinityTerm]| terms.iter().map(|term| DomainCounts::new(&term.topology_key)).collect();
         let empty = |rule: &SpreadConstraint| Domains {
-            nodes: DomainCounts::new(&rule.topology),
-            pods: DomainCounts::new(&rule.topology),
+            nodes: DomainCounts::new(&rule.topology_key),
+            pods: DomainCounts::new(&rule.topology_key),
         };
         ConstraintCounts {
             // Drop the fields that keep large, changing data alive.
             subject: PodInfo { labels: Labels::default(), devices: None, volumes: None, ..pod.clone() },
             affinity: counts(&rules.affinity),
             anti_affinity: counts(&rules.anti_affinity),
-            preferred: rules.preferred.iter().map(|(_, term)| DomainCounts::new(&term.topology)).collect(),
+            preferred: rules.preferred.iter().map(|(_, term)| DomainCounts::new(&term.topology_key)).collect(),
             spread: rules.spread.iter().map(empty).collect(),
             soft_spread: rules.soft_spread.iter().map(empty).collect(),
         }
@@ -165,7 +171,7 @@ impl ConstraintCounts {
 
     /// Counts a node, without its pods.
     pub fn count_node(&mut self, node: &NodeFacts, delta: Delta) {
-        self.spread_over(node, |_| true, |domains| domains.nodes.add(node, delta as i64));
+        self.update_spread_domains(node, |_| true, |domains| domains.nodes.add(node, delta as i64));
     }
 
     pub fn count(&mut self, pod: &PodInfo, node: &NodeFacts, namespaces: &Namespaces, delta: Delta) {
@@ -173,19 +179,21 @@ impl ConstraintCounts {
         if pod.matches_all_terms(&rules.affinity, namespaces) {
             self.affinity.iter_mut().for_each(|count| count.add(node, delta as i64));
         }
-        let apart = rules.anti_affinity.iter().map(|term| (1, term)).zip(&mut self.anti_affinity);
-        let wishes = rules.preferred.iter().map(|(weight, term)| (*weight, term)).zip(&mut self.preferred);
-        for ((weight, _), count) in apart.chain(wishes).filter(|((_, term), _)| pod.matches_term(term, namespaces)) {
+        let anti_affinity_terms = rules.anti_affinity.iter().map(|term| (1, term)).zip(&mut self.anti_affinity);
+        let preferred_terms = rules.preferred.iter().map(|(weight, term)| (*weight, term)).zip(&mut self.preferred);
+        for ((weight, _), count) in
+            anti_affinity_terms.chain(preferred_terms).filter(|((_, term), _)| pod.matches_term(term, namespaces))
+        {
             count.add(node, weight * delta as i64);
         }
         if !pod.terminating && pod.key.namespace == self.subject.key.namespace {
             let is_selected = |rule: &SpreadConstraint| pod.is_counted(rule, &pod.key.namespace);
-            self.spread_over(node, is_selected, |domains| domains.pods.add(node, delta as i64));
+            self.update_spread_domains(node, is_selected, |domains| domains.pods.add(node, delta as i64));
         }
     }
 
     /// Applies `change` to the selected constraints for which the node is eligible.
-    fn spread_over(
+    fn update_spread_domains(
         &mut self,
         node: &NodeFacts,
         is_selected: impl Fn(&SpreadConstraint) -> bool,
@@ -193,15 +201,15 @@ impl ConstraintCounts {
     ) {
         let ConstraintCounts { subject, spread, soft_spread, .. } = self;
         let Some(rules) = &subject.constraints else { return };
-        for (rules, all) in [(&rules.spread, spread), (&rules.soft_spread, soft_spread)] {
+        for (rules, domains_by_rule) in [(&rules.spread, spread), (&rules.soft_spread, soft_spread)] {
             // A node that lacks any constraint's label is infeasible, so it counts for none of them.
             let counts = |rule: &SpreadConstraint| {
-                rules.iter().all(|rule| node.labels.contains_key(&rule.topology))
+                rules.iter().all(|rule| node.labels.contains_key(&rule.topology_key))
                     && (rule.ignores_node_affinity || selects(subject, node))
                     && (rule.ignores_taints || untolerated(subject, node).is_none())
             };
-            let meant = rules.iter().zip(all).filter(|(rule, _)| is_selected(rule) && counts(rule));
-            meant.for_each(|(_, domains)| change(domains));
+            let applicable = rules.iter().zip(domains_by_rule).filter(|(rule, _)| is_selected(rule) && counts(rule));
+            applicable.for_each(|(_, domains)| change(domains));
         }
     }
 }

@@ -14,7 +14,7 @@ use k8s_openapi::api::{
 use shared::{
     resources,
     storage::{
-        LOCAL, SELECTED_NODE, bytes, candidates_for, class, csi_source, fits, is_bound, is_in_zone,
+        LOCAL_PROVISIONER, SELECTED_NODE, bytes, candidates_for, class, csi_source, fits, is_bound, is_in_zone,
         local_unsupported_reason, matches_node_affinity, size, volume_name,
     },
 };
@@ -69,13 +69,13 @@ struct Provisioner {
 #[derive(Debug, PartialEq)]
 struct StorageCapacity {
     nodes: Selector,
-    all: i64,
-    largest: i64,
+    total: i64,
+    max_volume_size: i64,
 }
 
 impl PodVolumes {
     pub fn are_bound(&self) -> bool {
-        self.claims.iter().all(|need| matches!(need, ClaimBinding::Bound(_)))
+        self.claims.iter().all(|binding| matches!(binding, ClaimBinding::Bound(_)))
     }
 
     /// Checks that all of the pod's volumes are available on a node.
@@ -86,34 +86,34 @@ impl PodVolumes {
     /// Scores the storage that would remain free on a node, from 0 to 100.
     pub fn score(&self, node: &NodeFacts) -> i64 {
         let found = self.match_volumes(node).unwrap_or_default();
-        let left = found.iter().map(|(bytes, room)| 100 - bytes.saturating_mul(100) / (*room).max(1));
-        left.sum::<i64>().max(0) / i64::try_from(found.len()).unwrap_or(1).max(1)
+        let free_percentages = found.iter().map(|(bytes, storage)| 100 - bytes.saturating_mul(100) / (*storage).max(1));
+        free_percentages.sum::<i64>().max(0) / i64::try_from(found.len()).unwrap_or(1).max(1)
     }
 
     /// Returns each unbound claim's size and the capacity that it would come from, where known. No volume is used for
     /// two claims.
     fn match_volumes(&self, node: &NodeFacts) -> Result<Vec<(i64, i64)>, &'static str> {
-        const NONE: &str = "node(s) didn't find available persistent volumes to bind";
-        let mut open = Vec::new();
-        for need in &self.claims {
-            match need {
-                ClaimBinding::Bound(volume) if !matches_node_affinity(volume, node.as_selected()) => {
+        const NO_VOLUME_MESSAGE: &str = "node(s) didn't find available persistent volumes to bind";
+        let mut unbound = Vec::new();
+        for binding in &self.claims {
+            match binding {
+                ClaimBinding::Bound(volume) if !matches_node_affinity(volume, node.as_affinity_node()) => {
                     return Err("node(s) didn't match PersistentVolume's node affinity");
                 }
                 ClaimBinding::Bound(volume) if !is_in_zone(volume, &node.labels) => {
                     return Err("node(s) had no available volume zone");
                 }
-                ClaimBinding::Provisioning(name) if *name != node.name => return Err(NONE),
+                ClaimBinding::Provisioning(name) if *name != node.name => return Err(NO_VOLUME_MESSAGE),
                 ClaimBinding::Bound(_) | ClaimBinding::Provisioning(_) => {}
-                ClaimBinding::Unbound(claim) => open.push(claim),
+                ClaimBinding::Unbound(claim) => unbound.push(claim),
             }
         }
         // Smallest first, so that a small claim does not take a volume that a larger one needs.
-        open.sort_by_key(|claim| claim.bytes);
+        unbound.sort_by_key(|claim| claim.bytes);
         let (mut taken, mut found): (Vec<&str>, _) = (Vec::new(), Vec::new());
-        for claim in open {
+        for claim in unbound {
             let is_free = |volume: &&Arc<PersistentVolume>| {
-                matches_node_affinity(volume, node.as_selected())
+                matches_node_affinity(volume, node.as_affinity_node())
                     // Once it is bound the pod could not run anywhere else.
                     && is_in_zone(volume, &node.labels)
                     && !taken.contains(&object::name(&***volume))
@@ -123,11 +123,15 @@ impl PodVolumes {
                 found.push((claim.bytes, size(volume)));
                 continue;
             }
-            let provisioner =
-                claim.provisioner.as_ref().filter(|provisioner| provisioner.is_allowed(node)).ok_or(NONE)?;
+            let provisioner = claim
+                .provisioner
+                .as_ref()
+                .filter(|provisioner| provisioner.is_allowed(node))
+                .ok_or(NO_VOLUME_MESSAGE)?;
             if provisioner.capacities.is_some() {
-                let room = provisioner.room(claim.bytes, node).ok_or("node(s) did not have enough free storage")?;
-                found.push((claim.bytes, room.all));
+                let storage =
+                    provisioner.find_capacity(claim.bytes, node).ok_or("node(s) did not have enough free storage")?;
+                found.push((claim.bytes, storage.total));
             }
         }
         Ok(found)
@@ -140,26 +144,30 @@ impl Provisioner {
         // An empty term matches nothing.
         let allows = |term: &TopologySelectorTerm| {
             let labels = term.match_label_expressions.as_deref().unwrap_or_default();
-            let has = |key: &str, values: &[String]| node.labels.get(key).is_some_and(|value| values.contains(value));
-            !labels.is_empty() && labels.iter().all(|label| has(&label.key, &label.values))
+            let has_label =
+                |key: &str, values: &[String]| node.labels.get(key).is_some_and(|value| values.contains(value));
+            !labels.is_empty() && labels.iter().all(|label| has_label(&label.key, &label.values))
         };
         terms.is_empty() || terms.iter().any(allows)
     }
 
-    fn room(&self, bytes: i64, node: &NodeFacts) -> Option<&StorageCapacity> {
-        self.capacities.iter().flatten().find(|room| room.largest >= bytes && room.nodes.matches(Some(&node.labels)))
+    fn find_capacity(&self, bytes: i64, node: &NodeFacts) -> Option<&StorageCapacity> {
+        self.capacities
+            .iter()
+            .flatten()
+            .find(|storage| storage.max_volume_size >= bytes && storage.nodes.matches(Some(&node.labels)))
     }
 }
 
 impl StorageCapacity {
     fn of(capacity: &CSIStorageCapacity) -> Option<StorageCapacity> {
         let bytes = |amount: &Option<_>| amount.as_ref().map(|amount| resources::parse(amount).units());
-        let all = bytes(&capacity.capacity);
-        let largest = bytes(&capacity.maximum_volume_size).or(all)?;
+        let total = bytes(&capacity.capacity);
+        let max_volume_size = bytes(&capacity.maximum_volume_size).or(total)?;
         Some(StorageCapacity {
             nodes: Selector::from_typed(capacity.node_topology.as_ref()?),
-            all: all.unwrap_or(largest),
-            largest,
+            total: total.unwrap_or(max_volume_size),
+            max_volume_size,
         })
     }
 }
@@ -218,10 +226,11 @@ impl VolumeCaches {
             };
         }
         // A local volume always waits for its pod, regardless of the binding mode.
-        let waits = |class: &StorageClass| {
-            class.provisioner == LOCAL || class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+        let waits_for_consumer = |class: &StorageClass| {
+            class.provisioner == LOCAL_PROVISIONER
+                || class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
         };
-        let class = self.classes.read()?.get("", class(claim)).filter(|class| waits(class));
+        let class = self.classes.read()?.get("", class(claim)).filter(|class| waits_for_consumer(class));
         match (class, selected) {
             (None, _) => unbound(),
             (Some(_), Some(node)) => Ok(ClaimBinding::Provisioning(node.to_owned())),
@@ -239,7 +248,7 @@ impl VolumeCaches {
         volumes.sort_by_cached_key(|volume| (size(volume), object::name(&**volume).to_owned()));
         let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let can_provision = match &*class.provisioner {
-            LOCAL => local_unsupported_reason(claim).is_none(),
+            LOCAL_PROVISIONER => local_unsupported_reason(claim).is_none(),
             other => !other.ends_with("/no-provisioner"),
         };
         let provisioner =
@@ -258,9 +267,9 @@ impl VolumeCaches {
         if driver.is_none_or(|driver| driver.spec.storage_capacity != Some(true)) {
             return Ok(None);
         }
-        let all = self.capacities.read()?.list();
-        let of_class = all.iter().filter(|capacity| capacity.storage_class_name == object::name(class));
-        Ok(Some(of_class.filter_map(|capacity| StorageCapacity::of(capacity)).collect()))
+        let capacities = self.capacities.read()?.list();
+        let class_capacities = capacities.iter().filter(|capacity| capacity.storage_class_name == object::name(class));
+        Ok(Some(class_capacities.filter_map(|capacity| StorageCapacity::of(capacity)).collect()))
     }
 
     /// Returns the CSI constraints on this pod.
@@ -289,10 +298,10 @@ impl VolumeCaches {
             }
         }
         let drivers = self.drivers.read()?;
-        let is_needed = |driver: &str| {
+        let is_required = |driver: &str| {
             drivers.get("", driver).is_some_and(|object| object.spec.prevent_pod_scheduling_if_missing == Some(true))
         };
-        Ok(CsiConstraints::of(&new, &csi_nodes, &attached, is_needed))
+        Ok(CsiConstraints::compute(&new, &csi_nodes, &attached, is_required))
     }
 
     /// Returns the CSI volumes that a pod has or will get.
@@ -305,7 +314,7 @@ impl VolumeCaches {
             {
                 volumes.extend(csi_volume(&volume));
             } else if let Some(class) =
-                self.classes.read()?.get("", class(&claim)).filter(|class| class.provisioner != LOCAL)
+                self.classes.read()?.get("", class(&claim)).filter(|class| class.provisioner != LOCAL_PROVISIONER)
             {
                 // A volume that is not provisioned yet gets a unique placeholder.
                 volumes.insert((class.provisioner.clone(), Key::of(&*claim).to_string()));
@@ -318,8 +327,8 @@ impl VolumeCaches {
 /// Returns an error if an ephemeral volume's claim is not owned by this pod.
 fn ownership_error(pod: &PodInfo, claim: &PersistentVolumeClaim) -> Option<String> {
     let (Key { namespace, name }, claim_name) = (&pod.key, object::name(claim));
-    let is_made_for_it = object::controller(claim).is_some_and(|owner| owner.uid == pod.uid);
-    (pod.has_own_claim(claim_name) && !is_made_for_it)
+    let is_owned_by_pod = object::controller(claim).is_some_and(|owner| owner.uid == pod.uid);
+    (pod.has_ephemeral_claim(claim_name) && !is_owned_by_pod)
         .then(|| format!("PVC {namespace}/{claim_name} was not created for pod {namespace}/{name} (pod is not owner)"))
 }
 
@@ -333,12 +342,12 @@ mod tests {
 
     use super::*;
 
-    const NONE: &str = "node(s) didn't find available persistent volumes to bind";
+    const NO_VOLUME_MESSAGE: &str = "node(s) didn't find available persistent volumes to bind";
 
-    fn volume(name: &str, zone: &str, more: Value) -> Arc<PersistentVolume> {
+    fn volume(name: &str, zone: &str, labels: Value) -> Arc<PersistentVolume> {
         let zone = json!({"key": "zone", "operator": "In", "values": [zone]});
         let terms = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [zone]}]}});
-        let metadata = json!({"name": name, "labels": more});
+        let metadata = json!({"name": name, "labels": labels});
         let spec = json!({"nodeAffinity": terms, "capacity": {"storage": "40"}});
         Arc::new(from_value(json!({"metadata": metadata, "spec": spec})).expect("a volume"))
     }
@@ -348,7 +357,7 @@ mod tests {
         NodeFacts { name: zone.to_owned(), labels: labels.into(), ..NodeFacts::default() }
     }
 
-    fn open(bytes: i64, volumes: &[&Arc<PersistentVolume>], provisioner: Option<Provisioner>) -> ClaimBinding {
+    fn unbound_claim(bytes: i64, volumes: &[&Arc<PersistentVolume>], provisioner: Option<Provisioner>) -> ClaimBinding {
         ClaimBinding::Unbound(UnboundClaim {
             version: None,
             bytes,
@@ -357,16 +366,16 @@ mod tests {
         })
     }
 
-    fn provisioner(allowed: Value, room: Option<&[(&str, &str, Value)]>) -> Option<Provisioner> {
+    fn provisioner(allowed: Value, storage: Option<&[(&str, &str, Value)]>) -> Option<Provisioner> {
         let class = json!({"metadata": {"name": "c"}, "provisioner": "d", "allowedTopologies": allowed});
-        let capacity = |(zone, all, largest): &(&str, &str, Value)| {
+        let capacity = |(zone, total, max_volume_size): &(&str, &str, Value)| {
             let topology = json!({"matchLabels": {"zone": zone}});
             let capacity = json!({"metadata": {"name": "x"}, "storageClassName": "c", "nodeTopology": topology,
-                "capacity": all, "maximumVolumeSize": largest});
+                "capacity": total, "maximumVolumeSize": max_volume_size});
             StorageCapacity::of(&from_value(capacity).expect("a capacity")).expect("room")
         };
-        let room = room.map(|room| room.iter().map(capacity).collect());
-        Some(Provisioner { class: Arc::new(from_value(class).expect("a class")), capacities: room })
+        let storage = storage.map(|storage| storage.iter().map(capacity).collect());
+        Some(Provisioner { class: Arc::new(from_value(class).expect("a class")), capacities: storage })
     }
 
     #[test]
@@ -393,8 +402,8 @@ mod tests {
         let in_b = json!([{"matchLabelExpressions": [{"key": "zone", "values": ["b", "c"]}]}]);
         let anywhere = || provisioner(Value::Null, None);
         let affinity = "node(s) didn't match PersistentVolume's node affinity";
-        let space = "node(s) did not have enough free storage";
-        for (what, claims, on_a, on_b) in [
+        let no_storage = "node(s) did not have enough free storage";
+        for (case, claims, on_a, on_b) in [
             ("bound", vec![ClaimBinding::Bound(a1.clone())], "", affinity),
             (
                 "labelled",
@@ -402,41 +411,70 @@ mod tests {
                 "node(s) had no available volume zone",
                 affinity,
             ),
-            ("labelled, and free", vec![open(5, &[&elsewhere], None)], NONE, NONE),
-            ("being made", vec![ClaimBinding::Provisioning("b".into())], NONE, ""),
-            ("one of those there", vec![open(5, &[&a1, &b], None)], "", ""),
-            ("two of them", vec![open(5, &[&a1, &a2, &b], None), open(5, &[&a1, &a2, &b], None)], "", NONE),
-            ("a small and a large one", vec![open(9, &[&a2], None), open(1, &[&a1, &a2], None)], "", NONE),
-            ("a new one where there is none", vec![open(5, &[&a1], provisioner(in_b.clone(), None))], "", ""),
-            ("a new one", vec![open(5, &[], anywhere())], "", ""),
-            ("new ones in some zones", vec![open(5, &[], provisioner(in_b, None))], NONE, ""),
-            ("a term that says nothing", vec![open(5, &[], provisioner(json!([{}]), None))], NONE, NONE),
+            ("labelled, and free", vec![unbound_claim(5, &[&elsewhere], None)], NO_VOLUME_MESSAGE, NO_VOLUME_MESSAGE),
+            ("provisioning", vec![ClaimBinding::Provisioning("b".into())], NO_VOLUME_MESSAGE, ""),
+            ("existing volume", vec![unbound_claim(5, &[&a1, &b], None)], "", ""),
             (
-                "room",
-                vec![open(5, &[], provisioner(Value::Null, Some(&[("a", "9", json!("4")), ("b", "5", Value::Null)])))],
-                space,
+                "two existing volumes",
+                vec![unbound_claim(5, &[&a1, &a2, &b], None), unbound_claim(5, &[&a1, &a2, &b], None)],
+                "",
+                NO_VOLUME_MESSAGE,
+            ),
+            (
+                "small and large claim",
+                vec![unbound_claim(9, &[&a2], None), unbound_claim(1, &[&a1, &a2], None)],
+                "",
+                NO_VOLUME_MESSAGE,
+            ),
+            (
+                "provisions where no volume exists",
+                vec![unbound_claim(5, &[&a1], provisioner(in_b.clone(), None))],
+                "",
                 "",
             ),
-            ("no room", vec![open(5, &[], provisioner(Value::Null, Some(&[])))], space, space),
-            ("no room needed", vec![open(5, &[&a1], provisioner(Value::Null, Some(&[])))], "", space),
+            ("provisions anywhere", vec![unbound_claim(5, &[], anywhere())], "", ""),
+            ("allowedTopologies", vec![unbound_claim(5, &[], provisioner(in_b, None))], NO_VOLUME_MESSAGE, ""),
+            (
+                "empty topology term",
+                vec![unbound_claim(5, &[], provisioner(json!([{}]), None))],
+                NO_VOLUME_MESSAGE,
+                NO_VOLUME_MESSAGE,
+            ),
+            (
+                "room",
+                vec![unbound_claim(
+                    5,
+                    &[],
+                    provisioner(Value::Null, Some(&[("a", "9", json!("4")), ("b", "5", Value::Null)])),
+                )],
+                no_storage,
+                "",
+            ),
+            ("no capacity", vec![unbound_claim(5, &[], provisioner(Value::Null, Some(&[])))], no_storage, no_storage),
+            (
+                "existing volume needs no capacity",
+                vec![unbound_claim(5, &[&a1], provisioner(Value::Null, Some(&[])))],
+                "",
+                no_storage,
+            ),
         ] {
-            let needs = PodVolumes { claims, exclusive_claims: Vec::new(), drivers: CsiConstraints::default() };
-            let answer = |zone: &str| needs.check(&node(zone)).err().unwrap_or_default();
-            assert_eq!((answer("a"), answer("b")), (on_a, on_b), "{what}");
+            let volumes = PodVolumes { claims, exclusive_claims: Vec::new(), drivers: CsiConstraints::default() };
+            let error_in = |zone: &str| volumes.check(&node(zone)).err().unwrap_or_default();
+            assert_eq!((error_in("a"), error_in("b")), (on_a, on_b), "{case}");
         }
     }
 
     #[test]
     fn prefers_nodes_with_most_free_storage() {
-        let room = [("a", "100", Value::Null), ("b", "20", Value::Null)];
+        let storage = [("a", "100", Value::Null), ("b", "20", Value::Null)];
         for (claim, expected) in [
-            (open(10, &[], provisioner(Value::Null, Some(&room))), [90, 50, 0]),
-            (open(10, &[&volume("a", "a", json!({}))], provisioner(Value::Null, Some(&room))), [75, 50, 0]),
+            (unbound_claim(10, &[], provisioner(Value::Null, Some(&storage))), [90, 50, 0]),
+            (unbound_claim(10, &[&volume("a", "a", json!({}))], provisioner(Value::Null, Some(&storage))), [75, 50, 0]),
             (ClaimBinding::Provisioning("a".into()), [0; 3]),
         ] {
-            let needs =
+            let volumes =
                 PodVolumes { claims: vec![claim], exclusive_claims: Vec::new(), drivers: CsiConstraints::default() };
-            assert_eq!(["a", "b", "c"].map(|zone| needs.score(&node(zone))), expected);
+            assert_eq!(["a", "b", "c"].map(|zone| volumes.score(&node(zone))), expected);
         }
     }
 }

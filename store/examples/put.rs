@@ -19,34 +19,34 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = Store::open(Config::new(&dir)).await?;
     println!("open: {:?}, {} keys, revision {}", started.elapsed(), store.status().keys, store.status().revision);
 
-    let mut times = Vec::with_capacity(SEQUENTIAL);
+    let mut latencies = Vec::with_capacity(SEQUENTIAL);
     for n in 0..SEQUENTIAL {
         let started = Instant::now();
         store.txn(put(&format!("sequential/{n}"))).await?;
-        times.push(started.elapsed());
+        latencies.push(started.elapsed());
     }
-    report("1 client", times.iter().sum(), times);
+    report("1 client", latencies.iter().sum(), latencies);
 
     let started = Instant::now();
     let clients: Vec<_> = (0..CLIENTS)
         .map(|client| {
             let store = store.clone();
             tokio::spawn(async move {
-                let mut times = Vec::with_capacity(PUTS_PER_CLIENT);
+                let mut latencies = Vec::with_capacity(PUTS_PER_CLIENT);
                 for n in 0..PUTS_PER_CLIENT {
                     let started = Instant::now();
                     store.txn(put(&format!("client/{client}/{n}"))).await?;
-                    times.push(started.elapsed());
+                    latencies.push(started.elapsed());
                 }
-                Ok::<_, store::Error>(times)
+                Ok::<_, store::Error>(latencies)
             })
         })
         .collect();
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     for client in clients {
-        times.extend(client.await??);
+        latencies.extend(client.await??);
     }
-    report(&format!("{CLIENTS} clients"), started.elapsed(), times);
+    report(&format!("{CLIENTS} clients"), started.elapsed(), latencies);
     println!("{:?}", store.status());
     print_memory()?;
     store.shutdown().await?;
@@ -58,11 +58,11 @@ fn put(key: &str) -> Txn {
     Txn { then: vec![op], ..Txn::default() }
 }
 
-fn report(label: &str, total: Duration, mut times: Vec<Duration>) {
-    times.sort();
-    let at = |percentile: usize| times[(times.len() - 1) * percentile / 100];
-    let rate = times.len() as f64 / total.as_secs_f64();
-    println!("{label}: {rate:.0} puts/s, p50 {:?}, p99 {:?}", at(50), at(99));
+fn report(label: &str, total: Duration, mut latencies: Vec<Duration>) {
+    latencies.sort();
+    let latency_at = |percentile: usize| latencies[(latencies.len() - 1) * percentile / 100];
+    let rate = latencies.len() as f64 / total.as_secs_f64();
+    println!("{label}: {rate:.0} puts/s, p50 {:?}, p99 {:?}", latency_at(50), latency_at(99));
 }
 
 fn print_memory() -> std::io::Result<()> {

@@ -39,10 +39,10 @@ impl SnapshotSummary {
     /// Decodes a snapshot and verifies its checksum.
     pub fn of(data: Bytes) -> Result<SnapshotSummary, String> {
         let image = snapshot::decode(data).map_err(|error| format!("cannot decode the snapshot: {error}"))?;
-        Ok(SnapshotSummary::in_image(&image))
+        Ok(SnapshotSummary::from_image(&image))
     }
 
-    fn in_image(image: &StateImage) -> SnapshotSummary {
+    fn from_image(image: &StateImage) -> SnapshotSummary {
         SnapshotSummary { revision: image.base.revision, keys: image.map.len() }
     }
 }
@@ -101,72 +101,75 @@ pub fn restore(config: &Config, data: Bytes) -> Result<SnapshotSummary, Error> {
     if fs::read_dir(&config.dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Error::Exists { path: config.dir.clone() });
     }
-    let (contents, draft) = write_draft(config, data, Counters::default())?;
-    publish(&draft, &config.dir).inspect_err(|_| discard(&draft))?;
-    Ok(contents)
+    let (summary, staging_dir) = write_staged_store(config, data, Counters::default())?;
+    rename_durably(&staging_dir, &config.dir).inspect_err(|_| discard(&staging_dir))?;
+    Ok(summary)
 }
 
-/// Like [`restore`], in place of a store that is not open and may be damaged. Returns where the replaced store is kept.
+/// Like [`restore`], but replaces a closed, possibly damaged store. Returns the path where the replaced store is kept.
 ///
-/// After an error or a crash the directory holds one of the two stores, whole. On a file system that cannot exchange two
-/// directories atomically, a crash may leave it absent; [`restore`] then completes the work.
+/// After an error or a crash the directory holds one of the two stores, intact. On a file system that cannot exchange
+/// two directories atomically, a crash may leave it absent; [`restore`] then completes the work.
 pub fn replace(config: &Config, data: Bytes) -> Result<(SnapshotSummary, PathBuf), Error> {
     let read = members::store_exists(&config.dir).then(|| raft::read_offline(config, config.member_id));
-    let replaced = read.and_then(Result::ok).map(|survivor| Counters::of(&survivor.image)).unwrap_or_default();
+    let replaced =
+        read.and_then(Result::ok).map(|offline_state| Counters::of(&offline_state.image)).unwrap_or_default();
     let _lock = raft::lock(&config.dir.join("lock"))?;
-    let (contents, draft) = write_draft(config, data, replaced)?;
-    // Rename the draft first. Otherwise the exchange would leave the replaced store under the draft's name, where the
-    // next restore deletes it.
-    let aside = aside_path(&config.dir);
-    publish(&draft, &aside).inspect_err(|_| discard(&draft))?;
-    match renameat2(AT_FDCWD, &aside, AT_FDCWD, &config.dir, RenameFlags::RENAME_EXCHANGE) {
+    let (summary, staging_dir) = write_staged_store(config, data, replaced)?;
+    // Rename the staging directory first. Otherwise the exchange would leave the replaced store under the staging name,
+    // where the next restore deletes it.
+    let backup_dir = backup_path(&config.dir);
+    rename_durably(&staging_dir, &backup_dir).inspect_err(|_| discard(&staging_dir))?;
+    match renameat2(AT_FDCWD, &backup_dir, AT_FDCWD, &config.dir, RenameFlags::RENAME_EXCHANGE) {
         Ok(()) => sync_parent(&config.dir)?,
         Err(Errno::EINVAL | Errno::ENOSYS | Errno::EOPNOTSUPP) => {
-            publish(&aside, &draft)?;
-            publish(&config.dir, &aside)?;
-            publish(&draft, &config.dir)?;
+            rename_durably(&backup_dir, &staging_dir)?;
+            rename_durably(&config.dir, &backup_dir)?;
+            rename_durably(&staging_dir, &config.dir)?;
         }
         Err(errno) => {
-            discard(&aside);
+            discard(&backup_dir);
             return Err(disk_error("replace", &config.dir)(errno.into()));
         }
     }
-    Ok((contents, aside))
+    Ok((summary, backup_dir))
 }
 
 /// Verifies an export and writes the new store next to `config.dir`.
-fn write_draft(config: &Config, data: Bytes, replaced: Counters) -> Result<(SnapshotSummary, PathBuf), Error> {
+fn write_staged_store(config: &Config, data: Bytes, replaced: Counters) -> Result<(SnapshotSummary, PathBuf), Error> {
     let corrupt =
         |DecodeError(reason)| Error::Corrupt { path: config.dir.clone(), offset: 0, reason: reason.to_owned() };
     let mut image = snapshot::decode(data).map_err(corrupt)?;
-    let contents = SnapshotSummary::in_image(&image);
+    let summary = SnapshotSummary::from_image(&image);
     start_new_generation(&mut image, config.member_id, replaced);
-    let draft = config.dir.with_extension("draft");
-    write(&draft, &image).inspect_err(|_| discard(&draft))?;
-    Ok((contents, draft))
+    let staging_dir = config.dir.with_extension("draft");
+    write_store_dir(&staging_dir, &image).inspect_err(|_| discard(&staging_dir))?;
+    Ok((summary, staging_dir))
 }
 
-/// Removes a draft after a failure. Ignores errors, so that the first failure is reported.
-fn discard(draft: &Path) {
-    let _ = fs::remove_dir_all(draft);
+/// Removes a staging directory after a failure. Ignores errors, so that the first failure is reported.
+fn discard(staging_dir: &Path) {
+    let _ = fs::remove_dir_all(staging_dir);
 }
 
 /// Writes a store directory with a snapshot and an empty log.
-fn write(draft: &Path, image: &StateImage) -> Result<(), Error> {
-    match fs::remove_dir_all(draft) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(disk_error("remove", draft)(error)),
+fn write_store_dir(staging_dir: &Path, image: &StateImage) -> Result<(), Error> {
+    match fs::remove_dir_all(staging_dir) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            return Err(disk_error("remove", staging_dir)(error));
+        }
         _ => {}
     }
     let disk = Arc::new(RealDisk);
-    disk.create_dir_all(draft).map_err(disk_error("create", draft))?;
+    disk.create_dir_all(staging_dir).map_err(disk_error("create", staging_dir))?;
     // Lease IDs are log indexes. The log continues from the snapshot's position so that IDs are not reused.
-    let log_dir = LogDir { disk: disk.clone(), dir: draft.join("log"), segment_bytes: SEGMENT_BYTES };
+    let log_dir = LogDir { disk: disk.clone(), dir: staging_dir.join("log"), segment_bytes: SEGMENT_BYTES };
     Log::open(log_dir, Start { position: image.base.position, origin: Origin::Bootstrap })?;
-    snapshot::save(&*disk, &draft.join("snapshot"), image).map(drop)
+    snapshot::save(&*disk, &staging_dir.join("snapshot"), image).map(drop)
 }
 
-fn publish(draft: &Path, dir: &Path) -> Result<(), Error> {
-    RealDisk.rename(draft, dir).map_err(disk_error("rename", draft))?;
+fn rename_durably(staging_dir: &Path, dir: &Path) -> Result<(), Error> {
+    RealDisk.rename(staging_dir, dir).map_err(disk_error("rename", staging_dir))?;
     sync_parent(dir)
 }
 
@@ -177,12 +180,12 @@ fn sync_parent(dir: &Path) -> Result<(), Error> {
 
 /// Renames the directory of a closed store, and returns the new path.
 pub fn set_aside(dir: &Path) -> Result<PathBuf, Error> {
-    let aside = aside_path(dir);
-    publish(dir, &aside)?;
-    Ok(aside)
+    let backup_dir = backup_path(dir);
+    rename_durably(dir, &backup_dir)?;
+    Ok(backup_dir)
 }
 
-fn aside_path(dir: &Path) -> PathBuf {
+fn backup_path(dir: &Path) -> PathBuf {
     dir.with_extension(format!("before-{}", unix_millis()))
 }
 
@@ -194,7 +197,7 @@ pub struct Recovered {
     /// Log entries that this member did not know to be committed. They are now applied.
     pub unconfirmed: u64,
     /// The members that were dropped from the cluster.
-    pub lost: Vec<MemberInfo>,
+    pub removed_members: Vec<MemberInfo>,
     /// Where the previous store directory is kept.
     pub previous_dir: PathBuf,
 }
@@ -203,11 +206,13 @@ pub struct Recovered {
 pub fn known_peers(config: &Config) -> Result<Option<Vec<MemberInfo>>, Error> {
     let member_id = members::joined_member_id(&config.dir)?.unwrap_or(config.member_id);
     let image = raft::read_offline(config, member_id)?.image;
-    let mut known = Snapshot { map: image.map, revision: image.base.revision }.members();
-    if known.remove(&member_id).is_some_and(|own| own.removed) || members::is_removed(&config.dir) {
+    let mut members_by_id = Snapshot { map: image.map, revision: image.base.revision }.members();
+    if members_by_id.remove(&member_id).is_some_and(|local_member| local_member.removed)
+        || members::is_removed(&config.dir)
+    {
         return Ok(None);
     }
-    Ok(Some(known.into_values().filter(|info| !info.removed).collect()))
+    Ok(Some(members_by_id.into_values().filter(|info| !info.removed).collect()))
 }
 
 /// Turns a member that has lost quorum into a single-member cluster. Keeps everything in this member's log; writes that
@@ -218,18 +223,22 @@ pub fn recover(config: &Config) -> Result<Recovered, Error> {
         return Err(disk_error("open", &config.dir)(missing));
     }
     let member_id = members::joined_member_id(&config.dir)?.unwrap_or(config.member_id);
-    let survivor = raft::read_offline(config, member_id)?;
-    let mut image = survivor.image;
-    let known = Snapshot { map: image.map.clone(), revision: image.base.revision }.members();
-    let lost = known.into_iter().filter(|(id, info)| *id != member_id && !info.removed).map(|(_, info)| info).collect();
+    let offline_state = raft::read_offline(config, member_id)?;
+    let mut image = offline_state.image;
+    let members_by_id = Snapshot { map: image.map.clone(), revision: image.base.revision }.members();
+    let removed_members = members_by_id
+        .into_iter()
+        .filter(|(id, info)| *id != member_id && !info.removed)
+        .map(|(_, info)| info)
+        .collect();
     start_new_generation(&mut image, member_id, Counters::default());
-    let draft = config.dir.with_extension("draft");
-    write(&draft, &image)?;
+    let staging_dir = config.dir.with_extension("draft");
+    write_store_dir(&staging_dir, &image)?;
     if member_id != config.member_id {
-        members::prepare_join(&draft, member_id)?;
+        members::prepare_join(&staging_dir, member_id)?;
     }
     let previous_dir = set_aside(&config.dir)?;
-    publish(&draft, &config.dir)?;
+    rename_durably(&staging_dir, &config.dir)?;
     let (revision, keys) = (image.base.revision, image.map.len());
-    Ok(Recovered { revision, keys, unconfirmed: survivor.unconfirmed, lost, previous_dir })
+    Ok(Recovered { revision, keys, unconfirmed: offline_state.unconfirmed, removed_members, previous_dir })
 }

@@ -15,8 +15,8 @@ use std::{
 
 use bytes::Bytes;
 
-use self::dirty::Changed;
 pub use self::dirty::DirtyKeys;
+use self::dirty::KeyChange;
 use crate::{
     KeyValue,
     command::{Reader, put_varint},
@@ -37,13 +37,13 @@ const REWRITE_INTERVAL_FACTOR: u64 = 50;
 
 /// Retries of sled's file lock: five seconds in total.
 const LOCK_ATTEMPTS: usize = 500;
-const LOCK_PAUSE: Duration = Duration::from_millis(10);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The free space that sled needs beyond its own size: one update, with a wide margin.
 const MIN_FREE_BYTES: u64 = 32 << 20;
 
-const BASE: &[u8] = b"b";
-const KEY: u8 = b'k';
+const BASE_KEY: &[u8] = b"b";
+const KEY_PREFIX: u8 = b'k';
 
 pub struct Checkpoint {
     db: sled::Db,
@@ -66,7 +66,7 @@ pub(crate) fn open_sled(path: &Path) -> sled::Result<sled::Db> {
         |error: &sled::Error| matches!(error, sled::Error::Io(error) if error.to_string().contains("acquire lock"));
     for _ in 0..LOCK_ATTEMPTS {
         match config.open() {
-            Err(error) if is_locked(&error) => std::thread::sleep(LOCK_PAUSE),
+            Err(error) if is_locked(&error) => std::thread::sleep(LOCK_RETRY_DELAY),
             opened => return opened,
         }
     }
@@ -113,26 +113,26 @@ impl Checkpoint {
         catch_unwind(attempt).unwrap_or_else(|_| Err("sled panicked".to_owned()))
     }
 
-    /// Updates the database to `image`, the base at log time `at`. Invalidates it instead if a full rewrite would cost
+    /// Updates the database to `image`, the base at `log_time`. Invalidates it instead if a full rewrite would cost
     /// more CPU than it can save at startup.
-    pub fn update(&mut self, image: &StateImage, dirty: DirtyKeys, at: u64) -> Result<(), sled::Error> {
+    pub fn update(&mut self, image: &StateImage, dirty: DirtyKeys, log_time: u64) -> Result<(), sled::Error> {
         if self.is_valid
             && let Some(keys) = dirty.into_keys()
         {
             return self.write(keys, &image.base);
         }
         let cost_ms = image.map.len() as u64 * KEY_MICROS / 1000;
-        if at < *self.last_rewrite.get_or_insert(at) + cost_ms * REWRITE_INTERVAL_FACTOR {
+        if log_time < *self.last_rewrite.get_or_insert(log_time) + cost_ms * REWRITE_INTERVAL_FACTOR {
             return self.invalidate();
         }
-        self.last_rewrite = Some(at);
+        self.last_rewrite = Some(log_time);
         self.replace(image)
     }
 
     /// Invalidates the checkpoint until the next full rewrite.
     pub fn invalidate(&mut self) -> Result<(), sled::Error> {
         self.is_valid = false;
-        self.db.remove(BASE).map(drop)
+        self.db.remove(BASE_KEY).map(drop)
     }
 
     /// Records, without a write, that the database has missed changes: the next update rewrites all of it.
@@ -154,19 +154,19 @@ impl Checkpoint {
     ///
     /// Keys are written one by one and in order: sled's batches hold their memory until later ones, and unordered
     /// writes make it rewrite each page many times.
-    fn write(&mut self, keys: BTreeMap<Bytes, Changed>, base: &Base) -> Result<(), sled::Error> {
-        self.db.remove(BASE)?;
-        for (key, Changed { before, now }) in keys {
+    fn write(&mut self, keys: BTreeMap<Bytes, KeyChange>, base: &Base) -> Result<(), sled::Error> {
+        self.db.remove(BASE_KEY)?;
+        for (key, KeyChange { before, current: now }) in keys {
             if let Some(before) = before {
                 self.count -= 1;
                 self.sum = self.sum.wrapping_sub(digest(&before));
             }
             match now {
                 Some(kv) => self.add(&kv)?,
-                None => drop(self.db.remove(row(&key))?),
+                None => drop(self.db.remove(db_key(&key))?),
             }
         }
-        self.db.insert(BASE, self.base_record(base)).map(drop)
+        self.db.insert(BASE_KEY, self.base_record(base)).map(drop)
     }
 
     /// Replaces the contents with a whole image.
@@ -177,13 +177,13 @@ impl Checkpoint {
             self.add(kv)?;
         }
         self.is_valid = true;
-        self.db.insert(BASE, self.base_record(&image.base)).map(drop)
+        self.db.insert(BASE_KEY, self.base_record(&image.base)).map(drop)
     }
 
     fn add(&mut self, kv: &KeyValue) -> Result<(), sled::Error> {
         self.count += 1;
         self.sum = self.sum.wrapping_add(digest(kv));
-        self.db.insert(row(&kv.key), record(kv)).map(drop)
+        self.db.insert(db_key(&kv.key), encode_record(kv)).map(drop)
     }
 
     /// Makes the writes durable. sled's flush does not sync the device, hence the second step.
@@ -206,7 +206,7 @@ impl Checkpoint {
 
 /// Reads the database and verifies its key count and digest sum.
 fn read(db: &sled::Db) -> Result<Option<StateImage>, String> {
-    let Some(data) = db.get(BASE).map_err(|error| error.to_string())? else { return Ok(None) };
+    let Some(data) = db.get(BASE_KEY).map_err(|error| error.to_string())? else { return Ok(None) };
     let split = data.len().checked_sub(4).ok_or("the base record is truncated")?;
     if crc32fast::hash(&data[..split]).to_le_bytes() != data[split..] {
         return Err("checksum mismatch in the base record".to_owned());
@@ -216,7 +216,7 @@ fn read(db: &sled::Db) -> Result<Option<StateImage>, String> {
     let expected = (|| Ok((input.varint()?, input.varint()?)))()
         .map_err(|error: crate::command::DecodeError| error.to_string())?;
     let (mut map, mut found) = (Map::default(), (0u64, 0u64));
-    for row in db.scan_prefix([KEY]) {
+    for row in db.scan_prefix([KEY_PREFIX]) {
         let (_, data) = row.map_err(|error| error.to_string())?;
         let mut input = Reader { data: Bytes::copy_from_slice(&data) };
         let kv = snapshot::read_key_value(&mut input).map_err(|error| error.to_string())?;
@@ -231,25 +231,25 @@ fn read(db: &sled::Db) -> Result<Option<StateImage>, String> {
 
 /// Renames a damaged checkpoint for inspection, replacing any earlier one.
 fn set_aside(path: &Path) -> std::io::Result<()> {
-    let aside = path.with_extension("damaged");
-    match fs::remove_dir_all(&aside) {
+    let damaged_path = path.with_extension("damaged");
+    match fs::remove_dir_all(&damaged_path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    match fs::rename(path, &aside) {
+    match fs::rename(path, &damaged_path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-fn row(key: &[u8]) -> Vec<u8> {
+fn db_key(key: &[u8]) -> Vec<u8> {
     let mut row = Vec::with_capacity(1 + key.len());
-    row.push(KEY);
+    row.push(KEY_PREFIX);
     row.extend_from_slice(key);
     row
 }
 
-fn record(kv: &KeyValue) -> Vec<u8> {
+fn encode_record(kv: &KeyValue) -> Vec<u8> {
     let mut out = Vec::with_capacity(kv.key.len() + kv.value.len() + 40);
     snapshot::put_key_value(&mut out, kv);
     out
@@ -288,28 +288,28 @@ mod tests {
     }
 
     fn reopened(path: &Path) -> Option<StateImage> {
-        Checkpoint::open(path).expect("it opens").1
+        Checkpoint::open(path).expect("open").1
     }
 
     #[test]
     fn update_writes_only_dirty_keys() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("it opens");
+        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("open");
         let mut state = State::new(StateImage::default());
         let mut dirty = DirtyKeys::default();
         (0..20).for_each(|key| drop(put(&mut state, key)));
         checkpoint.replace(&state.image()).expect("written");
         // Remove a clean key, to show that the update does not rewrite it.
-        checkpoint.db.remove(row(b"00000019")).expect("removed");
+        checkpoint.db.remove(db_key(b"00000019")).expect("removed");
         (0..10).chain(5..25).filter(|&key| key != 19).for_each(|key| dirty.record(&put(&mut state, key)));
         checkpoint.update(&state.image(), dirty, 1).expect("written");
         checkpoint
             .db
-            .insert(row(b"00000019"), record(state.snapshot().get(b"00000019").expect("there")))
-            .expect("back");
+            .insert(db_key(b"00000019"), encode_record(state.snapshot().get(b"00000019").expect("the key exists")))
+            .expect("reinserted");
         checkpoint.flush().expect("flushed");
         drop(checkpoint);
-        let found = reopened(dir.path()).expect("it is whole");
+        let found = reopened(dir.path()).expect("the checkpoint is complete");
         assert_eq!((found.base, found.map), (state.image().base, state.image().map));
     }
 
@@ -317,10 +317,10 @@ mod tests {
     #[test]
     fn invalid_checkpoint_is_not_written_at_shutdown() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("it opens");
+        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("open");
         let mut state = State::new(StateImage::default());
         checkpoint.replace(&state.image()).expect("written");
-        checkpoint.invalidate().expect("forgotten");
+        checkpoint.invalidate().expect("invalidated");
         let mut dirty = DirtyKeys::default();
         dirty.record(&put(&mut state, 1));
         checkpoint.finish(state.base(), dirty).expect("flushed");
@@ -332,26 +332,28 @@ mod tests {
     fn full_rewrites_are_rate_limited() {
         const KEYS: usize = 20_000;
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("it opens");
+        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("open");
         let mut state = State::new(StateImage::default());
         checkpoint.replace(&state.image()).expect("written");
         let interval = KEYS as u64 * KEY_MICROS / 1000 * REWRITE_INTERVAL_FACTOR;
-        for (at, is_written) in [(5, false), (5 + interval - 1, false), (5 + interval, true), (6 + interval, false)] {
+        for (log_time, is_written) in
+            [(5, false), (5 + interval - 1, false), (5 + interval, true), (6 + interval, false)]
+        {
             let mut dirty = DirtyKeys::default();
             (0..KEYS).for_each(|key| dirty.record(&put(&mut state, key)));
-            checkpoint.update(&state.image(), dirty, at).expect("written");
+            checkpoint.update(&state.image(), dirty, log_time).expect("written");
             checkpoint.flush().expect("flushed");
             let copy = tempfile::tempdir().expect("a directory");
             for file in ["conf", "db"] {
                 fs::copy(dir.path().join(file), copy.path().join(file)).expect("copied");
             }
             let found = reopened(copy.path()).map(|image| (image.base, image.map));
-            assert_eq!(found, is_written.then(|| (state.image().base, state.image().map)), "{at}");
+            assert_eq!(found, is_written.then(|| (state.image().base, state.image().map)), "{log_time}");
         }
         // An incremental update cannot revive an invalid checkpoint.
         let mut dirty = DirtyKeys::default();
         dirty.record(&put(&mut state, 0));
-        checkpoint.update(&state.image(), dirty, 7 + interval).expect("left");
+        checkpoint.update(&state.image(), dirty, 7 + interval).expect("updated");
         checkpoint.finish(&state.image().base, DirtyKeys::default()).expect("flushed");
         drop(checkpoint);
         assert!(reopened(dir.path()).is_none());

@@ -34,7 +34,7 @@ pub enum Command {
 /// A command and the Unix time in milliseconds at which it was proposed. The time is used only to bound the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
-    pub at: u64,
+    pub proposed_at: u64,
     pub command: Command,
 }
 
@@ -46,7 +46,7 @@ pub struct DecodeError(pub(crate) &'static str);
 pub fn encode(proposal: &Proposal) -> Bytes {
     let mut out = BytesMut::with_capacity(16 + size_hint(&proposal.command));
     out.put_u8(FORMAT);
-    put_varint(&mut out, proposal.at);
+    put_varint(&mut out, proposal.proposed_at);
     match &proposal.command {
         Command::Txn(txn) => {
             out.put_u8(1);
@@ -82,7 +82,7 @@ pub fn decode(data: Bytes) -> Result<Proposal, DecodeError> {
     if input.u8()? != FORMAT {
         return Err(DecodeError("unknown format"));
     }
-    let at = input.varint()?;
+    let proposed_at = input.varint()?;
     let command = match input.u8()? {
         1 => Command::Txn(read_txn(&mut input, 0)?),
         2 => Command::LeaseGrant { id: None, ttl: Duration::from_millis(input.varint()?) },
@@ -95,7 +95,11 @@ pub fn decode(data: Bytes) -> Result<Proposal, DecodeError> {
         }
         _ => return Err(DecodeError("unknown command")),
     };
-    if input.is_empty() { Ok(Proposal { at, command }) } else { Err(DecodeError("trailing bytes after the command")) }
+    if input.is_empty() {
+        Ok(Proposal { proposed_at, command })
+    } else {
+        Err(DecodeError("trailing bytes after the command"))
+    }
 }
 
 /// Estimates the encoded size: keys and values plus a fixed overhead per element.
@@ -177,8 +181,8 @@ fn put_ops(out: &mut BytesMut, ops: &[Op]) {
             Op::Update { key, value, lease } => {
                 out.put_u8(6);
                 put_bytes(out, key);
-                let kept = u8::from(*value == Change::Keep) | u8::from(*lease == Change::Keep) << 1;
-                out.put_u8(kept);
+                let keep_flags = u8::from(*value == Change::Keep) | u8::from(*lease == Change::Keep) << 1;
+                out.put_u8(keep_flags);
                 if let Change::Set(value) = value {
                     put_bytes(out, value);
                 }
@@ -288,9 +292,9 @@ fn read_ops(input: &mut Reader, depth: usize) -> Result<Vec<Op>, DecodeError> {
             4 => Op::Range { start: input.bytes()?, end: None },
             5 => Op::Range { start: input.bytes()?, end: Some(input.bytes()?) },
             6 => {
-                let (key, kept) = (input.bytes()?, input.u8()?);
-                let value = if kept & 1 == 0 { Change::Set(input.bytes()?) } else { Change::Keep };
-                let lease = if kept & 2 == 0 { Change::Set(read_lease(input)?) } else { Change::Keep };
+                let (key, keep_flags) = (input.bytes()?, input.u8()?);
+                let value = if keep_flags & 1 == 0 { Change::Set(input.bytes()?) } else { Change::Keep };
+                let lease = if keep_flags & 2 == 0 { Change::Set(read_lease(input)?) } else { Change::Keep };
                 Op::Update { key, value, lease }
             }
             7 => Op::Txn(read_txn(input, depth + 1)?),
@@ -335,10 +339,10 @@ impl Reader {
 
     pub(crate) fn varint(&mut self) -> Result<u64, DecodeError> {
         let mut number = 0u64;
-        for (at, &byte) in self.data.iter().enumerate().take(10) {
-            number |= u64::from(byte & 0x7f) << (7 * at);
+        for (index, &byte) in self.data.iter().enumerate().take(10) {
+            number |= u64::from(byte & 0x7f) << (7 * index);
             if byte < 0x80 {
-                let _ = self.data.split_to(at + 1);
+                let _ = self.data.split_to(index + 1);
                 return Ok(number);
             }
         }
@@ -418,7 +422,7 @@ mod tests {
     #[test]
     fn commands_round_trip() {
         for command in samples() {
-            let proposal = Proposal { at: 1_700_000_000_123, command };
+            let proposal = Proposal { proposed_at: 1_700_000_000_123, command };
             assert_eq!(decode(encode(&proposal)), Ok(proposal));
         }
     }
@@ -439,7 +443,7 @@ mod tests {
             (&b"\x01\x05\x01\x01\x01\x01k\xac\x02\x01\x01\x01k\x01v\x09\x01\x05\x01a\x00"[..], Command::Txn(txn)),
             (b"\x01\x05\x02\x90\x4e", Command::LeaseGrant { id: None, ttl: Duration::from_secs(10) }),
         ] {
-            let proposal = Proposal { at: 5, command };
+            let proposal = Proposal { proposed_at: 5, command };
             assert_eq!(decode(Bytes::from_static(bytes)), Ok(proposal.clone()));
             assert_eq!(encode(&proposal), bytes, "the encoding is unchanged");
         }
@@ -448,11 +452,11 @@ mod tests {
     #[test]
     fn rejects_truncated_or_trailing_bytes() {
         for command in samples() {
-            let whole = encode(&Proposal { at: 5, command });
-            for length in 0..whole.len() {
-                assert!(decode(whole.slice(..length)).is_err(), "cut to {length} bytes");
+            let encoded = encode(&Proposal { proposed_at: 5, command });
+            for length in 0..encoded.len() {
+                assert!(decode(encoded.slice(..length)).is_err(), "cut to {length} bytes");
             }
-            let longer: Bytes = [&whole[..], b"x"].concat().into();
+            let longer: Bytes = [&encoded[..], b"x"].concat().into();
             assert!(decode(longer).is_err());
         }
     }

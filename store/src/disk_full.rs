@@ -17,18 +17,18 @@ const RAFT_SHARE: u64 = 16;
 
 /// The state of a log whose disk is full.
 #[derive(Debug, Clone, Copy)]
-pub struct Space {
+pub struct ReserveSpace {
     /// Preallocated bytes that are neither written nor promised to proposals in flight.
-    pub left: u64,
+    pub remaining: u64,
     pub segment_bytes: u64,
 }
 
 /// Whether a proposal of `bytes` is accepted.
-pub fn admits(Space { left, segment_bytes }: Space, priority: Priority, bytes: u64) -> bool {
+pub fn admits(ReserveSpace { remaining, segment_bytes }: ReserveSpace, priority: Priority, bytes: u64) -> bool {
     match priority {
         Priority::Normal => false,
-        Priority::Status => left >= bytes + segment_bytes,
-        Priority::Cleanup => left >= bytes + segment_bytes / RAFT_SHARE,
+        Priority::Status => remaining >= bytes + segment_bytes,
+        Priority::Cleanup => remaining >= bytes + segment_bytes / RAFT_SHARE,
     }
 }
 
@@ -38,14 +38,18 @@ mod tests {
 
     #[test]
     fn lower_priorities_leave_space_for_cleanup() {
-        for (left, priority, is_admitted) in [
+        for (remaining, priority, is_admitted) in [
             (4800, Priority::Normal, false),
             (1610, Priority::Status, true),
             (1609, Priority::Status, false),
             (110, Priority::Cleanup, true),
             (109, Priority::Cleanup, false),
         ] {
-            assert_eq!(admits(Space { left, segment_bytes: 1600 }, priority, 10), is_admitted, "{left} {priority:?}");
+            assert_eq!(
+                admits(ReserveSpace { remaining, segment_bytes: 1600 }, priority, 10),
+                is_admitted,
+                "{remaining} {priority:?}"
+            );
         }
     }
 }

@@ -50,7 +50,7 @@ pub struct Recovered {
     /// All entries after the start position, without gaps.
     pub entries: Vec<Entry>,
     /// The size of a final batch that a crash tore. It was never acknowledged.
-    pub torn: u64,
+    pub torn_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -84,9 +84,9 @@ impl Log {
         let recovered = replay(&location.dir, &mut scan, from)?;
         let last = scan.segments.last().expect("a log that was read has a segment");
         let mut file = location.disk.open(&last.path, Mode::Existing).map_err(disk_error("open", &last.path))?;
-        if recovered.torn > 0 {
+        if recovered.torn_bytes > 0 {
             // Zero the torn bytes, so that a shorter frame is not followed by their remains.
-            let zeros = vec![0; recovered.torn as usize];
+            let zeros = vec![0; recovered.torn_bytes as usize];
             file.write_at(scan.end, &zeros).map_err(disk_error("cut", &last.path))?;
             file.sync().map_err(disk_error("sync", &last.path))?;
         }
@@ -127,7 +127,7 @@ impl Log {
             reserve: Reserve::default(),
         };
         log.append(&LogBatch { reset: Some(from), entries: Vec::new(), hard_state: Some(hard_state.clone()) })?;
-        Ok((log, Recovered { hard_state, entries: Vec::new(), torn: 0 }))
+        Ok((log, Recovered { hard_state, entries: Vec::new(), torn_bytes: 0 }))
     }
 
     /// Keeps `spares` preallocated segments from now on, for when the disk is full.
@@ -142,9 +142,9 @@ impl Log {
     }
 
     /// Returns how many bytes can still be appended, or `None` if the reserve is complete.
-    pub fn reserve_left(&self) -> Option<u64> {
-        let left = self.capacity.saturating_sub(self.offset) + self.reserve.spares() * self.location.segment_bytes;
-        (!self.reserve.is_complete()).then_some(left)
+    pub fn reserve_remaining(&self) -> Option<u64> {
+        let remaining = self.capacity.saturating_sub(self.offset) + self.reserve.spares() * self.location.segment_bytes;
+        (!self.reserve.is_complete()).then_some(remaining)
     }
 
     pub fn dir(&self) -> &std::path::Path {
@@ -152,11 +152,11 @@ impl Log {
     }
 
     /// Writes and syncs one batch. An error is fatal, because the disk's contents are then unknown.
-    pub fn append(&mut self, write: &LogBatch) -> Result<(), Error> {
-        let mut records = Vec::with_capacity(write.entries.len() + 2);
-        records.extend(write.reset.map(Record::Reset));
-        records.extend(write.entries.iter().map(Record::Entry));
-        records.extend(write.hard_state.as_ref().map(Record::HardState));
+    pub fn append(&mut self, batch: &LogBatch) -> Result<(), Error> {
+        let mut records = Vec::with_capacity(batch.entries.len() + 2);
+        records.extend(batch.reset.map(Record::Reset));
+        records.extend(batch.entries.iter().map(Record::Entry));
+        records.extend(batch.hard_state.as_ref().map(Record::HardState));
         let mut buffer = std::mem::take(&mut self.buffer);
         frame::encode(self.next_frame, &records, &mut buffer);
         if self.offset + buffer.len() as u64 > self.capacity {
@@ -167,13 +167,13 @@ impl Log {
         self.write_frame(&buffer)?;
         // Update only after the write: a new segment must repeat the durable hard state, not a commit index whose
         // entries could still be lost.
-        if let Some(hard_state) = &write.hard_state {
+        if let Some(hard_state) = &batch.hard_state {
             self.hard_state = hard_state.clone();
         }
-        if let Some(reset) = write.reset {
+        if let Some(reset) = batch.reset {
             self.last_index = reset.index;
         }
-        if let Some(last) = write.entries.last() {
+        if let Some(last) = batch.entries.last() {
             self.last_index = last.index;
         }
         // Do not retain the memory of one large batch.
@@ -226,8 +226,8 @@ impl Log {
 
     /// Returns the log's size on disk.
     pub fn bytes(&self) -> u64 {
-        let full = self.segments.iter().rev().skip(1);
-        full.map(|segment| segment.length).sum::<u64>() + self.offset
+        let closed_segments = self.segments.iter().rev().skip(1);
+        closed_segments.map(|segment| segment.length).sum::<u64>() + self.offset
     }
 }
 
@@ -255,19 +255,19 @@ fn replay(dir: &std::path::Path, scan: &mut segment::SegmentScan, from: Start) -
     let mut hard_state = HardState::default();
     let mut entries: Vec<Entry> = Vec::new();
     // The position before the first of `entries`, if known.
-    let mut before: Option<Position> = None;
+    let mut previous: Option<Position> = None;
     for record in scan.records.drain(..) {
         match record {
             frame::OwnedRecord::HardState(newer) => hard_state = newer,
             frame::OwnedRecord::Reset(position) => {
                 entries.clear();
-                before = Some(position);
+                previous = Some(position);
             }
             frame::OwnedRecord::Entry(entry) => {
                 let first = entries.first().map_or(entry.index, |first| first.index);
                 let next = first + entries.len() as u64;
                 if entry.index > next
-                    || before.is_some_and(|before| entry.index > before.index + 1 && entries.is_empty())
+                    || previous.is_some_and(|previous| entry.index > previous.index + 1 && entries.is_empty())
                 {
                     return Err(corrupt(format!("entry {} follows entry {}", entry.index, next - 1)));
                 }
@@ -277,10 +277,10 @@ fn replay(dir: &std::path::Path, scan: &mut segment::SegmentScan, from: Start) -
             }
         }
     }
-    let last = entries.last().map(|entry| entry.index).or(before.map(|before| before.index)).unwrap_or(0);
-    let at_state = entries.iter().find(|entry| entry.index == position.index).map(|entry| entry.term);
-    let differs = at_state.is_some_and(|term| term != position.term);
-    if last < position.index || differs {
+    let last = entries.last().map(|entry| entry.index).or(previous.map(|previous| previous.index)).unwrap_or(0);
+    let term_at_state = entries.iter().find(|entry| entry.index == position.index).map(|entry| entry.term);
+    let term_differs = term_at_state.is_some_and(|term| term != position.term);
+    if last < position.index || term_differs {
         if from.origin == Origin::Checkpoint {
             return Err(corrupt(format!("the log ends at entry {last}, but the state is at entry {}", position.index)));
         }
@@ -300,8 +300,8 @@ fn replay(dir: &std::path::Path, scan: &mut segment::SegmentScan, from: Start) -
     // Everything in the state was committed, even if the commit index was not persisted in time.
     hard_state.commit = hard_state.commit.max(position.index);
     hard_state.term = hard_state.term.max(position.term);
-    let torn = scan.torn;
-    Ok(Recovered { hard_state, entries, torn })
+    let torn_bytes = scan.torn;
+    Ok(Recovered { hard_state, entries, torn_bytes })
 }
 
 /// Adds the operation and path to an I/O error.

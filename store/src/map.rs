@@ -137,8 +137,8 @@ mod tests {
                 }
             }
             prop_assert!(map.values().eq(model.values()));
-            let within = model.iter().filter(|(key, _)| **key >= start && (end.is_empty() || **key < end));
-            prop_assert!(map.range(&start, &end).eq(within.map(|(_, kv)| kv)));
+            let in_range = model.iter().filter(|(key, _)| **key >= start && (end.is_empty() || **key < end));
+            prop_assert!(map.range(&start, &end).eq(in_range.map(|(_, kv)| kv)));
             prop_assert!(model.iter().all(|(key, kv)| map.get(key) == Some(kv)));
         }
     }

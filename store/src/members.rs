@@ -98,20 +98,20 @@ impl Snapshot {
 }
 
 /// The file with the ID of a member that joined. The founding member has none.
-fn path(dir: &Path) -> PathBuf {
+fn member_id_path(dir: &Path) -> PathBuf {
     dir.join("member")
 }
 
 /// Prepares a store directory to join an existing cluster as member `id`. It stays empty until the leader sends a
 /// snapshot.
 pub fn prepare_join(dir: &Path, id: u64) -> Result<(), Error> {
-    let target = path(dir);
+    let target = member_id_path(dir);
     RealDisk.create_dir_all(dir).map_err(disk_error("create", dir))?;
-    let draft = target.with_extension("draft");
-    let mut file = RealDisk.open(&draft, Mode::New).map_err(disk_error("create", &draft))?;
-    file.write_at(0, format!("{id:016x}\n").as_bytes()).map_err(disk_error("write", &draft))?;
-    file.sync().map_err(disk_error("sync", &draft))?;
-    RealDisk.rename(&draft, &target).map_err(disk_error("rename", &draft))?;
+    let temp_path = target.with_extension("draft");
+    let mut file = RealDisk.open(&temp_path, Mode::New).map_err(disk_error("create", &temp_path))?;
+    file.write_at(0, format!("{id:016x}\n").as_bytes()).map_err(disk_error("write", &temp_path))?;
+    file.sync().map_err(disk_error("sync", &temp_path))?;
+    RealDisk.rename(&temp_path, &target).map_err(disk_error("rename", &temp_path))?;
     RealDisk.sync_dir(dir).map_err(disk_error("sync", dir))
 }
 
@@ -132,12 +132,12 @@ pub fn is_removed(dir: &Path) -> bool {
 /// Whether a directory contains a store. An existing directory is not enough: it may be the mount point of a new disk.
 pub fn store_exists(dir: &Path) -> bool {
     let snapshots = RealDisk.list(&dir.join("snapshot")).unwrap_or_default();
-    path(dir).exists() || snapshots.iter().any(|name| name.ends_with(".snapshot"))
+    member_id_path(dir).exists() || snapshots.iter().any(|name| name.ends_with(".snapshot"))
 }
 
 /// Returns the ID that [`prepare_join`] wrote, or `None` for the founding member.
 pub fn joined_member_id(dir: &Path) -> Result<Option<u64>, Error> {
-    let path = path(dir);
+    let path = member_id_path(dir);
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -155,10 +155,10 @@ mod tests {
     fn joined_member_id_is_persisted() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = dir.path().join("store");
-        assert_eq!(joined_member_id(&store).expect("nothing there"), None);
+        assert_eq!(joined_member_id(&store).expect("a missing file is not an error"), None);
         prepare_join(&store, 7).expect("written");
         prepare_join(&store, u64::MAX).expect("written again");
-        assert_eq!(joined_member_id(&store).expect("there"), Some(u64::MAX));
+        assert_eq!(joined_member_id(&store).expect("read"), Some(u64::MAX));
         assert!(store_exists(&store) && !store_exists(dir.path()));
         fs::write(store.join("member"), "x").expect("damaged");
         assert!(matches!(joined_member_id(&store), Err(Error::Corrupt { .. })));

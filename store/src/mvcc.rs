@@ -63,7 +63,7 @@ pub struct Change {
     pub position: Position,
     /// The revision after it.
     pub revision: Revision,
-    pub at: u64,
+    pub timestamp_ms: u64,
     pub batch: Option<Arc<Batch>>,
     pub lease: Option<LeaseChange>,
     /// Boxed, because it is rare and large.
@@ -131,7 +131,7 @@ impl Applied {
 struct Lease {
     ttl_ms: u64,
     /// The time of the last grant or keep-alive, or 0 if that entry is no longer in the log.
-    renewed: u64,
+    renewed_at: u64,
     keys: BTreeSet<Bytes>,
 }
 
@@ -237,7 +237,7 @@ impl State {
     /// Returns a lease as of `now`, in Unix milliseconds.
     pub fn lease(&self, id: LeaseId, now: u64) -> Option<LeaseInfo> {
         let lease = self.leases.get(&id)?;
-        let elapsed = if lease.renewed == 0 { 0 } else { now.saturating_sub(lease.renewed) };
+        let elapsed = if lease.renewed_at == 0 { 0 } else { now.saturating_sub(lease.renewed_at) };
         Some(LeaseInfo {
             id,
             ttl: Duration::from_millis(lease.ttl_ms),
@@ -264,36 +264,36 @@ impl State {
     }
 
     /// Applies a committed command.
-    pub fn apply(&mut self, position: Position, at: u64, command: &Command) -> Applied {
+    pub fn apply(&mut self, position: Position, timestamp_ms: u64, command: &Command) -> Applied {
         self.position = position;
         match command {
-            Command::Txn(txn) => self.apply_txn(position, at, txn),
-            Command::LeaseGrant { id, ttl } => self.grant(position, at, *id, ttl.as_millis() as u64),
+            Command::Txn(txn) => self.apply_txn(position, timestamp_ms, txn),
+            Command::LeaseGrant { id, ttl } => self.grant(position, timestamp_ms, *id, ttl.as_millis() as u64),
             // The leader tracks expiry itself. This time is only for reporting the remaining TTL.
             Command::LeaseKeepAlive { id } => match self.leases.get_mut(id) {
                 Some(lease) => {
-                    lease.renewed = at;
+                    lease.renewed_at = timestamp_ms;
                     Applied::without_events(CommandOutput::Lease { id: *id, ttl_ms: lease.ttl_ms })
                 }
                 None => Applied::rejected(ApplyError::LeaseNotFound(*id)),
             },
-            Command::LeaseRevoke { id } => self.revoke(position, at, *id),
+            Command::LeaseRevoke { id } => self.revoke(position, timestamp_ms, *id),
             Command::Compact { revision } => self.compact(*revision),
         }
     }
 
-    fn grant(&mut self, position: Position, at: u64, id: Option<LeaseId>, ttl_ms: u64) -> Applied {
+    fn grant(&mut self, position: Position, timestamp_ms: u64, id: Option<LeaseId>, ttl_ms: u64) -> Applied {
         let id = match id {
             Some(id) if self.leases.contains_key(&id) => return Applied::rejected(ApplyError::LeaseExists(id)),
             Some(id) => id,
             // A client may have chosen this ID explicitly.
             None => (position.index..).map(LeaseId).find(|id| !self.leases.contains_key(id)).unwrap_or(LeaseId(1)),
         };
-        self.leases.insert(id, Lease { ttl_ms, renewed: at, keys: BTreeSet::new() });
+        self.leases.insert(id, Lease { ttl_ms, renewed_at: timestamp_ms, keys: BTreeSet::new() });
         self.record(Change {
             position,
             revision: self.revision,
-            at,
+            timestamp_ms,
             batch: None,
             lease: Some(LeaseChange::Granted { id, ttl_ms }),
             members: None,
@@ -319,9 +319,9 @@ impl State {
         self.position = position;
         self.members = members.clone();
         // It has no timestamp, so it takes the previous change's. That neither extends nor shortens the history.
-        let at = self.history.back().map_or(0, |change| change.at);
+        let timestamp_ms = self.history.back().map_or(0, |change| change.timestamp_ms);
         let members = Some(Box::new(members));
-        self.record(Change { position, revision: self.revision, at, batch: None, lease: None, members });
+        self.record(Change { position, revision: self.revision, timestamp_ms, batch: None, lease: None, members });
     }
 
     /// Advances past an entry without a command, such as a new leader's first.
@@ -334,7 +334,7 @@ impl State {
         self.history.push_back(change);
     }
 
-    fn revoke(&mut self, position: Position, at: u64, id: LeaseId) -> Applied {
+    fn revoke(&mut self, position: Position, timestamp_ms: u64, id: LeaseId) -> Applied {
         let Some(lease) = self.leases.remove(&id) else { return Applied::rejected(ApplyError::LeaseNotFound(id)) };
         let (revision, mut events) = (self.revision + 1, Vec::new());
         for key in &lease.keys {
@@ -342,7 +342,7 @@ impl State {
                 self.delete(&kv, revision, &mut events);
             }
         }
-        let batch = self.commit(position, at, events, Some(LeaseChange::Revoked { id }));
+        let batch = self.commit(position, timestamp_ms, events, Some(LeaseChange::Revoked { id }));
         Applied { result: Ok(CommandOutput::Done), batch }
     }
 
@@ -350,7 +350,7 @@ impl State {
     fn commit(
         &mut self,
         position: Position,
-        at: u64,
+        timestamp_ms: u64,
         events: Vec<Event>,
         lease: Option<LeaseChange>,
     ) -> Option<Arc<Batch>> {
@@ -359,7 +359,14 @@ impl State {
             Arc::new(Batch { revision: self.revision, events })
         });
         if batch.is_some() || lease.is_some() {
-            self.record(Change { position, revision: self.revision, at, batch: batch.clone(), lease, members: None });
+            self.record(Change {
+                position,
+                revision: self.revision,
+                timestamp_ms,
+                batch: batch.clone(),
+                lease,
+                members: None,
+            });
         }
         batch
     }
@@ -368,8 +375,9 @@ impl State {
     pub fn needs_trim(&self, limits: &Limits, now: u64) -> bool {
         // An eighth of slack batches many changes into one trim.
         let slack = |limit: usize| limit + limit / 8;
-        let old = self.history.front().is_some_and(|front| front.at + limits.age_ms + limits.age_ms / 8 < now);
-        self.history.len() > slack(limits.revisions) || self.history_bytes > slack(limits.bytes) || old
+        let is_too_old =
+            self.history.front().is_some_and(|front| front.timestamp_ms + limits.age_ms + limits.age_ms / 8 < now);
+        self.history.len() > slack(limits.revisions) || self.history_bytes > slack(limits.bytes) || is_too_old
             // Compacted revisions can be dropped too.
             || self.compacted > self.base.revision + 1
     }
@@ -381,7 +389,7 @@ impl State {
             let compacted = front.revision < self.compacted;
             let exceeds_limit = self.history.len() > limits.revisions
                 || self.history_bytes > limits.bytes
-                || front.at + limits.age_ms < now;
+                || front.timestamp_ms + limits.age_ms < now;
             if !compacted && !exceeds_limit {
                 break;
             }

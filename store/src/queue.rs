@@ -16,7 +16,7 @@ pub struct Queue<T> {
 
 #[derive(Debug)]
 struct Items<T> {
-    waiting: Vec<T>,
+    queued: Vec<T>,
     /// A consumer is blocked waiting for an item.
     has_waiter: bool,
     /// The consumer must return even if the queue is empty.
@@ -27,7 +27,7 @@ struct Items<T> {
 impl<T> Default for Queue<T> {
     fn default() -> Queue<T> {
         Queue {
-            items: Mutex::new(Items { waiting: Vec::new(), has_waiter: false, interrupted: false, closed: false }),
+            items: Mutex::new(Items { queued: Vec::new(), has_waiter: false, interrupted: false, closed: false }),
             not_empty: Condvar::default(),
         }
     }
@@ -49,7 +49,7 @@ impl<T> Queue<T> {
     /// Wakes the consumer if the queue is not empty.
     pub fn wake(&self) {
         let items = self.lock();
-        if !items.waiting.is_empty() {
+        if !items.queued.is_empty() {
             self.notify(items);
         }
     }
@@ -62,16 +62,16 @@ impl<T> Queue<T> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.lock().waiting.is_empty()
+        self.lock().queued.is_empty()
     }
 
     pub fn len(&self) -> usize {
-        self.lock().waiting.len()
+        self.lock().queued.len()
     }
 
     /// Removes and returns the matching items, in order.
     pub fn take_matching(&self, predicate: impl Fn(&T) -> bool) -> Vec<T> {
-        self.lock().waiting.extract_if(.., |item| predicate(item)).collect()
+        self.lock().queued.extract_if(.., |item| predicate(item)).collect()
     }
 
     fn enqueue(&self, item: T) -> Option<MutexGuard<'_, Items<T>>> {
@@ -82,7 +82,7 @@ impl<T> Queue<T> {
             drop(item);
             return None;
         }
-        items.waiting.push(item);
+        items.queued.push(item);
         Some(items)
     }
 
@@ -105,8 +105,8 @@ impl<T> Queue<T> {
     pub fn take(&self, timeout: Duration) -> Vec<T> {
         let mut items = self.wait_locked(timeout);
         // The next batch is probably of similar size.
-        let next = Vec::with_capacity(items.waiting.len().min(MAX_PREALLOCATED));
-        std::mem::replace(&mut items.waiting, next)
+        let next = Vec::with_capacity(items.queued.len().min(MAX_PREALLOCATED));
+        std::mem::replace(&mut items.queued, next)
     }
 
     fn wait_locked(&self, timeout: Duration) -> MutexGuard<'_, Items<T>> {
@@ -116,7 +116,7 @@ impl<T> Queue<T> {
         }
         let waited = self.not_empty.wait_timeout_while(items, timeout, |items| {
             // Another consumer may have taken the item that caused this wakeup.
-            items.has_waiter = items.waiting.is_empty() && !items.interrupted;
+            items.has_waiter = items.queued.is_empty() && !items.interrupted;
             items.has_waiter
         });
         let (mut items, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -133,6 +133,6 @@ impl<T> Queue<T> {
     pub fn close(&self) -> Vec<T> {
         let mut items = self.lock();
         items.closed = true;
-        std::mem::take(&mut items.waiting)
+        std::mem::take(&mut items.queued)
     }
 }

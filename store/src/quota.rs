@@ -37,14 +37,14 @@ pub struct QuotaUsage {
     pub alarmed: bool,
 }
 
-/// Checks a proposal that adds at most `adds` bytes.
-pub fn decide(QuotaUsage { bytes, quota, alarmed }: QuotaUsage, adds: usize) -> QuotaDecision {
-    match (alarmed, adds) {
+/// Checks a proposal that adds at most `added_bytes`.
+pub fn decide(QuotaUsage { bytes, quota, alarmed }: QuotaUsage, added_bytes: usize) -> QuotaDecision {
+    match (alarmed, added_bytes) {
         (_, 0) => QuotaDecision::Proceed,
-        (false, adds) if bytes + adds > quota => QuotaDecision::Raise,
+        (false, added_bytes) if bytes + added_bytes > quota => QuotaDecision::Raise,
         (false, _) => QuotaDecision::Proceed,
         // Include the proposal's size, so that a large value does not clear an alarm that it would raise again.
-        (true, adds) if bytes + adds <= quota / 100 * CLEAR_ALARM_PERCENT => QuotaDecision::Clear,
+        (true, added_bytes) if bytes + added_bytes <= quota / 100 * CLEAR_ALARM_PERCENT => QuotaDecision::Clear,
         (true, _) => QuotaDecision::Refuse,
     }
 }
@@ -100,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdicts() {
-        for (bytes, alarmed, adds, verdict) in [
+    fn decides_by_usage_and_alarm() {
+        for (bytes, alarmed, added_bytes, verdict) in [
             (500, false, 400, QuotaDecision::Proceed),
             (500, false, 501, QuotaDecision::Raise),
             (2000, false, 0, QuotaDecision::Proceed),
@@ -110,7 +110,11 @@ mod tests {
             (700, true, 100, QuotaDecision::Clear),
             (700, true, 250, QuotaDecision::Refuse),
         ] {
-            assert_eq!(decide(QuotaUsage { bytes, quota: 1000, alarmed }, adds), verdict, "{bytes} {alarmed} {adds}");
+            assert_eq!(
+                decide(QuotaUsage { bytes, quota: 1000, alarmed }, added_bytes),
+                verdict,
+                "{bytes} {alarmed} {added_bytes}"
+            );
         }
     }
 

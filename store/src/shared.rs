@@ -24,10 +24,10 @@ pub struct Shared {
 impl Shared {
     pub fn new(state: State) -> Shared {
         let hub = WatchHub::new(state.revision());
-        let (membership, end) = (watch::Sender::new(Membership::default()), watch::Sender::new(None));
+        let (membership, stop_reason) = (watch::Sender::new(Membership::default()), watch::Sender::new(None));
         let gauges = Gauges::default();
         gauges.set_usage(&state);
-        Shared { state: RwLock::new(state), hub, gauges, membership, stop_reason: end }
+        Shared { state: RwLock::new(state), hub, gauges, membership, stop_reason: stop_reason }
     }
 
     // Poisoning is ignored: a panic stops the store, and until then readers see the last state.
@@ -41,7 +41,8 @@ impl Shared {
 
     /// Rejects all further requests. The first reason is kept.
     pub fn close(&self, error: Error) {
-        self.stop_reason.send_if_modified(|end| end.is_none().then(|| *end = Some(error)).is_some());
+        self.stop_reason
+            .send_if_modified(|stop_reason| stop_reason.is_none().then(|| *stop_reason = Some(error)).is_some());
         self.gauges.is_sole_leader.store(false, Ordering::Release);
         self.hub.close();
     }
@@ -63,7 +64,7 @@ pub struct Gauges {
     log_bytes: AtomicU64,
     /// Whether the disk has no space for the log's reserve, and how many bytes the log can then still append.
     disk_full: AtomicBool,
-    reserve_left: AtomicU64,
+    reserve_remaining: AtomicU64,
     /// The size of the stored data.
     bytes: AtomicU64,
     /// Whether a member has raised the NOSPACE alarm.
@@ -112,15 +113,15 @@ impl Gauges {
     }
 
     /// `None` while the disk is not full.
-    pub fn set_reserve_left(&self, left: Option<u64>) {
-        if let Some(left) = left {
-            self.reserve_left.store(left, Ordering::Relaxed);
+    pub fn set_reserve_remaining(&self, remaining: Option<u64>) {
+        if let Some(remaining) = remaining {
+            self.reserve_remaining.store(remaining, Ordering::Relaxed);
         }
-        self.disk_full.store(left.is_some(), Ordering::Release);
+        self.disk_full.store(remaining.is_some(), Ordering::Release);
     }
 
-    pub fn reserve_left(&self) -> Option<u64> {
-        self.disk_full.load(Ordering::Acquire).then(|| self.reserve_left.load(Ordering::Relaxed))
+    pub fn reserve_remaining(&self) -> Option<u64> {
+        self.disk_full.load(Ordering::Acquire).then(|| self.reserve_remaining.load(Ordering::Relaxed))
     }
 
     pub fn leader(&self) -> u64 {

@@ -24,9 +24,9 @@ use self::{
 };
 
 /// Runs one seed. The error describes the violation.
-fn run(seed: u64, sabotage: Option<InjectedBug>) -> Result<simulation::Summary, String> {
-    let ran = catch_unwind(AssertUnwindSafe(|| Simulation::new(Plan::of(seed, sabotage)).run()));
-    ran.unwrap_or_else(|panic| {
+fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Result<simulation::Summary, String> {
+    let result = catch_unwind(AssertUnwindSafe(|| Simulation::new(Plan::of(seed, injected_bug)).run()));
+    result.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
         Err(format!("panic: {}", text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()))
     })
@@ -51,32 +51,32 @@ fn seeds_run_clean() {
     let workers = thread::available_parallelism().map_or(1, |count| count.get() as u64);
     // Workers take interleaved seeds, so that together they cover a contiguous range.
     let work = |worker: u64| {
-        let (mut ran, mut total) = (0, simulation::Summary::default());
-        for at in (worker..max_seeds).step_by(workers as usize) {
+        let (mut seeds_run, mut total) = (0, simulation::Summary::default());
+        for offset in (worker..max_seeds).step_by(workers as usize) {
             if started.elapsed() >= time_limit {
                 break;
             }
-            let seed = first + at;
+            let seed = first + offset;
             match run(seed, None) {
                 Ok(summary) => total.add(&summary),
                 Err(violation) => panic!(
                     "seed {seed}: {violation}\nto run it again: SIM_SEED={seed} SIM_SEEDS=1 cargo test -p store --lib sim::seeds_run_clean -- --nocapture"
                 ),
             }
-            ran += 1;
+            seeds_run += 1;
         }
-        (ran, total)
+        (seeds_run, total)
     };
-    let (mut ran, mut total) = (0, simulation::Summary::default());
+    let (mut seeds_run, mut total) = (0, simulation::Summary::default());
     thread::scope(|scope| {
         let threads: Vec<_> = (0..workers).map(|worker| scope.spawn(move || work(worker))).collect();
         for thread in threads {
-            let (some, summary) = thread.join().expect("see the failing seed above");
-            ran += some;
+            let (worker_seeds, summary) = thread.join().expect("see the failing seed above");
+            seeds_run += worker_seeds;
             total.add(&summary);
         }
     });
-    println!("{ran} seeds from {first} on, clean: {total:?}");
+    println!("{seeds_run} seeds from {first} on, clean: {total:?}");
     assert!(total.acknowledged > 0, "no write was acknowledged");
 }
 
@@ -91,9 +91,9 @@ fn a_seed_replays_exactly() {
 #[test]
 fn injected_bugs_are_detected() {
     const SEEDS: u64 = 200;
-    for sabotage in InjectedBug::ALL {
-        let found = (1..=SEEDS).find_map(|seed| run(seed, Some(sabotage)).err().map(|violation| (seed, violation)));
-        let (seed, violation) = found.unwrap_or_else(|| panic!("{sabotage:?} was not found by {SEEDS} seeds"));
-        println!("{sabotage:?}: seed {seed}: {}", violation.lines().next().unwrap_or_default());
+    for injected_bug in InjectedBug::ALL {
+        let found = (1..=SEEDS).find_map(|seed| run(seed, Some(injected_bug)).err().map(|violation| (seed, violation)));
+        let (seed, violation) = found.unwrap_or_else(|| panic!("{injected_bug:?} was not found by {SEEDS} seeds"));
+        println!("{injected_bug:?}: seed {seed}: {}", violation.lines().next().unwrap_or_default());
     }
 }

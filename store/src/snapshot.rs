@@ -122,14 +122,14 @@ pub fn put_key_value(out: &mut impl BufMut, kv: &KeyValue) {
 pub fn read_key_value(input: &mut Reader) -> Result<KeyValue, DecodeError> {
     // Copy key and value into one allocation, so that one key does not keep the whole image in memory.
     let (key, value) = (input.bytes()?, input.bytes()?);
-    let mut both = Vec::with_capacity(key.len() + value.len());
-    both.extend_from_slice(&key);
-    both.extend_from_slice(&value);
+    let mut buffer = Vec::with_capacity(key.len() + value.len());
+    buffer.extend_from_slice(&key);
+    buffer.extend_from_slice(&value);
     let length = key.len();
-    let both = Bytes::from(both);
+    let buffer = Bytes::from(buffer);
     Ok(KeyValue {
-        key: both.slice(..length),
-        value: both.slice(length..),
+        key: buffer.slice(..length),
+        value: buffer.slice(length..),
         create_revision: input.varint()?,
         mod_revision: input.varint()?,
         version: input.varint()?,
@@ -145,22 +145,23 @@ fn path(dir: &Path, index: u64) -> PathBuf {
 pub fn save(disk: &dyn Disk, dir: &Path, image: &StateImage) -> Result<u64, Error> {
     disk.create_dir_all(dir).map_err(disk_error("create", dir))?;
     let target = path(dir, image.base.position.index);
-    let draft = target.with_extension("draft");
-    let mut file = disk.open(&draft, Mode::New).map_err(disk_error("create", &draft))?;
+    let temp_path = target.with_extension("draft");
+    let mut file = disk.open(&temp_path, Mode::New).map_err(disk_error("create", &temp_path))?;
     let mut offset = 0;
     let written = write_chunks(image, |chunk| {
         file.write_at(offset, chunk)?;
         offset += chunk.len() as u64;
         Ok(())
     });
-    let written =
-        written.map_err(disk_error("write", &draft)).and_then(|()| file.sync().map_err(disk_error("sync", &draft)));
+    let written = written
+        .map_err(disk_error("write", &temp_path))
+        .and_then(|()| file.sync().map_err(disk_error("sync", &temp_path)));
     if written.as_ref().is_err_and(Error::is_out_of_space) {
         // A partial snapshot must not keep the disk full. The next start removes it if this fails.
-        let _ = disk.remove(&draft);
+        let _ = disk.remove(&temp_path);
     }
     written?;
-    disk.rename(&draft, &target).map_err(disk_error("rename", &draft))?;
+    disk.rename(&temp_path, &target).map_err(disk_error("rename", &temp_path))?;
     disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
     for (index, path) in list(disk, dir, ".snapshot")? {
         if index < image.base.position.index {
@@ -170,8 +171,8 @@ pub fn save(disk: &dyn Disk, dir: &Path, image: &StateImage) -> Result<u64, Erro
     Ok(offset)
 }
 
-/// Loads the newest snapshot, if any, and removes drafts left by a crash. Call it only at startup, when no draft is
-/// being written.
+/// Loads the newest snapshot, if any, and removes temporary files left by a crash. Call it only at startup, when no
+/// snapshot is being written.
 pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<StateImage>, Error> {
     for (_, path) in list(disk, dir, ".draft")? {
         disk.remove(&path).map_err(disk_error("remove", &path))?;

@@ -12,7 +12,7 @@ use crate::{
     clock::unix_millis,
     command::{self, Command, Proposal},
     disk::{Disk, RealDisk, memory::MemoryDisk},
-    disk_full::{self, Space},
+    disk_full::{self, ReserveSpace},
     input::{Input, Proposed, Waiter},
     log::disk_error,
     members,
@@ -218,9 +218,10 @@ impl Store {
     fn submit_txn(&self, txn: Txn, priority: Priority) -> Result<Submission, Error> {
         check(&txn)?;
         self.shared.check_open()?;
-        let adds = || if priority == Priority::Cleanup { 0 } else { quota::max_added_bytes(&txn) };
-        let decision = self.check_quota(adds);
-        let on_full_disk = self.reserve().map(|space| (space, if adds() == 0 { Priority::Cleanup } else { priority }));
+        let added_bytes = || if priority == Priority::Cleanup { 0 } else { quota::max_added_bytes(&txn) };
+        let decision = self.check_quota(added_bytes);
+        let on_full_disk =
+            self.reserve().map(|space| (space, if added_bytes() == 0 { Priority::Cleanup } else { priority }));
         let encoded = encode("transaction", Command::Txn(txn))?;
         if let Some((space, priority)) = on_full_disk {
             check_reserve(space, priority, &encoded)?;
@@ -256,16 +257,17 @@ impl Store {
 
     /// Returns the remaining reserve while a full disk restricts writes. Only a sole voter restricts them: in a larger
     /// cluster, rejecting one server's clients would stop controllers and heartbeats for which the others have space.
-    fn reserve(&self) -> Option<Space> {
-        let left = self.shared.gauges.reserve_left()?;
+    fn reserve(&self) -> Option<ReserveSpace> {
+        let remaining = self.shared.gauges.reserve_remaining()?;
         let in_flight = ((PERMITS - self.permits.available_permits()) * PERMIT_BYTES) as u64;
         let is_sole_voter = self.shared.membership.borrow().voters[..] == [self.member_id];
-        is_sole_voter.then(|| Space { left: left.saturating_sub(in_flight), segment_bytes: self.segment_bytes })
+        is_sole_voter
+            .then(|| ReserveSpace { remaining: remaining.saturating_sub(in_flight), segment_bytes: self.segment_bytes })
     }
 
     /// Whether the disk has no space for the log, which is then using its reserve.
     pub fn is_disk_full(&self) -> bool {
-        self.shared.gauges.reserve_left().is_some()
+        self.shared.gauges.reserve_remaining().is_some()
     }
 
     fn usage(&self) -> QuotaUsage {
@@ -273,14 +275,14 @@ impl Store {
         QuotaUsage { bytes: gauges.bytes() as usize, quota: self.quota, alarmed: gauges.is_alarmed() }
     }
 
-    /// Checks a proposal that adds at most `adds()` bytes against the quota.
-    fn check_quota(&self, adds: impl FnOnce() -> usize) -> QuotaDecision {
+    /// Checks a proposal that adds at most `added_bytes()` against the quota.
+    fn check_quota(&self, added_bytes: impl FnOnce() -> usize) -> QuotaDecision {
         let current = self.usage();
         // Far from the quota, there is no need to count the bytes.
         if !current.alarmed && current.bytes + MAX_TXN_BYTES <= current.quota {
             return QuotaDecision::Proceed;
         }
-        quota::decide(current, adds())
+        quota::decide(current, added_bytes())
     }
 
     /// Returns the members that have raised the NOSPACE alarm.
@@ -290,7 +292,7 @@ impl Store {
 
     /// Watches `start..end` (an empty `end` is no bound) for events with `mod_revision >= from`. `from` may lie in
     /// the future; 0 means from now on.
-    pub fn watch(&self, start: Bytes, end: Bytes, from: Revision) -> Result<Watcher, Error> {
+    pub fn watch(&self, start: Bytes, stop_reason: Bytes, from: Revision) -> Result<Watcher, Error> {
         let (revision, oldest) = {
             let state = self.shared.state();
             (state.revision(), state.oldest_event())
@@ -299,7 +301,7 @@ impl Store {
         if from < oldest {
             return Err(Error::Compacted { requested: from, oldest });
         }
-        Ok(Watcher::new(self.shared.clone(), &start, &end, from))
+        Ok(Watcher::new(self.shared.clone(), &start, &stop_reason, from))
     }
 
     /// Discards the revisions before `revision`.
@@ -361,25 +363,25 @@ impl Store {
 
     /// Transfers leadership if this member leads and another voter is active. Waits up to two seconds.
     pub async fn step_down(&self) {
-        let others = {
-            let group = self.shared.membership.borrow();
-            group.is_leader() && group.active.iter().any(|id| group.voters.contains(id))
+        let has_active_voter = {
+            let membership = self.shared.membership.borrow();
+            membership.is_leader() && membership.active.iter().any(|id| membership.voters.contains(id))
         };
-        if others {
+        if has_active_voter {
             // If the transfer fails, the others hold an election.
-            self.transfer_and_wait(None, |group| group.leader_id != 0 && !group.is_leader()).await;
+            self.transfer_and_wait(None, |membership| membership.leader_id != 0 && !membership.is_leader()).await;
         }
     }
 
     /// Transfers leadership to a given member. Returns whether that succeeded within two seconds.
     pub(crate) async fn transfer_leadership_to(&self, next: u64) -> bool {
-        self.transfer_and_wait(Some(next), move |group| group.leader_id == next).await
+        self.transfer_and_wait(Some(next), move |membership| membership.leader_id == next).await
     }
 
     async fn transfer_and_wait(&self, next: Option<u64>, done: impl FnMut(&Membership) -> bool) -> bool {
-        let mut group = self.membership();
+        let mut membership = self.membership();
         self.inbox.0.push(Input::StepDown(next));
-        tokio::time::timeout(TRANSFER_TIMEOUT, group.wait_for(done)).await.is_ok_and(|result| result.is_ok())
+        tokio::time::timeout(TRANSFER_TIMEOUT, membership.wait_for(done)).await.is_ok_and(|result| result.is_ok())
     }
 
     /// Flushes and stops. Acknowledged writes are durable without this, but it speeds up the next start.
@@ -401,10 +403,10 @@ impl Store {
 
     /// Resolves when the store has stopped: with `Closed` after a shutdown, or `Fatal` if the process must exit.
     pub fn stopped(&self) -> impl Future<Output = Error> + Send + use<> {
-        let mut end = self.shared.subscribe_stop();
+        let mut stop_reason = self.shared.subscribe_stop();
         async move {
-            let ended = end.wait_for(Option::is_some).await;
-            ended.ok().and_then(|end| end.clone()).unwrap_or(Error::Closed)
+            let ended = stop_reason.wait_for(Option::is_some).await;
+            ended.ok().and_then(|stop_reason| stop_reason.clone()).unwrap_or(Error::Closed)
         }
     }
 
@@ -554,11 +556,11 @@ fn encode(operation: &'static str, command: Command) -> Result<Encoded, Error> {
     if bytes > MAX_TXN_BYTES {
         return Err(Error::TooLarge { bytes, limit: MAX_TXN_BYTES });
     }
-    let data = command::encode(&Proposal { at: unix_millis(), command });
+    let data = command::encode(&Proposal { proposed_at: unix_millis(), command });
     Ok(Encoded { data, operation, permits: 1 + (bytes / PERMIT_BYTES) as u32 })
 }
 
-fn check_reserve(space: Space, priority: Priority, encoded: &Encoded) -> Result<(), Error> {
+fn check_reserve(space: ReserveSpace, priority: Priority, encoded: &Encoded) -> Result<(), Error> {
     let bytes = u64::from(encoded.permits) * PERMIT_BYTES as u64;
     if disk_full::admits(space, priority, bytes) { Ok(()) } else { Err(Error::DiskFull) }
 }

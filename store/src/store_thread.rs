@@ -18,14 +18,18 @@ pub struct StoreThread {
 }
 
 impl StoreThread {
-    /// Starts a thread with its own runtime, which runs until `end` resolves. Remaining tasks are then dropped.
-    pub fn start(store: &Store, name: &str, end: impl Future<Output = ()> + Send + 'static) -> io::Result<StoreThread> {
+    /// Starts a thread with its own runtime, which runs until `shutdown` resolves. Remaining tasks are then dropped.
+    pub fn start(
+        store: &Store,
+        name: &str,
+        shutdown: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<StoreThread> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (store, work) = store.on_this_thread();
         let thread = StoreThread { runtime: runtime.handle().clone(), store };
         // As a spawned task it runs after the connections that are already readable, so their writes share a log sync.
         runtime.spawn(work);
-        thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(end))?;
+        thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(shutdown))?;
         Ok(thread)
     }
 }

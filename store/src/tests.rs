@@ -31,8 +31,10 @@ async fn put_into(store: &Store, key: &str, value: &str) -> Result<TxnResult, Er
     store.txn(put(key, value)).await
 }
 
-async fn with_deadline<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("{what}: timed out after {DEADLINE:?}"))
+async fn with_deadline<T>(description: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(DEADLINE, future)
+        .await
+        .unwrap_or_else(|_| panic!("{description}: timed out after {DEADLINE:?}"))
 }
 
 /// Returns all keys and values as strings.

@@ -40,31 +40,31 @@ fn changes(ops: &[Op], depth: usize) -> Result<Changes<'_>, Error> {
     if depth > MAX_DEPTH {
         return Err(Error::InvalidTxn { reason: "transactions are nested too deeply" });
     }
-    let mut all = Changes::default();
+    let mut combined = Changes::default();
     for op in ops {
         if let Op::Delete { start, end } = op {
-            all.deletes.push((start, end.as_ref()));
+            combined.deletes.push((start, end.as_ref()));
         }
     }
-    for (number, op) in ops.iter().enumerate() {
+    for (index, op) in ops.iter().enumerate() {
         let Op::Txn(inner) = op else { continue };
         let branches = [changes(&inner.then, depth + 1)?, changes(&inner.otherwise, depth + 1)?];
         for key in branches.iter().flat_map(|branch| branch.puts.keys()) {
             // Only one branch of the nested transaction runs, so both may put the same key.
-            if all.deletes(key) || *all.puts.entry(key).or_insert(number) != number {
+            if combined.deletes(key) || *combined.puts.entry(key).or_insert(index) != index {
                 return Err(DUPLICATE_KEY);
             }
         }
         for branch in branches {
-            all.deletes.extend(branch.deletes);
+            combined.deletes.extend(branch.deletes);
         }
     }
-    for (number, op) in ops.iter().enumerate() {
+    for (index, op) in ops.iter().enumerate() {
         if let Op::Put { key, .. } | Op::Update { key, .. } = op
-            && (all.deletes(key) || all.puts.insert(key, number).is_some())
+            && (combined.deletes(key) || combined.puts.insert(key, index).is_some())
         {
             return Err(DUPLICATE_KEY);
         }
     }
-    Ok(all)
+    Ok(combined)
 }

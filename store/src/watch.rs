@@ -84,11 +84,11 @@ impl RangeGroup {
 
     /// Returns the events of `batch` in this range, without copying if that is all of them.
     pub fn filter(&self, batch: &Arc<Batch>) -> Option<Arc<Batch>> {
-        let inside = batch.events.iter().filter(|event| in_range(&event.kv.key, &self.start, &self.end));
-        match inside.clone().count() {
+        let matching = batch.events.iter().filter(|event| in_range(&event.kv.key, &self.start, &self.end));
+        match matching.clone().count() {
             0 => None,
-            all if all == batch.events.len() => Some(batch.clone()),
-            _ => Some(Arc::new(Batch { revision: batch.revision, events: inside.cloned().collect() })),
+            count if count == batch.events.len() => Some(batch.clone()),
+            _ => Some(Arc::new(Batch { revision: batch.revision, events: matching.cloned().collect() })),
         }
     }
 
@@ -162,7 +162,7 @@ impl WatchHub {
         // The lock excludes dispatch, so the new ring lacks exactly the earlier revisions.
         let floor = self.dispatched.load(Ordering::Acquire);
         let closed = index.closed;
-        let make = || {
+        let new_group = || {
             Arc::new(RangeGroup {
                 start: start.clone(),
                 end: end.clone(),
@@ -178,16 +178,16 @@ impl WatchHub {
             index.prefixes.entry(start.clone()).or_default()
         } else {
             index.others.retain(|group| group.strong_count() > 0);
-            let known = index.others.iter().filter_map(Weak::upgrade);
-            if let Some(group) = known.into_iter().find(|group| group.start == *start && group.end == *end) {
+            let existing = index.others.iter().filter_map(Weak::upgrade);
+            if let Some(group) = existing.into_iter().find(|group| group.start == *start && group.end == *end) {
                 return group;
             }
-            let group = make();
+            let group = new_group();
             index.others.push(Arc::downgrade(&group));
             return group;
         };
         slot.upgrade().unwrap_or_else(|| {
-            let group = make();
+            let group = new_group();
             *slot = Arc::downgrade(&group);
             group
         })
@@ -204,10 +204,10 @@ impl WatchHub {
                 index.find(&event.kv.key, &mut groups);
             }
             for group in groups {
-                if let Some(inside) = group.filter(batch) {
-                    group.push(inside);
+                if let Some(matching) = group.filter(batch) {
+                    group.push(matching);
                 }
-                if !wakeups.0.iter().any(|known| Arc::ptr_eq(known, &group)) {
+                if !wakeups.0.iter().any(|existing| Arc::ptr_eq(existing, &group)) {
                     wakeups.0.push(group);
                 }
             }
@@ -219,7 +219,7 @@ impl WatchHub {
     /// Drops the batches that have left the history.
     pub fn expire(&self, up_to: Revision) {
         self.expired.store(up_to, Ordering::Relaxed);
-        lock(&self.index).each(|group| group.expire(up_to));
+        lock(&self.index).for_each_group(|group| group.expire(up_to));
     }
 
     /// Restarts at `revision` after a snapshot is installed. The events in between are unknown, so all rings are
@@ -227,7 +227,7 @@ impl WatchHub {
     pub fn reset(&self, revision: Revision) {
         let mut index = lock(&self.index);
         self.dispatched.store(revision, Ordering::Release);
-        index.each(|group| {
+        index.for_each_group(|group| {
             let mut ring = lock(&group.ring);
             ring.batches.clear();
             ring.floor = revision;
@@ -240,7 +240,7 @@ impl WatchHub {
     pub fn close(&self) {
         let mut index = lock(&self.index);
         index.closed = true;
-        index.each(|group| {
+        index.for_each_group(|group| {
             group.closed.store(true, Ordering::Release);
             group.changed.notify_waiters();
         });
@@ -249,7 +249,7 @@ impl WatchHub {
     /// Returns the number of watched ranges.
     pub fn ranges(&self) -> usize {
         let mut count = 0;
-        lock(&self.index).each(|_| count += 1);
+        lock(&self.index).for_each_group(|_| count += 1);
         count
     }
 }
@@ -258,7 +258,7 @@ impl Index {
     /// Collects the distinct groups whose range contains `key`, and prunes dead ones.
     fn find(&mut self, key: &Bytes, found: &mut Vec<Arc<RangeGroup>>) {
         let mut add = |group: Arc<RangeGroup>| {
-            if !found.iter().any(|known| Arc::ptr_eq(known, &group)) {
+            if !found.iter().any(|existing| Arc::ptr_eq(existing, &group)) {
                 found.push(group);
             }
         };
@@ -296,7 +296,7 @@ impl Index {
         }
     }
 
-    fn each(&mut self, mut visit: impl FnMut(&RangeGroup)) {
+    fn for_each_group(&mut self, mut visit: impl FnMut(&RangeGroup)) {
         self.keys.retain(|_, group| group.strong_count() > 0);
         self.prefixes.retain(|_, group| group.strong_count() > 0);
         self.others.retain(|group| group.strong_count() > 0);

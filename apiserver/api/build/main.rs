@@ -12,22 +12,22 @@ use serde_json::{Map, Value, json};
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build");
     let file = File::create(Path::new(&env::var("OUT_DIR")?).join("schemas"))?;
-    let mut lines = DeflateEncoder::new(file, Compression::best());
+    let mut encoder = DeflateEncoder::new(file, Compression::best());
     // Common schemas come first, so a reader that needs only those can stop early.
     let common = schemas(types::COMMON);
     for (name, schema) in &common {
-        writeln!(lines, "{name} {schema}")?;
+        writeln!(encoder, "{name} {schema}")?;
     }
     for (name, schema) in schemas(types::ALL).iter().filter(|(name, _)| !common.contains_key(*name)) {
-        writeln!(lines, "{name} {schema}")?;
+        writeln!(encoder, "{name} {schema}")?;
     }
-    lines.finish()?;
+    encoder.finish()?;
     Ok(())
 }
 
 /// Names of the arbitrary-JSON type and of the `JSONSchemaPropsOr*` unions (a prefix).
-const ANYTHING: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON";
-const SCHEMA_OR: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOr";
+const JSON_TYPE_NAME: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON";
+const SCHEMA_UNION_PREFIX: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOr";
 /// A number, or a string with a unit suffix.
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
 
@@ -41,7 +41,7 @@ fn schemas(types: &[fn(&mut SchemaGenerator)]) -> Map<String, Value> {
     for (name, schema) in &mut schemas {
         let Value::Object(schema) = schema else { continue };
         // Clients would enforce the declared type or generate unusable types from it.
-        if name == ANYTHING || name.starts_with(SCHEMA_OR) {
+        if name == JSON_TYPE_NAME || name.starts_with(SCHEMA_UNION_PREFIX) {
             schema.retain(|key, _| key == "description");
         }
         if name == QUANTITY {

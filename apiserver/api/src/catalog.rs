@@ -18,7 +18,7 @@ pub struct Catalog {
     // Invariant: both have every kind of `kinds`.
     by_plural: KindsByName,
     by_kind: KindsByName,
-    remotes: Vec<Arc<AggregatedApi>>,
+    aggregated_apis: Vec<Arc<AggregatedApi>>,
 }
 
 /// A group version served by an aggregated API server.
@@ -63,28 +63,28 @@ impl Catalog {
             by_plural.entry(kind.plural.to_string()).or_default().push(kind.clone());
             by_kind.entry(kind.kind.to_string()).or_default().push(kind.clone());
         }
-        Catalog { generation, kinds, by_plural, by_kind, remotes: Vec::new() }
+        Catalog { generation, kinds, by_plural, by_kind, aggregated_apis: Vec::new() }
     }
 
     /// Returns the next generation, with the built-in kinds and these CRD kinds.
-    pub fn with(&self, defined: impl IntoIterator<Item = Arc<Kind>>) -> Catalog {
-        let kinds = built_in().kinds.iter().cloned().chain(defined).collect();
-        Catalog { remotes: self.remotes.clone(), ..Catalog::new(self.generation + 1, kinds) }
+    pub fn with_crd_kinds(&self, crd_kinds: impl IntoIterator<Item = Arc<Kind>>) -> Catalog {
+        let kinds = built_in().kinds.iter().cloned().chain(crd_kinds).collect();
+        Catalog { aggregated_apis: self.aggregated_apis.clone(), ..Catalog::new(self.generation + 1, kinds) }
     }
 
     /// Returns the next generation, with the same kinds and these aggregated APIs.
-    pub fn with_remotes(&self, remotes: Vec<Arc<AggregatedApi>>) -> Catalog {
-        Catalog { remotes, ..Catalog::new(self.generation + 1, self.kinds.clone()) }
+    pub fn with_aggregated_apis(&self, aggregated_apis: Vec<Arc<AggregatedApi>>) -> Catalog {
+        Catalog { aggregated_apis, ..Catalog::new(self.generation + 1, self.kinds.clone()) }
     }
 
-    pub fn remotes(&self) -> &[Arc<AggregatedApi>] {
-        &self.remotes
+    pub fn aggregated_apis(&self) -> &[Arc<AggregatedApi>] {
+        &self.aggregated_apis
     }
 
     /// Returns the aggregated API for a group version, unless it is served locally.
-    pub fn remote(&self, group: &str, version: &str) -> Option<&Arc<AggregatedApi>> {
-        let is_served = || self.kinds.iter().any(|kind| kind.group == group && kind.version == version);
-        self.remotes.iter().find(|it| it.group == group && it.version == version).filter(|_| !is_served())
+    pub fn aggregated_api(&self, group: &str, version: &str) -> Option<&Arc<AggregatedApi>> {
+        let is_local = || self.kinds.iter().any(|kind| kind.group == group && kind.version == version);
+        self.aggregated_apis.iter().find(|it| it.group == group && it.version == version).filter(|_| !is_local())
     }
 
     /// Iterates over the kinds that are persisted.
@@ -133,9 +133,9 @@ mod tests {
     fn includes_crd_kinds() {
         let schema = Message::for_crd("example.org/v1", "org.example.v1.Widget", CrdSchema::new(Bytes::new(), "v1"));
         let widget = Kind::new("example.org", "Widget", "widgets", schema);
-        let catalog = built_in().with([Arc::new(widget)]);
+        let catalog = built_in().with_crd_kinds([Arc::new(widget)]);
         assert_eq!(catalog.generation, built_in().generation + 1);
         assert!(catalog.by_kind("example.org/v1", "Widget").is_some() && catalog.by_kind("v1", "Pod").is_some());
-        assert_eq!(catalog.with([]).iter().count(), built_in().iter().count());
+        assert_eq!(catalog.with_crd_kinds([]).iter().count(), built_in().iter().count());
     }
 }

@@ -41,16 +41,17 @@ const MAX_TYPE_DEPTH: usize = 5;
 /// <https://github.com/google/cel-spec/blob/master/doc/langdef.md#syntax>
 static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
     let escape = r#"\\(?:[abfnrtv?"'`\\]|[xX]H{2}|uH{4}|UH{8}|[0-3][0-7]{2})"#.replace('H', "[[:xdigit:]]");
-    let texts = |quote: &str| {
-        let long = quote.repeat(3);
-        let raw = format!("{long}.*?{long}|{quote}[^{quote}\r\n]*{quote}");
-        let plain = format!(r"{long}(?:{escape}|[^\\])*?{long}|{quote}(?:{escape}|[^{quote}\\\r\n])*{quote}");
+    let strings = |quote: &str| {
+        let triple_quote = quote.repeat(3);
+        let raw = format!("{triple_quote}.*?{triple_quote}|{quote}[^{quote}\r\n]*{quote}");
+        let plain =
+            format!(r"{triple_quote}(?:{escape}|[^\\])*?{triple_quote}|{quote}(?:{escape}|[^{quote}\\\r\n])*{quote}");
         format!(r"\b[bB]?[rR](?:{raw})|(?:\b[bB]|\B)(?:{plain})")
     };
     let (operators, numbers) = (r"in\b|[=!<>]=|[-+*/%<>!?:.()\[\]{}]", r"[0-9][[:xdigit:]xXuU]*\b");
     let others = format!(r"//[^\n]*|`[\w./ -]+`|({operators})|{numbers}|[A-Za-z_]\w*|[ \t\r\n\x0c]+|,|&&|\|\|");
-    let all = format!("(?s-u){}|{}|{others}", texts("\""), texts("'"));
-    Regex::new(&all).unwrap_or_else(|error| panic!("{error}"))
+    let pattern = format!("(?s-u){}|{}|{others}", strings("\""), strings("'"));
+    Regex::new(&pattern).unwrap_or_else(|error| panic!("{error}"))
 });
 
 fn parse_expression(text: &str) -> Result<Expression, String> {
@@ -70,14 +71,14 @@ fn compile_typed<'s>(
     scope: Scope<'_, 's>,
     expected: &[Type<'_>],
 ) -> Result<(Expression, Type<'s>), String> {
-    let failed = |reason: &str| format!("compilation failed: {reason}");
-    let expression = parse_expression(text).map_err(|reason| failed(&reason))?;
-    let found = Type::of(&expression, scope).map_err(|reason| failed(&reason))?;
+    let compile_error = |reason: &str| format!("compilation failed: {reason}");
+    let expression = parse_expression(text).map_err(|reason| compile_error(&reason))?;
+    let found = Type::infer(&expression, scope).map_err(|reason| compile_error(&reason))?;
     if expected.is_empty() || expected.iter().any(|expected| types_compatible(expected, &found)) {
         return Ok((expression, found));
     }
     let expected = expected.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or ");
-    Err(failed(&format!("must evaluate to {expected}, not {found}")))
+    Err(compile_error(&format!("must evaluate to {expected}, not {found}")))
 }
 
 /// Compiles an expression over one variable: a device, or the subject of a server configuration rule.
@@ -120,9 +121,9 @@ impl AdmissionEnv {
 
     /// Returns a policy's environment, which includes `params` if it has a `paramKind`.
     pub fn policy(spec: &Value) -> AdmissionEnv {
-        let mut about = AdmissionEnv::request();
-        about.names.extend(spec.get("paramKind").map(|_| "params"));
-        about
+        let mut env = AdmissionEnv::request();
+        env.names.extend(spec.get("paramKind").map(|_| "params"));
+        env
     }
 
     pub fn without_authorizer(&self) -> AdmissionEnv {
@@ -144,33 +145,33 @@ impl AdmissionEnv {
     }
 
     /// Type-checks an expression and returns its type, which must be one of `expected` unless that is empty.
-    pub fn check(&self, errors: &mut Errors, at: &Path<'_>, text: &str, expected: &[Type<'_>]) -> Type<'static> {
+    pub fn check(&self, errors: &mut Errors, path: &Path<'_>, text: &str, expected: &[Type<'_>]) -> Type<'static> {
         // Blank expressions are reported elsewhere.
         if text.trim().is_empty() {
             return Type::Any;
         }
         let named = self.names.iter().map(|name| (*name, variable_type(name)));
-        let variables = self.variables.iter().map(|all| ("variables", Type::Named(Arc::clone(all))));
+        let variables = self.variables.iter().map(|pattern| ("variables", Type::Named(Arc::clone(pattern))));
         let scope: Vec<(&str, Type<'static>)> = named.chain(variables).collect();
         compile_typed(text, &scope, expected).map(|(_, found)| found).unwrap_or_else(|reason| {
-            errors.invalid_str(at, text, &reason);
+            errors.invalid_str(path, text, &reason);
             Type::Any
         })
     }
 }
 
 /// Validates a device selector expression.
-pub fn validate_device_selector(errors: &mut Errors, at: &Path<'_>, expression: &Value) {
+pub fn validate_device_selector(errors: &mut Errors, path: &Path<'_>, expression: &Value) {
     let text = expression.as_str().unwrap_or_default();
     if let Err(reason) = program(text, DEVICE, &[Type::BOOL]) {
-        errors.invalid_str(at, text, &reason);
+        errors.invalid_str(path, text, &reason);
     }
 }
 
 /// Returns the type of a variable. Objects are `dyn`.
 fn variable_type(variable: &str) -> Type<'static> {
     match VARIABLES.get(variable) {
-        Some(schema) => Type::of_node(schema, false),
+        Some(schema) => Type::from_schema(schema, false),
         None if variable == AUTHORIZER => Type::plain(AUTHORIZER),
         None => Type::Any,
     }
@@ -179,12 +180,12 @@ fn variable_type(variable: &str) -> Type<'static> {
 /// Schemas of the variables whose types are fixed.
 static VARIABLES: LazyLock<Value> = LazyLock::new(|| {
     let (text, any) = (json!({"type": "string"}), json!({"x-kubernetes-int-or-string": true}));
-    let map = |of: &Value| json!({"type": "object", "additionalProperties": of});
-    let list = |of: &Value| json!({"type": "array", "items": of});
-    let object = |texts: &str, others: Value| {
-        let texts = texts.split_whitespace().map(|name| (name.to_owned(), text.clone()));
+    let map = |element: &Value| json!({"type": "object", "additionalProperties": element});
+    let list = |element: &Value| json!({"type": "array", "items": element});
+    let object = |strings: &str, others: Value| {
+        let strings = strings.split_whitespace().map(|name| (name.to_owned(), text.clone()));
         let others = others.as_object().cloned().unwrap_or_default();
-        json!({"type": "object", "properties": texts.chain(others).collect::<serde_json::Map<_, _>>()})
+        json!({"type": "object", "properties": strings.chain(others).collect::<serde_json::Map<_, _>>()})
     };
     let user = object("username uid", json!({"groups": list(&text), "extra": map(&list(&text))}));
     let (kind, resource) = (object("group version kind", json!({})), object("group version resource", json!({})));

@@ -188,12 +188,13 @@ pub trait Strategy: Send + Sync {
     /// idempotent.
     fn default(&self, _object: &mut Value) {}
 
-    /// Last changes before a new object is validated (the caller has already reset `status`, set uid, time, generation 1).
+    /// Last changes before a new object is validated. The caller has already reset `status`, and set the UID, the
+    /// creation timestamp and generation 1.
     fn prepare_create(&self, _object: &mut Value, _context: &Context<'_>) {}
 
     /// Carries over fields that an update may not change. The caller has restored immutable metadata and everything
-    /// outside `part`, and increments `generation` afterwards if needed.
-    fn prepare_update(&self, _new: &mut Value, _old: &Value, _part: UpdateScope, _context: &Context<'_>) {}
+    /// outside the update scope, and increments `generation` afterwards if needed.
+    fn prepare_update(&self, _new: &mut Value, _old: &Value, _scope: UpdateScope, _context: &Context<'_>) {}
 
     /// Validates everything except metadata.
     fn validate(&self, _errors: &mut Errors, _object: &Value) {}
@@ -202,7 +203,7 @@ pub trait Strategy: Send + Sync {
     fn validate_create(&self, _errors: &mut Errors, _object: &Value) {}
 
     /// Validates an update (immutable fields), in addition to [`Strategy::validate`].
-    fn validate_update(&self, _errors: &mut Errors, _new: &Value, _old: &Value, _part: UpdateScope) {}
+    fn validate_update(&self, _errors: &mut Errors, _new: &Value, _old: &Value, _scope: UpdateScope) {}
 
     /// Returns warnings for an accepted create or update.
     fn warnings(&self, _object: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -248,8 +249,8 @@ fn rename(fields: &mut Map<String, Value>, from: &str, to: &str) {
     }
 }
 
-pub fn cow_strs(cow_strs: &[&'static str]) -> Vec<CowStr> {
-    cow_strs.iter().map(|word| CowStr::Borrowed(word)).collect()
+pub fn cow_strs(strings: &[&'static str]) -> Vec<CowStr> {
+    strings.iter().map(|name| CowStr::Borrowed(name)).collect()
 }
 
 /// `v1` or `apps/v1`.
@@ -263,7 +264,7 @@ fn field_at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
 
 /// Whether validation covers the spec, and with it the strategy's rules.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Spec {
+enum SpecValidation {
     Checked,
     Skipped,
 }
@@ -360,14 +361,14 @@ impl Kind {
         if self.schema.crd_schema.is_none() {
             return self.generation_fields.iter().any(|path| field_at(new, path) != field_at(old, path));
         }
-        let own = |object: &Value| {
+        let content_fields = |object: &Value| {
             let mut fields = object.as_object().cloned().unwrap_or_default();
             fields.retain(|name, _| {
                 !["apiVersion", "kind", "metadata"].contains(&name.as_str()) && (name != "status" || !self.has_status())
             });
             fields
         };
-        own(new) != own(old)
+        content_fields(new) != content_fields(old)
     }
 
     pub fn api_version(&self) -> String {
@@ -411,7 +412,7 @@ impl Kind {
             fields.insert("apiVersion".to_owned(), version.into());
         }
         let (Some(alias), Some(fields)) = (&self.alias, object.as_object_mut()) else { return };
-        alias.names.iter().for_each(|(ours, stored)| rename(fields, ours, stored));
+        alias.names.iter().for_each(|(alias_name, stored)| rename(fields, alias_name, stored));
         fields.insert("apiVersion".to_owned(), alias.stored.api_version().into());
         (alias.to_stored)(object);
     }
@@ -425,7 +426,7 @@ impl Kind {
             schema::apply_defaults(&self.schema, object);
         }
         let (Some(alias), Some(fields)) = (&self.alias, object.as_object_mut()) else { return };
-        alias.names.iter().for_each(|(ours, stored)| rename(fields, stored, ours));
+        alias.names.iter().for_each(|(alias_name, stored)| rename(fields, stored, alias_name));
         fields.insert("apiVersion".to_owned(), self.api_version().into());
         (alias.from_stored)(object);
     }
@@ -451,31 +452,31 @@ impl Kind {
 
     /// Validates an object and returns all field errors.
     pub fn validate(&self, object: &Value) -> Vec<Cause> {
-        self.run_validation(object, Spec::Checked)
+        self.run_validation(object, SpecValidation::Checked)
     }
 
     /// Validates an updated object. May skip an unchanged spec: most updates touch status or metadata, and most rules
     /// concern the spec.
     pub fn validate_changed(&self, new: &Value, old: &Value) -> Vec<Cause> {
-        let is_same = self.validates_only_spec && get(new, "spec") == get(old, "spec");
-        self.run_validation(new, if is_same { Spec::Skipped } else { Spec::Checked })
+        let is_spec_unchanged = self.validates_only_spec && get(new, "spec") == get(old, "spec");
+        self.run_validation(new, if is_spec_unchanged { SpecValidation::Skipped } else { SpecValidation::Checked })
     }
 
-    fn run_validation(&self, object: &Value, spec: Spec) -> Vec<Cause> {
+    fn run_validation(&self, object: &Value, spec: SpecValidation) -> Vec<Cause> {
         let mut errors = Errors::new();
         self.check_name(&mut errors, object);
         meta::validation::validate(&mut errors, object, self.finalizers);
         let first = errors.0.len();
-        schema::check_except(&mut errors, &self.schema, object, (spec == Spec::Skipped).then_some("spec"));
+        schema::check_except(&mut errors, &self.schema, object, (spec == SpecValidation::Skipped).then_some("spec"));
         // Custom resources report every error.
-        let by_rules = first..if self.schema.crd_schema.is_some() { first } else { errors.0.len() };
-        if spec == Spec::Checked {
+        let schema_errors = first..if self.schema.crd_schema.is_some() { first } else { errors.0.len() };
+        if spec == SpecValidation::Checked {
             self.strategy.validate(&mut errors, object);
         }
         self.check_scale(&mut errors, object);
-        let left = errors.drop_suppressed(by_rules);
+        let remaining = errors.drop_suppressed(schema_errors);
         // The strategy's errors come first.
-        errors.0[first..].rotate_left(left);
+        errors.0[first..].rotate_left(remaining);
         errors.0
     }
 
@@ -483,9 +484,11 @@ impl Kind {
     fn check_scale(&self, errors: &mut Errors, object: &Value) {
         for subresource in self.subresources.iter().filter(|_| self.schema.crd_schema.is_some()) {
             let SubresourceAction::Scale(scale) = &subresource.action else { continue };
-            for at in [&scale.replicas, &scale.status_replicas] {
-                if let Some(count) = object.pointer(at).filter(|count| count.as_i64().is_some_and(|count| count < 0)) {
-                    errors.invalid(&Path::root(&at.replace('/', ".")), count, "should be a non-negative integer");
+            for pointer in [&scale.replicas, &scale.status_replicas] {
+                if let Some(count) =
+                    object.pointer(pointer).filter(|count| count.as_i64().is_some_and(|count| count < 0))
+                {
+                    errors.invalid(&Path::root(&pointer.replace('/', ".")), count, "should be a non-negative integer");
                 }
             }
         }
@@ -541,14 +544,14 @@ impl Kind {
     }
 
     /// Runs the validation specific to updates.
-    pub fn validate_update(&self, new: &Value, old: &Value, part: UpdateScope) -> Vec<Cause> {
+    pub fn validate_update(&self, new: &Value, old: &Value, scope: UpdateScope) -> Vec<Cause> {
         let mut errors = Errors::new();
         self.check_generate_name(&mut errors, new, names::path_segment);
         if self.generate_name_check == GenerateNameCheck::Always {
             self.check_generate_name(&mut errors, new, self.name_rule);
         }
         meta::validation::validate_update(&mut errors, new, old);
-        self.strategy.validate_update(&mut errors, new, old, part);
+        self.strategy.validate_update(&mut errors, new, old, scope);
         schema::check_update(&mut errors, &self.schema, new, old);
         schema::check_rules(&mut errors, &self.schema, new, Some(old));
         errors.0
@@ -568,7 +571,8 @@ impl Kind {
     pub fn field(&self, object: &Value, path: &str) -> Option<String> {
         if let Some(alias) = &self.alias {
             let (first, rest) = path.split_at(path.find('.').unwrap_or(path.len()));
-            let stored = alias.names.iter().find(|(ours, _)| *ours == first).map_or(first, |(_, stored)| stored);
+            let stored =
+                alias.names.iter().find(|(alias_name, _)| *alias_name == first).map_or(first, |(_, stored)| stored);
             return alias.stored.field(object, &format!("{stored}{rest}"));
         }
         match path {

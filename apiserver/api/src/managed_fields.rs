@@ -43,9 +43,9 @@ pub struct Manager {
 
 impl Manager {
     /// Compares identities. An applier is the same manager in every API version.
-    fn is(&self, other: &Manager) -> bool {
-        let version = self.operation == Operation::Apply || self.api_version == other.api_version;
-        version && (&self.name, self.operation, &self.subresource) == (&other.name, other.operation, &other.subresource)
+    fn is_same_manager(&self, rhs: &Manager) -> bool {
+        let version = self.operation == Operation::Apply || self.api_version == rhs.api_version;
+        version && (&self.name, self.operation, &self.subresource) == (&rhs.name, rhs.operation, &rhs.subresource)
     }
 }
 
@@ -73,7 +73,7 @@ struct Entry {
 /// Fields that an apply would take from another manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    pub with: Manager,
+    pub manager: Manager,
     pub fields: FieldSet,
 }
 
@@ -100,11 +100,11 @@ const SERVER_FIELDS: [&str; 9] = [
 /// Records in `new` the ownership after `manager` updated `old`, which is null on create. `now` is an RFC 3339
 /// timestamp.
 pub fn update(message: &Message, old: &Value, new: &mut Value, manager: &Manager, now: &str) {
-    update_across(message, old, new, manager, now, &VersionDiffs::default());
+    update_across_versions(message, old, new, manager, now, &VersionDiffs::default());
 }
 
 /// Like [`update`], with managers that own fields in other API versions.
-pub fn update_across(
+pub fn update_across_versions(
     message: &Message,
     old: &Value,
     new: &mut Value,
@@ -114,33 +114,35 @@ pub fn update_across(
 ) {
     // Use the client's entries, or else the old ones.
     let submitted =
-        new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|metadata| metadata.remove(MANAGED));
+        new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|metadata| metadata.remove(MANAGED_FIELDS));
     let submitted = submitted.unwrap_or_default();
     if is_reset(&submitted) {
         return;
     }
-    let mut entries = read(submitted);
+    let mut entries = read_entries(submitted);
     if entries.is_empty() {
-        entries = read(managed(old));
+        entries = read_entries(managed_fields_of(old));
     }
     if entries.is_empty() && !old.is_null() {
         return;
     }
     let Difference { changed, removed } = compare(MergeType::Struct(message), old, new);
     let changed = without_server_fields(changed);
-    for entry in entries.iter_mut().filter(|entry| !entry.manager.is(manager)) {
-        let diff = version_diffs.of(&entry.manager);
+    for entry in entries.iter_mut().filter(|entry| !entry.manager.is_same_manager(manager)) {
+        let diff = version_diffs.for_manager(&entry.manager);
         entry.fields.remove(diff.map_or(&changed, |diff| &diff.changed));
         entry.fields.remove(diff.map_or(&removed, |diff| &diff.removed));
     }
-    let own = entry_for(&mut entries, manager);
+    let own_entry = entry_for(&mut entries, manager);
     // As in Kubernetes, scaling records no time.
-    if manager.subresource != "scale" && (!own.fields.has(&changed) || !own.fields.intersection(&removed).is_empty()) {
-        own.time = Some(now.to_owned());
+    if manager.subresource != "scale"
+        && (!own_entry.fields.is_superset(&changed) || !own_entry.fields.intersection(&removed).is_empty())
+    {
+        own_entry.time = Some(now.to_owned());
     }
-    own.fields.remove(&removed);
-    own.fields.add(changed);
-    write(new, entries);
+    own_entry.fields.remove(&removed);
+    own_entry.fields.add(changed);
+    write_entries(new, entries);
 }
 
 /// Applies `config` to `live`, which is null if the object does not exist.
@@ -152,9 +154,9 @@ pub fn apply(
     force: Force,
     now: &str,
 ) -> Result<Value, Vec<Conflict>> {
-    let (applying, mut merged) = ApplyState::begin(message, live, config, manager, now);
-    applying.prune(message, &mut merged, &applying.owned(|_| true));
-    applying.end(merged, force, &VersionDiffs::default())
+    let (state, mut merged) = ApplyState::begin(message, live, config, manager, now);
+    state.prune(message, &mut merged, &state.owned(|_| true));
+    state.end(merged, force, &VersionDiffs::default())
 }
 
 /// The steps of [`apply`], for callers that must convert the object between them.
@@ -167,7 +169,7 @@ pub struct ApplyState<'a> {
     /// Includes the manager's new field set.
     entries: Vec<Entry>,
     /// The manager's previous field set and its version.
-    before: FieldSet,
+    previous_fields: FieldSet,
     last_version: String,
 }
 
@@ -180,21 +182,24 @@ impl<'a> ApplyState<'a> {
         manager: &'a Manager,
         now: &'a str,
     ) -> (ApplyState<'a>, Value) {
-        let shape = MergeType::Struct(message);
-        let mut entries = read(managed(live));
+        let merge_type = MergeType::Struct(message);
+        let mut entries = read_entries(managed_fields_of(live));
         if entries.is_empty() && !live.is_null() {
             let first =
                 Manager { name: BEFORE_FIRST_APPLY.to_owned(), operation: Operation::Update, ..manager.clone() };
-            let fields = without_server_fields(compare(shape, &Value::Null, live).changed);
+            let fields = without_server_fields(compare(merge_type, &Value::Null, live).changed);
             entries.push(Entry { manager: first, time: Some(now.to_owned()), fields });
         }
-        let last = entries.iter().map(|entry| &entry.manager).find(|last| last.is(manager));
+        let last = entries.iter().map(|entry| &entry.manager).find(|last| last.is_same_manager(manager));
         let last_version = last.unwrap_or(manager).api_version.clone();
-        let before = mem::replace(
+        let previous_fields = mem::replace(
             &mut entry_for(&mut entries, manager).fields,
-            without_server_fields(specified_fields(shape, config)),
+            without_server_fields(specified_fields(merge_type, config)),
         );
-        (ApplyState { message, live, manager, now, entries, before, last_version }, merge(shape, live, config))
+        (
+            ApplyState { message, live, manager, now, entries, previous_fields, last_version },
+            merge(merge_type, live, config),
+        )
     }
 
     /// Returns the `apiVersion` of the manager's previous apply.
@@ -214,7 +219,7 @@ impl<'a> ApplyState<'a> {
 
     /// Removes previously applied fields that are not in `keep`. The object must be in the previous apply's version.
     pub fn prune(&self, message: &Message, object: &mut Value, keep: &FieldSet) {
-        prune(MergeType::Struct(message), object, &self.before, keep);
+        prune(MergeType::Struct(message), object, &self.previous_fields, keep);
     }
 
     /// Detects conflicts and records ownership in the final object.
@@ -222,28 +227,28 @@ impl<'a> ApplyState<'a> {
         let ApplyState { message, live, manager, now, mut entries, .. } = self;
         // Like Kubernetes, compare before canonicalizing: another spelling of a value is a change.
         let difference = compare(MergeType::Struct(message), live, &new);
-        let (mut conflicts, is_same) = (Vec::new(), difference == Difference::default());
+        let (mut conflicts, is_no_op) = (Vec::new(), difference == Difference::default());
         for entry in &mut entries {
-            if entry.manager.is(manager) {
+            if entry.manager.is_same_manager(manager) {
                 // A no-op apply keeps its timestamp.
-                entry.time = if is_same { entry.time.take() } else { Some(now.to_owned()) };
+                entry.time = if is_no_op { entry.time.take() } else { Some(now.to_owned()) };
                 continue;
             }
-            let difference = version_diffs.of(&entry.manager).unwrap_or(&difference);
+            let difference = version_diffs.for_manager(&entry.manager).unwrap_or(&difference);
             let fields = entry.fields.affected_by(&difference.changed);
             entry.fields.remove(&difference.removed);
             if !fields.is_empty() {
                 entry.fields.remove(&fields);
-                conflicts.push(Conflict { with: entry.manager.clone(), fields });
+                conflicts.push(Conflict { manager: entry.manager.clone(), fields });
             }
         }
         if force == Force::No && !conflicts.is_empty() {
-            conflicts.sort_by_cached_key(|conflict| conflict.with.to_string());
+            conflicts.sort_by_cached_key(|conflict| conflict.manager.to_string());
             return Err(conflicts);
         }
         // Decoding errors were reported earlier.
         let _ = schema::decode(message, &mut new);
-        write(&mut new, entries);
+        write_entries(&mut new, entries);
         Ok(new)
     }
 }
@@ -256,7 +261,7 @@ pub fn differs_only_in_timestamps(old: &Value, new: &Value) -> bool {
     if before.len() != after.len() || before.iter().zip(after).all(|(old, new)| get(old, "time") == get(new, "time")) {
         return false;
     }
-    if !is_equal_except(member(old, "metadata"), member(new, "metadata"), MANAGED)
+    if !is_equal_except(member(old, "metadata"), member(new, "metadata"), MANAGED_FIELDS)
         || !is_equal_except(old, new, "metadata")
     {
         return false;
@@ -273,10 +278,9 @@ pub fn differs_only_in_timestamps(old: &Value, new: &Value) -> bool {
 }
 
 /// Returns whether two objects are equal apart from one field.
-pub fn is_equal_except(one: &Value, other: &Value, key: &str) -> bool {
-    let [one, other] =
-        [one, other].map(|object| object.as_object().into_iter().flatten().filter(|(name, _)| *name != key));
-    one.eq(other)
+pub fn is_equal_except(lhs: &Value, rhs: &Value, key: &str) -> bool {
+    let [lhs, rhs] = [lhs, rhs].map(|object| object.as_object().into_iter().flatten().filter(|(name, _)| *name != key));
+    lhs.eq(rhs)
 }
 
 /// Drops conflicts on fields that still match the last-applied configuration, to allow upgrading from client-side
@@ -287,10 +291,10 @@ pub fn without_last_applied(
     last: &Value,
     mut conflicts: Vec<Conflict>,
 ) -> Vec<Conflict> {
-    let shape = MergeType::Struct(message);
-    let (mut unchanged, since) = (specified_fields(shape, last), compare(shape, last, live));
-    unchanged.remove(&since.changed);
-    unchanged.remove(&since.removed);
+    let merge_type = MergeType::Struct(message);
+    let (mut unchanged, drift) = (specified_fields(merge_type, last), compare(merge_type, last, live));
+    unchanged.remove(&drift.changed);
+    unchanged.remove(&drift.removed);
     conflicts.iter_mut().for_each(|conflict| conflict.fields.remove(&unchanged));
     conflicts.retain(|conflict| !conflict.fields.is_empty());
     conflicts
@@ -304,10 +308,10 @@ pub fn all_fields(message: &Message, object: &Value) -> FieldSet {
 /// Merges `config` into an object without tracking ownership. Fails with the path of an atomic list, map or struct that
 /// it sets.
 pub fn merge_untracked(message: &Message, object: &Value, config: &Value) -> Result<Value, String> {
-    let shape = MergeType::Struct(message);
-    match merge::first_atomic_path(shape, config) {
-        Some(place) => Err(place),
-        None => Ok(merge::merge(shape, object, config)),
+    let merge_type = MergeType::Struct(message);
+    match merge::first_atomic_path(merge_type, config) {
+        Some(atomic_path) => Err(atomic_path),
+        None => Ok(merge::merge(merge_type, object, config)),
     }
 }
 
@@ -319,18 +323,18 @@ pub fn list_key_error(message: &Message, config: &Value) -> Option<String> {
 /// Converts a path such as `spec.containers[0].image` to the form in conflict messages:
 /// `.spec.containers[name="a"].image`.
 pub fn managed_path(message: &Message, object: &Value, path: &str) -> String {
-    let (mut out, mut shape, mut value) = (String::new(), MergeType::Struct(message), object);
+    let (mut out, mut merge_type, mut value) = (String::new(), MergeType::Struct(message), object);
     for field in path.split('.') {
         let (name, indexes) = field.split_once('[').unwrap_or((field, ""));
         out += &format!(".{name}");
         value = &value[name];
-        shape = shape.field(name, value).map_or(MergeType::Atomic, |part| part.shape);
+        merge_type = merge_type.field(name, value).map_or(MergeType::Atomic, |part| part.merge_type);
         for index in indexes.split('[').filter_map(|index| index.trim_end_matches(']').parse::<usize>().ok()) {
-            let item = shape.parts(value).and_then(|parts| parts.into_iter().nth(index));
+            let item = merge_type.children(value).and_then(|parts| parts.into_iter().nth(index));
             out += &item
                 .as_ref()
-                .map_or_else(|| format!("[{index}]"), |(step, _)| field_set::format_step(&step.clone().text()));
-            shape = item.map_or(MergeType::Atomic, |(_, part)| part.shape);
+                .map_or_else(|| format!("[{index}]"), |(step, _)| field_set::format_step(&step.clone().into_key()));
+            merge_type = item.map_or(MergeType::Atomic, |(_, part)| part.merge_type);
             value = &value[index];
         }
     }
@@ -345,37 +349,37 @@ pub enum Force {
 }
 
 fn entry_for<'e>(entries: &'e mut Vec<Entry>, manager: &Manager) -> &'e mut Entry {
-    let at = entries.iter().position(|entry| entry.manager.is(manager)).unwrap_or_else(|| {
+    let index = entries.iter().position(|entry| entry.manager.is_same_manager(manager)).unwrap_or_else(|| {
         entries.push(Entry { manager: manager.clone(), time: None, fields: FieldSet::default() });
         entries.len() - 1
     });
-    entries[at].manager.api_version.clone_from(&manager.api_version);
-    &mut entries[at]
+    entries[index].manager.api_version.clone_from(&manager.api_version);
+    &mut entries[index]
 }
 
 /// Removes server-set fields, which no manager owns.
 fn without_server_fields(mut fields: FieldSet) -> FieldSet {
     let steps = &mut fields.0;
     let metadata = steps.get_mut("f:metadata").and_then(Value::as_object_mut);
-    let is_bare = metadata.is_some_and(|metadata| {
+    let is_empty = metadata.is_some_and(|metadata| {
         metadata.retain(|step, _| step != MEMBER && !SERVER_FIELDS.contains(&step.as_str()));
         metadata.is_empty()
     });
-    for step in ["f:apiVersion", "f:kind"].into_iter().chain(is_bare.then_some("f:metadata")) {
+    for step in ["f:apiVersion", "f:kind"].into_iter().chain(is_empty.then_some("f:metadata")) {
         steps.remove(step);
     }
     fields
 }
 
-const MANAGED: &str = "managedFields";
+const MANAGED_FIELDS: &str = "managedFields";
 
-fn managed(object: &Value) -> Value {
-    object.get("metadata").and_then(|metadata| metadata.get(MANAGED)).cloned().unwrap_or_default()
+fn managed_fields_of(object: &Value) -> Value {
+    object.get("metadata").and_then(|metadata| metadata.get(MANAGED_FIELDS)).cloned().unwrap_or_default()
 }
 
 /// Returns an object's raw entries.
 fn raw_entries(object: &Value) -> &[Value] {
-    items(member(object, "metadata"), MANAGED)
+    items(member(object, "metadata"), MANAGED_FIELDS)
 }
 
 /// Returns whether the client resets `managedFields` with `[{}]`.
@@ -383,7 +387,7 @@ fn is_reset(submitted: &Value) -> bool {
     submitted.as_array().is_some_and(|submitted| matches!(&**submitted, [Value::Object(entry)] if entry.is_empty()))
 }
 
-fn read(managed: Value) -> Vec<Entry> {
+fn read_entries(managed: Value) -> Vec<Entry> {
     let Value::Array(entries) = managed else { return Vec::new() };
     entries.into_iter().filter_map(read_entry).collect()
 }
@@ -406,9 +410,9 @@ fn read_entry(mut entry: Value) -> Option<Entry> {
 }
 
 /// Writes the non-empty entries: appliers first, then by time.
-fn write(object: &mut Value, mut entries: Vec<Entry>) {
+fn write_entries(object: &mut Value, mut entries: Vec<Entry>) {
     entries.retain(|entry| !entry.fields.is_empty());
-    entries.sort_by(|one, other| one.order().cmp(&other.order()));
+    entries.sort_by(|lhs, rhs| lhs.order().cmp(&rhs.order()));
     let first = entries.partition_point(|entry| entry.manager.operation == Operation::Apply);
     while entries.len() - first > MAX_UPDATERS {
         // Merge the two oldest.
@@ -418,9 +422,9 @@ fn write(object: &mut Value, mut entries: Vec<Entry>) {
         next.manager = Manager { name: ANCIENT_CHANGES.to_owned(), subresource: String::new(), ..oldest.manager };
     }
     if entries.is_empty() {
-        return meta::unset(object, MANAGED);
+        return meta::unset(object, MANAGED_FIELDS);
     }
-    meta::set(object, MANAGED, entries.into_iter().map(Entry::into_json).collect::<Value>());
+    meta::set(object, MANAGED_FIELDS, entries.into_iter().map(Entry::into_json).collect::<Value>());
 }
 
 impl Entry {

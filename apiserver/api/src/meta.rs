@@ -83,13 +83,13 @@ pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
 }
 
 pub fn has_finalizer(object: &Value, finalizer: &str) -> bool {
-    finalizers(object).any(|each| each == finalizer)
+    finalizers(object).any(|existing| existing == finalizer)
 }
 
 pub fn add_finalizer(object: &mut Value, finalizer: &str) {
     if !has_finalizer(object, finalizer) {
-        let all = finalizers(object).chain([finalizer]).map(str::to_owned).collect();
-        set_finalizers(object, all);
+        let updated = finalizers(object).chain([finalizer]).map(str::to_owned).collect();
+        set_finalizers(object, updated);
     }
 }
 

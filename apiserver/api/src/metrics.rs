@@ -154,16 +154,16 @@ const COMPONENT_METRICS: [ComponentMetric; 3] = [
 mod tests {
     use super::*;
 
-    fn part(heartbeat_age: u64) -> ComponentHealth {
+    fn component(heartbeat_age: u64) -> ComponentHealth {
         let (heartbeat_age, timeout) = (Duration::from_secs(heartbeat_age), Duration::from_secs(60));
         ComponentHealth { name: "cache/pods".into(), heartbeat_age, timeout, restarts: 2 }
     }
 
     #[test]
     fn formats_checks_like_kubernetes() {
-        let healthy = verbose("livez", &[Check::new("ping", None), part(60).check()]);
+        let healthy = verbose("livez", &[Check::new("ping", None), component(60).check()]);
         assert_eq!(healthy, "[+]ping ok\n[+]cache/pods ok\nlivez check passed\n");
-        let unhealthy = verbose("readyz", &[Check::new("ping", None), part(61).check()]);
+        let unhealthy = verbose("readyz", &[Check::new("ping", None), component(61).check()]);
         let reason = "no heartbeat for 61 s (limit 60 s)";
         assert_eq!(unhealthy, format!("[+]ping ok\n[-]cache/pods failed: {reason}\nreadyz check failed\n"));
     }
@@ -174,7 +174,7 @@ mod tests {
         page.family("a_total", MetricType::Counter, "All.");
         page.sample("a_total", &[], 3.0);
         page.sample("a_total", &[("b", "x\"y\\\n"), ("c", "")], 0.5);
-        page.components(&[part(61)]);
+        page.components(&[component(61)]);
         let text = page.into_text();
         let head = "# HELP a_total All.\n# TYPE a_total counter\na_total 3\na_total{b=\"x\\\"y\\\\\\n\",c=\"\"} 0.5\n";
         assert!(text.starts_with(head), "{text}");

@@ -28,11 +28,12 @@ pub mod gnostic;
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 
 /// The documents that describe no kinds.
-const GENERAL: [&str; 5] = [".well-known/openid-configuration", "api", "apis", "openid/v1/jwks", "version"];
+const KINDLESS_DOCUMENTS: [&str; 5] = [".well-known/openid-configuration", "api", "apis", "openid/v1/jwks", "version"];
 
 /// Returns every document's path, such as `apis/apps/v1`, with its kinds.
 fn documents(catalog: &Catalog) -> BTreeMap<String, Vec<&Arc<Kind>>> {
-    let mut documents: BTreeMap<String, Vec<&Arc<Kind>>> = GENERAL.map(|path| (path.to_owned(), Vec::new())).into();
+    let mut documents: BTreeMap<String, Vec<&Arc<Kind>>> =
+        KINDLESS_DOCUMENTS.map(|path| (path.to_owned(), Vec::new())).into();
     for kind in catalog.served() {
         documents.entry(group_path(kind)).or_default().push(kind);
         if !kind.group.is_empty() && kind.schema.crd_schema.is_none() {
@@ -54,26 +55,26 @@ pub fn index(catalog: &Catalog, hash: impl Fn(&[&Arc<Kind>]) -> String) -> Value
 /// Builds the v3 document at a path such as `apis/<group>/<version>`, if there is one.
 pub fn document(catalog: &Catalog, path: &str) -> Option<Value> {
     let kinds = documents(catalog).remove(path)?;
-    let (paths, mut referenced) = (paths::of(path, &kinds), BTreeSet::new());
+    let (paths, mut referenced) = (paths::build_paths(path, &kinds), BTreeSet::new());
     paths.values().for_each(|item| schemas::collect_refs(item, &mut referenced));
     let mut document =
         json!({ "openapi": "3.0.0", "info": info(), "components": { "securitySchemes": security_schemes() } });
     // Assigned separately, because `json!` would copy these large values.
-    document["components"]["schemas"] = schemas::of(referenced, &kinds, OpenApiVersion::V3).into();
+    document["components"]["schemas"] = schemas::build_schemas(referenced, &kinds, OpenApiVersion::V3).into();
     document["paths"] = paths.into();
     Some(document)
 }
 
 /// Gzips a document for caching and sending.
-pub fn pack(document: &[u8]) -> io::Result<Vec<u8>> {
-    let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
-    packer.write_all(document)?;
-    packer.finish()
+pub fn gzip(document: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(document)?;
+    encoder.finish()
 }
 
-pub fn unpack(packed: &[u8]) -> io::Result<Vec<u8>> {
+pub fn gunzip(compressed: &[u8]) -> io::Result<Vec<u8>> {
     let mut document = Vec::new();
-    GzDecoder::new(packed).read_to_end(&mut document)?;
+    GzDecoder::new(compressed).read_to_end(&mut document)?;
     Ok(document)
 }
 
@@ -234,11 +235,11 @@ mod tests {
             (&quantity["oneOf"], quantity.get("format")),
             (&json!([{"type": "string"}, {"type": "number"}]), None)
         );
-        let definitions = self::document(built_in(), "apis/apiextensions.k8s.io/v1").unwrap();
+        let crd_document = self::document(built_in(), "apis/apiextensions.k8s.io/v1").unwrap();
         for name in ["JSON", "JSONSchemaPropsOrBool"] {
             let name = format!("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.{name}");
-            let schema = definitions["components"]["schemas"][&name].as_object().unwrap();
-            assert_eq!(schema.keys().collect::<Vec<_>>(), ["description"], "it may be anything");
+            let schema = crd_document["components"]["schemas"][&name].as_object().unwrap();
+            assert_eq!(schema.keys().collect::<Vec<_>>(), ["description"], "arbitrary JSON has no type");
         }
         let eviction = &document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}/eviction"]["post"];
         assert_eq!(
@@ -280,29 +281,32 @@ mod tests {
 
     #[test]
     fn operation_ids_match_kubernetes() {
-        let known: BTreeSet<&str> = OPERATIONS.lines().filter(|line| line.starts_with('/')).collect();
+        let upstream_paths: BTreeSet<&str> = OPERATIONS.lines().filter(|line| line.starts_with('/')).collect();
         let documents = documents(built_in());
         let paths: BTreeMap<String, Value> =
-            documents.iter().flat_map(|(path, kinds)| paths::of(path, kinds)).collect();
-        let mut ours = Vec::new();
-        for (path, item) in paths.iter().filter(|(path, _)| known.contains(&***path)) {
-            ours.push(path.clone());
+            documents.iter().flat_map(|(path, kinds)| paths::build_paths(path, kinds)).collect();
+        let mut actual = Vec::new();
+        for (path, item) in paths.iter().filter(|(path, _)| upstream_paths.contains(&***path)) {
+            actual.push(path.clone());
             let operations = item.as_object().unwrap().iter().filter(|(method, _)| *method != "parameters");
-            ours.extend(operations.map(|(method, it)| format!(" {method} {}", it["operationId"].as_str().unwrap())));
+            actual.extend(
+                operations
+                    .map(|(method, operation)| format!(" {method} {}", operation["operationId"].as_str().unwrap())),
+            );
         }
-        for (ours, upstream) in ours.iter().zip(OPERATIONS.lines()) {
-            assert_eq!(ours, upstream);
+        for (actual, upstream) in actual.iter().zip(OPERATIONS.lines()) {
+            assert_eq!(actual, upstream);
         }
-        assert_eq!(ours.len(), OPERATIONS.lines().count());
-        let names: BTreeSet<&str> = ours.iter().filter_map(|line| line.rsplit(' ').next()).collect();
-        assert_eq!(names.len(), ours.len(), "operation IDs are unique");
+        assert_eq!(actual.len(), OPERATIONS.lines().count());
+        let names: BTreeSet<&str> = actual.iter().filter_map(|line| line.rsplit(' ').next()).collect();
+        assert_eq!(names.len(), actual.len(), "operation IDs are unique");
     }
 
     #[test]
     fn parameters_follow_options_types() {
         let document = document(built_in(), "api/v1").unwrap();
         let pods = "/api/v1/namespaces/{namespace}/pods";
-        for (path, method, has, has_not) in [
+        for (path, method, expected, unexpected) in [
             (pods.to_owned(), "get", "watch", "dryRun"),
             (pods.to_owned(), "delete", "propagationPolicy", "watch"),
             (pods.to_owned(), "post", "fieldValidation", "force"),
@@ -312,11 +316,11 @@ mod tests {
             (format!("{pods}/{{name}}/proxy/{{path}}"), "head", "path", "command"),
         ] {
             let item = &document["paths"][&path];
-            let all =
+            let parameters =
                 [&item["parameters"], &item[method]["parameters"]].into_iter().filter_map(Value::as_array).flatten();
-            let names: Vec<&str> = all.map(|parameter| parameter["name"].as_str().unwrap()).collect();
-            assert!(names.contains(&"namespace") && names.contains(&has), "{path}: {names:?}");
-            assert!(!names.contains(&has_not), "{path}: {names:?}");
+            let names: Vec<&str> = parameters.map(|parameter| parameter["name"].as_str().unwrap()).collect();
+            assert!(names.contains(&"namespace") && names.contains(&expected), "{path}: {names:?}");
+            assert!(!names.contains(&unexpected), "{path}: {names:?}");
         }
         let deleted = |kind: &str| {
             let operation = &document["paths"][format!("/api/v1/namespaces/{{namespace}}/{kind}/{{name}}")]["delete"];

@@ -20,20 +20,20 @@ pub enum PatchKind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The patch is invalid for any object: a bad request.
-    #[error("patch is malformed at {path}: {what}")]
-    Malformed { path: String, what: String },
+    #[error("patch is malformed at {path}: {detail}")]
+    Malformed { path: String, detail: String },
     /// The patch does not fit the object: unprocessable.
-    #[error("patch cannot be applied at {path}: {what}")]
-    NotApplicable { path: String, what: String },
+    #[error("patch cannot be applied at {path}: {detail}")]
+    NotApplicable { path: String, detail: String },
     /// The patch exceeds a limit.
-    #[error("patch is too large: {what} exceed the limit of {limit}")]
-    TooLarge { what: &'static str, limit: usize },
+    #[error("patch is too large: {detail} exceed the limit of {limit}")]
+    TooLarge { detail: &'static str, limit: usize },
 }
 
 impl Error {
     /// Returns whether a JSON patch `test` operation failed.
     pub fn is_failed_test(&self) -> bool {
-        matches!(self, Error::NotApplicable { what, .. } if what == rfc6902::TEST_FAILED)
+        matches!(self, Error::NotApplicable { detail, .. } if detail == rfc6902::TEST_FAILED)
     }
 }
 
@@ -45,38 +45,41 @@ pub fn apply(kind: PatchKind, message: &Message, current: Value, patch: &Value) 
         PatchKind::Strategic => strategic::apply(message, current, patch)?,
     };
     if depth(&patched, MAX_DEPTH + 1) > MAX_DEPTH {
-        return Err(Error::TooLarge { what: "levels", limit: MAX_DEPTH });
+        return Err(Error::TooLarge { detail: "levels", limit: MAX_DEPTH });
     }
     Ok(patched)
 }
 
 fn merge(mut current: Value, patch: &Value) -> Result<Value, Error> {
     if !patch.is_object() {
-        return Err(Error::Malformed { path: "(root)".to_owned(), what: "a merge patch must be an object".to_owned() });
+        return Err(Error::Malformed {
+            path: "(root)".to_owned(),
+            detail: "a merge patch must be an object".to_owned(),
+        });
     }
     let mut patch = patch.clone();
-    prune(&mut patch);
+    prune_nulls_in_lists(&mut patch);
     json_patch::merge(&mut current, &patch);
     Ok(current)
 }
 
 /// Removes null fields inside a merge patch's lists, which are otherwise taken verbatim.
-fn prune(patch: &mut Value) {
+fn prune_nulls_in_lists(patch: &mut Value) {
     match patch {
-        Value::Object(fields) => fields.values_mut().for_each(prune),
-        Value::Array(_) => prune_all(patch),
+        Value::Object(fields) => fields.values_mut().for_each(prune_nulls_in_lists),
+        Value::Array(_) => prune_nulls(patch),
         _ => {}
     }
 }
 
 /// Removes null fields at any depth.
-pub fn prune_all(value: &mut Value) {
+pub fn prune_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|_, value| !value.is_null());
-            fields.values_mut().for_each(prune_all);
+            fields.values_mut().for_each(prune_nulls);
         }
-        Value::Array(items) => items.iter_mut().for_each(prune_all),
+        Value::Array(items) => items.iter_mut().for_each(prune_nulls),
         _ => {}
     }
 }
@@ -96,7 +99,7 @@ mod tests {
     }
 
     fn pod_type() -> &'static Message {
-        schema::message("io.k8s.api.core.v1.Pod").expect("a type")
+        schema::message("io.k8s.api.core.v1.Pod").expect("a built-in type")
     }
 
     /// `testdata/patch/strategic.json` holds Kubernetes' result or error for each patch.
@@ -113,7 +116,7 @@ mod tests {
             let schema = format!("io.k8s.api.{package}.v1.{}", case["type"].as_str().unwrap());
             let result = apply(
                 PatchKind::Strategic,
-                schema::message(&schema).expect("a type"),
+                schema::message(&schema).expect("a built-in type"),
                 &case["current"],
                 &case["patch"],
             );
@@ -183,8 +186,9 @@ mod tests {
 
     #[test]
     fn strategic_without_a_known_type_merges() {
-        let thing = Message::for_crd("example.com/v1", "com.example.v1.Thing", CrdSchema::new(Bytes::new(), "v1"));
-        let patched = apply(PatchKind::Strategic, &thing, &json!({"a": [1], "b": 2}), &json!({"a": [2]}));
+        let custom_type =
+            Message::for_crd("example.com/v1", "com.example.v1.Thing", CrdSchema::new(Bytes::new(), "v1"));
+        let patched = apply(PatchKind::Strategic, &custom_type, &json!({"a": [1], "b": 2}), &json!({"a": [2]}));
         assert_eq!(patched, Ok(json!({"a": [2], "b": 2})));
     }
 
@@ -237,9 +241,10 @@ mod tests {
 
     #[test]
     fn patches_cannot_exhaust_the_server() {
-        let many = Value::Array(vec![json!({"op": "test", "path": "/a", "value": 1}); MAX_OPERATIONS + 1]);
-        let limit = Error::TooLarge { what: "operations", limit: MAX_OPERATIONS };
-        assert_eq!(apply(PatchKind::Json, pod_type(), &json!({"a": 1}), &many), Err(limit));
+        let too_many_operations =
+            Value::Array(vec![json!({"op": "test", "path": "/a", "value": 1}); MAX_OPERATIONS + 1]);
+        let limit = Error::TooLarge { detail: "operations", limit: MAX_OPERATIONS };
+        assert_eq!(apply(PatchKind::Json, pod_type(), &json!({"a": 1}), &too_many_operations), Err(limit));
         // Each copy doubles the document, in width and then in depth.
         let wide: Vec<Value> = (0..60).flat_map(|_| [json!({"op": "copy", "from": "/a", "path": "/a/-"})]).collect();
         let deep: Vec<Value> =
@@ -250,11 +255,12 @@ mod tests {
         let shifted = [vec![list], vec![first; 1000]].concat();
         #[expect(clippy::disallowed_methods, reason = "the test is about time")]
         let started = Instant::now();
-        for (patch, what) in [(wide, "levels"), (deep, "copied bytes"), (nested, "levels"), (shifted, "shifted items")]
+        for (patch, detail) in
+            [(wide, "levels"), (deep, "copied bytes"), (nested, "levels"), (shifted, "shifted items")]
         {
             let error = apply(PatchKind::Json, pod_type(), &json!({"a": ["x".repeat(1000)]}), &Value::Array(patch))
                 .unwrap_err();
-            assert!(matches!(error, Error::TooLarge { .. }), "{what}: {error}");
+            assert!(matches!(error, Error::TooLarge { .. }), "{detail}: {error}");
         }
         assert!(started.elapsed().as_secs() < 10);
         let mut tree = json!(1);
@@ -262,7 +268,7 @@ mod tests {
             tree = json!({ "a": tree });
         }
         for kind in [PatchKind::Merge, PatchKind::Strategic] {
-            let limit = Error::TooLarge { what: "levels", limit: MAX_DEPTH };
+            let limit = Error::TooLarge { detail: "levels", limit: MAX_DEPTH };
             assert_eq!(apply(kind, pod_type(), &json!({}), &json!({ "metadata": tree.clone() })), Err(limit));
         }
     }

@@ -31,10 +31,10 @@ pub enum Error {
     UnknownKind { api_version: String, kind: String },
     #[error("body is encoded as {0:?}, which is not supported")]
     Encoding(String),
-    #[error("malformed protobuf in {at}: {what}")]
-    Malformed { at: String, what: &'static str },
-    #[error("protobuf in {at} exceeds the limit of {limit} {what}")]
-    TooLarge { at: String, limit: usize, what: &'static str },
+    #[error("malformed protobuf in {location}: {detail}")]
+    Malformed { location: String, detail: &'static str },
+    #[error("protobuf in {location} exceeds the limit of {limit} {detail}")]
+    TooLarge { location: String, limit: usize, detail: &'static str },
 }
 
 /// Returns whether a body has the protobuf prefix.
@@ -44,11 +44,11 @@ pub fn is_protobuf(body: &[u8]) -> bool {
 
 /// Decodes a body. `apiVersion` and `kind` come from the envelope.
 pub fn decode(body: &[u8]) -> Result<Value, Error> {
-    Decoder { left: MAX_VALUES }.envelope(body, 0)
+    Decoder { remaining_values: MAX_VALUES }.envelope(body, 0)
 }
 
 struct Decoder {
-    left: usize,
+    remaining_values: usize,
 }
 
 /// `runtime.Unknown`.
@@ -90,7 +90,7 @@ impl<'a> Unknown<'a> {
 impl Decoder {
     fn envelope(&mut self, body: &[u8], depth: usize) -> Result<Value, Error> {
         let body = body.strip_prefix(MAGIC).ok_or(Error::NoMagic)?;
-        let unknown = Unknown::read(body).map_err(|e| e.at("runtime.Unknown"))?;
+        let unknown = Unknown::read(body).map_err(|e| e.with_location("runtime.Unknown"))?;
         if !unknown.content_encoding.is_empty() {
             return Err(Error::Encoding(unknown.content_encoding));
         }
@@ -117,26 +117,31 @@ impl Decoder {
         depth: usize,
     ) -> Result<(), Error> {
         if depth > MAX_DEPTH {
-            return Err(Error::TooLarge { at: message.name(), limit: MAX_DEPTH, what: "levels" });
+            return Err(Error::TooLarge { location: message.name(), limit: MAX_DEPTH, detail: "levels" });
         }
         let mut reader = Reader::new(bytes);
         // The highest field number so far. Clients write fields in order, so lookups are rare.
         let mut highest = if object.is_empty() { 0 } else { u32::MAX };
-        while let Some((number, wire)) = reader.next().map_err(|e| e.at(&*message.short_name))? {
+        while let Some((number, wire)) = reader.next().map_err(|e| e.with_location(&*message.short_name))? {
             // Skip fields from newer API versions.
-            let Some(field) = message.field_numbered(number) else { continue };
+            let Some(field) = message.field_by_number(number) else { continue };
             if let (true, Type::Message(inner)) = (field.is_inline(), &field.ty) {
-                self.fields(inner, wire.bytes().map_err(|e| e.at(&*message.short_name))?, object, depth + 1)?;
+                self.fields(
+                    inner,
+                    wire.bytes().map_err(|e| e.with_location(&*message.short_name))?,
+                    object,
+                    depth + 1,
+                )?;
                 continue;
             }
-            let known = if number > highest { None } else { object.get_mut(&*field.name) };
+            let existing = if number > highest { None } else { object.get_mut(&*field.name) };
             highest = highest.max(number);
-            match known {
-                Some(known) => match self.field(message, field, wire, Some(known.take()), depth)? {
-                    Some(value) => *known = value,
+            match existing {
+                Some(existing) => match self.field(message, field, wire, Some(existing.take()), depth)? {
+                    Some(value) => *existing = value,
                     None => drop(object.remove(&*field.name)),
                 },
-                None if is_unset(field, wire) && self.left > 0 => self.left -= 1,
+                None if is_unset(field, wire) && self.remaining_values > 0 => self.remaining_values -= 1,
                 None => {
                     if let Some(value) = self.field(message, field, wire, None, depth)? {
                         object.insert(String::from(&*field.name), value);
@@ -156,21 +161,21 @@ impl Decoder {
         old: Option<Value>,
         depth: usize,
     ) -> Result<Option<Value>, Error> {
-        let at = || format!("{}.{}", message.short_name, field.name);
+        let location = || format!("{}.{}", message.short_name, field.name);
         let value = match (&field.ty, old) {
             (Type::List(ty), old) => {
                 let mut items = match old {
                     Some(Value::Array(items)) => items,
                     _ => Vec::new(),
                 };
-                match (packed(ty), wire) {
+                match (packed_reader(ty), wire) {
                     (Some(read), Wire::Bytes(bytes)) => {
                         let mut reader = Reader::new(bytes);
-                        while let Some(wire) = read(&mut reader).map_err(|e| e.at(at()))? {
-                            items.push(self.value(ty, wire, None, depth, &at)?);
+                        while let Some(wire) = read(&mut reader).map_err(|e| e.with_location(location()))? {
+                            items.push(self.value(ty, wire, None, depth, &location)?);
                         }
                     }
-                    (_, wire) => items.push(self.value(ty, wire, None, depth, &at)?),
+                    (_, wire) => items.push(self.value(ty, wire, None, depth, &location)?),
                 }
                 Value::Array(items)
             }
@@ -179,11 +184,11 @@ impl Decoder {
                     Some(Value::Object(entries)) => entries,
                     _ => Map::new(),
                 };
-                let (key, value) = self.entry(ty, wire, depth, &at)?;
+                let (key, value) = self.entry(ty, wire, depth, &location)?;
                 entries.insert(key, value);
                 Value::Object(entries)
             }
-            (ty, old) => self.value(ty, wire, old, depth, &at)?,
+            (ty, old) => self.value(ty, wire, old, depth, &location)?,
         };
         let empty = value.is_null()
             || (field.presence == Presence::UnlessEmpty
@@ -196,14 +201,14 @@ impl Decoder {
         ty: &Type,
         wire: Wire<'_>,
         depth: usize,
-        at: &dyn Fn() -> String,
+        location: &dyn Fn() -> String,
     ) -> Result<(String, Value), Error> {
         let (mut key, mut value) = (String::new(), None);
-        let mut reader = Reader::new(wire.bytes().map_err(|e| e.at(at()))?);
-        while let Some((number, wire)) = reader.next().map_err(|e| e.at(at()))? {
+        let mut reader = Reader::new(wire.bytes().map_err(|e| e.with_location(location()))?);
+        while let Some((number, wire)) = reader.next().map_err(|e| e.with_location(location()))? {
             match number {
-                1 => key = wire.text().map_err(|e| e.at(at()))?.to_owned(),
-                2 => value = Some(self.value(ty, wire, None, depth, at)?),
+                1 => key = wire.text().map_err(|e| e.with_location(location()))?.to_owned(),
+                2 => value = Some(self.value(ty, wire, None, depth, location)?),
                 _ => {}
             }
         }
@@ -216,31 +221,34 @@ impl Decoder {
         wire: Wire<'_>,
         old: Option<Value>,
         depth: usize,
-        at: &dyn Fn() -> String,
+        location: &dyn Fn() -> String,
     ) -> Result<Value, Error> {
-        self.left =
-            self.left.checked_sub(1).ok_or_else(|| Error::TooLarge { at: at(), limit: MAX_VALUES, what: "values" })?;
+        self.remaining_values = self.remaining_values.checked_sub(1).ok_or_else(|| Error::TooLarge {
+            location: location(),
+            limit: MAX_VALUES,
+            detail: "values",
+        })?;
         match ty {
             Type::Message(message) => {
                 let mut object = match old {
                     Some(Value::Object(object)) => object,
                     _ => Map::new(),
                 };
-                self.fields(message, wire.bytes().map_err(|e| e.at(at()))?, &mut object, depth + 1)?;
-                Ok(shape(message, object))
+                self.fields(message, wire.bytes().map_err(|e| e.with_location(location()))?, &mut object, depth + 1)?;
+                Ok(to_json_form(message, object))
             }
-            Type::Raw => self.raw(wire, depth, at),
-            _ => scalar(ty, wire).map_err(|e| e.at(at())),
+            Type::Raw => self.raw(wire, depth, location),
+            _ => scalar(ty, wire).map_err(|e| e.with_location(location())),
         }
     }
 
     /// JSON inside a message with one field of bytes; a client may also have put a whole protobuf body there.
-    fn raw(&mut self, wire: Wire<'_>, depth: usize, at: &dyn Fn() -> String) -> Result<Value, Error> {
+    fn raw(&mut self, wire: Wire<'_>, depth: usize, location: &dyn Fn() -> String) -> Result<Value, Error> {
         let mut raw: &[u8] = &[];
-        let mut reader = Reader::new(wire.bytes().map_err(|e| e.at(at()))?);
-        while let Some((number, wire)) = reader.next().map_err(|e| e.at(at()))? {
+        let mut reader = Reader::new(wire.bytes().map_err(|e| e.with_location(location()))?);
+        while let Some((number, wire)) = reader.next().map_err(|e| e.with_location(location()))? {
             if number == 1 {
-                raw = wire.bytes().map_err(|e| e.at(at()))?;
+                raw = wire.bytes().map_err(|e| e.with_location(location()))?;
             }
         }
         if raw.is_empty() {
@@ -248,13 +256,14 @@ impl Decoder {
         }
         if is_protobuf(raw) {
             if depth >= MAX_DEPTH {
-                return Err(Error::TooLarge { at: at(), limit: MAX_DEPTH, what: "levels" });
+                return Err(Error::TooLarge { location: location(), limit: MAX_DEPTH, detail: "levels" });
             }
             return self.envelope(raw, depth + 1);
         }
-        let value = serde_json::from_slice(raw).map_err(|_| Error::Malformed { at: at(), what: "not JSON" })?;
+        let value =
+            serde_json::from_slice(raw).map_err(|_| Error::Malformed { location: location(), detail: "not JSON" })?;
         if depth + schema::depth(&value, MAX_DEPTH + 1) > MAX_DEPTH {
-            return Err(Error::TooLarge { at: at(), limit: MAX_DEPTH, what: "levels" });
+            return Err(Error::TooLarge { location: location(), limit: MAX_DEPTH, detail: "levels" });
         }
         Ok(value)
     }
@@ -275,7 +284,7 @@ fn is_empty_struct(ty: &Type, value: &Value) -> bool {
 }
 
 /// Converts a message to its JSON form, which is not always an object.
-fn shape(message: &Message, mut object: Map<String, Value>) -> Value {
+fn to_json_form(message: &Message, mut object: Map<String, Value>) -> Value {
     let mut take = |f: &Field| object.remove(&*f.name);
     match message.form {
         Form::Object => Value::Object(object),
@@ -332,11 +341,11 @@ fn time(ty: &Type, bytes: &[u8]) -> Result<Value, wire::Error> {
     // Years outside 0 to 9999 have no RFC 3339 form.
     const YEAR_0: i64 = -62_167_219_200;
     const YEAR_10000: i64 = 253_402_300_800;
-    let outside = wire::Error("time out of range");
+    let out_of_range = wire::Error("time out of range");
     if !(YEAR_0..YEAR_10000).contains(&seconds) || !(0..1_000_000_000).contains(&nanos) {
-        return Err(outside);
+        return Err(out_of_range);
     }
-    let time = Timestamp::new(seconds, nanos).map_err(|_| outside)?;
+    let time = Timestamp::new(seconds, nanos).map_err(|_| out_of_range)?;
     Ok(Value::from(schema::write_time(ty, time)))
 }
 
@@ -375,23 +384,23 @@ fn duration(bytes: &[u8]) -> Result<Value, wire::Error> {
 }
 
 fn int_or_string(bytes: &[u8]) -> Result<Value, wire::Error> {
-    let (mut is_text, mut int, mut text) = (false, 0, "");
+    let (mut is_string, mut int, mut text) = (false, 0, "");
     let mut reader = Reader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
         match number {
-            1 => is_text = wire.varint()? != 0,
+            1 => is_string = wire.varint()? != 0,
             2 => int = wire.varint()? as i32,
             3 => text = wire.text()?,
             _ => {}
         }
     }
-    Ok(if is_text { Value::from(text) } else { Value::from(int) })
+    Ok(if is_string { Value::from(text) } else { Value::from(int) })
 }
 
-type ReadOne = for<'a> fn(&mut Reader<'a>) -> Result<Option<Wire<'a>>, wire::Error>;
+type PackedReader = for<'a> fn(&mut Reader<'a>) -> Result<Option<Wire<'a>>, wire::Error>;
 
 /// Returns the reader for a packed repeated field of this type.
-fn packed(ty: &Type) -> Option<ReadOne> {
+fn packed_reader(ty: &Type) -> Option<PackedReader> {
     match ty {
         Type::Int32 | Type::Int64 | Type::Bool => Some(|r| r.packed_varint()),
         Type::Double => Some(|r| r.packed_double()),
@@ -546,15 +555,15 @@ mod tests {
             nested = body("v1", "List", &field(2, &field(1, &nested)));
         }
         let error = decode(&nested).unwrap_err();
-        assert!(matches!(error, Error::TooLarge { what: "levels", .. }), "{error}");
+        assert!(matches!(error, Error::TooLarge { detail: "levels", .. }), "{error}");
         // Deep JSON inside.
         let deep = format!("{}{}", "[".repeat(110), "]".repeat(110));
         let error = decode(&body("v1", "List", &field(2, &field(1, deep.as_bytes())))).unwrap_err();
-        assert!(matches!(error, Error::TooLarge { what: "levels", .. }), "{error}");
+        assert!(matches!(error, Error::TooLarge { detail: "levels", .. }), "{error}");
         // A million empty containers in two megabytes.
         let spec = field(2, &[2 << 3 | 2, 0].repeat(1_000_000));
         let error = decode(&body("v1", "Pod", &spec)).unwrap_err();
-        assert!(matches!(error, Error::TooLarge { what: "values", .. }), "{error}");
+        assert!(matches!(error, Error::TooLarge { detail: "values", .. }), "{error}");
     }
 
     /// Truncating a real body or flipping any bit must not panic or hang.

@@ -16,8 +16,8 @@
 //! apply to each item.
 //!
 //! - `required`: must be present and non-empty
-//! - `filled`: optional, but not empty
-//! - `anyway`: if absent, its empty value is validated
+//! - `nonempty`: optional, but not empty
+//! - `check-unset`: if absent, its empty value is validated
 //! - `cel`: a required, non-blank CEL expression
 //! - `off`: behind a disabled feature gate, and dropped
 //! - `v:A,B`: the values that its type names
@@ -32,10 +32,10 @@
 //! - `unique`, `unique:name`: items differ, as a whole or in one of these fields; `l:map` does not imply it
 //! - `distinct:name`: the same, reported at the item instead of its field
 //! - `immutable`: cannot change after creation
-//! - `free`: the rules of its type do not apply
+//! - `skip-type-rules`: the rules of its type do not apply
 //! - `not:type=A`: forbidden if the other field has that value
 //! - `one`: exactly one of the fields with this mark is set
-//! - `chooses`, `chosen`: a union's discriminator and members, published in OpenAPI
+//! - `discriminator`, `union-member`: a union's discriminator and members, published in OpenAPI
 //! - `default:A`: the default; JSON unless the field is a string
 //!
 //! The tables stay in the binary and each type is parsed on first use, so unused kinds cost nothing.
@@ -48,7 +48,7 @@ use std::{
 
 use self::{
     field_index::FieldIndex,
-    rules::{RuledField, Rules},
+    rules::{FieldRules, Rules},
 };
 
 mod cel_types;
@@ -66,7 +66,7 @@ mod validate;
 use serde_json::Value;
 
 pub use cel_types::cel_schema;
-pub use decode::{Mismatch, blank, decode, depth};
+pub use decode::{Mismatch, decode, depth, zero_object};
 pub(crate) use decode::{is_empty, write_time, zero};
 pub use normalize::{ZERO_TIME, normalize_nulls};
 pub use numbers::normalize_numbers;
@@ -80,8 +80,8 @@ pub type CowStr = Cow<'static, str>;
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-static TEXT: &str = include_str!("../data/fields.txt");
-static TABLE: LazyLock<Vec<Package>> = LazyLock::new(read);
+static FIELDS_TEXT: &str = include_str!("../data/fields.txt");
+static TABLE: LazyLock<Vec<Package>> = LazyLock::new(parse_table);
 
 /// One group and version.
 struct Package {
@@ -111,9 +111,9 @@ pub struct Message {
     text: &'static str,
     fields: OnceLock<Box<[Field]>>,
     names: OnceLock<FieldIndex>,
-    ruled: OnceLock<Box<[RuledField]>>,
+    fields_with_rules: OnceLock<Box<[FieldRules]>>,
     /// The fields that are always serialized, with their zero values.
-    always: OnceLock<Box<[(CowStr, Value)]>>,
+    always_serialized: OnceLock<Box<[(CowStr, Value)]>>,
 }
 
 /// How a message looks in JSON.
@@ -194,19 +194,19 @@ pub enum ListType {
 
 /// The type with this OpenAPI name, such as `io.k8s.api.core.v1.PodSpec`.
 pub fn message(name: &str) -> Option<&'static Arc<Message>> {
-    let (package, short) = name.rsplit_once('.')?;
-    TABLE.iter().find(|p| p.name == package)?.messages.get(short)
+    let (package, short_name) = name.rsplit_once('.')?;
+    TABLE.iter().find(|p| p.name == package)?.messages.get(short_name)
 }
 
 /// Finds the type for an `apiVersion` and `kind`. Options and `Status` exist in every group version.
 pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Arc<Message>> {
-    let of = |p: &'static Package| p.messages.get(kind).filter(|m| m.is_kind);
-    TABLE.iter().find(|p| p.api_version == api_version).and_then(of).or_else(|| of(TABLE.first()?))
+    let kind_in = |p: &'static Package| p.messages.get(kind).filter(|m| m.is_kind);
+    TABLE.iter().find(|p| p.api_version == api_version).and_then(kind_in).or_else(|| kind_in(TABLE.first()?))
 }
 
 impl Message {
     /// Creates a custom resource's type. `name` is its OpenAPI name, such as `org.example.v1.Widget`.
-    pub fn for_crd(api_version: &str, name: &str, for_crd: CrdSchema) -> Arc<Message> {
+    pub fn for_crd(api_version: &str, name: &str, crd_schema: CrdSchema) -> Arc<Message> {
         let (package, short_name) = name.rsplit_once('.').unwrap_or(("", name));
         let metadata = message(OBJECT_META).map(|metadata| Field::new("metadata", Type::Message(metadata.clone())));
         Arc::new(Message {
@@ -217,12 +217,12 @@ impl Message {
             form: Form::Object,
             is_kind: true,
             atomic: false,
-            crd_schema: Some(for_crd),
+            crd_schema: Some(crd_schema),
             text: "",
             fields: OnceLock::from(metadata.into_iter().collect::<Box<[Field]>>()),
             names: OnceLock::new(),
-            ruled: OnceLock::new(),
-            always: OnceLock::new(),
+            fields_with_rules: OnceLock::new(),
+            always_serialized: OnceLock::new(),
         })
     }
 
@@ -248,8 +248,8 @@ impl Message {
     }
 
     /// The fields, also those of inline fields, that have rules or types with rules.
-    fn ruled(&self) -> &[RuledField] {
-        self.ruled.get_or_init(|| rules::ruled(self))
+    fn fields_with_rules(&self) -> &[FieldRules] {
+        self.fields_with_rules.get_or_init(|| rules::fields_with_rules(self))
     }
 
     /// The field with this JSON name, also where it belongs to an inline field's type.
@@ -265,10 +265,13 @@ impl Message {
     #[inline]
     pub fn field_or_inline_parent(&self, name: &[u8]) -> Option<&Field> {
         let fields = self.fields();
-        self.names.get_or_init(|| FieldIndex::new(fields)).find(fields, name).or_else(|| self.inline_with(name))
+        self.names
+            .get_or_init(|| FieldIndex::new(fields))
+            .find(fields, name)
+            .or_else(|| self.inline_field_containing(name))
     }
 
-    fn inline_with(&self, name: &[u8]) -> Option<&Field> {
+    fn inline_field_containing(&self, name: &[u8]) -> Option<&Field> {
         self.fields().iter().find(|field| match &field.ty {
             Type::Message(inner) if field.is_inline() => inner.field_or_inline_parent(name).is_some(),
             _ => false,
@@ -277,7 +280,7 @@ impl Message {
 
     /// Returns a field's default.
     pub(crate) fn default(&self, name: &str) -> Option<&Value> {
-        self.ruled().iter().find(|ruled| ruled.name == name)?.rules.default.as_ref()
+        self.fields_with_rules().iter().find(|field_rules| field_rules.name == name)?.rules.default.as_ref()
     }
 
     /// Returns whether this is a reference whose name has always been optional.
@@ -286,24 +289,24 @@ impl Message {
     }
 
     fn requires(&self, name: &str) -> bool {
-        self.ruled().iter().any(|ruled| ruled.name == name && ruled.rules.required)
+        self.fields_with_rules().iter().any(|field_rules| field_rules.name == name && field_rules.rules.required)
     }
 
-    pub fn field_numbered(&self, number: u32) -> Option<&Field> {
+    pub fn field_by_number(&self, number: u32) -> Option<&Field> {
         let fields = self.fields();
         fields.binary_search_by_key(&number, |f| f.number).ok().map(|i| &fields[i])
     }
 
     /// Returns the fields as JSON has them, with inline fields flattened.
     pub fn json_fields(&self) -> Vec<&Field> {
-        let mut all = Vec::with_capacity(self.fields().len());
+        let mut flattened = Vec::with_capacity(self.fields().len());
         for f in self.fields() {
             match &f.ty {
-                Type::Message(inner) if f.is_inline() => all.extend(inner.json_fields()),
-                _ => all.push(f),
+                Type::Message(inner) if f.is_inline() => flattened.extend(inner.json_fields()),
+                _ => flattened.push(f),
             }
         }
-        all
+        flattened
     }
 }
 
@@ -336,7 +339,7 @@ impl Field {
 
     /// Returns the field's role in a union.
     pub fn union_role(&self) -> Option<UnionRole> {
-        self.rules.as_ref()?.choice
+        self.rules.as_ref()?.union_role
     }
 
     /// Returns whether the field's own fields are serialized in the parent.
@@ -359,9 +362,9 @@ impl Type {
 
 /// Indexes the table by type. It is compiled in, so a malformed line is a bug that every test hits; hence the panics
 /// here and below.
-fn read() -> Vec<Package> {
+fn parse_table() -> Vec<Package> {
     let mut packages: Vec<Package> = Vec::new();
-    for text in TEXT.split("\n@ ").map(|t| t.trim_start_matches("@ ")) {
+    for text in FIELDS_TEXT.split("\n@ ").map(|t| t.trim_start_matches("@ ")) {
         let (head, body) = text.split_once('\n').unwrap_or((text, ""));
         let mut words = head.split(' ');
         let mut word = || words.next().unwrap_or_else(|| panic!("fields.txt: package {head:?}"));
@@ -391,8 +394,8 @@ fn read_message(text: &'static str, package: &Package) -> Message {
         text,
         fields: OnceLock::new(),
         names: OnceLock::new(),
-        ruled: OnceLock::new(),
-        always: OnceLock::new(),
+        fields_with_rules: OnceLock::new(),
+        always_serialized: OnceLock::new(),
     };
     for word in words {
         match word {
@@ -407,16 +410,16 @@ fn read_message(text: &'static str, package: &Package) -> Message {
 }
 
 fn read_field(line: &'static str, package: &str) -> Field {
-    let bad = || -> ! { panic!("fields.txt: field {line:?}") };
+    let malformed = || -> ! { panic!("fields.txt: field {line:?}") };
     let mut words = line.split(' ');
-    let (Some(number), Some(name), Some(ty)) = (words.next(), words.next(), words.next()) else { bad() };
+    let (Some(number), Some(name), Some(ty)) = (words.next(), words.next(), words.next()) else { malformed() };
     let presence = match ty {
         _ if ty.ends_with('*') => Presence::Optional,
         _ if ty.ends_with('?') => Presence::UnlessEmpty,
         _ => Presence::Always,
     };
-    let ty = read_type(ty.trim_end_matches(['?', '*']), package).unwrap_or_else(|| bad());
-    let number = number.parse().unwrap_or_else(|_| bad());
+    let ty = read_type(ty.trim_end_matches(['?', '*']), package).unwrap_or_else(|| malformed());
+    let number = number.parse().unwrap_or_else(|_| malformed());
     let mut field = Field { number, presence, ..Field::new(if name == "~" { "" } else { name }, ty) };
     for word in words {
         match word.split_once(':').unwrap_or((word, "")) {
@@ -426,7 +429,7 @@ fn read_field(line: &'static str, package: &str) -> Field {
                         "merge" => field.patch_strategies.merge = true,
                         "replace" => field.patch_strategies.replace = true,
                         "retainKeys" => field.patch_strategies.retain_keys = true,
-                        _ => bad(),
+                        _ => malformed(),
                     }
                 }
             }
@@ -437,7 +440,7 @@ fn read_field(line: &'static str, package: &str) -> Field {
             ("m", keys) => field.list_map_keys = keys.split(',').map(CowStr::from).collect(),
             ("atomic", _) => field.atomic = true,
             ("granular", _) => field.granular = true,
-            _ => field.rules.get_or_insert_default().mark(word, &field.ty).unwrap_or_else(|| bad()),
+            _ => field.rules.get_or_insert_default().apply_mark(word, &field.ty).unwrap_or_else(|| malformed()),
         }
     }
     field
@@ -464,8 +467,8 @@ fn read_type(text: &str, package: &str) -> Option<Type> {
         "intstr" => Type::IntOrString,
         "raw" | "json" => Type::Raw,
         name => {
-            let (package, short) = name.split_once('.').unwrap_or((package, name));
-            Type::Message(TABLE.iter().find(|p| p.alias == package)?.messages.get(short)?.clone())
+            let (package, short_name) = name.split_once('.').unwrap_or((package, name));
+            Type::Message(TABLE.iter().find(|p| p.alias == package)?.messages.get(short_name)?.clone())
         }
     })
 }
@@ -482,7 +485,7 @@ mod tests {
                 messages += 1;
                 fields += m.fields().len();
                 for f in m.fields() {
-                    assert!(m.field_numbered(f.number).is_some(), "{} {}", m.name(), f.number);
+                    assert!(m.field_by_number(f.number).is_some(), "{} {}", m.name(), f.number);
                     assert!(f.patch_merge_key.is_none() || f.patch_strategies.merge, "{} {}", m.name(), f.name);
                     let keyed = f.list_type == Some(ListType::Map);
                     assert_eq!(keyed, !f.list_map_keys.is_empty(), "{} {}", m.name(), f.name);

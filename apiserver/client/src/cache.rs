@@ -41,11 +41,11 @@ pub type IndexFn<K> = fn(&K) -> Vec<String>;
 impl Client {
     /// Returns the shared cache of all objects of a kind. Starts it on first use.
     pub fn cache<K: Cached>(&self) -> Arc<Cache<K>> {
-        self.cache_where(ListParams::default())
+        self.cache_with_selectors(ListParams::default())
     }
 
     /// Returns the shared cache of the objects that match selectors, such as one node's pods.
-    pub fn cache_where<K: Cached>(&self, params: ListParams) -> Arc<Cache<K>> {
+    pub fn cache_with_selectors<K: Cached>(&self, params: ListParams) -> Arc<Cache<K>> {
         Arc::new(Cache { informer: self.informer(TypeInfo::of::<K>(), params), kind: PhantomData })
     }
 }

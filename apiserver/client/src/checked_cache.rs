@@ -24,9 +24,9 @@ impl Client {
         CheckedCache(self.cache())
     }
 
-    /// Like [`Client::cache_where`], with checked reads.
-    pub fn checked_cache_where<K: Cached>(&self, params: ListParams) -> CheckedCache<K> {
-        CheckedCache(self.cache_where(params))
+    /// Like [`Client::cache_with_selectors`], with checked reads.
+    pub fn checked_cache_with_selectors<K: Cached>(&self, params: ListParams) -> CheckedCache<K> {
+        CheckedCache(self.cache_with_selectors(params))
     }
 }
 

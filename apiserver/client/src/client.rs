@@ -26,7 +26,7 @@ use crate::{
     failover::ApiServers,
     informer::Informer,
     object::{self, Key, Object},
-    request::{DeleteOptions, List, ListParams, Pages, Patch, collection, item, with_query},
+    request::{DeleteOptions, List, ListParams, Pages, Patch, collection_path, item_path, with_query},
     transport::{Body, BoxError, Credentials, HttpsConfig, HttpsTransport, InProcess, Transport},
     type_info::TypeInfo,
     watchdog::Watchdog,
@@ -117,45 +117,45 @@ impl Client {
     }
 
     pub async fn get<K: Object>(&self, namespace: &str, name: &str) -> Result<K> {
-        self.call(Method::GET, item::<K>(namespace, name), None).await
+        self.call(Method::GET, item_path::<K>(namespace, name), None).await
     }
 
     /// Lists the current objects of a namespace, or of all namespaces if `namespace` is empty.
     pub async fn list<K: Object>(&self, namespace: &str, params: &ListParams) -> Result<List<K>> {
-        let body = self.fetch(with_query(collection::<K>(namespace), &params.query())).await?;
-        let mut all = Pages::new();
-        all.add(&body, K::URL_PATH_SEGMENT, decode::object)?;
-        all.undecodable.iter().for_each(|object| decode_errors::log_failure(K::KIND, object));
-        Ok(all.list)
+        let body = self.fetch(with_query(collection_path::<K>(namespace), &params.query())).await?;
+        let mut pages = Pages::new();
+        pages.add(&body, K::URL_PATH_SEGMENT, decode::object)?;
+        pages.undecodable.iter().for_each(|object| decode_errors::log_failure(K::KIND, object));
+        Ok(pages.list)
     }
 
     pub async fn create<K: Object>(&self, object: &K) -> Result<K> {
-        let url = collection::<K>(object::namespace(object));
+        let url = collection_path::<K>(object::namespace(object));
         self.call(Method::POST, url, Some(json(object)?)).await
     }
 
     pub async fn update<K: Object>(&self, object: &K) -> Result<K> {
-        let url = item::<K>(object::namespace(object), object::name(object));
+        let url = item_path::<K>(object::namespace(object), object::name(object));
         self.call(Method::PUT, url, Some(json(object)?)).await
     }
 
     pub async fn update_status<K: Object>(&self, object: &K) -> Result<K> {
-        let url = item::<K>(object::namespace(object), object::name(object)) + "/status";
+        let url = item_path::<K>(object::namespace(object), object::name(object)) + "/status";
         self.call(Method::PUT, url, Some(json(object)?)).await
     }
 
     pub async fn patch<K: Object>(&self, namespace: &str, name: &str, patch: &Patch) -> Result<K> {
-        self.call(Method::PATCH, item::<K>(namespace, name), Some(patch_body(patch)?)).await
+        self.call(Method::PATCH, item_path::<K>(namespace, name), Some(patch_body(patch)?)).await
     }
 
     pub async fn patch_status<K: Object>(&self, namespace: &str, name: &str, patch: &Patch) -> Result<K> {
-        self.call(Method::PATCH, item::<K>(namespace, name) + "/status", Some(patch_body(patch)?)).await
+        self.call(Method::PATCH, item_path::<K>(namespace, name) + "/status", Some(patch_body(patch)?)).await
     }
 
     /// Requests deletion. Finalizers and the grace period decide when the object is removed.
     pub async fn delete<K: Object>(&self, namespace: &str, name: &str, options: &DeleteOptions) -> Result<()> {
         let _: serde::de::IgnoredAny =
-            self.call(Method::DELETE, item::<K>(namespace, name), Some(json(options)?)).await?;
+            self.call(Method::DELETE, item_path::<K>(namespace, name), Some(json(options)?)).await?;
         Ok(())
     }
 
@@ -174,7 +174,7 @@ impl Client {
                 ..ObjectReference::default()
             },
         };
-        let url = item::<k8s_openapi::api::core::v1::Pod>(&pod.namespace, &pod.name) + "/binding";
+        let url = item_path::<k8s_openapi::api::core::v1::Pod>(&pod.namespace, &pod.name) + "/binding";
         let _: serde::de::IgnoredAny = self.call(Method::POST, url, Some(json(&binding)?)).await?;
         Ok(())
     }
@@ -206,7 +206,7 @@ impl Client {
         let operation = format!("{method} {url}");
         let exchange = async {
             let response = self.open(accept, method, url, content).await?;
-            collect(&operation, response.into_body()).await
+            collect_body(&operation, response.into_body()).await
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
             Ok(body) => body,
@@ -223,20 +223,20 @@ impl Client {
         content: Option<RequestContent>,
     ) -> Result<Response<Body>> {
         let operation = format!("{method} {url}");
-        let request = build(accept, method, &url, content)?;
+        let request = build_request(accept, method, &url, content)?;
         let result = self.transport.send(request).await;
         let response = result.map_err(|source| Error::Transport { operation: operation.clone(), source })?;
         if response.status().is_success() {
             return Ok(response);
         }
         let code = response.status();
-        let body = collect(&operation, response.into_body()).await?;
+        let body = collect_body(&operation, response.into_body()).await?;
         Err(Error::Api(Box::new(parse_status(code, &body))))
     }
 }
 
 /// The API server derives the field manager from this, so `managedFields` shows what minik8s components wrote.
-const AGENT: &str = concat!("minik8s/", env!("CARGO_PKG_VERSION"));
+const USER_AGENT_VALUE: &str = concat!("minik8s/", env!("CARGO_PKG_VERSION"));
 
 /// `Accept` values: full objects, or only the metadata of an object or list, which needs no conversion.
 pub(crate) const ACCEPT_JSON: &str = "application/json";
@@ -245,10 +245,15 @@ pub(crate) const ACCEPT_METADATA: &str =
 pub(crate) const ACCEPT_METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
-fn build(accept: &'static str, method: Method, url: &str, content: Option<RequestContent>) -> Result<Request<Bytes>> {
+fn build_request(
+    accept: &'static str,
+    method: Method,
+    url: &str,
+    content: Option<RequestContent>,
+) -> Result<Request<Bytes>> {
     let operation = format!("{method} {url}");
     let mut request = Request::builder().method(method).uri(url).header(header::ACCEPT, accept);
-    request = request.header(header::USER_AGENT, AGENT);
+    request = request.header(header::USER_AGENT, USER_AGENT_VALUE);
     let mut bytes = Bytes::new();
     if let Some(content) = content {
         request = request.header(header::CONTENT_TYPE, content.media_type);
@@ -287,7 +292,7 @@ fn encode(media_type: &'static str, body: &impl Serialize) -> Result<RequestCont
     Ok(RequestContent { media_type, bytes: bytes.into() })
 }
 
-async fn collect(operation: &str, mut body: Body) -> Result<Bytes> {
+async fn collect_body(operation: &str, mut body: Body) -> Result<Bytes> {
     let mut buffer = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let transport_error = |source| Error::Transport { operation: operation.to_owned(), source };

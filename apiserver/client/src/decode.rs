@@ -42,7 +42,7 @@ impl ObjectIdentity {
         ObjectIdentity { key: Key::new(namespace, name), uid: uid.to_owned(), revision, is_deleting }
     }
 
-    pub fn about(&self) -> IdentityRef<'_> {
+    pub fn as_identity_ref(&self) -> IdentityRef<'_> {
         let ObjectIdentity { key: Key { namespace, name }, uid, revision, is_deleting } = self;
         IdentityRef { namespace, name, uid, revision: *revision, is_deleting: *is_deleting }
     }
@@ -72,10 +72,10 @@ pub(crate) fn object<K: Object>(bytes: &[u8]) -> Result<K, Undecodable> {
         Some(Err(error)) => error,
         None => error,
     };
-    let head = ObjectIdentity::read(bytes).unwrap_or_default();
+    let identity = ObjectIdentity::read(bytes).unwrap_or_default();
     let reason =
         if is_secret(K::API_VERSION, K::KIND) { INVALID_SECRET.to_owned() } else { message_without_position(&error) };
-    Err(Undecodable { key: head.key, uid: head.uid, revision: head.revision, reason })
+    Err(Undecodable { key: identity.key, uid: identity.uid, revision: identity.revision, reason })
 }
 
 /// Replaces the decoder's message for a Secret, because that quotes the value.
@@ -96,9 +96,9 @@ fn redacted(bytes: &[u8], error: serde_json::Error) -> serde_json::Error {
 
 /// Decodes an object without `managedFields`, which no component reads and which doubles its size.
 fn without_managed_fields<K: Object>(bytes: &[u8]) -> Result<K, serde_json::Error> {
-    let bare = managed_fields::strip_managed_fields(bytes)
+    let stripped = managed_fields::strip_managed_fields(bytes)
         .map(|StrippedObject { head, metadata, rest }| [head, metadata[0], metadata[1], rest].concat());
-    let mut object: K = serde_json::from_slice(bare.as_deref().unwrap_or(bytes))?;
+    let mut object: K = serde_json::from_slice(stripped.as_deref().unwrap_or(bytes))?;
     object.meta_mut().managed_fields = None;
     Ok(object)
 }
@@ -140,10 +140,10 @@ mod tests {
         let service: Service = object(service).expect("a service");
         let conditions = service.status.and_then(|s| s.conditions).expect("conditions");
         assert_eq!(conditions[0].last_transition_time.0.to_string(), schema::ZERO_TIME);
-        let answer: Service =
+        let decoded: Service =
             response(br#"{"apiVersion":"v1","kind":"Service","status":{"conditions":[{"type":"A"}]}}"#)
                 .expect("a service");
-        assert_eq!(answer.status.and_then(|s| s.conditions).expect("conditions").len(), 1);
+        assert_eq!(decoded.status.and_then(|s| s.conditions).expect("conditions").len(), 1);
     }
 
     #[test]
@@ -154,8 +154,8 @@ mod tests {
             let text = format!(r#"{{"metadata":{{"managedFields":[{owner}],"name":"a","uid":"u"}},{rest}}}"#);
             let metadata = object::<PodTemplate>(text.as_bytes()).expect(owner).metadata;
             assert_eq!((metadata.name.as_deref(), metadata.managed_fields), (Some("a"), None), "{owner}");
-            let head = ObjectIdentity::read(text.as_bytes()).expect(owner);
-            assert_eq!((head.key, &*head.uid), (Key::new("", "a"), "u"), "{owner}");
+            let identity = ObjectIdentity::read(text.as_bytes()).expect(owner);
+            assert_eq!((identity.key, &*identity.uid), (Key::new("", "a"), "u"), "{owner}");
         }
     }
 

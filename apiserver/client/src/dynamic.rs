@@ -40,7 +40,7 @@ pub trait DynamicObject: Sized + Send + 'static {
 
     fn decode_one(object: &[u8]) -> serde_json::Result<Self>;
 
-    fn decode_list(decode_list: &[u8]) -> serde_json::Result<List<Self>>;
+    fn decode_list(body: &[u8]) -> serde_json::Result<List<Self>>;
 
     fn resource_version(&self) -> &str;
 }
@@ -148,9 +148,9 @@ impl Client {
     async fn run_watch<T: DynamicObject>(&self, kind: &Arc<Kind>, sender: &EventSender<T>, heartbeat: &Heartbeat) {
         let (mut backoff, mut revision) = (WatchBackoff::new(), None);
         while !sender.is_closed() {
-            let before = revision;
+            let previous_revision = revision;
             let attempt = self.list_and_watch(kind, &mut revision, sender, heartbeat).await;
-            if attempt.is_ok() || before.is_some() && revision > before {
+            if attempt.is_ok() || previous_revision.is_some() && revision > previous_revision {
                 backoff.reset();
             }
             if let Err(error) = attempt {
@@ -190,8 +190,8 @@ impl Client {
         heartbeat.beat();
         while let Some(line) = stream.next().await? {
             heartbeat.beat();
-            let (seen, event) = decode(kind, &line)?;
-            *revision = Some(seen.max(from));
+            let (event_revision, event) = decode(kind, &line)?;
+            *revision = Some(event_revision.max(from));
             if let Some(event) = event
                 && sender.send((kind.clone(), event)).await.is_err()
             {
@@ -230,12 +230,12 @@ mod tests {
             br#"{"type":"MODIFIED","object":{"kind":"Pod","spec":{"x":[1]},"metadata":{"name":"a","namespace":"b",
             "uid":"u","resourceVersion":"7","managedFields":[{}],"finalizers":["f"]}}}"#;
         let (revision, event) = decode::<Metadata>(kind, line).expect("an event");
-        let Some(MetadataEvent::Put(metadata)) = event else { panic!("a put: {event:?}") };
+        let Some(MetadataEvent::Put(metadata)) = event else { panic!("expected a Put event: {event:?}") };
         assert_eq!((revision, metadata.name.as_str(), metadata.uid.as_str()), (7, "a", "u"));
         assert_eq!(metadata.finalizers, ["f"]);
-        let first =
+        let metadata_first =
             br#"{"metadata":{"name":"a","namespace":"b","uid":"u","resourceVersion":"7","finalizers":["f"]},"spec":1}"#;
-        assert_eq!(decode_metadata(first).expect("metadata"), metadata);
+        assert_eq!(decode_metadata(metadata_first).expect("metadata"), metadata);
         let (revision, event) =
             decode::<Metadata>(kind, br#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"9"}}}"#)
                 .expect("an event");

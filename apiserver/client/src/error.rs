@@ -29,21 +29,21 @@ impl Error {
         }
     }
 
-    fn has(&self, code: i32, reason: &str) -> bool {
+    fn has_code_and_reason(&self, code: i32, reason: &str) -> bool {
         self.status().is_some_and(|s| s.code == Some(code) && s.reason.as_deref() == Some(reason))
     }
 
     pub fn is_not_found(&self) -> bool {
-        self.has(404, "NotFound")
+        self.has_code_and_reason(404, "NotFound")
     }
 
     /// Another client wrote the object first. Read it again and retry.
     pub fn is_conflict(&self) -> bool {
-        self.has(409, "Conflict")
+        self.has_code_and_reason(409, "Conflict")
     }
 
     pub fn is_already_exists(&self) -> bool {
-        self.has(409, "AlreadyExists")
+        self.has_code_and_reason(409, "AlreadyExists")
     }
 
     /// The requested revision is compacted. List again.

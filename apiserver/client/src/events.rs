@@ -158,7 +158,7 @@ fn event(queued: &QueuedEvent, host: Option<&str>, entry: &Entry, now: Timestamp
         source: Some(EventSource { component: Some((*component).to_owned()), host: host.map(str::to_owned) }),
         reporting_component: Some((*component).to_owned()),
         reporting_instance: Some(host.unwrap_or_default().to_owned()),
-        first_timestamp: Some(Time(entry.first)),
+        first_timestamp: Some(Time(entry.first_seen)),
         last_timestamp: Some(Time(now)),
         count: Some(entry.count),
         ..Event::default()
@@ -180,13 +180,13 @@ struct Correlator {
 struct Entry {
     /// The unique suffix of the Event's name: strictly increasing nanoseconds.
     suffix: i128,
-    first: Timestamp,
+    first_seen: Timestamp,
     count: i32,
 }
 
 struct TokenBucket {
     tokens: f64,
-    at: Timestamp,
+    last_refill: Timestamp,
 }
 
 impl Correlator {
@@ -198,18 +198,18 @@ impl Correlator {
         }
         let involved = &queued.involved;
         let uid = involved.uid.clone().or_else(|| involved.name.clone()).unwrap_or_default();
-        let bucket = self.buckets.entry(uid.clone()).or_insert(TokenBucket { tokens: BURST, at: now });
-        let elapsed = now.duration_since(bucket.at).as_secs_f64().max(0.0);
+        let bucket = self.buckets.entry(uid.clone()).or_insert(TokenBucket { tokens: BURST, last_refill: now });
+        let elapsed = now.duration_since(bucket.last_refill).as_secs_f64().max(0.0);
         bucket.tokens = (bucket.tokens + elapsed / REFILL_SECONDS).min(BURST);
-        bucket.at = now;
+        bucket.last_refill = now;
         if bucket.tokens < 1.0 {
             return None;
         }
         bucket.tokens -= 1.0;
         self.last_suffix = now.as_nanosecond().max(self.last_suffix + 1);
-        let fresh = Entry { suffix: self.last_suffix, first: now, count: 0 };
+        let new_entry = Entry { suffix: self.last_suffix, first_seen: now, count: 0 };
         let identity = (uid, involved.field_path.clone(), queued.note.reason, queued.note.message.clone());
-        let entry = self.entries.entry(identity).or_insert(fresh);
+        let entry = self.entries.entry(identity).or_insert(new_entry);
         entry.count = entry.count.saturating_add(1);
         Some(entry.clone())
     }
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn full_queue_drops_and_counts() {
-        let (queue, _said) = mpsc::channel(1);
+        let (queue, _receiver) = mpsc::channel(1);
         let recorder = Recorder { queue, dropped: Arc::default() };
         for _ in 0..3 {
             recorder.record("kubelet", ObjectReference::default(), EventNote::warning("X", "m"));

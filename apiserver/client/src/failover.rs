@@ -86,28 +86,28 @@ impl ApiServers {
         if known.is_empty() {
             return;
         }
-        let mut gone = None;
+        let mut removed = None;
         self.0.state.send_if_modified(|state| {
-            gone = state.current.clone().filter(|current| !known.contains(current));
+            removed = state.current.clone().filter(|current| !known.contains(current));
             let changed = state.known != known;
             state.known = known;
             changed
         });
-        if let Some(server) = gone {
+        if let Some(server) = removed {
             self.suspect(&server, "it is no longer a member of the cluster".to_owned());
         }
     }
 
-    pub fn known(&self) -> Vec<String> {
+    pub fn known_servers(&self) -> Vec<String> {
         self.0.state.borrow().known.iter().map(|server| server.to_string()).collect()
     }
 
-    /// Waits until the server list differs from `before`, and returns it.
-    pub async fn wait_for_change(&self, before: &[String]) -> Vec<String> {
-        let differs = |state: &State| !state.known.iter().map(|server| &**server).eq(before);
+    /// Waits until the server list differs from `previous`, and returns it.
+    pub async fn wait_for_change(&self, previous: &[String]) -> Vec<String> {
+        let differs = |state: &State| !state.known.iter().map(|server| &**server).eq(previous);
         // `self` owns the sender, so the wait cannot fail.
         drop(self.0.state.subscribe().wait_for(differs).await);
-        self.known()
+        self.known_servers()
     }
 
     /// Returns a client that opens a dedicated connection per request, with the current certificate. Such a connection
@@ -156,7 +156,7 @@ impl ApiServers {
         let started = self.0.state.send_if_modified(|state| {
             let needed = match (&suspect, &state.current) {
                 (_, None) => true,
-                (Some(doubt), Some(current)) => doubt.server == *current,
+                (Some(suspected), Some(current)) => suspected.server == *current,
                 (None, Some(_)) => false,
             };
             let start = needed && !state.searching;
@@ -188,25 +188,27 @@ fn trim_url(server: &str) -> &str {
 async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
     let mut backoff = INITIAL_BACKOFF;
     loop {
-        let Some((known, favourite, client)) = inner.upgrade().map(|inner| {
+        let Some((known, first_choice, client)) = inner.upgrade().map(|inner| {
             let state = inner.state.borrow();
-            let favourite = state.current.clone().or_else(|| state.preferred.clone());
+            let first_choice = state.current.clone().or_else(|| state.preferred.clone());
             let client = inner.connections.read().unwrap_or_else(PoisonError::into_inner).shared.clone();
-            (state.known.clone(), favourite.filter(|f| state.known.contains(f)), client)
+            (state.known.clone(), first_choice.filter(|f| state.known.contains(f)), client)
         }) else {
             return;
         };
-        let outcome = probe_all(&client, &known, favourite).await;
+        let outcome = probe_all(&client, &known, first_choice).await;
         let Some(inner) = inner.upgrade() else { return };
         let logged = inner.state.borrow().last_error.clone();
         match outcome {
             Ok(server) => {
-                let before = inner.state.borrow().current.clone();
-                if let Some(Suspect { server: lost, cause }) = suspect.take().filter(|doubt| doubt.server != server) {
+                let previous = inner.state.borrow().current.clone();
+                if let Some(Suspect { server: lost, cause }) =
+                    suspect.take().filter(|suspected| suspected.server != server)
+                {
                     tracing::warn!("lost connection to API server {lost}: {cause}");
                 }
-                match before {
-                    Some(before) if before != server => tracing::warn!("failed over to API server {server}"),
+                match previous {
+                    Some(previous) if previous != server => tracing::warn!("failed over to API server {server}"),
                     _ if !logged.is_empty() => tracing::warn!("connected to API server {server}"),
                     Some(_) | None => {}
                 }
@@ -233,12 +235,12 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
     }
 }
 
-/// Probes all servers in parallel. Selects `favourite` if it is ready within `HEAD_START` of the first. If none is
+/// Probes all servers in parallel. Selects `first_choice` if it is ready within `HEAD_START` of the first. If none is
 /// ready, returns the reason for each.
 async fn probe_all(
     client: &reqwest::Client,
     known: &[Arc<str>],
-    mut favourite: Option<Arc<str>>,
+    mut first_choice: Option<Arc<str>>,
 ) -> Result<Arc<str>, String> {
     let mut probes = JoinSet::new();
     for server in known {
@@ -258,16 +260,16 @@ async fn probe_all(
         };
         match finished {
             None => break,
-            Some(Ok((server, Ok(())))) if favourite.as_ref().is_none_or(|f| *f == server) => return Ok(server),
+            Some(Ok((server, Ok(())))) if first_choice.as_ref().is_none_or(|f| *f == server) => return Ok(server),
             Some(Ok((server, Ok(())))) if best.is_none() => {
                 best = Some(server);
                 head_start.set(sleep(HEAD_START));
             }
             Some(Ok((_, Ok(())))) => {}
             Some(Ok((server, Err(cause)))) => {
-                favourite.take_if(|f| *f == server);
+                first_choice.take_if(|f| *f == server);
                 reasons.insert(server, cause);
-                if favourite.is_none() && best.is_some() {
+                if first_choice.is_none() && best.is_some() {
                     break;
                 }
             }
@@ -350,8 +352,8 @@ fn certificate_hint(error: &CertificateError) -> Option<&'static str> {
 fn certificate_error(error: &reqwest::Error) -> Option<&CertificateError> {
     let mut cause = root_cause(error);
     // A TLS error is wrapped in one or two I/O errors, which do not expose it as their `source`.
-    while let Some(inside) = cause.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
-        cause = inside;
+    while let Some(wrapped) = cause.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+        cause = wrapped;
     }
     match cause.downcast_ref() {
         Some(rustls::Error::InvalidCertificate(error)) => Some(error),
@@ -361,8 +363,8 @@ fn certificate_error(error: &reqwest::Error) -> Option<&CertificateError> {
 
 fn root_cause(error: &reqwest::Error) -> &(dyn std::error::Error + 'static) {
     let mut cause: &(dyn std::error::Error + 'static) = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
     cause
 }
@@ -373,7 +375,7 @@ mod tests {
 
     #[test]
     fn fixable_certificate_errors_have_hints() {
-        for (error, part) in [
+        for (error, fragment) in [
             (CertificateError::UnknownIssuer, Some("another cluster")),
             (CertificateError::NotValidYet, Some("clocks")),
             (CertificateError::Expired, Some("has expired")),
@@ -381,8 +383,11 @@ mod tests {
             (CertificateError::Revoked, None),
         ] {
             let cause = certificate_hint(&error);
-            assert_eq!(cause.is_some(), part.is_some(), "{error:?}");
-            assert!(part.is_none_or(|part| cause.is_some_and(|cause| cause.contains(part))), "{error:?}: {cause:?}");
+            assert_eq!(cause.is_some(), fragment.is_some(), "{error:?}");
+            assert!(
+                fragment.is_none_or(|fragment| cause.is_some_and(|cause| cause.contains(fragment))),
+                "{error:?}: {cause:?}"
+            );
         }
     }
 }

@@ -109,7 +109,7 @@ mod tests {
         Key::new("", name)
     }
 
-    /// An object of some words.
+    /// Returns a ConfigMap that holds space-separated words.
     fn object(words: &str) -> AnyObject {
         let data = [("words".to_owned(), words.to_owned())];
         Arc::new(ConfigMap { data: Some(data.into()), ..ConfigMap::default() })

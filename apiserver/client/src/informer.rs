@@ -60,8 +60,8 @@ impl Informer {
         let heartbeat = client.watchdog().register(component_name(&kind, &params), watch::STALL_TIMEOUT);
         let task_shared = Arc::clone(&shared);
         let work = async move {
-            let begin = || run(client.clone(), params.clone(), Arc::clone(&task_shared), Arc::clone(&heartbeat));
-            supervise(&heartbeat, begin).await;
+            let start_run = || run(client.clone(), params.clone(), Arc::clone(&task_shared), Arc::clone(&heartbeat));
+            supervise(&heartbeat, start_run).await;
         };
         Informer { shared, task: tokio::spawn(work) }
     }
@@ -95,8 +95,8 @@ impl Informer {
 
     pub(crate) fn list_in(&self, namespace: &str) -> Vec<AnyObject> {
         let objects = self.shared.read();
-        let from = objects.map.range(Key::new(namespace, "")..);
-        from.take_while(|(key, _)| key.namespace == namespace).map(|(_, object)| Arc::clone(object)).collect()
+        let range = objects.map.range(Key::new(namespace, "")..);
+        range.take_while(|(key, _)| key.namespace == namespace).map(|(_, object)| Arc::clone(object)).collect()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -164,14 +164,14 @@ impl Drop for Informer {
 
 /// The sending end of a subscription.
 struct Listener {
-    to: mpsc::Sender<Arc<AnyChange>>,
+    sender: mpsc::Sender<Arc<AnyChange>>,
     missed: Arc<AtomicBool>,
 }
 
 impl Listener {
     /// Queues a change. Returns `false` if the subscriber is gone.
     fn notify(&self, change: &Arc<AnyChange>) -> bool {
-        match self.to.try_send(Arc::clone(change)) {
+        match self.sender.try_send(Arc::clone(change)) {
             Ok(()) => true,
             Err(mpsc::error::TrySendError::Full(_)) => {
                 self.missed.store(true, Ordering::Release);
@@ -184,7 +184,7 @@ impl Listener {
 
 /// A stream of an informer's changes.
 pub struct ChangeStream {
-    from: mpsc::Receiver<Arc<AnyChange>>,
+    receiver: mpsc::Receiver<Arc<AnyChange>>,
     missed: Arc<AtomicBool>,
 }
 
@@ -199,13 +199,13 @@ impl ChangeStream {
             self.skip();
             return Some(Err(Lagged));
         }
-        self.from.recv().await.map(Ok)
+        self.receiver.recv().await.map(Ok)
     }
 
     /// Discards the queued changes. Call it before reading the whole cache.
     pub fn skip(&mut self) {
         self.missed.swap(false, Ordering::AcqRel);
-        while self.from.try_recv().is_ok() {}
+        while self.receiver.try_recv().is_ok() {}
     }
 }
 
@@ -237,13 +237,13 @@ impl Shared {
 
     fn subscribe(&self) -> ChangeStream {
         // The channel allocates on demand, so only subscribers that lag use memory.
-        let (to, from) = mpsc::channel(MAX_QUEUED_CHANGES);
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHANGES);
         let missed = Arc::new(AtomicBool::new(false));
         let mut listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
         // Prune here too, because a kind that never changes would keep closed subscribers forever.
-        listeners.retain(|listener| !listener.to.is_closed());
-        listeners.push(Listener { to, missed: Arc::clone(&missed) });
-        ChangeStream { from, missed }
+        listeners.retain(|listener| !listener.sender.is_closed());
+        listeners.push(Listener { sender, missed: Arc::clone(&missed) });
+        ChangeStream { receiver, missed }
     }
 
     fn put(&self, new: AnyObject) {
@@ -257,13 +257,13 @@ impl Shared {
         self.advance_revision(revision);
     }
 
-    fn remove(&self, head: ObjectIdentity) {
-        let ObjectIdentity { key, revision, .. } = head;
-        let (unreadable, old) = {
+    fn remove(&self, identity: ObjectIdentity) {
+        let ObjectIdentity { key, revision, .. } = identity;
+        let (undecodable, old) = {
             let mut objects = self.write();
             (objects.undecodable.remove(&key), objects.remove(&key))
         };
-        if old.is_some() || unreadable.is_some() {
+        if old.is_some() || undecodable.is_some() {
             self.broadcast(key, old, None);
         }
         self.advance_revision(revision);
@@ -280,12 +280,13 @@ impl Shared {
     fn record_undecodable(&self, failure: &Undecodable) -> bool {
         let (is_new, old) = {
             let mut objects = self.write();
-            let before = objects.undecodable.insert(failure.key.clone(), failure.clone());
-            let other = objects.map.get(&failure.key).is_some_and(|old| old.uid() != failure.uid);
-            let old = if other { objects.remove(&failure.key) } else { None };
+            let previous = objects.undecodable.insert(failure.key.clone(), failure.clone());
+            let is_other_uid = objects.map.get(&failure.key).is_some_and(|old| old.uid() != failure.uid);
+            let old = if is_other_uid { objects.remove(&failure.key) } else { None };
             (
-                before
-                    .is_none_or(|before| (before.uid, before.reason) != (failure.uid.clone(), failure.reason.clone())),
+                previous.is_none_or(|previous| {
+                    (previous.uid, previous.reason) != (failure.uid.clone(), failure.reason.clone())
+                }),
                 old,
             )
         };
@@ -299,24 +300,29 @@ impl Shared {
     /// means that the store was restored, so resource versions cannot be compared and every object counts as changed.
     ///
     /// Returns the newly undecodable objects. They are recorded before the revision advances.
-    fn replace<'a>(&self, items: Vec<AnyObject>, unreadable: &'a [Undecodable], revision: u64) -> Vec<&'a Undecodable> {
+    fn replace<'a>(
+        &self,
+        items: Vec<AnyObject>,
+        undecodable: &'a [Undecodable],
+        revision: u64,
+    ) -> Vec<&'a Undecodable> {
         self.is_populated.store(true, Ordering::SeqCst);
         let is_restored = revision < *self.revision.borrow();
-        let mut gone: HashMap<Key, AnyObject> =
+        let mut deleted: HashMap<Key, AnyObject> =
             self.read().map.iter().map(|(k, o)| (k.clone(), Arc::clone(o))).collect();
-        let still: HashSet<&Key> = unreadable.iter().map(|failure| &failure.key).collect();
+        let undecodable_keys: HashSet<&Key> = undecodable.iter().map(|failure| &failure.key).collect();
         let new_failures: Vec<&Undecodable> =
-            unreadable.iter().filter(|failure| self.record_undecodable(failure)).collect();
-        unreadable.iter().for_each(|failure| drop(gone.remove(&failure.key)));
+            undecodable.iter().filter(|failure| self.record_undecodable(failure)).collect();
+        undecodable.iter().for_each(|failure| drop(deleted.remove(&failure.key)));
         for new in items {
             let key = new.key();
-            let old = gone.remove(&key);
+            let old = deleted.remove(&key);
             if is_restored || old.is_none_or(|old| old.revision() != new.revision()) {
                 let old = self.write().insert(key.clone(), Arc::clone(&new));
                 self.broadcast(key, old, Some(new));
             }
         }
-        for (key, old) in gone {
+        for (key, old) in deleted {
             {
                 let mut objects = self.write();
                 objects.undecodable.remove(&key);
@@ -325,14 +331,14 @@ impl Shared {
             self.broadcast(key, Some(old), None);
         }
         // Do this last, so that an object that is decodable again never appears deleted in between.
-        let mut readable_or_gone = Vec::new();
+        let mut decodable_or_deleted = Vec::new();
         self.write().undecodable.retain(|key, _| {
-            if !still.contains(key) {
-                readable_or_gone.push(key.clone());
+            if !undecodable_keys.contains(key) {
+                decodable_or_deleted.push(key.clone());
             }
-            still.contains(key)
+            undecodable_keys.contains(key)
         });
-        for key in readable_or_gone {
+        for key in decodable_or_deleted {
             if !self.read().map.contains_key(&key) {
                 self.broadcast(key, None, None);
             }
@@ -352,9 +358,9 @@ impl Shared {
     /// Advances the revision. Call it after applying the change, so that waiters see the change.
     fn advance_revision(&self, revision: u64) {
         self.revision.send_if_modified(|r| {
-            let ahead = revision > *r;
+            let advanced = revision > *r;
             *r = (*r).max(revision);
-            ahead
+            advanced
         });
     }
 }
@@ -362,8 +368,8 @@ impl Shared {
 /// Returns the name shown in `/readyz?verbose`: `cache/pods`, or `cache/pods?spec.nodeName=a` with a selector.
 fn component_name(kind: &TypeInfo, params: &ListParams) -> String {
     let ListParams { label_selector, field_selector } = params;
-    let narrowed = if params == &ListParams::default() { "" } else { "?" };
-    format!("cache/{}{narrowed}{label_selector}{field_selector}", kind.path.plural)
+    let separator = if params == &ListParams::default() { "" } else { "?" };
+    format!("cache/{}{separator}{label_selector}{field_selector}", kind.path.plural)
 }
 
 /// Keeps the cache current until the informer is dropped.
@@ -371,10 +377,10 @@ async fn run(client: Client, params: ListParams, shared: Arc<Shared>, heartbeat:
     let mut backoff = WatchBackoff::new();
     let mut listed = false;
     loop {
-        let before = *shared.revision.borrow();
+        let previous = *shared.revision.borrow();
         let attempt = list_and_watch(&client, &params, &shared, &heartbeat, listed).await;
-        let seen = *shared.revision.borrow();
-        if attempt.is_ok() || listed && seen > before {
+        let reached = *shared.revision.borrow();
+        if attempt.is_ok() || listed && reached > previous {
             backoff.reset();
         }
         match attempt {
@@ -383,7 +389,7 @@ async fn run(client: Client, params: ListParams, shared: Arc<Shared>, heartbeat:
                 watch::log_failure(shared.kind.name, &error, &heartbeat);
                 // Relist if the revision is compacted or was rolled back, or if the watch would fail to decode the same
                 // event again. Otherwise resume the watch.
-                listed = seen > 0
+                listed = reached > 0
                     && !error.is_expired()
                     && !error.is_revision_too_large()
                     && !matches!(error, Error::Decode { .. });
@@ -403,8 +409,8 @@ async fn list_and_watch(
 ) -> Result<()> {
     let kind = &shared.kind;
     if !listed {
-        let Pages { list, undecodable: unreadable } = list(client, kind, params, heartbeat).await?;
-        for failure in shared.replace(list.items, &unreadable, list.revision) {
+        let Pages { list, undecodable: undecodable } = list(client, kind, params, heartbeat).await?;
+        for failure in shared.replace(list.items, &undecodable, list.revision) {
             decode_errors::report(client, kind, failure);
         }
     }
@@ -420,7 +426,7 @@ async fn list_and_watch(
                     decode_errors::report(client, kind, &failure);
                 }
             }
-            Event::Delete(head) => shared.remove(head),
+            Event::Delete(identity) => shared.remove(identity),
             Event::Bookmark(revision) => shared.advance_revision(revision),
         }
     }
@@ -435,16 +441,16 @@ async fn list(
 ) -> Result<Pages<AnyObject>> {
     // Lists with a selector are small and fast, so they are not paginated.
     let mut limit = (*params == ListParams::default()).then_some(PAGE_SIZE);
-    let (mut all, mut token) = (Pages::new(), None);
+    let (mut pages, mut token) = (Pages::new(), None);
     loop {
         let mut query = params.query();
         query.extend(limit.map(|limit| ("limit", limit.to_string())));
         query.extend(token.take().map(|token| ("continue", token)));
         match client.fetch(request::with_query(kind.path.to_string(), &query)).await {
             // The continue token expired under heavy writes. Fall back to an unpaginated list.
-            Err(error) if error.is_expired() && limit.is_some() => (all, limit) = (Pages::new(), None),
-            result => match all.add(&result?, kind.path.plural, kind.read)? {
-                None => return Ok(all),
+            Err(error) if error.is_expired() && limit.is_some() => (pages, limit) = (Pages::new(), None),
+            result => match pages.add(&result?, kind.path.plural, kind.read)? {
+                None => return Ok(pages),
                 next => token = next,
             },
         }
@@ -460,7 +466,7 @@ mod tests {
     use super::*;
     use crate::{Transport, transport};
 
-    fn map(name: &str, uid: &str, revision: u64) -> AnyObject {
+    fn config_map(name: &str, uid: &str, revision: u64) -> AnyObject {
         let metadata = ObjectMeta {
             name: Some(name.into()),
             uid: Some(uid.into()),
@@ -496,22 +502,22 @@ mod tests {
     fn first_list_replaces_preloaded_objects() {
         let shared = Shared::new(TypeInfo::of::<ConfigMap>());
         let uids = || shared.read().map.values().map(|object| object.uid().to_owned()).collect::<Vec<_>>().join(" ");
-        shared.preload(vec![map("a", "old", 0), map("b", "deleted", 0)]);
+        shared.preload(vec![config_map("a", "old", 0), config_map("b", "deleted", 0)]);
         assert_eq!((uids().as_str(), *shared.revision.borrow()), ("old deleted", 0));
-        shared.replace(vec![map("a", "new", 3)], &[], 3);
-        shared.preload(vec![map("c", "late", 0)]);
+        shared.replace(vec![config_map("a", "new", 3)], &[], 3);
+        shared.preload(vec![config_map("c", "late", 0)]);
         assert_eq!(uids(), "new");
     }
 
     #[test]
     fn relist_after_restore_resets_revision() {
         let shared = Shared::new(TypeInfo::of::<ConfigMap>());
-        shared.replace(vec![map("a", "1", 3), map("b", "2", 9)], &[], 9);
+        shared.replace(vec![config_map("a", "1", 3), config_map("b", "2", 9)], &[], 9);
         let mut changes = shared.subscribe();
-        shared.replace(vec![map("a", "1", 3), map("b", "2", 9)], &[], 10);
-        assert!(changes.from.try_recv().is_err(), "nothing differs");
-        shared.replace(vec![map("a", "1", 3)], &[], 5);
-        let notified = std::iter::from_fn(|| changes.from.try_recv().ok()).map(|c| c.key().name.clone());
+        shared.replace(vec![config_map("a", "1", 3), config_map("b", "2", 9)], &[], 10);
+        assert!(changes.receiver.try_recv().is_err(), "nothing differs");
+        shared.replace(vec![config_map("a", "1", 3)], &[], 5);
+        let notified = std::iter::from_fn(|| changes.receiver.try_recv().ok()).map(|c| c.key().name.clone());
         assert_eq!((notified.collect::<Vec<_>>().join(" ").as_str(), *shared.revision.borrow()), ("a b", 5));
     }
 
@@ -520,10 +526,10 @@ mod tests {
         let shared = Shared::new(TypeInfo::of::<ConfigMap>());
         let mut changes = shared.subscribe();
         for revision in 1..=MAX_QUEUED_CHANGES as u64 + 2 {
-            shared.put(map("a", "1", revision));
+            shared.put(config_map("a", "1", revision));
         }
         assert!(matches!(changes.next().await, Some(Err(Lagged))));
-        shared.put(map("b", "2", 9000));
+        shared.put(config_map("b", "2", 9000));
         assert!(matches!(changes.next().await, Some(Ok(change)) if change.key().name == "b"));
         drop(shared);
         assert!(changes.next().await.is_none());
@@ -533,18 +539,18 @@ mod tests {
     async fn skip_discards_queued_changes() {
         let shared = Shared::new(TypeInfo::of::<ConfigMap>());
         let mut changes = shared.subscribe();
-        for waiting in [3, MAX_QUEUED_CHANGES as u64 + 2] {
-            (1..=waiting).for_each(|revision| shared.put(map("a", "1", revision)));
+        for queued in [3, MAX_QUEUED_CHANGES as u64 + 2] {
+            (1..=queued).for_each(|revision| shared.put(config_map("a", "1", revision)));
             changes.skip();
-            shared.put(map("b", "2", 9000));
-            assert!(matches!(changes.next().await, Some(Ok(change)) if change.key().name == "b"), "{waiting}");
+            shared.put(config_map("b", "2", 9000));
+            assert!(matches!(changes.next().await, Some(Ok(change)) if change.key().name == "b"), "{queued}");
         }
     }
 
     #[test]
     fn undecodable_object_does_not_affect_others() {
         let shared = Shared::new(TypeInfo::of::<ConfigMap>());
-        let map = |name: &str, uid: &str| map(name, uid, 0);
+        let map = |name: &str, uid: &str| config_map(name, uid, 0);
         let undecodable = |name: &str, uid: &str, revision: u64| Undecodable {
             key: Key::new("", name),
             uid: uid.into(),
@@ -557,7 +563,7 @@ mod tests {
             shared.skip_undecodable(&undecodable("a", "1", 6)) && !shared.skip_undecodable(&undecodable("a", "1", 7)),
             "reported once"
         );
-        assert_eq!((names().as_str(), *shared.revision.borrow()), ("a b", 7), "the last readable version stays");
+        assert_eq!((names().as_str(), *shared.revision.borrow()), ("a b", 7), "the last decodable version stays");
         assert!(
             shared.skip_undecodable(&undecodable("b", "other", 8))
                 && shared.skip_undecodable(&undecodable("new", "3", 9))
@@ -566,19 +572,19 @@ mod tests {
         // A relist returns the same failures, except for one deleted object.
         let mut changes = shared.subscribe();
         let mut notified = || {
-            let change = changes.from.try_recv().ok()?;
+            let change = changes.receiver.try_recv().ok()?;
             let change = change.downcast::<ConfigMap>();
             Some((change.key.name.clone(), change.old.is_some(), change.new.is_some()))
         };
-        let all = [undecodable("a", "1", 7), undecodable("b", "other", 8)];
-        shared.replace(Vec::new(), &all, 12);
+        let failures = [undecodable("a", "1", 7), undecodable("b", "other", 8)];
+        shared.replace(Vec::new(), &failures, 12);
         assert_eq!((notified(), notified()), (Some(("new".into(), false, false)), None));
         assert_eq!((names().as_str(), *shared.revision.borrow()), ("a", 12));
         assert_eq!(shared.read().undecodable.len(), 2);
         let failure = [undecodable("a", "1", 7), undecodable("b", "other", 8), undecodable("c", "4", 13)];
         shared.replace(Vec::new(), &failure, 13);
-        shared.replace(vec![map("c", "4")], &all, 13);
-        assert_eq!((notified(), notified()), (Some(("c".into(), false, true)), None), "it can be read again");
+        shared.replace(vec![map("c", "4")], &failures, 13);
+        assert_eq!((notified(), notified()), (Some(("c".into(), false, true)), None), "the object is decodable again");
         shared.remove(ObjectIdentity { key: Key::new("", "c"), uid: "4".into(), revision: 13, is_deleting: false });
         assert_eq!(notified(), Some(("c".into(), true, false)));
         shared.put(map("a", "1"));

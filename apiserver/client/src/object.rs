@@ -41,13 +41,13 @@ where
 
 /// Converts a value to JSON by serializing and parsing it. That code exists anyway, whereas `serde_json::to_value`
 /// would be compiled again for each type.
-pub fn to_value(part: &impl Serialize) -> serde_json::Result<Value> {
-    serde_json::from_slice(&serde_json::to_vec(part)?)
+pub fn to_value(value: &impl Serialize) -> serde_json::Result<Value> {
+    serde_json::from_slice(&serde_json::to_vec(value)?)
 }
 
 /// The inverse of [`to_value`].
-pub fn from_value<T: DeserializeOwned>(part: &Value) -> serde_json::Result<T> {
-    serde_json::from_slice(&serde_json::to_vec(part)?)
+pub fn from_value<T: DeserializeOwned>(value: &Value) -> serde_json::Result<T> {
+    serde_json::from_slice(&serde_json::to_vec(value)?)
 }
 
 /// Whether a kind's objects live in namespaces.
@@ -127,9 +127,9 @@ pub fn controller<K: Object>(object: &K) -> Option<&OwnerReference> {
 
 /// Returns the finalizers without `finalizer`, or `None` if the object does not have it.
 pub fn finalizers_without<'a, K: Object>(object: &'a K, finalizer: &str) -> Option<Vec<&'a str>> {
-    let all = object.meta().finalizers.as_ref()?;
-    let remaining: Vec<&str> = all.iter().map(String::as_str).filter(|it| *it != finalizer).collect();
-    (remaining.len() < all.len()).then_some(remaining)
+    let finalizers = object.meta().finalizers.as_ref()?;
+    let remaining: Vec<&str> = finalizers.iter().map(String::as_str).filter(|entry| *entry != finalizer).collect();
+    (remaining.len() < finalizers.len()).then_some(remaining)
 }
 
 /// Builds a controller owner reference to `owner`.
@@ -151,13 +151,13 @@ pub fn owner_reference<K: Object>(owner: &K) -> OwnerReference {
 /// Builds the reference to an object for an Event.
 pub fn reference<K: Cached>(object: &K) -> ObjectReference {
     let IdentityRef { namespace, name, uid, revision, .. } = object.identity();
-    let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     ObjectReference {
-        api_version: some(K::Whole::API_VERSION),
-        kind: some(K::Whole::KIND),
-        namespace: some(namespace),
-        name: some(name),
-        uid: some(uid),
+        api_version: non_empty(K::ApiType::API_VERSION),
+        kind: non_empty(K::ApiType::KIND),
+        namespace: non_empty(namespace),
+        name: non_empty(name),
+        uid: non_empty(uid),
         resource_version: (revision > 0).then(|| revision.to_string()),
         field_path: None,
     }
@@ -171,7 +171,7 @@ mod tests {
     fn keys_order_by_namespace_first() {
         let mut keys = [Key::new("b", "a"), Key::new("a", "z"), Key::new("", "node"), Key::new("a", "b")];
         keys.sort();
-        let shown: Vec<String> = keys.iter().map(Key::to_string).collect();
-        assert_eq!(shown, ["node", "a/b", "a/z", "b/a"]);
+        let formatted: Vec<String> = keys.iter().map(Key::to_string).collect();
+        assert_eq!(formatted, ["node", "a/b", "a/z", "b/a"]);
     }
 }

@@ -45,12 +45,13 @@ pub(crate) struct MetadataOnly {
 
 /// Decodes only an object's metadata. Stops after it if it comes first, as it does in the server's responses.
 pub(crate) fn decode_metadata(object: &[u8]) -> serde_json::Result<Metadata> {
-    let bare = managed_fields::strip_managed_fields(object).map(|bare| bare.metadata.concat());
-    let first = bare.as_deref().or_else(|| object.strip_prefix(br#"{"metadata":"#));
-    if let Some(Ok(metadata)) = first.map(|rest| Metadata::deserialize(&mut Deserializer::from_slice(rest))) {
+    let stripped = managed_fields::strip_managed_fields(object).map(|stripped| stripped.metadata.concat());
+    let leading_metadata = stripped.as_deref().or_else(|| object.strip_prefix(br#"{"metadata":"#));
+    if let Some(Ok(metadata)) = leading_metadata.map(|rest| Metadata::deserialize(&mut Deserializer::from_slice(rest)))
+    {
         return Ok(metadata);
     }
-    serde_json::from_slice(object).map(|only: MetadataOnly| only.metadata).or_else(|error| {
+    serde_json::from_slice(object).map(|wrapper: MetadataOnly| wrapper.metadata).or_else(|error| {
         let object: Value = serde_json::from_slice(object).map_err(|_| error)?;
         Ok(Metadata::lenient(&object))
     })

@@ -148,11 +148,11 @@ impl fmt::Display for ResourcePath<'_> {
 }
 
 /// Returns the path of a collection. An empty namespace means all namespaces.
-pub(crate) fn collection<K: Object>(namespace: &str) -> String {
-    item::<K>(namespace, "")
+pub(crate) fn collection_path<K: Object>(namespace: &str) -> String {
+    item_path::<K>(namespace, "")
 }
 
-pub(crate) fn item<K: Object>(namespace: &str, name: &str) -> String {
+pub(crate) fn item_path<K: Object>(namespace: &str, name: &str) -> String {
     let namespace = if K::NAMESPACED { namespace } else { "" };
     ResourcePath { group: K::GROUP, version: K::VERSION, namespace, plural: K::URL_PATH_SEGMENT, name }.to_string()
 }
@@ -231,12 +231,12 @@ mod tests {
 
     #[test]
     fn paths() {
-        assert_eq!(item::<Pod>("default", "web-0"), "/api/v1/namespaces/default/pods/web-0");
-        assert_eq!(collection::<Pod>(""), "/api/v1/pods");
-        assert_eq!(item::<Node>("ignored", "a"), "/api/v1/nodes/a");
-        assert_eq!(collection::<Deployment>("x"), "/apis/apps/v1/namespaces/x/deployments");
-        assert_eq!(item::<Pod>("default", "../x"), "/api/v1/namespaces/default/pods/..%2Fx");
-        assert_eq!(item::<Node>("", "system:a/b"), "/api/v1/nodes/system%3Aa%2Fb");
+        assert_eq!(item_path::<Pod>("default", "web-0"), "/api/v1/namespaces/default/pods/web-0");
+        assert_eq!(collection_path::<Pod>(""), "/api/v1/pods");
+        assert_eq!(item_path::<Node>("ignored", "a"), "/api/v1/nodes/a");
+        assert_eq!(collection_path::<Deployment>("x"), "/apis/apps/v1/namespaces/x/deployments");
+        assert_eq!(item_path::<Pod>("default", "../x"), "/api/v1/namespaces/default/pods/..%2Fx");
+        assert_eq!(item_path::<Node>("", "system:a/b"), "/api/v1/nodes/system%3Aa%2Fb");
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl StateFile {
         let inner = Arc::clone(&self.0);
         let save = move || {
             let mut inner = lock(&inner);
-            let mut json = Limited { bytes: Vec::new(), max_bytes: inner.max_bytes };
+            let mut json = LimitedBuffer { bytes: Vec::new(), max_bytes: inner.max_bytes };
             let result = match serde_json::to_writer(&mut json, &state) {
                 Ok(()) => inner.write(&json.bytes),
                 Err(error) => inner.discard().and(Err(error.into())),
@@ -133,17 +133,17 @@ fn header(json: &[u8]) -> String {
 }
 
 /// A buffer that refuses to grow beyond a size.
-struct Limited {
+struct LimitedBuffer {
     bytes: Vec<u8>,
     max_bytes: usize,
 }
 
-impl Write for Limited {
-    fn write(&mut self, more: &[u8]) -> io::Result<usize> {
-        if self.bytes.len() + more.len() > self.max_bytes {
+impl Write for LimitedBuffer {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        if self.bytes.len() + data.len() > self.max_bytes {
             return Err(io::Error::other(format!("the state is larger than {} bytes", self.max_bytes)));
         }
-        self.bytes.write(more)
+        self.bytes.write(data)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -175,8 +175,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         StateFile::new(path.clone()).save(17).await;
-        let good = fs::read_to_string(&path).unwrap();
-        for damaged in ["", "17", &good[..good.len() - 1], &good.replace("\n17", "\n18")] {
+        let intact = fs::read_to_string(&path).unwrap();
+        for damaged in ["", "17", &intact[..intact.len() - 1], &intact.replace("\n17", "\n18")] {
             fs::write(&path, damaged).unwrap();
             let file = StateFile::new(path.clone());
             assert_eq!(file.load::<u32>().await, None, "{damaged:?}");

@@ -83,7 +83,7 @@ impl Credentials {
     /// Uses a new PEM certificate and key for all future requests. Running requests and watches finish on their
     /// existing connections.
     pub fn replace(&self, identity: &[u8]) -> Result<()> {
-        let next = connect(&self.ca, identity)?;
+        let next = build_pools(&self.ca, identity)?;
         *self.connections.write().unwrap_or_else(PoisonError::into_inner) = next;
         Ok(())
     }
@@ -93,7 +93,7 @@ fn invalid(operation: &str, source: BoxError) -> Error {
     Error::Invalid { operation: operation.to_owned(), source }
 }
 
-fn connect(ca: &[u8], identity: &[u8]) -> Result<Pools> {
+fn build_pools(ca: &[u8], identity: &[u8]) -> Result<Pools> {
     let ca = reqwest::Certificate::from_pem_bundle(ca).map_err(|e| invalid("read the CA certificate", e.into()))?;
     let identity =
         reqwest::Identity::from_pem(identity).map_err(|e| invalid("read the client certificate", e.into()))?;
@@ -138,7 +138,7 @@ impl HttpsTransport {
         if config.servers.is_empty() {
             return Err(invalid("connect", "no API server is configured".into()));
         }
-        let connections = Arc::new(RwLock::new(connect(&config.ca, &config.identity)?));
+        let connections = Arc::new(RwLock::new(build_pools(&config.ca, &config.identity)?));
         let servers = ApiServers::new(&config.servers, config.preferred.as_deref(), Arc::clone(&connections));
         Ok(HttpsTransport { connections, servers })
     }

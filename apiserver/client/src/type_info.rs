@@ -17,18 +17,18 @@ use crate::{
 /// A type that a cache can hold: an [`Object`], or a compact form of one.
 pub trait Cached: Sized + Send + Sync + 'static {
     /// The API type that is decoded first.
-    type Whole: Object;
+    type ApiType: Object;
 
-    fn compact(whole: Self::Whole) -> Self;
+    fn compact(object: Self::ApiType) -> Self;
 
     fn identity(&self) -> IdentityRef<'_>;
 }
 
 impl<K: Object> Cached for K {
-    type Whole = K;
+    type ApiType = K;
 
-    fn compact(whole: K) -> K {
-        whole
+    fn compact(object: K) -> K {
+        object
     }
 
     fn identity(&self) -> IdentityRef<'_> {
@@ -48,7 +48,7 @@ pub struct IdentityRef<'a> {
 impl IdentityRef<'_> {
     fn of(meta: &ObjectMeta) -> IdentityRef<'_> {
         let [namespace, name, uid] =
-            [&meta.namespace, &meta.name, &meta.uid].map(|it| it.as_deref().unwrap_or_default());
+            [&meta.namespace, &meta.name, &meta.uid].map(|field| field.as_deref().unwrap_or_default());
         let revision = parse_revision(meta.resource_version.as_deref());
         IdentityRef { namespace, name, uid, revision, is_deleting: meta.deletion_timestamp.is_some() }
     }
@@ -68,11 +68,11 @@ pub(crate) struct TypeInfo {
 
 impl TypeInfo {
     pub(crate) fn of<K: Cached>() -> TypeInfo {
-        let (group, version, plural) = (K::Whole::GROUP, K::Whole::VERSION, K::Whole::URL_PATH_SEGMENT);
+        let (group, version, plural) = (K::ApiType::GROUP, K::ApiType::VERSION, K::ApiType::URL_PATH_SEGMENT);
         TypeInfo {
             id: TypeId::of::<K>(),
-            api_version: K::Whole::API_VERSION,
-            name: K::Whole::KIND,
+            api_version: K::ApiType::API_VERSION,
+            name: K::ApiType::KIND,
             path: ResourcePath { group, version, namespace: "", plural, name: "" },
             read: |object| Ok(Arc::new(K::compact(decode::object(object)?))),
             change: |key, old, new| Arc::new(Change::<K> { key, old: old.map(typed), new: new.map(typed) }),

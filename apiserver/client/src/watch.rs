@@ -133,9 +133,9 @@ struct BookmarkMeta {
 
 /// Returns the URL that watches a kind from a revision.
 pub(crate) fn url(kind: &TypeInfo, params: &ListParams, revision: u64) -> String {
-    let mut all = params.query();
-    all.extend(query(revision));
-    with_query(kind.path.to_string(), &all)
+    let mut parameters = params.query();
+    parameters.extend(query(revision));
+    with_query(kind.path.to_string(), &parameters)
 }
 
 /// Returns the query parameters of a watch.
@@ -162,8 +162,8 @@ impl Watch {
     /// Returns the next event's line, or `None` when the server ends the watch normally.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
-            if let Some(at) = memchr::memchr(b'\n', &self.chunk) {
-                let mut line = self.chunk.split_to(at);
+            if let Some(newline) = memchr::memchr(b'\n', &self.chunk) {
+                let mut line = self.chunk.split_to(newline);
                 self.chunk.advance(1);
                 // In-process lines arrive whole and are not copied.
                 if !self.partial.is_empty() {
@@ -228,7 +228,7 @@ mod tests {
         let body = StreamBody::new(futures_util::stream::iter(chunks)).boxed_unsync();
         let mut watch = Watch { body, chunk: Bytes::new(), partial: BytesMut::new(), operation: String::new() };
         let mut lines = Vec::new();
-        while let Some(line) = watch.next().await.expect("nothing breaks") {
+        while let Some(line) = watch.next().await.expect("the stream has no errors") {
             lines.push(line);
         }
         assert_eq!(lines, [r#"{"a":1}"#, r#"{"b":2}"#, "{}"]);

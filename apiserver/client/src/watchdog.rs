@@ -56,14 +56,14 @@ impl Heartbeat {
     pub async fn while_waiting<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         loop {
-            if let Ok(done) = tokio::time::timeout(HEARTBEAT_INTERVAL, &mut future).await {
-                return done;
+            if let Ok(output) = tokio::time::timeout(HEARTBEAT_INTERVAL, &mut future).await {
+                return output;
             }
             self.beat();
         }
     }
 
-    fn since(&self) -> Duration {
+    fn age(&self) -> Duration {
         Duration::from_millis(millis_since_epoch().saturating_sub(self.last.load(Ordering::Relaxed)))
     }
 
@@ -71,8 +71,8 @@ impl Heartbeat {
     async fn stalled(&self) {
         let started = now();
         loop {
-            match time_until_stall(self.since().min(started.elapsed()), self.stall_timeout) {
-                Some(left) => tokio::time::sleep(left).await,
+            match time_until_stall(self.age().min(started.elapsed()), self.stall_timeout) {
+                Some(remaining) => tokio::time::sleep(remaining).await,
                 None => return,
             }
         }
@@ -89,9 +89,9 @@ fn millis_since_epoch() -> u64 {
 }
 
 /// Returns the time until a component counts as stalled, or `None` if it already does.
-fn time_until_stall(since: Duration, stall_timeout: Duration) -> Option<Duration> {
+fn time_until_stall(heartbeat_age: Duration, stall_timeout: Duration) -> Option<Duration> {
     // Timers have millisecond resolution. Add one so that the deadline has passed when the timer fires.
-    stall_timeout.checked_sub(since).map(|left| left + Duration::from_millis(1))
+    stall_timeout.checked_sub(heartbeat_age).map(|remaining| remaining + Duration::from_millis(1))
 }
 
 /// A gauge on `/metrics`, such as a work queue's depth.
@@ -135,22 +135,22 @@ impl Watchdog {
     pub fn components(&self) -> Vec<ComponentHealth> {
         let components = self.components.lock().unwrap_or_else(PoisonError::into_inner);
         let live = components.iter().filter_map(Weak::upgrade);
-        let mut all: Vec<ComponentHealth> = live
+        let mut health: Vec<ComponentHealth> = live
             .map(|p| ComponentHealth {
                 name: p.name.clone(),
-                heartbeat_age: p.since(),
+                heartbeat_age: p.age(),
                 timeout: p.stall_timeout,
                 restarts: p.restarts.load(Ordering::Relaxed),
             })
             .collect();
         // Components can share a name. Report the one that has been silent longest.
-        all.sort_by(|a, b| (&a.name, b.heartbeat_age).cmp(&(&b.name, a.heartbeat_age)));
-        all.dedup_by(|more, first| {
-            let is_same = more.name == first.name;
-            first.restarts += if is_same { more.restarts } else { 0 };
+        health.sort_by(|a, b| (&a.name, b.heartbeat_age).cmp(&(&b.name, a.heartbeat_age)));
+        health.dedup_by(|duplicate, first| {
+            let is_same = duplicate.name == first.name;
+            first.restarts += if is_same { duplicate.restarts } else { 0 };
             is_same
         });
-        all
+        health
     }
 
     /// Writes the components' state and the gauges as metrics.
@@ -166,12 +166,12 @@ impl Watchdog {
             .collect();
         live.sort();
         let mut family = "";
-        for (name, (label, of), value) in live {
+        for (name, (label, label_value), value) in live {
             if name != family {
                 page.family(name, MetricType::Gauge, "Current depth of the queue.");
                 family = name;
             }
-            page.sample(name, &[(label, of)], value as f64);
+            page.sample(name, &[(label, label_value)], value as f64);
         }
     }
 }
@@ -182,17 +182,17 @@ pub async fn supervise<F: Future<Output = ()>>(heartbeat: &Heartbeat, mut start:
     let mut delay = INITIAL_RESTART_DELAY;
     let mut was_stalled = false;
     loop {
-        let before = heartbeat.last.load(Ordering::Relaxed);
+        let last_beat = heartbeat.last.load(Ordering::Relaxed);
         let is_stalled = tokio::select! {
-            end = AssertUnwindSafe(start()).catch_unwind() => match end {
+            outcome = AssertUnwindSafe(start()).catch_unwind() => match outcome {
                 Ok(()) => return,
                 Err(_) => false,
             },
             () = heartbeat.stalled() => true,
         };
         heartbeat.restarts.fetch_add(1, Ordering::Relaxed);
-        let made_progress = heartbeat.last.load(Ordering::Relaxed) > before;
-        let (part, seconds) = (&heartbeat.name, heartbeat.since().as_secs());
+        let made_progress = heartbeat.last.load(Ordering::Relaxed) > last_beat;
+        let (part, seconds) = (&heartbeat.name, heartbeat.age().as_secs());
         if is_stalled {
             // Log once per stall, not at every restart.
             if made_progress || !was_stalled {
@@ -234,13 +234,13 @@ mod tests {
         let b = watchdog.register("a", Duration::ZERO);
         let depth = watchdog.gauge("workqueue_depth", ("name", "x"));
         depth.store(3, Ordering::Relaxed);
-        let (again, names) =
+        let (same_name, names) =
             (watchdog.register("b", Duration::from_secs(1)), watchdog.components().into_iter().map(|p| p.name));
         assert_eq!(names.collect::<Vec<_>>(), ["a", "b"], "components of one name are merged");
         let mut page = MetricsPage::default();
         watchdog.write_metrics(&mut page);
         assert!(page.into_text().contains("workqueue_depth{name=\"x\"} 3\n"));
-        drop((a, b, again));
+        drop((a, b, same_name));
         assert_eq!(watchdog.components(), []);
     }
 

@@ -32,12 +32,12 @@ impl<'t> FieldCache<'t> {
     #[inline]
     pub(crate) fn find(&self, field: &Field, text: &[u8]) -> Option<(usize, &[u8])> {
         let slot = &self.0[slot_index(field)];
-        let is_same = slot.field.is_some_and(|known| ptr::eq(known, field)) && text.starts_with(slot.text);
+        let is_same = slot.field.is_some_and(|cached| ptr::eq(cached, field)) && text.starts_with(slot.text);
         is_same.then_some((slot.text.len(), &slot.encoded))
     }
 
     #[inline]
-    pub(crate) fn keep(&mut self, field: &'t Field, text: &'t [u8], encoded: &[u8]) {
+    pub(crate) fn insert(&mut self, field: &'t Field, text: &'t [u8], encoded: &[u8]) {
         if text.len() <= MAX_CACHED_BYTES {
             let slot = &mut self.0[slot_index(field)];
             (slot.field, slot.text) = (Some(field), text);

@@ -6,8 +6,8 @@ use crate::scan::unescaped_len;
 
 /// Appends members of an object, with commas between them and no braces around them.
 pub fn members(out: &mut Vec<u8>, members: &mut dyn Iterator<Item = (&String, &Value)>) {
-    for (nth, (name, member)) in members.enumerate() {
-        if nth > 0 {
+    for (index, (name, member)) in members.enumerate() {
+        if index > 0 {
             out.push(b',');
         }
         string(out, name);
@@ -26,8 +26,8 @@ pub fn value(out: &mut Vec<u8>, input: &Value) {
         }
         Value::Array(items) => {
             out.push(b'[');
-            for (nth, item) in items.iter().enumerate() {
-                if nth > 0 {
+            for (index, item) in items.iter().enumerate() {
+                if index > 0 {
                     out.push(b',');
                 }
                 value(out, item);
@@ -35,7 +35,7 @@ pub fn value(out: &mut Vec<u8>, input: &Value) {
             out.push(b']');
         }
         Value::Null => out.extend_from_slice(b"null"),
-        Value::Bool(truth) => out.extend_from_slice(if *truth { b"true" } else { b"false" }),
+        Value::Bool(boolean) => out.extend_from_slice(if *boolean { b"true" } else { b"false" }),
         Value::Number(number) => serde_json::to_writer(out, number).expect("a number can be written"),
     }
 }

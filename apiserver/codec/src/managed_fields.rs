@@ -18,19 +18,19 @@ pub struct StrippedObject<'t> {
 pub fn strip_managed_fields(object: &[u8]) -> Option<StrippedObject<'_>> {
     let text = object.strip_prefix(HEAD)?;
     let (mut scanner, mut managed, mut last_end) = (Scanner::new(text), None, None);
-    let read = scanner.object(|scanner, name| {
+    let result = scanner.object(|scanner, name| {
         scanner.skip()?;
         if name == b"managedFields" {
             // Also remove one adjacent comma.
             managed = Some(match last_end {
-                Some(last_end) => last_end..scanner.at(),
-                None => 1..usize::from(scanner.peek() == b',') + scanner.at(),
+                Some(last_end) => last_end..scanner.position(),
+                None => 1..usize::from(scanner.peek() == b',') + scanner.position(),
             });
         }
-        last_end = Some(scanner.at());
+        last_end = Some(scanner.position());
         Ok(())
     });
-    let (managed, (metadata, rest)) = (read.ok().and(managed)?, text.split_at(scanner.at()));
+    let (managed, (metadata, rest)) = (result.ok().and(managed)?, text.split_at(scanner.position()));
     metadata.starts_with(b"{").then(|| StrippedObject {
         head: HEAD,
         metadata: [&metadata[..managed.start], &metadata[managed.end..]],
@@ -46,14 +46,14 @@ mod tests {
     use super::*;
     use crate::json::tests::any_value;
 
-    fn whole(text: &str) -> Option<String> {
+    fn stripped(text: &str) -> Option<String> {
         let StrippedObject { head, metadata, rest } = strip_managed_fields(text.as_bytes())?;
         String::from_utf8([head, metadata[0], metadata[1], rest].concat()).ok()
     }
 
     #[test]
     fn strips_only_managed_fields() {
-        for (text, left) in [
+        for (text, expected) in [
             (r#"{"metadata":{"managedFields":[]}}"#, Some(r#"{"metadata":{}}"#)),
             (r#"{"metadata":{"managedFields":[{}],"name":"a"},"b":1}"#, Some(r#"{"metadata":{"name":"a"},"b":1}"#)),
             (r#"{"metadata":{"labels":{},"managedFields":[{}]}}"#, Some(r#"{"metadata":{"labels":{}}}"#)),
@@ -67,17 +67,17 @@ mod tests {
             (r#"{"kind":"Pod","metadata":{"managedFields":[]}}"#, None),
             (r#"{"metadata":{"managedFields":[{"#, None),
         ] {
-            assert_eq!(whole(text).as_deref(), left, "{text}");
+            assert_eq!(stripped(text).as_deref(), expected, "{text}");
         }
     }
 
     proptest! {
         #[test]
-        fn strips_with_arbitrary_neighbours(before in any_value(), managed in any_value(), behind in any_value()) {
-            let text = json!({"metadata": {"a": before, "managedFields": managed, "z": behind}, "spec": behind}).to_string();
+        fn strips_with_arbitrary_neighbours(before in any_value(), managed in any_value(), after in any_value()) {
+            let text = json!({"metadata": {"a": before, "managedFields": managed, "z": after}, "spec": after}).to_string();
             let mut expected: Value = serde_json::from_str(&text).unwrap();
             expected["metadata"].as_object_mut().unwrap().remove("managedFields");
-            prop_assert_eq!(serde_json::from_str::<Value>(&whole(&text).unwrap()).unwrap(), expected);
+            prop_assert_eq!(serde_json::from_str::<Value>(&stripped(&text).unwrap()).unwrap(), expected);
         }
     }
 }

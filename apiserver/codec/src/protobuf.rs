@@ -17,11 +17,11 @@ use crate::{Error, field_cache::FieldCache, json, scan::Scanner};
 pub fn encode(object: &Value) -> Option<Vec<u8>> {
     let text = |key: &str| object[key].as_str().unwrap_or_default();
     let message = schema::by_kind(text("apiVersion"), text("kind"))?;
-    let (mut out, at) = begin(text("apiVersion"), text("kind"));
+    let (mut out, start) = begin(text("apiVersion"), text("kind"));
     let mut text = Vec::new();
     json::value(&mut text, object);
     fields(message, &text, &mut out).ok()?;
-    encode::end(&mut out, at);
+    encode::end(&mut out, start);
     Some(out)
 }
 
@@ -42,8 +42,8 @@ pub fn envelope_header(api_version: &str, kind: &str) -> Vec<u8> {
 /// Starts a response. Write the object's fields next, then pass the offset to [`encode::end`].
 pub fn begin(api_version: &str, kind: &str) -> (Vec<u8>, usize) {
     let mut out = envelope_header(api_version, kind);
-    let at = encode::begin(&mut out, OBJECT);
-    (out, at)
+    let start = encode::begin(&mut out, OBJECT);
+    (out, start)
 }
 
 /// Appends the fields of a JSON object.
@@ -91,15 +91,15 @@ impl<'t> Writer<'_, 't> {
 
     /// Encodes an object or array, or copies the cached encoding if the JSON is unchanged.
     fn cached_value(&mut self, field: &'t Field, scanner: &mut Scanner<'t>) -> Result<(), Error> {
-        let (text, begun) = (scanner.rest(), self.out.len());
-        if let Some((length, written)) = self.cache.as_ref().and_then(|cache| cache.find(field, text)) {
+        let (text, output_start) = (scanner.rest(), self.out.len());
+        if let Some((length, encoded)) = self.cache.as_ref().and_then(|cache| cache.find(field, text)) {
             scanner.advance(length);
-            self.out.extend_from_slice(written);
+            self.out.extend_from_slice(encoded);
             return Ok(());
         }
         self.value(&field.ty, field.number, scanner)?;
         if let Some(cache) = &mut self.cache {
-            cache.keep(field, &text[..text.len() - scanner.rest().len()], &self.out[begun..]);
+            cache.insert(field, &text[..text.len() - scanner.rest().len()], &self.out[output_start..]);
         }
         Ok(())
     }
@@ -149,9 +149,9 @@ impl<'t> Writer<'_, 't> {
     }
 
     fn nested(&mut self, number: u32, fill: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
-        let at = encode::begin(self.out, number);
+        let start = encode::begin(self.out, number);
         fill(self)?;
-        encode::end(self.out, at);
+        encode::end(self.out, start);
         Ok(())
     }
 }
@@ -182,21 +182,21 @@ fn encode_string(ty: &Type, number: u32, text: &[u8], out: &mut Vec<u8>) -> Opti
 }
 
 /// Encodes a number or boolean. Returns `None` if it is neither.
-fn encode_scalar(ty: &Type, number: u32, word: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let fraction = || serde_json::from_slice::<f64>(word).ok();
-    let whole = || match word {
+fn encode_scalar(ty: &Type, number: u32, token: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let as_float = || serde_json::from_slice::<f64>(token).ok();
+    let as_integer = || match token {
         b"true" => Some(1),
         b"false" => Some(0),
-        _ => str::from_utf8(word).ok()?.parse::<i64>().ok().or_else(|| Some(fraction()? as i64)),
+        _ => str::from_utf8(token).ok()?.parse::<i64>().ok().or_else(|| Some(as_float()? as i64)),
     };
     match ty {
-        Type::Double => encode::double(out, number, fraction()?),
-        Type::Quantity => encode::wrapped(out, number, word),
+        Type::Double => encode::double(out, number, as_float()?),
+        Type::Quantity => encode::wrapped(out, number, token),
         Type::IntOrString => {
-            let whole = whole()?;
-            encode::nested(out, number, |out| encode::varint(out, 2, whole as u64));
+            let integer = as_integer()?;
+            encode::nested(out, number, |out| encode::varint(out, 2, integer as u64));
         }
-        _ => encode::varint(out, number, whole()? as u64),
+        _ => encode::varint(out, number, as_integer()? as u64),
     }
     Some(())
 }
@@ -214,15 +214,15 @@ mod tests {
     fn round_trips_through_decode() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../api/testdata/protobuf");
         let mut count = 0;
-        for entry in fs::read_dir(&dir).expect("there are cases") {
+        for entry in fs::read_dir(&dir).expect("the test data directory exists") {
             let path = entry.expect("a file").path();
             if path.extension().is_none_or(|extension| extension != "json") {
                 continue;
             }
             let object: Value = serde_json::from_slice(&fs::read(&path).expect("a case")).expect("JSON");
-            let read =
-                decode(&encode(&object).expect("it has a form")).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-            assert!(read == object, "{}:\n{read:#}\n{object:#}", path.display());
+            let decoded = decode(&encode(&object).expect("the kind has a protobuf form"))
+                .unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+            assert!(decoded == object, "{}:\n{decoded:#}\n{object:#}", path.display());
             count += 1;
         }
         assert!(count >= 20, "{count}");
@@ -243,10 +243,10 @@ mod tests {
         ];
         let mut cache = FieldCache::default();
         for text in texts.iter().flat_map(|first| texts.iter().flat_map(move |second| [first, second])) {
-            let (mut alone, mut among) = (Vec::new(), Vec::new());
-            let expected = fields(pod, text.as_bytes(), &mut alone);
-            assert_eq!(fields_cached(pod, text.as_bytes(), &mut among, &mut cache), expected, "{text}");
-            assert_eq!(among, alone, "{text}");
+            let (mut uncached, mut cached) = (Vec::new(), Vec::new());
+            let expected = fields(pod, text.as_bytes(), &mut uncached);
+            assert_eq!(fields_cached(pod, text.as_bytes(), &mut cached, &mut cache), expected, "{text}");
+            assert_eq!(cached, uncached, "{text}");
         }
     }
 

@@ -9,40 +9,40 @@ const MAX_DEPTH: usize = 128;
 
 pub struct Scanner<'t> {
     text: &'t [u8],
-    at: usize,
+    position: usize,
     depth: usize,
 }
 
 impl<'t> Scanner<'t> {
     pub fn new(text: &'t [u8]) -> Scanner<'t> {
-        Scanner { text, at: 0, depth: 0 }
+        Scanner { text, position: 0, depth: 0 }
     }
 
     /// How many bytes have been read.
-    pub fn at(&self) -> usize {
-        self.at
+    pub fn position(&self) -> usize {
+        self.position
     }
 
     /// Returns the unread input.
     pub fn rest(&self) -> &'t [u8] {
-        &self.text[self.at..]
+        &self.text[self.position..]
     }
 
     /// Advances over `length` bytes, which the caller knows to be one value.
     pub fn advance(&mut self, length: usize) {
-        self.at += length;
+        self.position += length;
     }
 
     pub fn expected(&self, expected: &'static str) -> Error {
-        Error { at: self.at, expected }
+        Error { at: self.position, expected }
     }
 
     /// The first byte of the next token; zero at the end.
     #[inline]
     pub fn peek(&mut self) -> u8 {
         loop {
-            match self.text.get(self.at) {
-                Some(..=b' ') => self.at += 1,
+            match self.text.get(self.position) {
+                Some(..=b' ') => self.position += 1,
                 Some(byte) => return *byte,
                 None => return 0,
             }
@@ -73,35 +73,39 @@ impl<'t> Scanner<'t> {
         if !self.eat(b'"') {
             return Err(self.expected("a string"));
         }
-        let begin = self.at;
-        self.at += unescaped_len(&self.text[begin..]);
-        if self.text.get(self.at) == Some(&b'"') {
-            self.at += 1;
-            return Ok(Cow::Borrowed(&self.text[begin..self.at - 1]));
+        let start = self.position;
+        self.position += unescaped_len(&self.text[start..]);
+        if self.text.get(self.position) == Some(&b'"') {
+            self.position += 1;
+            return Ok(Cow::Borrowed(&self.text[start..self.position - 1]));
         }
-        self.escaped(begin - 1).map(Cow::Owned)
+        self.escaped(start - 1).map(Cow::Owned)
     }
 
     /// Skips the next value and returns its JSON.
     pub fn skip(&mut self) -> Result<&'t [u8], Error> {
         let first = self.peek();
-        let begin = self.at;
+        let start = self.position;
         if !matches!(first, b'{' | b'[' | b'"') {
-            let is_of_a_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-            self.at += self.text[begin..].iter().take_while(is_of_a_word).count();
-            return if self.at > begin { Ok(&self.text[begin..self.at]) } else { Err(self.expected("a value")) };
+            let is_literal_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+            self.position += self.text[start..].iter().take_while(is_literal_byte).count();
+            return if self.position > start {
+                Ok(&self.text[start..self.position])
+            } else {
+                Err(self.expected("a value"))
+            };
         }
-        let mut open = 0_usize;
-        while let Some(byte) = self.text.get(self.at) {
-            self.at += 1;
+        let mut nesting = 0_usize;
+        while let Some(byte) = self.text.get(self.position) {
+            self.position += 1;
             match byte {
                 b'"' => self.end_string()?,
-                b'{' | b'[' => open += 1,
-                b'}' | b']' => open -= 1,
+                b'{' | b'[' => nesting += 1,
+                b'}' | b']' => nesting -= 1,
                 _ => {}
             }
-            if open == 0 {
-                return Ok(&self.text[begin..self.at]);
+            if nesting == 0 {
+                return Ok(&self.text[start..self.position]);
             }
         }
         Err(self.expected("a closing bracket"))
@@ -111,7 +115,7 @@ impl<'t> Scanner<'t> {
     fn sequence(
         &mut self,
         [open, close]: [u8; 2],
-        mut each: impl FnMut(&mut Self) -> Result<(), Error>,
+        mut read_element: impl FnMut(&mut Self) -> Result<(), Error>,
     ) -> Result<(), Error> {
         if !self.eat(open) {
             return Err(self.expected("an opening bracket"));
@@ -124,7 +128,7 @@ impl<'t> Scanner<'t> {
         }
         self.depth += 1;
         loop {
-            each(self)?;
+            read_element(self)?;
             if !self.eat(b',') {
                 break;
             }
@@ -135,8 +139,8 @@ impl<'t> Scanner<'t> {
 
     #[inline]
     fn eat(&mut self, byte: u8) -> bool {
-        let matched = self.text.get(self.at) == Some(&byte) || self.peek() == byte;
-        self.at += usize::from(matched);
+        let matched = self.text.get(self.position) == Some(&byte) || self.peek() == byte;
+        self.position += usize::from(matched);
         matched
     }
 
@@ -144,7 +148,7 @@ impl<'t> Scanner<'t> {
     #[cold]
     fn escaped(&mut self, quote: usize) -> Result<Vec<u8>, Error> {
         self.end_string()?;
-        let text = serde_json::from_slice::<String>(&self.text[quote..self.at]);
+        let text = serde_json::from_slice::<String>(&self.text[quote..self.position]);
         text.map(String::into_bytes).map_err(|_| self.expected("a string"))
     }
 
@@ -152,13 +156,13 @@ impl<'t> Scanner<'t> {
     #[inline]
     fn end_string(&mut self) -> Result<(), Error> {
         loop {
-            self.at += unescaped_len(&self.text[self.at..]);
-            match self.text[self.at..] {
+            self.position += unescaped_len(&self.text[self.position..]);
+            match self.text[self.position..] {
                 [b'"', ..] => {
-                    self.at += 1;
+                    self.position += 1;
                     return Ok(());
                 }
-                [b'\\', _, ..] => self.at += 2,
+                [b'\\', _, ..] => self.position += 2,
                 _ => return Err(self.expected("a closing quote")),
             }
         }
@@ -175,11 +179,11 @@ pub fn unescaped_len(text: &[u8]) -> usize {
     let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
     let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
     let (words, rest) = text.as_chunks::<8>();
-    for (nth, word) in words.iter().enumerate() {
+    for (index, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
-        let marks = equal(word, b'"') | equal(word, b'\\') | below(word, b' ');
-        if marks != 0 {
-            return nth * 8 + marks.trailing_zeros() as usize / 8;
+        let matches = equal(word, b'"') | equal(word, b'\\') | below(word, b' ');
+        if matches != 0 {
+            return index * 8 + matches.trailing_zeros() as usize / 8;
         }
     }
     words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
@@ -215,17 +219,17 @@ mod tests {
         #[test]
         fn agrees_with_serde_json(value in any_value()) {
             for text in [value.to_string(), format!("{value:#}")] {
-                let followed = format!("{text},1]");
-                prop_assert_eq!(read(&mut Scanner::new(followed.as_bytes())), Ok(serde_json::from_str(&text).unwrap()));
-                prop_assert_eq!(Scanner::new(followed.as_bytes()).skip(), Ok(text.as_bytes()));
+                let with_suffix = format!("{text},1]");
+                prop_assert_eq!(read(&mut Scanner::new(with_suffix.as_bytes())), Ok(serde_json::from_str(&text).unwrap()));
+                prop_assert_eq!(Scanner::new(with_suffix.as_bytes()).skip(), Ok(text.as_bytes()));
             }
         }
 
         #[test]
         fn rejects_truncated_input(value in any_value(), cut in any::<prop::sample::Index>()) {
             let text = format!("[{value}]");
-            let part = &text.as_bytes()[..cut.index(text.len())];
-            prop_assert!(read(&mut Scanner::new(part)).is_err() && Scanner::new(part).skip().is_err());
+            let truncated = &text.as_bytes()[..cut.index(text.len())];
+            prop_assert!(read(&mut Scanner::new(truncated)).is_err() && Scanner::new(truncated).skip().is_err());
         }
     }
 

@@ -10,14 +10,14 @@ use serde::de::{
 };
 
 use crate::{
-    error::{Cause, Error, shown_key},
-    node::{Content, Node, whole},
+    error::{Cause, Error, redacted_key},
+    node::{Content, Node, as_exact_integer},
     scalar::Scalar,
 };
 
 impl Node {
     pub fn deserialize<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        T::deserialize(Deserializer(self)).map_err(|error| error.or_at(self.line))
+        T::deserialize(Deserializer(self)).map_err(|error| error.or_at_line(self.line))
     }
 }
 
@@ -37,7 +37,7 @@ impl de::Error for Error {
     }
 
     fn unknown_field(name: &str, known: &'static [&'static str]) -> Error {
-        Cause::UnknownField { name: Some(shown_key(name)), known }.into()
+        Cause::UnknownField { name: Some(redacted_key(name)), known }.into()
     }
 
     fn missing_field(name: &'static str) -> Error {
@@ -94,7 +94,7 @@ impl<'de> de::Deserializer<'de> for Deserializer<'_> {
     fn deserialize_i64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let integer = match self.0.content {
             Content::Scalar(Scalar::Uint(value), _) => return visitor.visit_u64(value),
-            Content::Scalar(Scalar::Float(value), _) => whole(value),
+            Content::Scalar(Scalar::Float(value), _) => as_exact_integer(value),
             _ => self.0.as_i64(),
         };
         visitor.visit_i64(self.or_empty(integer, "an integer")?)
@@ -179,13 +179,13 @@ impl<'de> MapAccess<'de> for Entries<'_> {
             if let (Cause::UnknownField { name, .. }, true) = (&mut error.cause, value.is_null()) {
                 *name = None;
             }
-            error.or_at(key.line)
+            error.or_at_line(key.line)
         })
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
         let (key, value) = self.current.take().ok_or(Cause::Invalid("a value has no key"))?;
-        seed.deserialize(Deserializer(value)).map_err(|error| error.within(&key.shown_key(), key.line))
+        seed.deserialize(Deserializer(value)).map_err(|error| error.within(&key.redacted_key(), key.line))
     }
 }
 

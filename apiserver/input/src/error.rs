@@ -45,8 +45,8 @@ fn quoted(name: &Option<String>) -> String {
 }
 
 impl Cause {
-    pub(crate) fn at(self, line: usize) -> Error {
-        Error::from(self).or_at(line)
+    pub(crate) fn at_line(self, line: usize) -> Error {
+        Error::from(self).or_at_line(line)
     }
 }
 
@@ -58,14 +58,14 @@ impl From<Cause> for Error {
 
 impl Error {
     /// Sets the line, unless a more exact one is known.
-    pub(crate) fn or_at(self, line: usize) -> Error {
+    pub(crate) fn or_at_line(self, line: usize) -> Error {
         Error { line: self.line.or(Some(line)), ..self }
     }
 
     /// Prepends a key or an `[index]` to the field.
     pub(crate) fn within(self, segment: &str, line: usize) -> Error {
         let dot = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };
-        Error { field: format!("{segment}{dot}{}", self.field), ..self }.or_at(line)
+        Error { field: format!("{segment}{dot}{}", self.field), ..self }.or_at_line(line)
     }
 }
 
@@ -84,13 +84,13 @@ impl fmt::Display for Error {
 impl std::error::Error for Error {}
 
 /// The longest name in Kubernetes, a DNS subdomain.
-const MAX_SHOWN_KEY_BYTES: usize = 253;
+const MAX_REPORTED_KEY_BYTES: usize = 253;
 
 /// The part of a key that an error may show. A typo such as `password:hunter2` makes a value part of a key, so the key
 /// is cut at the first character that is not part of a name or of `host:port`.
-pub(crate) fn shown_key(key: &str) -> String {
+pub(crate) fn redacted_key(key: &str) -> String {
     let end = key.find(|c: char| !c.is_ascii_alphanumeric() && !"-_./*".contains(c)).unwrap_or(key.len());
-    let (name, rest) = key.split_at(end.min(MAX_SHOWN_KEY_BYTES));
+    let (name, rest) = key.split_at(end.min(MAX_REPORTED_KEY_BYTES));
     let is_host = name.contains('.') || name == "localhost";
     let has_port = is_host && rest.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok());
     if rest.is_empty() || has_port { key.to_owned() } else { format!("{name}...") }

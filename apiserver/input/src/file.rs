@@ -22,12 +22,12 @@ pub fn read(path: &Path) -> io::Result<String> {
 
 /// [`read`] with the caller's size limit.
 pub fn read_at_most(path: &Path, max_bytes: u64) -> io::Result<String> {
-    Ok(text::decode(&raw(path, max_bytes)?).map_err(invalid_data)?.into_owned())
+    Ok(text::decode(&read_raw(path, max_bytes)?).map_err(invalid_data)?.into_owned())
 }
 
 /// Reads a file through [`to_utf8`](crate::to_utf8). For PEM files, whose comments may be in any encoding.
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
-    Ok(text::to_utf8(&raw(path, MAX_FILE_BYTES)?).map_err(invalid_data)?.into_owned())
+    Ok(text::to_utf8(&read_raw(path, MAX_FILE_BYTES)?).map_err(invalid_data)?.into_owned())
 }
 
 /// Whether the file has one of these extensions, in upper or lower case.
@@ -48,7 +48,7 @@ impl SkippedFiles {
     }
 }
 
-fn raw(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+fn read_raw(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let too_large =
         || io::Error::new(io::ErrorKind::FileTooLarge, format!("the file is larger than {max_bytes} bytes"));
     let file = File::open(path)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use crate::{
-    error::{Cause, Error, shown_key},
+    error::{Cause, Error, redacted_key},
     scalar::Scalar,
 };
 
@@ -97,13 +97,13 @@ impl Node {
     /// A map without these keys.
     pub fn without(&self, names: &[&str]) -> Node {
         let Some(entries) = self.as_map() else { return self.clone() };
-        let kept = entries.iter().filter(|(key, _)| !names.contains(&key.spelling()));
-        Node { line: self.line, content: Content::Map(kept.cloned().collect()) }
+        let remaining = entries.iter().filter(|(key, _)| !names.contains(&key.spelling()));
+        Node { line: self.line, content: Content::Map(remaining.cloned().collect()) }
     }
 
     /// The part of a key that an error may show.
-    pub fn shown_key(&self) -> String {
-        shown_key(self.spelling())
+    pub fn redacted_key(&self) -> String {
+        redacted_key(self.spelling())
     }
 
     /// Prepends `line N: ` to a message that starts with the path of a field, such as `rules[0].level: ...`. If the
@@ -140,7 +140,9 @@ impl Node {
 
     pub fn to_value_with(&self, numbers: Numbers) -> Result<Value, Error> {
         match &self.content {
-            Content::Scalar(scalar, text) => scalar_value(*scalar, text, numbers).map_err(|cause| cause.at(self.line)),
+            Content::Scalar(scalar, text) => {
+                scalar_value(*scalar, text, numbers).map_err(|cause| cause.at_line(self.line))
+            }
             Content::List(items) => {
                 let convert = |(index, item): (usize, &Node)| {
                     item.to_value_with(numbers).map_err(|error| error.within(&format!("[{index}]"), item.line))
@@ -151,7 +153,7 @@ impl Node {
                 let mut object = Map::new();
                 for (key, value) in entries.iter() {
                     let value =
-                        value.to_value_with(numbers).map_err(|error| error.within(&key.shown_key(), key.line))?;
+                        value.to_value_with(numbers).map_err(|error| error.within(&key.redacted_key(), key.line))?;
                     object.insert(key.spelling().to_owned(), value);
                 }
                 Ok(Value::Object(object))
@@ -187,7 +189,7 @@ fn scalar_value(scalar: Scalar, text: &str, numbers: Numbers) -> Result<Value, C
         Scalar::String => return Ok(text.into()),
         Scalar::Int(value) => value.into(),
         Scalar::Uint(value) => value.into(),
-        Scalar::Float(value) => match whole(value) {
+        Scalar::Float(value) => match as_exact_integer(value) {
             Some(value) if numbers == Numbers::Kubectl => value.into(),
             // Null if it is not finite.
             _ => value.into(),
@@ -204,7 +206,7 @@ fn scalar_value(scalar: Scalar, text: &str, numbers: Numbers) -> Result<Value, C
 }
 
 /// A float that has no fraction and fits an integer.
-pub(crate) fn whole(value: f64) -> Option<i64> {
+pub(crate) fn as_exact_integer(value: f64) -> Option<i64> {
     (value.fract() == 0.0 && value.abs() < i64::MAX as f64).then_some(value as i64)
 }
 

@@ -9,7 +9,7 @@ pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
     let (units, is_big_endian) = match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => return Ok(rest.into()),
         // UTF-32.
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(Cause::Encoding.at(1)),
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(Cause::Encoding.at_line(1)),
         [0xff, 0xfe, rest @ ..] => (rest, false),
         [0xfe, 0xff, rest @ ..] => (rest, true),
         // Without a mark, UTF-16 shows in the zero bytes of the first two ASCII characters.
@@ -18,18 +18,22 @@ pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
         _ => return Ok(bytes.into()),
     };
     let unit = |pair| if is_big_endian { u16::from_be_bytes(pair) } else { u16::from_le_bytes(pair) };
-    let (pairs, odd) = units.as_chunks::<2>();
+    let (pairs, remainder) = units.as_chunks::<2>();
     let mut text = String::with_capacity(pairs.len());
     for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        text.push(decoded.map_err(|_| Cause::Encoding.at(last_line(text.as_bytes())))?);
+        text.push(decoded.map_err(|_| Cause::Encoding.at_line(last_line(text.as_bytes())))?);
     }
-    if odd.is_empty() { Ok(text.into_bytes().into()) } else { Err(Cause::Encoding.at(last_line(text.as_bytes()))) }
+    if remainder.is_empty() {
+        Ok(text.into_bytes().into())
+    } else {
+        Err(Cause::Encoding.at_line(last_line(text.as_bytes())))
+    }
 }
 
 /// Converts bytes to text without a byte order mark.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     let invalid =
-        |bytes: &[u8], error: std::str::Utf8Error| Cause::Encoding.at(last_line(&bytes[..error.valid_up_to()]));
+        |bytes: &[u8], error: std::str::Utf8Error| Cause::Encoding.at_line(last_line(&bytes[..error.valid_up_to()]));
     match to_utf8(bytes)? {
         Cow::Borrowed(bytes) => std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| invalid(bytes, error)),
         Cow::Owned(bytes) => {
@@ -56,9 +60,9 @@ mod tests {
     #[test]
     fn decodes_every_encoding_to_the_same_text() {
         let text = "a: \u{e9}\u{1f600}\r\nb: 2\n";
-        for marked in [text.to_owned(), format!("\u{feff}{text}")] {
-            let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-            for bytes in [marked.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+        for input in [text.to_owned(), format!("\u{feff}{text}")] {
+            let utf16 = |unit: fn(u16) -> [u8; 2]| input.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
+            for bytes in [input.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
                 assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:x?}");
             }
         }
@@ -72,7 +76,7 @@ mod tests {
             (b"\xff\xfea\0b", 1),
             (b"\xff\xfe\0\0a\0\0\0", 1),
         ] {
-            assert_eq!(decode(bytes), Err(Cause::Encoding.at(line)), "{bytes:x?}");
+            assert_eq!(decode(bytes), Err(Cause::Encoding.at_line(line)), "{bytes:x?}");
         }
     }
 

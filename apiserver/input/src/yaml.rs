@@ -34,25 +34,25 @@ pub fn documents(text: &str) -> Result<Vec<Node>, Error> {
 
 /// Parses the only document that is not empty. Returns null if there is none.
 pub fn document(text: &str) -> Result<Node, Error> {
-    only(documents(text)?)
+    single_document(documents(text)?)
 }
 
 /// Like [`document`], but the last of duplicate keys wins. Also returns the error for the first duplicate.
 pub fn document_with_duplicates(text: &str) -> Result<(Node, Option<Error>), Error> {
     let (documents, duplicate) = parse(text)?;
-    Ok((only(documents)?, duplicate))
+    Ok((single_document(documents)?, duplicate))
 }
 
-fn only(mut documents: Vec<Node>) -> Result<Node, Error> {
+fn single_document(mut documents: Vec<Node>) -> Result<Node, Error> {
     match documents.get(1) {
-        Some(second) => Err(Cause::SecondDocument.at(second.line)),
+        Some(second) => Err(Cause::SecondDocument.at_line(second.line)),
         None => Ok(documents.pop().unwrap_or_else(|| Node::null(1))),
     }
 }
 
 fn parse(text: &str) -> Result<(Vec<Node>, Option<Error>), Error> {
-    if let Some(at) = text.find('\0') {
-        return Err(Cause::Encoding.at(text::last_line(&text.as_bytes()[..at])));
+    if let Some(offset) = text.find('\0') {
+        return Err(Cause::Encoding.at_line(text::last_line(&text.as_bytes()[..offset])));
     }
     // Concatenated files bring their byte order marks along.
     let text = text.trim_start_matches('\u{feff}');
@@ -123,18 +123,18 @@ impl<'a> Builder<'a> {
     fn node(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<(Node, Size), Error> {
         self.nodes += 1;
         if self.nodes > MAX_NODES {
-            return Err(Cause::TooManyNodes(MAX_NODES).at(line));
+            return Err(Cause::TooManyNodes(MAX_NODES).at_line(line));
         }
         let (anchor, (content, size)) = match event {
-            Event::Alias(anchor) => return self.alias(anchor, depth).map_err(|cause| cause.at(line)),
+            Event::Alias(anchor) => return self.alias(anchor, depth).map_err(|cause| cause.at_line(line)),
             Event::Scalar(text, style, anchor, tag) => {
-                let content = scalar_content(&text, style, tag.as_deref()).map_err(|cause| cause.at(line))?;
+                let content = scalar_content(&text, style, tag.as_deref()).map_err(|cause| cause.at_line(line))?;
                 (anchor, (content, Size { nodes: 1, bytes: text.len(), depth: 0 }))
             }
-            _ if depth >= MAX_DEPTH => return Err(Cause::TooDeep(MAX_DEPTH).at(line)),
+            _ if depth >= MAX_DEPTH => return Err(Cause::TooDeep(MAX_DEPTH).at_line(line)),
             Event::SequenceStart(_, anchor, _) => (anchor, self.list(depth + 1)?),
             Event::MappingStart(_, anchor, _) => (anchor, self.map(depth + 1)?),
-            _ => return Err(Cause::Syntax("a value is missing".to_owned()).at(line)),
+            _ => return Err(Cause::Syntax("a value is missing".to_owned()).at_line(line)),
         };
         let node = Node { line, content };
         if anchor != 0 {
@@ -170,13 +170,13 @@ impl<'a> Builder<'a> {
         loop {
             let (event, key_line) = self.next()?;
             if matches!(event, Event::MappingEnd) {
-                return Ok((Content::Map(self.unique(&entries, &merged).into()), size));
+                return Ok((Content::Map(self.deduplicate(&entries, &merged).into()), size));
             }
             let is_merge = matches!(&event, Event::Scalar(text, ScalarStyle::Plain, ..) if text == "<<");
             let (key, key_size) = self.node(event, key_line, depth)?;
             if !matches!(key.content, Content::Scalar(..)) {
                 return Err(
-                    Cause::Invalid("a key must be a string; quote it, or fill in the {{ template }}").at(key_line)
+                    Cause::Invalid("a key must be a string; quote it, or fill in the {{ template }}").at_line(key_line)
                 );
             }
             let (event, line) = self.next()?;
@@ -187,25 +187,31 @@ impl<'a> Builder<'a> {
                 entries.push((key, value));
                 continue;
             }
-            for source in value.as_list().unwrap_or(std::slice::from_ref(&value)).iter().filter(|it| !it.is_null()) {
-                let invalid = || Cause::Invalid("the merge key << needs a map or a list of maps").at(key_line);
+            for source in value
+                .as_list()
+                .unwrap_or(std::slice::from_ref(&value))
+                .iter()
+                .filter(|source_node| !source_node.is_null())
+            {
+                let invalid = || Cause::Invalid("the merge key << needs a map or a list of maps").at_line(key_line);
                 merged.extend_from_slice(source.as_map().ok_or_else(invalid)?);
             }
         }
     }
 
     /// One entry per key. A map's own keys override merged ones, and an earlier merged map overrides a later one.
-    fn unique(&mut self, own: &[(Node, Node)], merged: &[(Node, Node)]) -> Vec<(Node, Node)> {
-        let mut entries: Vec<(Node, Node)> = Vec::with_capacity(own.len());
+    fn deduplicate(&mut self, explicit: &[(Node, Node)], merged: &[(Node, Node)]) -> Vec<(Node, Node)> {
+        let mut entries: Vec<(Node, Node)> = Vec::with_capacity(explicit.len());
         let mut positions: HashMap<&str, usize> = HashMap::new();
-        for entry @ (key, _) in own {
+        for entry @ (key, _) in explicit {
             let position = *positions.entry(key.spelling()).or_insert(entries.len());
             let Some(earlier) = entries.get_mut(position) else {
                 entries.push(entry.clone());
                 continue;
             };
             let first_line = earlier.0.line;
-            self.duplicate.get_or_insert_with(|| Cause::DuplicateKey { key: key.shown_key(), first_line }.at(key.line));
+            self.duplicate
+                .get_or_insert_with(|| Cause::DuplicateKey { key: key.redacted_key(), first_line }.at_line(key.line));
             *earlier = entry.clone();
         }
         let mut seen = HashSet::new();
@@ -244,10 +250,10 @@ fn syntax_error(text: &str, error: &ScanError) -> Error {
     let has_no_break_space = |text: &str| text.contains(":\u{a0}") || text.trim_ascii_start().starts_with('\u{a0}');
     let mut nearby = (1..=line).zip(text.lines()).skip(line.saturating_sub(2));
     if let Some((line, _)) = nearby.find(|(_, text)| has_no_break_space(text)) {
-        return Cause::Syntax("a no-break space (U+00A0) is used in place of a space".to_owned()).at(line);
+        return Cause::Syntax("a no-break space (U+00A0) is used in place of a space".to_owned()).at_line(line);
     }
     let message = match error.kind() {
-        ErrorKind::RecursionLimitExceeded => return Cause::TooDeep(MAX_DEPTH).at(line),
+        ErrorKind::RecursionLimitExceeded => return Cause::TooDeep(MAX_DEPTH).at_line(line),
         ErrorKind::UnexpectedCharacter { character: '`' } => {
             "a backtick; remove the Markdown fence, or quote the value"
         }
@@ -265,9 +271,9 @@ fn syntax_error(text: &str, error: &ScanError) -> Error {
             "unexpected colon; check the indentation, or quote the value"
         }
         ErrorKind::UnknownQuotedScalarEscape => "unknown escape after a backslash; use single quotes",
-        other => return Cause::Syntax(other.to_string()).at(line),
+        other => return Cause::Syntax(other.to_string()).at_line(line),
     };
-    Cause::Syntax(message.to_owned()).at(line)
+    Cause::Syntax(message.to_owned()).at_line(line)
 }
 
 #[cfg(test)]

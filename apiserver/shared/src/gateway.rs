@@ -54,14 +54,14 @@ pub struct GatewayCache {
 impl GatewayCache {
     /// Starts watching the given resources.
     pub fn start(client: &Client, plurals: &[&str]) -> GatewayCache {
-        let (to, from) = mpsc::channel(EVENT_BUFFER);
+        let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
         let (publisher, snapshots) = watch::channel(None);
         let mut tasks = JoinSet::new();
         for plural in plurals {
-            let (client, kind, to) = (client.clone(), Arc::clone(kind(plural)), to.clone());
-            tasks.spawn(async move { client.watch_kind(kind, to).await });
+            let (client, kind, sender) = (client.clone(), Arc::clone(kind(plural)), sender.clone());
+            tasks.spawn(async move { client.watch_kind(kind, sender).await });
         }
-        tasks.spawn(publish_snapshots(from, plurals.len(), publisher));
+        tasks.spawn(publish_snapshots(receiver, plurals.len(), publisher));
         GatewayCache { snapshots, _tasks: tasks }
     }
 
@@ -84,14 +84,14 @@ impl GatewayCache {
 }
 
 async fn publish_snapshots(
-    mut from: mpsc::Receiver<(Arc<Kind>, MetadataEvent<Value>)>,
+    mut receiver: mpsc::Receiver<(Arc<Kind>, MetadataEvent<Value>)>,
     kinds: usize,
     publisher: watch::Sender<Option<Arc<Objects>>>,
 ) {
     let mut objects = Objects::new();
     let mut batch = Vec::with_capacity(EVENT_BUFFER);
     // Publish one snapshot per batch of events.
-    while from.recv_many(&mut batch, EVENT_BUFFER).await > 0 {
+    while receiver.recv_many(&mut batch, EVENT_BUFFER).await > 0 {
         batch.drain(..).for_each(|(kind, event)| apply_event(&mut objects, &kind, event));
         if objects.len() == kinds {
             publisher.send_replace(Some(Arc::new(objects.clone())));
@@ -135,16 +135,18 @@ mod tests {
         assert!(objects.is_empty(), "the kind is not listed yet");
         apply_event(&mut objects, kind, MetadataEvent::Listed(vec![json!({"metadata": {"name": "a"}})]));
         apply_event(&mut objects, kind, MetadataEvent::ListFailed);
-        assert_eq!(objects.values().map(|all| all.len()).sum::<usize>(), 1);
+        assert_eq!(objects.values().map(|by_key| by_key.len()).sum::<usize>(), 1);
     }
 
     #[tokio::test]
     async fn snapshot_covers_all_kinds() {
         let kinds = &api::net::gateway::kinds()[..2];
-        let (to, from) = mpsc::channel(8);
+        let (sender, receiver) = mpsc::channel(8);
         let (publisher, mut snapshots) = watch::channel(None);
-        let task = tokio::spawn(publish_snapshots(from, kinds.len(), publisher));
-        let send = async |kind: usize, event| to.send((Arc::clone(&kinds[kind]), event)).await.expect("a reader");
+        let task = tokio::spawn(publish_snapshots(receiver, kinds.len(), publisher));
+        let send = async |kind: usize, event| {
+            sender.send((Arc::clone(&kinds[kind]), event)).await.expect("the receiver is alive")
+        };
         let object = |name: &str| json!({"metadata": {"name": name, "namespace": "n", "managedFields": [{}]}});
         send(0, MetadataEvent::Listed(vec![object("class")])).await;
         send(1, MetadataEvent::Listed(vec![object("a"), object("b")])).await;
@@ -155,9 +157,9 @@ mod tests {
                 |snapshots: &Arc<Objects>| snapshots["gateways"].keys().map(|key| key.1.clone()).collect::<Vec<_>>();
             snapshots.as_ref().is_some_and(|snapshots| names(snapshots) == ["b", "c"])
         };
-        let seen = snapshots.wait_for(is_complete).await.expect("a snapshot").clone().expect("objects");
+        let snapshot = snapshots.wait_for(is_complete).await.expect("a snapshot").clone().expect("objects");
         assert_eq!(
-            seen["gatewayclasses"].values().next().expect("a class")["metadata"],
+            snapshot["gatewayclasses"].values().next().expect("a class")["metadata"],
             json!({"name": "class", "namespace": "n"})
         );
         task.abort();

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 /// only these; the others belong to nodes or to another load balancer.
 pub const FROM_POOL: &str = "minik8s.io/FromPool";
 
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Each node has a rule for each external address and port of a Service. This allows 60 ports on 1,000 addresses.
 const MAX_EXTERNAL_FRONTENDS: usize = 1 << 16;
@@ -52,10 +52,10 @@ impl SourceRanges<'_> {
 /// Whether a Service's external addresses would take too many rules. Nodes then serve none of these addresses.
 pub fn exceeds_rule_limit(service: &Service, ranges: &SourceRanges<'_>) -> bool {
     let Some(spec) = &service.spec else { return false };
-    let (ports, balancers) = (spec.ports.as_ref().map_or(0, Vec::len), ingress_ips(service).count());
-    let addresses = balancers + spec.external_ips.as_ref().map_or(0, Vec::len);
+    let (ports, ingress_ip_count) = (spec.ports.as_ref().map_or(0, Vec::len), ingress_ips(service).count());
+    let addresses = ingress_ip_count + spec.external_ips.as_ref().map_or(0, Vec::len);
     addresses * ports > MAX_EXTERNAL_FRONTENDS
-        || (balancers.max(1) * ports).saturating_mul(ranges.valid.len()) > MAX_SOURCE_RANGE_COPIES
+        || (ingress_ip_count.max(1) * ports).saturating_mul(ranges.valid.len()) > MAX_SOURCE_RANGE_COPIES
 }
 
 pub fn is_managed(service: &Service) -> bool {
@@ -72,7 +72,8 @@ pub fn is_local(service: &Service) -> bool {
 /// Whether a node may receive external load balancer traffic.
 pub fn is_eligible_node(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|it| it.type_ == "Ready" && it.status == "True") && object::label(node, EXCLUDED).is_none()
+    conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+        && object::label(node, EXCLUDE_FROM_LOAD_BALANCERS_LABEL).is_none()
 }
 
 /// Returns the addresses in `status.loadBalancer.ingress`, whichever controller set them.

@@ -70,7 +70,8 @@ pub fn selects(policy: &NetworkPolicy, pod_labels: Option<&Labels>) -> bool {
 /// `None` if it is invalid.
 fn pod_selector(policy: &NetworkPolicy) -> Option<Selector> {
     let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
-    Some(selector.map_or_else(Selector::everything, Selector::from_typed)).filter(|it| *it != Selector::nothing())
+    Some(selector.map_or_else(Selector::everything, Selector::from_typed))
+        .filter(|candidate| *candidate != Selector::nothing())
 }
 
 /// The first defect of a policy, if it has any.
@@ -81,12 +82,12 @@ pub fn defect(policy: &NetworkPolicy) -> Option<PolicyDefect> {
     let blocks = rules.iter().flat_map(|rule| rule.peers).filter_map(|peer| peer.ip_block.as_ref());
     let mut cidrs = blocks.flat_map(|block| block.except.iter().flatten().chain([&block.cidr]));
     let invalid = cidrs.find(|text| text.parse::<Cidr>().is_err());
-    voiding_defect(policy, &rules)
+    disabling_defect(policy, &rules)
         .or(invalid.map(|text| PolicyDefect::IpBlock(text.chars().take(MAX_QUOTED_CHARS).collect())))
 }
 
 /// A defect because of which none of the rules apply.
-fn voiding_defect(policy: &NetworkPolicy, rules: &[Rule<'_>]) -> Option<PolicyDefect> {
+fn disabling_defect(policy: &NetworkPolicy, rules: &[Rule<'_>]) -> Option<PolicyDefect> {
     let (mut combinations, mut selectors) = (0, 0);
     for rule in rules {
         let blocks = rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
@@ -103,7 +104,7 @@ fn voiding_defect(policy: &NetworkPolicy, rules: &[Rule<'_>]) -> Option<PolicyDe
 /// The rules that apply: none if the policy is too large or its pod selector is invalid.
 pub fn rules(policy: &NetworkPolicy) -> Vec<Rule<'_>> {
     let rules = declared_rules(policy);
-    if voiding_defect(policy, &rules).is_some() { Vec::new() } else { rules }
+    if disabling_defect(policy, &rules).is_some() { Vec::new() } else { rules }
 }
 
 fn declared_rules(policy: &NetworkPolicy) -> Vec<Rule<'_>> {
@@ -178,10 +179,10 @@ impl PeerSelector<'_> {
 
 pub fn peer_selectors<'p>(policy: &'p NetworkPolicy) -> Vec<PeerSelector<'p>> {
     let everything = Selector::everything;
-    let mut all = Vec::new();
-    let mut add = |named: PeerSelector<'p>| {
-        if !all.iter().any(|it: &PeerSelector<'_>| it.peer == named.peer) {
-            all.push(named);
+    let mut selectors = Vec::new();
+    let mut add = |peer_selector: PeerSelector<'p>| {
+        if !selectors.iter().any(|candidate: &PeerSelector<'_>| candidate.peer == peer_selector.peer) {
+            selectors.push(peer_selector);
         }
     };
     for rule in rules(policy) {
@@ -203,7 +204,7 @@ pub fn peer_selectors<'p>(policy: &'p NetworkPolicy) -> Vec<PeerSelector<'p>> {
             });
         }
     }
-    all
+    selectors
 }
 
 #[cfg(test)]
@@ -223,13 +224,15 @@ mod tests {
         .unwrap();
         let labels = |key: &str, value: &str| Labels::from([(key.to_owned(), value.to_owned())]);
         let (ab, cd) = (labels("a", "b"), labels("c", "d"));
-        let found = |named: &PeerSelector<'_>| {
+        let found = |peer_selector: &PeerSelector<'_>| {
             let pods = [("n", None, Some(&ab)), ("n", None, None), ("m", None, Some(&ab)), ("m", Some(&cd), None)];
-            pods.map(|(namespace, of, pod)| named.matches("n", (namespace, of), pod))
+            pods.map(|(namespace, namespace_labels, pod)| {
+                peer_selector.matches("n", (namespace, namespace_labels), pod)
+            })
         };
-        let all: Vec<(String, [bool; 4], Vec<PortName<'_>>)> = peer_selectors(&policy)
+        let selectors: Vec<(String, [bool; 4], Vec<PortName<'_>>)> = peer_selectors(&policy)
             .iter()
-            .map(|named| (named.peer.clone(), found(named), named.ports.clone()))
+            .map(|peer_selector| (peer_selector.peer.clone(), found(peer_selector), peer_selector.ports.clone()))
             .collect();
         let want = [
             // These values must stay stable across versions.
@@ -237,6 +240,6 @@ mod tests {
             ("in-c4f5810507c4a72b", [false, false, false, true], vec![]),
             ("out-4fe24628ec70be56", [true; 4], vec![("dns", "UDP")]),
         ];
-        assert_eq!(all, want.map(|(peer, found, ports)| (peer.to_owned(), found, ports)));
+        assert_eq!(selectors, want.map(|(peer, found, ports)| (peer.to_owned(), found, ports)));
     }
 }

@@ -46,7 +46,7 @@ pub fn is_allocated(claim: &ResourceClaim) -> bool {
 }
 
 pub fn is_reserved_for(claim: &ResourceClaim, pod_uid: &str) -> bool {
-    consumers(claim).iter().any(|user| user.uid == pod_uid)
+    consumers(claim).iter().any(|consumer| consumer.uid == pod_uid)
 }
 
 /// Builds the consumer reference for a pod.
@@ -62,22 +62,30 @@ pub fn pod_consumer(name: &str, uid: &str) -> ResourceClaimConsumerReference {
 /// Whether a rule selects a device, given as driver, pool and name. A rule without a selector selects nothing.
 pub fn rule_selects(rule: &DeviceTaintRule, device: [&str; 3]) -> bool {
     rule.spec.device_selector.as_ref().is_some_and(|selector| {
-        let wanted = [&selector.driver, &selector.pool, &selector.device];
-        wanted.into_iter().zip(device).all(|(wanted, is)| wanted.as_deref().is_none_or(|wanted| wanted == is))
+        let expected = [&selector.driver, &selector.pool, &selector.device];
+        expected
+            .into_iter()
+            .zip(device)
+            .all(|(expected, actual)| expected.as_deref().is_none_or(|expected| expected == actual))
     })
 }
 
 /// Whether a taint prevents new pods from using a device.
 pub fn blocks_scheduling(taint: &DeviceTaint, tolerations: &[DeviceToleration], now: Timestamp) -> bool {
     matches!(&*taint.effect, "NoSchedule" | NO_EXECUTE)
-        && (!tolerations.iter().any(|it| tolerates(it, taint))
+        && (!tolerations.iter().any(|toleration_entry| tolerates(toleration_entry, taint))
             // A pod whose toleration has expired would be evicted at once.
             || eviction_time(taint, tolerations, now).is_some_and(|end| end <= now))
 }
 
 /// Returns when a taint evicts the pods that use a device, or `None` if it never does.
 pub fn eviction_time(taint: &DeviceTaint, tolerations: &[DeviceToleration], now: Timestamp) -> Option<Timestamp> {
-    let tolerated = || tolerations.iter().filter(|it| tolerates(it, taint)).map(|it| it.toleration_seconds);
+    let tolerated = || {
+        tolerations
+            .iter()
+            .filter(|toleration_entry| tolerates(toleration_entry, taint))
+            .map(|toleration_entry| toleration_entry.toleration_seconds)
+    };
     if taint.effect != NO_EXECUTE || tolerated().any(|seconds| seconds.is_none()) {
         return None;
     }
@@ -87,12 +95,12 @@ pub fn eviction_time(taint: &DeviceTaint, tolerations: &[DeviceToleration], now:
 }
 
 fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
-    let is = |own: &Option<String>, other: &str| own.as_deref().unwrap_or_default() == other;
-    let any = |own: &Option<String>| own.as_deref().unwrap_or_default().is_empty();
+    let equals = |field: &Option<String>, other: &str| field.as_deref().unwrap_or_default() == other;
+    let is_wildcard = |field: &Option<String>| field.as_deref().unwrap_or_default().is_empty();
     let value = taint.value.as_deref().unwrap_or_default();
-    (any(&toleration.effect) || is(&toleration.effect, &taint.effect))
-        && (any(&toleration.key) || is(&toleration.key, &taint.key))
-        && (is(&toleration.operator, "Exists") || is(&toleration.value, value))
+    (is_wildcard(&toleration.effect) || equals(&toleration.effect, &taint.effect))
+        && (is_wildcard(&toleration.key) || equals(&toleration.key, &taint.key))
+        && (equals(&toleration.operator, "Exists") || equals(&toleration.value, value))
 }
 
 #[cfg(test)]

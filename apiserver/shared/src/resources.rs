@@ -7,7 +7,7 @@ use api::{
     meta::quantity::Quantity as Amount,
     scheduling::pod_requests::{Amounts, ContainerAmounts, pod_total},
 };
-use k8s_openapi::{api::core::v1 as whole, apimachinery::pkg::api::resource::Quantity};
+use k8s_openapi::{api::core::v1 as full, apimachinery::pkg::api::resource::Quantity};
 
 use crate::views::pod::{Compute, Pod};
 
@@ -23,11 +23,11 @@ pub struct Resources {
 /// kube-scheduler's non-zero defaults for a container without requests.
 const NON_ZERO_DEFAULTS: Compute = Compute { milli_cpu: 100, memory: 200 << 20 };
 
-fn requests(resources: Option<&whole::ResourceRequirements>) -> Resources {
+fn requests(resources: Option<&full::ResourceRequirements>) -> Resources {
     Resources::parse(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
-fn share(amounts: Resources, restart_policy: Option<&str>) -> ContainerAmounts<Resources> {
+fn container_amounts(amounts: Resources, restart_policy: Option<&str>) -> ContainerAmounts<Resources> {
     ContainerAmounts { amounts, is_sidecar: is_sidecar(restart_policy) }
 }
 
@@ -48,15 +48,15 @@ impl Resources {
 
     /// Returns a pod's effective requests: the maximum of its spec, its allocated resources and its actual resources.
     pub fn of_pod(pod: &Pod) -> Resources {
-        Resources::summed(pod, requests)
+        Resources::sum_containers(pod, requests)
     }
 
     /// Returns a pod's requests for scoring, with defaults for containers that set none.
     pub fn non_zero_requests(pod: &Pod) -> Compute {
-        let whole = pod.spec.as_ref().and_then(|spec| spec.resources.as_deref());
-        let used = Resources::summed(pod, |resources| {
+        let pod_level = pod.spec.as_ref().and_then(|spec| spec.resources.as_deref());
+        let used = Resources::sum_containers(pod, |resources| {
             let is_set = |name: &str| {
-                let mut lists = [whole, resources].into_iter().filter_map(|resources| resources?.requests.as_ref());
+                let mut lists = [pod_level, resources].into_iter().filter_map(|resources| resources?.requests.as_ref());
                 lists.any(|list| list.contains_key(name))
             };
             let mut used = requests(resources);
@@ -71,30 +71,29 @@ impl Resources {
         Compute { milli_cpu: used.milli_cpu, memory: used.memory }
     }
 
-    /// Sums a pod's resources, with `each` giving the amount per container.
-    fn summed(pod: &Pod, each: impl Fn(Option<&whole::ResourceRequirements>) -> Resources) -> Resources {
+    /// Sums a pod's resources, with `per_container` giving the amount of each container.
+    fn sum_containers(
+        pod: &Pod,
+        per_container: impl Fn(Option<&full::ResourceRequirements>) -> Resources,
+    ) -> Resources {
         let Some(spec) = &pod.spec else { return Resources::default() };
-        let container_share =
-            |c: &crate::views::pod::Container| share(each(c.resources.as_ref()), c.restart_policy.as_deref());
-        let init = spec.init_containers.iter().flatten().map(container_share);
+        let amounts_of = |c: &crate::views::pod::Container| {
+            container_amounts(per_container(c.resources.as_ref()), c.restart_policy.as_deref())
+        };
+        let init = spec.init_containers.iter().flatten().map(amounts_of);
         let mut minimum = requests(spec.resources.as_deref());
         let status = pod.status.iter();
         let reported = status
-            .flat_map(|status| [status.allocated_resources, status.resources.and_then(|has| has.requests)])
+            .flat_map(|status| [status.allocated_resources, status.resources.and_then(|actual| actual.requests)])
             .flatten();
         for Compute { milli_cpu, memory } in reported {
             minimum.raise_to(&Resources { milli_cpu, memory, ..Resources::default() });
         }
-        pod_total(
-            init,
-            spec.containers.iter().map(container_share),
-            &minimum,
-            &Resources::parse(spec.overhead.as_ref()),
-        )
+        pod_total(init, spec.containers.iter().map(amounts_of), &minimum, &Resources::parse(spec.overhead.as_ref()))
     }
 
     /// Like `of_pod`, for the full Pod type.
-    pub fn of_full_pod(pod: &whole::Pod) -> Resources {
+    pub fn of_full_pod(pod: &full::Pod) -> Resources {
         let mut minimum = Resources::default();
         if let Some(status) = &pod.status {
             minimum.raise_to(&Resources::parse(status.allocated_resources.as_ref()));
@@ -104,16 +103,12 @@ impl Resources {
     }
 
     /// Returns the requests of a pod spec, raised to at least `minimum`.
-    pub fn of_spec(spec: &whole::PodSpec, mut minimum: Resources) -> Resources {
-        let container_share = |c: &whole::Container| share(requests(c.resources.as_ref()), c.restart_policy.as_deref());
-        let init = spec.init_containers.iter().flatten().map(container_share);
+    pub fn of_spec(spec: &full::PodSpec, mut minimum: Resources) -> Resources {
+        let amounts_of =
+            |c: &full::Container| container_amounts(requests(c.resources.as_ref()), c.restart_policy.as_deref());
+        let init = spec.init_containers.iter().flatten().map(amounts_of);
         minimum.raise_to(&requests(spec.resources.as_ref()));
-        pod_total(
-            init,
-            spec.containers.iter().map(container_share),
-            &minimum,
-            &Resources::parse(spec.overhead.as_ref()),
-        )
+        pod_total(init, spec.containers.iter().map(amounts_of), &minimum, &Resources::parse(spec.overhead.as_ref()))
     }
 
     /// Whether CPU or memory, the resizable resources, is less than in `other`.
@@ -125,13 +120,13 @@ impl Resources {
         self.combine(other, i64::saturating_sub);
     }
 
-    fn combine(&mut self, other: &Resources, with: fn(i64, i64) -> i64) {
-        self.milli_cpu = with(self.milli_cpu, other.milli_cpu);
-        self.memory = with(self.memory, other.memory);
-        self.ephemeral_storage = with(self.ephemeral_storage, other.ephemeral_storage);
+    fn combine(&mut self, other: &Resources, operation: fn(i64, i64) -> i64) {
+        self.milli_cpu = operation(self.milli_cpu, other.milli_cpu);
+        self.memory = operation(self.memory, other.memory);
+        self.ephemeral_storage = operation(self.ephemeral_storage, other.ephemeral_storage);
         for (name, amount) in &other.extended {
-            let mine = self.extended.entry(name.clone()).or_default();
-            *mine = with(*mine, *amount);
+            let current = self.extended.entry(name.clone()).or_default();
+            *current = operation(*current, *amount);
         }
     }
 }
@@ -157,56 +152,56 @@ mod tests {
 
     #[test]
     fn requests_are_max_of_init_and_main_containers() {
-        let ask = |cpu: &str| serde_json::json!({"requests": {"cpu": cpu, "memory": "1Mi"}});
+        let requesting = |cpu: &str| serde_json::json!({"requests": {"cpu": cpu, "memory": "1Mi"}});
         let cases = [
             (
-                serde_json::json!({"containers": [{"name": "a", "resources": ask("100m")}, {"name": "b", "resources": ask("0.2")}]}),
+                serde_json::json!({"containers": [{"name": "a", "resources": requesting("100m")}, {"name": "b", "resources": requesting("0.2")}]}),
                 300,
             ),
             (
-                serde_json::json!({"containers": [{"name": "a", "resources": ask("100m")}],
-                    "initContainers": [{"name": "i", "resources": ask("1")}, {"name": "j", "resources": ask("500m")}]}),
+                serde_json::json!({"containers": [{"name": "a", "resources": requesting("100m")}],
+                    "initContainers": [{"name": "i", "resources": requesting("1")}, {"name": "j", "resources": requesting("500m")}]}),
                 1000,
             ),
             (
-                serde_json::json!({"containers": [{"name": "a", "resources": ask("100m")}],
-                    "initContainers": [{"name": "s", "restartPolicy": "Always", "resources": ask("50m")}, {"name": "i", "resources": ask("200m")}]}),
+                serde_json::json!({"containers": [{"name": "a", "resources": requesting("100m")}],
+                    "initContainers": [{"name": "s", "restartPolicy": "Always", "resources": requesting("50m")}, {"name": "i", "resources": requesting("200m")}]}),
                 250,
             ),
             (
-                serde_json::json!({"containers": [{"name": "a", "resources": ask("100m")}], "overhead": {"cpu": "10m"},
-                    "initContainers": [{"name": "s", "restartPolicy": "Always", "resources": ask("50m")}]}),
+                serde_json::json!({"containers": [{"name": "a", "resources": requesting("100m")}], "overhead": {"cpu": "10m"},
+                    "initContainers": [{"name": "s", "restartPolicy": "Always", "resources": requesting("50m")}]}),
                 160,
             ),
             (
-                serde_json::json!({"containers": [{"name": "a", "resources": ask("100m")}, {"name": "b"}], "overhead": {"cpu": "10m"},
+                serde_json::json!({"containers": [{"name": "a", "resources": requesting("100m")}, {"name": "b"}], "overhead": {"cpu": "10m"},
                     "resources": {"requests": {"cpu": "2"}}}),
                 2010,
             ),
         ];
         for (spec, milli_cpu) in cases {
-            assert_eq!(of(serde_json::json!({"spec": spec})), milli_cpu, "{spec}");
+            assert_eq!(milli_cpu_of(serde_json::json!({"spec": spec})), milli_cpu, "{spec}");
         }
     }
 
     /// Returns a pod's millicores, and checks that the compact and full types agree.
-    fn of(pod: serde_json::Value) -> i64 {
-        let whole = serde_json::from_value(pod.clone()).expect("a whole pod");
+    fn milli_cpu_of(pod: serde_json::Value) -> i64 {
+        let full_pod = serde_json::from_value(pod.clone()).expect("a full Pod");
         let found = Resources::of_pod(&serde_json::from_value(pod).expect("a pod"));
-        assert_eq!(Resources::of_full_pod(&whole), found);
+        assert_eq!(Resources::of_full_pod(&full_pod), found);
         found.milli_cpu
     }
 
     #[test]
     fn resizing_pod_uses_max_of_spec_and_status() {
         // Requested, allocated and actual CPU.
-        for ([requested, allocated, has], effective) in
+        for ([requested, allocated, actual], effective) in
             [(["1", "1", "1"], 1100), (["3", "1", "1"], 3100), (["1", "2", "1"], 2100), (["1", "1", "4"], 4100)]
         {
             let container = serde_json::json!({"name": "a", "resources": {"requests": {"cpu": requested}}});
             let pod = serde_json::json!({"spec": {"containers": [container], "overhead": {"cpu": "100m"}},
-                "status": {"allocatedResources": {"cpu": allocated}, "resources": {"requests": {"cpu": has}}}});
-            assert_eq!(of(pod), effective, "{requested} {allocated} {has}");
+                "status": {"allocatedResources": {"cpu": allocated}, "resources": {"requests": {"cpu": actual}}}});
+            assert_eq!(milli_cpu_of(pod), effective, "{requested} {allocated} {actual}");
         }
     }
 }

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 pub use api::kinds::{
     core::{persistent_volume::PROTECTION_FINALIZER, pod::ephemeral_claim_name},
-    storage::storage_class::{DEFAULT as DEFAULT_CLASS, DIRECTORY, DIRECTORY_CREATED, DIRECTORY_PENDING, LOCAL, NODE},
+    storage::storage_class::{
+        DEFAULT_CLASS_ANNOTATION as DEFAULT_CLASS, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING,
+        LOCAL_PROVISIONER, VOLUME_NODE_LABEL,
+    },
 };
 use api::{
     kinds::core::persistent_volume_claim::CLASS_ANNOTATION,
@@ -39,12 +42,12 @@ pub fn class(claim: &PersistentVolumeClaim) -> &str {
 
 /// Whether a claim specifies a storage class, even an empty one.
 pub fn has_class(claim: &PersistentVolumeClaim) -> bool {
-    let named = claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some());
-    named || object::annotation(claim, CLASS_ANNOTATION).is_some()
+    let has_class_field = claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some());
+    has_class_field || object::annotation(claim, CLASS_ANNOTATION).is_some()
 }
 
-fn class_of<'a, K: Object>(object: &'a K, named: &'a Option<String>) -> &'a str {
-    object::annotation(object, CLASS_ANNOTATION).or(named.as_deref()).unwrap_or_default()
+fn class_of<'a, K: Object>(object: &'a K, class_field: &'a Option<String>) -> &'a str {
+    object::annotation(object, CLASS_ANNOTATION).or(class_field.as_deref()).unwrap_or_default()
 }
 
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
@@ -74,14 +77,14 @@ pub fn data_source(claim: &PersistentVolumeClaim) -> Option<(&str, &str)> {
 
 /// Returns the name of the claim behind a pod's volume, including a generic ephemeral one.
 pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
-    let named = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
-    named.or_else(|| volume.ephemeral.as_ref().map(|_| ephemeral_claim_name(object::name(pod), &volume.name)))
+    let claim_name = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
+    claim_name.or_else(|| volume.ephemeral.as_ref().map(|_| ephemeral_claim_name(object::name(pod), &volume.name)))
 }
 
 /// Returns the claim in a volume's `claimRef`.
 pub fn claim_ref(volume: &PersistentVolume) -> Option<Key> {
-    let holder = volume.spec.as_ref()?.claim_ref.as_ref()?;
-    Some(Key::new(holder.namespace.clone()?, holder.name.clone()?))
+    let reference = volume.spec.as_ref()?.claim_ref.as_ref()?;
+    Some(Key::new(reference.namespace.clone()?, reference.name.clone()?))
 }
 
 /// Indexes volumes by `claimRef`, or by storage class if they have none.
@@ -105,14 +108,14 @@ pub fn claimed_by(volumes: &Cache<PersistentVolume>, claim: &Key) -> Vec<Arc<Per
 
 /// Returns a superset of the volumes that can bind to a claim, in no order.
 pub fn candidates_for(volumes: &Cache<PersistentVolume>, claim: &PersistentVolumeClaim) -> Vec<Arc<PersistentVolume>> {
-    let mut all = claimed_by(volumes, &Key::of(claim));
-    all.extend(volumes.by_index(BY_CLAIM_OR_CLASS, class(claim)));
-    all
+    let mut candidates = claimed_by(volumes, &Key::of(claim));
+    candidates.extend(volumes.by_index(BY_CLAIM_OR_CLASS, class(claim)));
+    candidates
 }
 
 /// Returns a volume's CSI source, or `None` for a local directory.
 pub fn csi_source(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
-    volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver != LOCAL)
+    volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver != LOCAL_PROVISIONER)
 }
 
 /// Whether the volume mode is `Block`.
@@ -160,8 +163,9 @@ pub fn is_in_zone(volume: &PersistentVolume, node: &Labels) -> bool {
     TOPOLOGY_LABELS.iter().all(|(label, _)| !node.contains_key(*label))
         || TOPOLOGY_LABELS.iter().all(|(label, current)| {
             let node_value = node.get(*label).or_else(|| node.get(*current));
-            object::label(volume, label)
-                .is_none_or(|all| node_value.is_some_and(|node_value| all.split("__").any(|one| one == node_value)))
+            object::label(volume, label).is_none_or(|zones| {
+                node_value.is_some_and(|node_value| zones.split("__").any(|zone_name| zone_name == node_value))
+            })
         })
 }
 
@@ -178,18 +182,20 @@ pub fn size(volume: &PersistentVolume) -> i64 {
 /// Whether a volume can bind to a claim: it is not reserved for another, and satisfies the request.
 pub fn fits(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let (Some(volume_spec), Some(claim_spec)) = (&volume.spec, &claim.spec) else { return false };
-    let is_prebound = |holder: &ObjectReference| {
-        let name = (holder.namespace.as_deref(), holder.name.as_deref());
+    let is_prebound = |reference: &ObjectReference| {
+        let name = (reference.namespace.as_deref(), reference.name.as_deref());
         name == (claim.metadata.namespace.as_deref(), claim.metadata.name.as_deref())
-            && holder.uid.as_deref().is_none_or(|uid| uid.is_empty() || uid == object::uid(claim))
+            && reference.uid.as_deref().is_none_or(|uid| uid.is_empty() || uid == object::uid(claim))
     };
     let mode = |mode: &Option<String>| mode.as_deref().unwrap_or("Filesystem").to_owned();
-    let is_large = || size(volume) >= bytes(claim_spec.resources.as_ref().and_then(|r| r.requests.as_ref()));
+    let is_large_enough = || size(volume) >= bytes(claim_spec.resources.as_ref().and_then(|r| r.requests.as_ref()));
     let satisfies_claim = || {
         let modes = |modes: &Option<Vec<String>>| modes.clone().unwrap_or_default();
         let selector = claim_spec.selector.as_ref().map_or(Selector::everything(), Selector::from_typed);
         class_of(volume, &volume_spec.storage_class_name) == class(claim)
-            && modes(&claim_spec.access_modes).iter().all(|wanted| modes(&volume_spec.access_modes).contains(wanted))
+            && modes(&claim_spec.access_modes)
+                .iter()
+                .all(|access_mode| modes(&volume_spec.access_modes).contains(access_mode))
             && selector.matches(volume.metadata.labels.as_ref())
     };
     // A volume that is pre-bound to the claim matches regardless of its class.
@@ -197,7 +203,7 @@ pub fn fits(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
         && !object::is_deleting(volume)
         && mode(&volume_spec.volume_mode) == mode(&claim_spec.volume_mode)
         && volume_spec.volume_attributes_class_name == claim_spec.volume_attributes_class_name
-        && is_large()
+        && is_large_enough()
 }
 
 #[cfg(test)]
@@ -213,12 +219,12 @@ mod tests {
             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "storageClassName": "s"},
         }))
         .expect("a claim");
-        let volume = |more: Value| -> PersistentVolume {
+        let volume = |overrides: Value| -> PersistentVolume {
             let mut spec = json!({"accessModes": ["ReadWriteOnce", "ReadOnlyMany"], "capacity": {"storage": "2Gi"}, "storageClassName": "s"});
-            spec.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+            spec.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
             from_value(json!({"metadata": {"name": "v"}, "spec": spec})).expect("a volume")
         };
-        for (more, expected) in [
+        for (overrides, expected) in [
             (json!({}), true),
             (json!({"capacity": {"storage": "1000Mi"}}), false),
             (json!({"storageClassName": "other"}), false),
@@ -231,11 +237,11 @@ mod tests {
             (json!({"claimRef": {"name": "c", "namespace": "n"}, "capacity": {"storage": "1"}}), false),
             (json!({"volumeAttributesClassName": "fast"}), false),
         ] {
-            let volume = volume(more.clone());
-            assert_eq!(fits(&volume, &claim), expected, "{more}");
+            let volume = volume(overrides.clone());
+            assert_eq!(fits(&volume, &claim), expected, "{overrides}");
             assert!(
                 !expected || ["n/c", "s"].contains(&&*volume_index_key(&volume)),
-                "{more}: the index must contain it"
+                "{overrides}: the index must contain it"
             );
         }
     }
@@ -245,14 +251,14 @@ mod tests {
         let labels = |pairs: &[(&str, &str)]| -> Labels {
             pairs.iter().map(|(label, value)| ((*label).to_owned(), (*value).to_owned())).collect()
         };
-        let (zone, old, region) = (TOPOLOGY_LABELS[0].0, TOPOLOGY_LABELS[2].0, TOPOLOGY_LABELS[1].0);
+        let (zone, deprecated_zone, region) = (TOPOLOGY_LABELS[0].0, TOPOLOGY_LABELS[2].0, TOPOLOGY_LABELS[1].0);
         for (volume, node, expected) in [
             (&[(zone, "a")][..], &[(zone, "a")][..], true),
             (&[(zone, "a")], &[], true),
             (&[], &[(zone, "a")], true),
             (&[(zone, "a")], &[(zone, "b")], false),
             (&[(zone, "a__b")], &[(zone, "b")], true),
-            (&[(old, "a")], &[(zone, "a")], true),
+            (&[(deprecated_zone, "a")], &[(zone, "a")], true),
             (&[(zone, "a"), (region, "r")], &[(zone, "a")], false),
         ] {
             let mut labelled = PersistentVolume::default();

@@ -18,8 +18,8 @@ use event_rate_limit::Limits;
 
 #[derive(Default)]
 pub struct Plugins {
-    pub events: Limits,
-    pub pods: PodSecuritySettings,
+    pub event_rate_limits: Limits,
+    pub pod_security: PodSecuritySettings,
     files: Vec<PathBuf>,
 }
 
@@ -42,8 +42,8 @@ struct PluginConfiguration {
     _configuration: Option<IgnoredAny>,
 }
 
-const EVENTS: &str = "EventRateLimit";
-const PODS: &str = "PodSecurity";
+const EVENT_RATE_LIMIT: &str = "EventRateLimit";
+const POD_SECURITY: &str = "PodSecurity";
 
 impl ConfigFile for Plugins {
     const FLAG: &'static str = "admission-control-config-file";
@@ -57,17 +57,18 @@ impl ConfigFile for Plugins {
         let config: AdmissionConfiguration =
             reloadable_file::parse_node(&document, reloadable_file::GROUP, &["v1"], "AdmissionConfiguration")?;
         let entries = document.get("plugins").and_then(Node::as_list).unwrap_or_default();
-        let (mut all, mut named) = (Plugins::default(), Vec::new());
-        for (nth, (plugin, entry)) in config.plugins.into_iter().zip(entries).enumerate() {
+        let (mut configured, mut seen_names) = (Plugins::default(), Vec::new());
+        for (index, (plugin, entry)) in config.plugins.into_iter().zip(entries).enumerate() {
             let name = plugin.name.clone();
-            if named.contains(&name) {
-                return Err(format!("plugins[{nth}].name: {name} is listed more than once"));
+            if seen_names.contains(&name) {
+                return Err(format!("plugins[{index}].name: {name} is listed more than once"));
             }
-            all.add(plugin, entry.get("configuration"), dir)
-                .map_err(|cause| format!("plugins[{nth}]: {name}: {cause}"))?;
-            named.push(name);
+            configured
+                .add(plugin, entry.get("configuration"), dir)
+                .map_err(|cause| format!("plugins[{index}]: {name}: {cause}"))?;
+            seen_names.push(name);
         }
-        Ok(all)
+        Ok(configured)
     }
 
     fn files(&self) -> Vec<PathBuf> {
@@ -77,8 +78,10 @@ impl ConfigFile for Plugins {
 
 impl Plugins {
     fn add(&mut self, plugin: PluginConfiguration, inline: Option<&Node>, dir: &Path) -> Result<(), String> {
-        if ![EVENTS, PODS].contains(&plugin.name.as_str()) {
-            return Err(format!("unknown or unconfigurable plugin; only {EVENTS} and {PODS} can be configured"));
+        if ![EVENT_RATE_LIMIT, POD_SECURITY].contains(&plugin.name.as_str()) {
+            return Err(format!(
+                "unknown or unconfigurable plugin; only {EVENT_RATE_LIMIT} and {POD_SECURITY} can be configured"
+            ));
         }
         if inline.is_some() || plugin.path.is_empty() {
             return self.configure(&plugin.name, inline);
@@ -94,17 +97,17 @@ impl Plugins {
 
     fn configure(&mut self, plugin: &str, configuration: Option<&Node>) -> Result<(), String> {
         match (plugin, configuration) {
-            (EVENTS, None) => return Err("either configuration or path is required".to_owned()),
-            (EVENTS, Some(configuration)) => {
+            (EVENT_RATE_LIMIT, None) => return Err("either configuration or path is required".to_owned()),
+            (EVENT_RATE_LIMIT, Some(configuration)) => {
                 let group = "eventratelimit.admission.k8s.io";
-                self.events =
+                self.event_rate_limits =
                     Limits::new(reloadable_file::parse_node(configuration, group, &["v1alpha1"], "Configuration")?)?;
             }
             (_, None) => {}
             (_, Some(configuration)) => {
                 let (group, versions) = ("pod-security.admission.config.k8s.io", &["v1", "v1beta1", "v1alpha1"]);
                 let parsed = reloadable_file::parse_node(configuration, group, versions, "PodSecurityConfiguration")?;
-                self.pods = PodSecuritySettings::new(parsed)?;
+                self.pod_security = PodSecuritySettings::new(parsed)?;
             }
         }
         Ok(())
@@ -146,24 +149,24 @@ struct Exemptions {
 
 impl PodSecuritySettings {
     fn new(config: PodSecurityConfiguration) -> Result<PodSecuritySettings, String> {
-        let PodSecurityConfiguration { defaults: of, exemptions: exempt } = config;
+        let PodSecurityConfiguration { defaults: levels, exemptions: exempt } = config;
         let standard = |mode: &str, level: &str, version: &str| {
             Standard::parse(level, version).map_err(|cause| format!("defaults.{mode}{cause}"))
         };
         let defaults = DefaultStandards {
-            enforce: standard("enforce", &of.enforce, &of.enforce_version)?,
-            warn: standard("warn", &of.warn, &of.warn_version)?,
-            audit: standard("audit", &of.audit, &of.audit_version)?,
+            enforce: standard("enforce", &levels.enforce, &levels.enforce_version)?,
+            warn: standard("warn", &levels.warn, &levels.warn_version)?,
+            audit: standard("audit", &levels.audit, &levels.audit_version)?,
         };
-        type IsName = fn(&str) -> bool;
-        let is_good: [(&str, &[String], IsName); 3] = [
+        type NameCheck = fn(&str) -> bool;
+        let name_checks: [(&str, &[String], NameCheck); 3] = [
             ("usernames", &exempt.usernames, |name| !name.is_empty()),
             ("namespaces", &exempt.namespaces, |name| names::dns1123_label(name).is_empty()),
             ("runtimeClasses", &exempt.runtime_classes, |name| names::dns1123_subdomain(name).is_empty()),
         ];
-        for (field, all, is_good) in is_good {
-            if let Some(nth) = all.iter().position(|name| !is_good(name)) {
-                return Err(format!("exemptions.{field}[{nth}]: {:?} is not a valid name", all[nth]));
+        for (field, entries, is_valid) in name_checks {
+            if let Some(index) = entries.iter().position(|name| !is_valid(name)) {
+                return Err(format!("exemptions.{field}[{index}]: {:?} is not a valid name", entries[index]));
             }
         }
         Ok(PodSecuritySettings { defaults, exempt })
@@ -194,13 +197,13 @@ mod tests {
     }
 
     fn events(limits: &str) -> String {
-        let what = "apiVersion: eventratelimit.admission.k8s.io/v1alpha1, kind: Configuration";
-        format!("{{name: EventRateLimit, configuration: {{{what}, limits: [{limits}]}}}}")
+        let type_meta = "apiVersion: eventratelimit.admission.k8s.io/v1alpha1, kind: Configuration";
+        format!("{{name: EventRateLimit, configuration: {{{type_meta}, limits: [{limits}]}}}}")
     }
 
     fn pods(fields: &str) -> String {
-        let what = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
-        format!("{{name: PodSecurity, configuration: {{{what}, {fields}}}}}")
+        let type_meta = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
+        format!("{{name: PodSecurity, configuration: {{{type_meta}, {fields}}}}}")
     }
 
     #[test]

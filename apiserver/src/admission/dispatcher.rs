@@ -68,14 +68,14 @@ fn options(write: &Write, is_new: bool) -> Value {
     if write.dry_run == DryRun::All {
         options["dryRun"] = json!(["All"]);
     }
-    let WriteOp::Delete(how) = &write.op else {
+    let WriteOp::Delete(delete_options) = &write.op else {
         options["fieldManager"] = write.manager.name.as_str().into();
         return options;
     };
-    if let Some(seconds) = how.grace_period_seconds {
+    if let Some(seconds) = delete_options.grace_period_seconds {
         options["gracePeriodSeconds"] = seconds.into();
     }
-    if let Some(policy) = how.propagation_policy {
+    if let Some(policy) = delete_options.propagation_policy {
         options["propagationPolicy"] = format!("{policy:?}").into();
     }
     options
@@ -114,7 +114,7 @@ impl AdmissionObjects {
             status.and_then(|field| field.ty.message()).filter(|_| subresource::has_object_body(action))
             && let Some(fields) = object.as_object_mut()
         {
-            fields.entry("status").or_insert_with(|| schema::blank(status));
+            fields.entry("status").or_insert_with(|| schema::zero_object(status));
         }
         let is_create = change.old.is_null() || matches!(action, Some(SubresourceAction::Bind));
         let old = if is_create { Value::Null } else { subresource::view(&target.kind, action, &change.old) };
@@ -136,29 +136,34 @@ impl AdmissionObjects {
         if Arc::ptr_eq(requested, kind) || !subresource::has_object_body(request.target.action()) {
             return Ok([self.object.clone(), self.old.clone()]);
         }
-        let mut both = [Value::Null, Value::Null];
-        for (out, object) in both.iter_mut().zip([&self.object, &self.old]).filter(|(_, object)| object.is_object()) {
+        let mut converted = [Value::Null, Value::Null];
+        for (out, object) in
+            converted.iter_mut().zip([&self.object, &self.old]).filter(|(_, object)| object.is_object())
+        {
             *out = convert(egress, requested, kind, object.clone()).await?;
         }
-        Ok(both)
+        Ok(converted)
     }
 
     /// Verifies that a mutation kept the object's identity. Omitted identity fields count as unchanged.
-    fn check(&self, request: &AdmissionRequest<'_>, patched: &mut Value) -> Result<(), String> {
+    fn check_mutation(&self, request: &AdmissionRequest<'_>, patched: &mut Value) -> Result<(), String> {
         if !patched.is_object() {
             return Err("the result is not an object".to_owned());
         }
         // On create, a mutator may set the name.
-        let fixed = if self.old.is_null() { 3 } else { IDENTITY.len() };
-        for pointer in &IDENTITY[..fixed] {
-            let (was, is) = (text_at(&self.object, pointer), text_at(patched, pointer));
-            if !was.is_empty() && !is.is_empty() && was != is {
-                return Err(format!("{} cannot change from {was:?} to {is:?}", pointer[1..].replace('/', ".")));
+        let immutable_count = if self.old.is_null() { 3 } else { IDENTITY_FIELDS.len() };
+        for pointer in &IDENTITY_FIELDS[..immutable_count] {
+            let (old_value, new_value) = (str_at(&self.object, pointer), str_at(patched, pointer));
+            if !old_value.is_empty() && !new_value.is_empty() && old_value != new_value {
+                return Err(format!(
+                    "{} cannot change from {old_value:?} to {new_value:?}",
+                    pointer[1..].replace('/', ".")
+                ));
             }
         }
         for field in ["apiVersion", "kind"] {
-            if let Some(was) = self.object.get(field) {
-                patched[field] = was.clone();
+            if let Some(old_value) = self.object.get(field) {
+                patched[field] = old_value.clone();
             }
         }
         if !subresource::has_object_body(request.target.action()) {
@@ -176,16 +181,16 @@ impl AdmissionObjects {
         object: Value,
     ) -> Result<Value, Status> {
         let requested = &request.target.kind;
-        let is_other = (&requested.group, &requested.version) != (&kind.group, &kind.version)
+        let needs_conversion = (&requested.group, &requested.version) != (&kind.group, &kind.version)
             && subresource::has_object_body(request.target.action());
-        if is_other { convert(egress, kind, requested, object).await } else { Ok(object) }
+        if needs_conversion { convert(egress, kind, requested, object).await } else { Ok(object) }
     }
 }
 
 /// Fields that a mutator must not change; name and UID only once the object exists.
-const IDENTITY: [&str; 5] = ["/apiVersion", "/kind", "/metadata/namespace", "/metadata/name", "/metadata/uid"];
+const IDENTITY_FIELDS: [&str; 5] = ["/apiVersion", "/kind", "/metadata/namespace", "/metadata/name", "/metadata/uid"];
 
-fn text_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
+fn str_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
@@ -232,8 +237,8 @@ impl Mutator {
 }
 
 /// Finds matching webhooks and policies. Most writes match none, so the request options are built later.
-async fn find_matches(app: &App, phase: Phase, change: &Change<'_>) -> Result<Matched, Status> {
-    Matched::of(app, phase, &request(change.write, change.is_new(), name_of(change), &Value::Null)).await
+async fn find_matches(app: &App, phase: Phase, change: &Change<'_>) -> Result<MatchedAdmission, Status> {
+    MatchedAdmission::of(app, phase, &request(change.write, change.is_new(), name_of(change), &Value::Null)).await
 }
 
 /// Runs mutating admission.
@@ -244,7 +249,7 @@ pub fn mutate<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Res
     })
 }
 
-async fn run_mutating(app: &App, change: &mut Change<'_>, matched: Matched) -> Result<(), Status> {
+async fn run_mutating(app: &App, change: &mut Change<'_>, matched: MatchedAdmission) -> Result<(), Status> {
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), &name, &options);
@@ -278,7 +283,7 @@ pub fn validate<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, R
     })
 }
 
-async fn run_validating(app: &App, change: &mut Change<'_>, matched: Matched) -> Result<(), Status> {
+async fn run_validating(app: &App, change: &mut Change<'_>, matched: MatchedAdmission) -> Result<(), Status> {
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), &name, &options);
@@ -342,9 +347,9 @@ pub async fn admit_transient(
 /// Runs both phases on an object that is not stored.
 async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut Value) -> Result<Vec<String>, Status> {
     let target = request.target;
-    let first = Matched::of(app, Phase::Mutating, request).await?;
-    let last = Matched::of(app, Phase::Validating, request).await?;
-    if first.is_empty() && last.is_empty() {
+    let mutating = MatchedAdmission::of(app, Phase::Mutating, request).await?;
+    let validating = MatchedAdmission::of(app, Phase::Validating, request).await?;
+    if mutating.is_empty() && validating.is_empty() {
         return Ok(Vec::new());
     }
     let requested = (&*target.kind.group, &*target.kind.version, &*target.kind.kind);
@@ -356,22 +361,22 @@ async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut V
         AdmissionObjects { object: body.take(), old: Value::Null, namespace: namespace(&app.storage, target)? };
     // Mutations do not affect a CONNECT, so validate the unmodified options.
     let original = (request.operation == "CONNECT").then(|| objects.object.clone());
-    let (_, mut warnings) = first.run_mutators(app, request, &mut objects).await?;
+    let (_, mut warnings) = mutating.run_mutators(app, request, &mut objects).await?;
     objects.object = original.unwrap_or(objects.object);
-    warnings.extend(last.run_validators(app, request, &objects).await?);
+    warnings.extend(validating.run_validators(app, request, &objects).await?);
     *body = objects.object;
     Ok(warnings)
 }
 
 /// The policies and webhooks that match a request.
-struct Matched {
+struct MatchedAdmission {
     phase: Phase,
     policies: Vec<BoundPolicy>,
     hooks: Vec<(Arc<AdmissionWebhook>, Arc<Kind>)>,
 }
 
-impl Matched {
-    async fn of(app: &App, phase: Phase, request: &AdmissionRequest<'_>) -> Result<Matched, Status> {
+impl MatchedAdmission {
+    async fn of(app: &App, phase: Phase, request: &AdmissionRequest<'_>) -> Result<MatchedAdmission, Status> {
         let catalog = app.kinds.catalog();
         let policies = app
             .admission
@@ -381,7 +386,7 @@ impl Matched {
             .0;
         let hooks =
             app.admission.webhooks.query(&app.storage.store, |hooks| hooks.matching(phase, &catalog, request)).await?.0;
-        Ok(Matched { phase, policies, hooks })
+        Ok(MatchedAdmission { phase, policies, hooks })
     }
 
     fn is_empty(&self) -> bool {
@@ -398,12 +403,12 @@ impl Matched {
         let phase = self.phase;
         let hooks = self.hooks.into_iter().map(|(hook, kind)| Mutator::Hook(hook, kind));
         let mutators: Vec<Mutator> = self.policies.into_iter().map(Mutator::Policy).chain(hooks).collect();
-        let mut all = Vec::new();
+        let mut all_warnings = Vec::new();
         // The mutation count at each mutator's last invocation.
-        let (mut changes, mut known) = (0, vec![0; mutators.len()]);
-        for is_again in [false, true] {
-            for (index, (mutator, known)) in mutators.iter().zip(&mut known).enumerate() {
-                if is_again && (!mutator.reinvokes() || *known == changes) {
+        let (mut changes, mut seen_changes) = (0, vec![0; mutators.len()]);
+        for is_reinvocation in [false, true] {
+            for (index, (mutator, seen_changes)) in mutators.iter().zip(&mut seen_changes).enumerate() {
+                if is_reinvocation && (!mutator.reinvokes() || *seen_changes == changes) {
                     continue;
                 }
                 let (patched, warnings) = match mutator {
@@ -415,24 +420,28 @@ impl Matched {
                     },
                     Mutator::Hook(hook, kind) => invoke_webhook(app, phase, hook, kind, request, objects).await?,
                 };
-                all.extend(warnings);
+                all_warnings.extend(warnings);
                 if let Some(mut patched) = patched.filter(|patched| *patched != objects.object) {
-                    let checked = objects.check(request, &mut patched);
+                    let checked = objects.check_mutation(request, &mut patched);
                     checked.map_err(|detail| {
                         Status::internal(format!("{} made an invalid mutation: {detail}", mutator.name()))
                     })?;
                     if let Mutator::Hook(hook, _) = mutator {
-                        let key =
-                            || format!("mutation.webhook.admission.k8s.io/round_{}_index_{index}", u8::from(is_again));
+                        let key = || {
+                            format!(
+                                "mutation.webhook.admission.k8s.io/round_{}_index_{index}",
+                                u8::from(is_reinvocation)
+                            )
+                        };
                         audit::annotate(|| Some((key(), json!({"webhook": hook.name, "mutated": true}).to_string())));
                     }
                     objects.object = patched;
                     changes += 1;
                 }
-                *known = changes;
+                *seen_changes = changes;
             }
         }
-        Ok((changes, all))
+        Ok((changes, all_warnings))
     }
 
     /// Runs the validators. Returns their warnings, or the first denial.
@@ -442,13 +451,13 @@ impl Matched {
         request: &AdmissionRequest<'_>,
         objects: &AdmissionObjects,
     ) -> Result<Vec<String>, Status> {
-        let (mut all, mut failures, mut denial) = (Vec::new(), Vec::new(), None);
+        let (mut all_warnings, mut failures, mut denial) = (Vec::new(), Vec::new(), None);
         // Evaluate every policy even after a denial, for the audit annotations.
         for policy in &self.policies {
             for finding in policies::findings(app, policy, request, objects).await? {
                 match finding {
-                    Finding::Denial(fault) => denial = denial.or(Some(fault)),
-                    Finding::Warning(warning) => all.push(warning),
+                    Finding::Denial(policy_denial) => denial = denial.or(Some(policy_denial)),
+                    Finding::Warning(warning) => all_warnings.push(warning),
                     Finding::Failure(failure) => failures.push(failure),
                     Finding::Annotation(key, value) => audit::annotate(|| Some((key, value))),
                 }
@@ -463,9 +472,9 @@ impl Matched {
         }
         let calls = self.hooks.iter().map(|(hook, kind)| invoke_webhook(app, self.phase, hook, kind, request, objects));
         for (_, warnings) in try_join_all(calls).await? {
-            all.extend(warnings);
+            all_warnings.extend(warnings);
         }
-        Ok(all)
+        Ok(all_warnings)
     }
 }
 
@@ -490,23 +499,23 @@ async fn invoke_webhook(
     request: &AdmissionRequest<'_>,
     objects: &AdmissionObjects,
 ) -> Result<(Option<Value>, Vec<String>), Status> {
-    let nothing = || Ok((None, Vec::new()));
+    let no_change = || Ok((None, Vec::new()));
     if !hook.match_resources.selects(objects.namespace.as_ref(), [&objects.object, &objects.old]) {
-        return nothing();
+        return no_change();
     }
     let (uid, [object, old]) = (util::random::uid(), objects.as_kind(&app.egress, request, kind).await?);
     let mut review_request = request.to_json(&uid, kind);
     if !hook.conditions.is_empty() {
-        let holds = |rights: &CelAuthorizer, resource: &Value| {
-            let facts = Activation::new([("object", &object), ("oldObject", &old), ("request", &review_request)]);
-            hook.conditions.evaluate(&facts.with_authorizer(rights, resource))
+        let evaluate_conditions = |authorizer: &CelAuthorizer, resource: &Value| {
+            let activation = Activation::new([("object", &object), ("oldObject", &old), ("request", &review_request)]);
+            hook.conditions.evaluate(&activation.with_authorizer(authorizer, resource))
         };
-        match cel_authorizer::evaluate(&app.authz, request, holds).await? {
+        match cel_authorizer::evaluate(&app.authz, request, evaluate_conditions).await? {
             Ok(true) => {}
             Err(detail) if hook.fail_closed => {
                 return Err(Status::forbidden(kind, request.name, &format!("webhook {:?}: {detail}", hook.name)));
             }
-            Ok(false) | Err(_) => return nothing(),
+            Ok(false) | Err(_) => return no_change(),
         }
     }
     if request.dry_run == DryRun::All {
@@ -523,7 +532,7 @@ async fn invoke_webhook(
         }
         Err(detail) => {
             tracing::warn!(webhook = hook.name, detail, "failed to call webhook; ignoring it per failurePolicy");
-            return nothing();
+            return no_change();
         }
     };
     let patched = patch::apply(PatchKind::Json, &kind.schema, object, &patch);

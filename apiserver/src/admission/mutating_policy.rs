@@ -37,22 +37,23 @@ impl Mutation {
     pub fn apply(&self, kind: &Kind, object: Value, activation: &Activation) -> Result<Value, String> {
         let evaluated = activation.eval_json(self.program.as_ref().map_err(Clone::clone)?)?;
         // A subresource body may have a different kind.
-        let is_other = !["", &*kind.kind].contains(&str_field(&object, "kind"));
-        let other = schema::by_kind(str_field(&object, "apiVersion"), str_field(&object, "kind")).filter(|_| is_other);
-        let message = other.unwrap_or(&kind.schema);
-        let changed = match self.patch {
+        let is_other_kind = !["", &*kind.kind].contains(&str_field(&object, "kind"));
+        let body_schema =
+            schema::by_kind(str_field(&object, "apiVersion"), str_field(&object, "kind")).filter(|_| is_other_kind);
+        let message = body_schema.unwrap_or(&kind.schema);
+        let mutated = match self.patch {
             Patch::Json => match patch::apply(PatchKind::Json, message, object.clone(), &evaluated) {
                 // A failed `test` operation means that the patch does not apply.
                 Err(error) if error.is_failed_test() => return Ok(object),
                 patched => patched.map_err(|error| error.to_string())?,
             },
             Patch::Apply if !evaluated.is_object() => return Err("an ApplyConfiguration must be an object".to_owned()),
-            Patch::Apply => managed_fields::merge_untracked(message, &object, &evaluated).map_err(|place| {
-                format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {place}")
+            Patch::Apply => managed_fields::merge_untracked(message, &object, &evaluated).map_err(|path| {
+                format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {path}")
             })?,
         };
-        let unknown = schema::decode(message, &mut changed.clone()).map_err(|error| error.to_string())?;
-        strict_message(&unknown, &[]).map_or(Ok(changed), Err)
+        let unknown = schema::decode(message, &mut mutated.clone()).map_err(|error| error.to_string())?;
+        strict_message(&unknown, &[]).map_or(Ok(mutated), Err)
     }
 }
 
@@ -91,8 +92,8 @@ mod tests {
             let source = json!({"expression": expression});
             let mutation =
                 Mutation::read(&json!({"patchType": kind, "applyConfiguration": source, "jsonPatch": source}));
-            let changed = mutation.apply(core("pods"), pod.clone(), &activation);
-            assert_eq!(changed.map(|pod| pod["spec"].clone()).ok(), want, "{expression}");
+            let mutated = mutation.apply(core("pods"), pod.clone(), &activation);
+            assert_eq!(mutated.map(|pod| pod["spec"].clone()).ok(), want, "{expression}");
         }
     }
 }

@@ -12,7 +12,7 @@ use api::{
 use serde_json::{Value, json};
 use store::KeyValue;
 
-use super::{AdmissionRequest, GROUP, MatchConditions, MatchResources, Phase, mutating_policy::Mutation, named};
+use super::{AdmissionRequest, GROUP, MatchConditions, MatchResources, Phase, mutating_policy::Mutation, owned_name};
 use crate::storage::{index::Index, keys};
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct Policy {
 enum PolicyBody {
     Validations(Vec<Validation>),
     Mutations {
-        all: Vec<Mutation>,
+        mutations: Vec<Mutation>,
         /// `reinvocationPolicy: IfNeeded`.
         reinvokes: bool,
     },
@@ -66,13 +66,13 @@ impl Policy {
         let body = match phase {
             Phase::Validating => PolicyBody::Validations(items(spec, "validations").iter().map(validation).collect()),
             Phase::Mutating => PolicyBody::Mutations {
-                all: items(spec, "mutations").iter().map(Mutation::read).collect(),
+                mutations: items(spec, "mutations").iter().map(Mutation::read).collect(),
                 reinvokes: str_field(spec, "reinvocationPolicy") == "IfNeeded",
             },
         };
         let param_kind = spec.get("paramKind").filter(|kind| kind.is_object());
         Policy {
-            name: named(policy),
+            name: owned_name(policy),
             match_resources: MatchResources::read(&spec["matchConstraints"]),
             conditions: MatchConditions::read(spec),
             variables: items(spec, "variables").iter().map(variable).collect(),
@@ -86,24 +86,24 @@ impl Policy {
 
     /// Applies the mutations in order, rebuilding the activation after each.
     fn mutate(&self, kind: &Kind, object: &Value, activation: impl Fn(&Value) -> Activation) -> Result<Value, String> {
-        let PolicyBody::Mutations { all, .. } = &self.body else { return Ok(object.clone()) };
-        let changed = self.conditions.evaluate(&activation(object)).and_then(|holds| {
-            all.iter().filter(|_| holds).try_fold(object.clone(), |object, mutation| {
+        let PolicyBody::Mutations { mutations, .. } = &self.body else { return Ok(object.clone()) };
+        let mutated = self.conditions.evaluate(&activation(object)).and_then(|conditions_match| {
+            mutations.iter().filter(|_| conditions_match).try_fold(object.clone(), |object, mutation| {
                 let mut activation = activation(&object);
                 self.add_variables(&mut activation);
                 mutation.apply(kind, object, &activation)
             })
         });
-        changed.or_else(|error| if self.fail_closed { Err(error) } else { Ok(object.clone()) })
+        mutated.or_else(|error| if self.fail_closed { Err(error) } else { Ok(object.clone()) })
     }
 
     fn add_variables(&self, activation: &mut Activation) {
-        let mut known = std::collections::HashMap::new();
+        let mut values = std::collections::HashMap::new();
         for (name, program) in &self.variables {
             // A failed variable is an error only where it is used.
             if let Ok(value) = program.as_ref().map_err(Clone::clone).and_then(|program| activation.eval(program)) {
-                known.insert(name.clone(), value);
-                activation.set_object("variables", known.clone());
+                values.insert(name.clone(), value);
+                activation.set_object("variables", values.clone());
             }
         }
     }
@@ -140,7 +140,7 @@ impl Binding {
         let spec = &binding["spec"];
         let actions = items(spec, "validationActions").iter().filter_map(Value::as_str);
         Binding {
-            name: named(binding),
+            name: owned_name(binding),
             policy: str_field(spec, "policyName").to_owned(),
             match_resources: spec.get("matchResources").filter(|json| json.is_object()).map(MatchResources::read),
             params: spec["paramRef"].clone(),
@@ -179,7 +179,8 @@ impl BoundPolicy {
     /// Whether the selectors of both policy and binding match.
     pub fn selects(&self, namespace: Option<&Value>, objects: [&Value; 2]) -> bool {
         let bound = self.binding.match_resources.as_ref();
-        self.policy.match_resources.selects(namespace, objects) && bound.is_none_or(|it| it.selects(namespace, objects))
+        self.policy.match_resources.selects(namespace, objects)
+            && bound.is_none_or(|candidate| candidate.selects(namespace, objects))
     }
 
     pub fn reinvokes(&self) -> bool {
@@ -215,35 +216,45 @@ impl BoundPolicy {
         match policy.conditions.evaluate(&activation) {
             Ok(true) => {}
             Ok(false) => return Vec::new(),
-            Err(error) => return self.failed(0, &error),
+            Err(error) => return self.on_evaluation_error(0, &error),
         }
         policy.add_variables(&mut activation);
-        let mut found = Vec::new();
-        for (index, it) in validations.iter().enumerate() {
-            found.extend(match it.program.as_ref().map_err(Clone::clone).and_then(|it| activation.eval_bool(it)) {
-                Ok(true) => continue,
-                Ok(false) => self.apply_actions(index, it.reason, &it.failure_message(&activation)),
-                Err(error) => self.failed(index, &format!("expression '{}' resulted in error: {error}", it.text)),
-            });
+        let mut results = Vec::new();
+        for (index, validation) in validations.iter().enumerate() {
+            results.extend(
+                match validation
+                    .program
+                    .as_ref()
+                    .map_err(Clone::clone)
+                    .and_then(|compiled| activation.eval_bool(compiled))
+                {
+                    Ok(true) => continue,
+                    Ok(false) => self.apply_actions(index, validation.reason, &validation.failure_message(&activation)),
+                    Err(error) => self.on_evaluation_error(
+                        index,
+                        &format!("expression '{}' resulted in error: {error}", validation.text),
+                    ),
+                },
+            );
         }
         for (key, program) in &policy.annotations {
             match program.as_ref().map_err(Clone::clone).and_then(|program| activation.eval_json(program)) {
                 Ok(Value::String(value)) if !value.trim().is_empty() => {
-                    found.push(Finding::Annotation(format!("{}/{key}", policy.name), value.trim().to_owned()));
+                    results.push(Finding::Annotation(format!("{}/{key}", policy.name), value.trim().to_owned()));
                 }
                 Err(error) if policy.fail_closed => {
-                    found.push(Finding::Denial(
+                    results.push(Finding::Denial(
                         self.denial(&format!("failed to evaluate audit annotation {key:?}: {error}")),
                     ));
                 }
                 Ok(_) | Err(_) => {}
             }
         }
-        found
+        results
     }
 
     /// Applies the failure policy to an evaluation error at `index`.
-    pub fn failed(&self, index: usize, error: &str) -> Vec<Finding> {
+    pub fn on_evaluation_error(&self, index: usize, error: &str) -> Vec<Finding> {
         if self.policy.fail_closed { self.apply_actions(index, Reason::Invalid, error) } else { Vec::new() }
     }
 
@@ -292,16 +303,16 @@ impl Index for Policies {
         let name = id(&json);
         // A newer revision may already be indexed.
         if is_binding(&json) {
-            self.bindings.retain(|it, (revision, _)| *it != name || *revision != object.mod_revision);
+            self.bindings.retain(|candidate, (revision, _)| *candidate != name || *revision != object.mod_revision);
         } else {
-            self.policies.retain(|it, (revision, _)| *it != name || *revision != object.mod_revision);
+            self.policies.retain(|candidate, (revision, _)| *candidate != name || *revision != object.mod_revision);
         }
     }
 }
 
 fn id(object: &Value) -> PolicyKey {
     let phase = if str_field(object, "kind").starts_with("Mutating") { Phase::Mutating } else { Phase::Validating };
-    (phase, named(object))
+    (phase, owned_name(object))
 }
 
 fn is_binding(object: &Value) -> bool {
@@ -317,13 +328,18 @@ impl Policies {
         }
         let bound = |(_, binding): &(u64, Arc<Binding>)| {
             let (_, policy) = self.policies.get(&(phase, binding.policy.clone()))?;
-            let kind = policy.match_resources.kind(catalog, request)?;
+            let kind = policy.match_resources.matching_kind(catalog, request)?;
             // A binding without rules matches whatever the policy matches.
             let narrowed = binding.match_resources.as_ref().filter(|match_resources| !match_resources.rules.is_empty());
-            let is_bound = narrowed.is_none_or(|match_resources| match_resources.kind(catalog, request).is_some());
+            let is_bound =
+                narrowed.is_none_or(|match_resources| match_resources.matching_kind(catalog, request).is_some());
             is_bound.then(|| BoundPolicy { policy: policy.clone(), binding: binding.clone(), kind })
         };
-        self.bindings.iter().filter(|((of, _), _)| *of == phase).filter_map(|(_, binding)| bound(binding)).collect()
+        self.bindings
+            .iter()
+            .filter(|((binding_phase, _), _)| *binding_phase == phase)
+            .filter_map(|(_, binding)| bound(binding))
+            .collect()
     }
 }
 
@@ -344,14 +360,14 @@ mod tests {
             ))
         };
         let (object, request) = (json!({"spec": {"replicas": 7}}), json!({"operation": "CREATE"}));
-        let faults = |spec: Value, actions: Value| {
+        let findings_of = |spec: Value, actions: Value| {
             let kind = api::catalog::core("pods").clone();
-            let held = BoundPolicy { policy: policy(spec), binding: bound(actions), kind };
-            held.findings(Activation::new([("object", &object), ("request", &request)]))
+            let bound_policy = BoundPolicy { policy: policy(spec), binding: bound(actions), kind };
+            bound_policy.findings(Activation::new([("object", &object), ("request", &request)]))
         };
-        let few = |more: Value| {
+        let replica_limit = |extra_fields: Value| {
             let mut validation = json!({"expression": "object.spec.replicas <= variables.most"});
-            validation.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            validation.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
             json!({"variables": [{"name": "most", "expression": "5"}], "validations": [validation]})
         };
         let denied = "ValidatingAdmissionPolicy 'few' with binding 'here' denied request: ";
@@ -361,17 +377,21 @@ mod tests {
         };
         let annotation = |expression: &str| json!({"auditAnnotations": [{"key": "k", "valueExpression": expression}]});
         for (spec, actions, want) in [
-            (few(json!({})), deny(), vec![denial("failed expression: object.spec.replicas <= variables.most")]),
-            (few(json!({"message": "too many"})), deny(), vec![denial("too many")]),
             (
-                few(json!({"messageExpression": "'not ' + string(object.spec.replicas)"})),
+                replica_limit(json!({})),
+                deny(),
+                vec![denial("failed expression: object.spec.replicas <= variables.most")],
+            ),
+            (replica_limit(json!({"message": "too many"})), deny(), vec![denial("too many")]),
+            (
+                replica_limit(json!({"messageExpression": "'not ' + string(object.spec.replicas)"})),
                 json!(["Warn"]),
                 vec![Finding::Warning(
                     "Validation failed for ValidatingAdmissionPolicy 'few' with binding 'here': not 7".into(),
                 )],
             ),
             (
-                few(json!({"message": "too many"})),
+                replica_limit(json!({"message": "too many"})),
                 json!(["Audit"]),
                 vec![Finding::Failure(json!({"message": "too many", "policy": "few", "binding": "here",
                     "expressionIndex": 0, "validationActions": ["Audit"]}))],
@@ -389,9 +409,9 @@ mod tests {
                 vec![],
             ),
         ] {
-            assert_eq!(faults(spec.clone(), actions), want, "{spec}");
+            assert_eq!(findings_of(spec.clone(), actions), want, "{spec}");
         }
-        assert_eq!(faults(json!({"validations": [{"expression": "object.spec.missing > 1"}]}), deny()).len(), 1);
-        assert!(matches!(faults(annotation("object.spec.missing"), deny())[..], [Finding::Denial(_)]));
+        assert_eq!(findings_of(json!({"validations": [{"expression": "object.spec.missing > 1"}]}), deny()).len(), 1);
+        assert!(matches!(findings_of(annotation("object.spec.missing"), deny())[..], [Finding::Denial(_)]));
     }
 }

@@ -15,7 +15,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use store::KeyValue;
 
-use super::{AdmissionRequest, GROUP, MatchConditions, MatchResources, Phase, named};
+use super::{AdmissionRequest, GROUP, MatchConditions, MatchResources, Phase, owned_name};
 use crate::storage::{index::Index, keys};
 
 /// Per response, to bound the size of an audit event.
@@ -39,7 +39,7 @@ pub struct AdmissionWebhook {
 
 impl AdmissionWebhook {
     pub fn read(json: &Value) -> AdmissionWebhook {
-        let known = ["v1", "v1beta1"];
+        let review_versions = ["v1", "v1beta1"];
         let mut supported = items(json, "admissionReviewVersions").iter().filter_map(Value::as_str);
         AdmissionWebhook {
             name: str_field(json, "name").to_owned(),
@@ -51,8 +51,8 @@ impl AdmissionWebhook {
             reinvokes: str_field(json, "reinvocationPolicy") == "IfNeeded",
             has_side_effects: !["None", "NoneOnDryRun"].contains(&str_field(json, "sideEffects")),
             review_version: supported
-                .find_map(|version| known.into_iter().find(|it| *it == version))
-                .unwrap_or(known[0]),
+                .find_map(|version| review_versions.into_iter().find(|it| *it == version))
+                .unwrap_or(review_versions[0]),
         }
     }
 
@@ -72,8 +72,8 @@ impl AdmissionWebhook {
     pub fn parse_response(&self, phase: Phase, review: &Value, uid: &str) -> Result<WebhookVerdict, String> {
         let (kind, version) = (str_field(review, "kind"), str_field(review, "apiVersion"));
         if kind != "AdmissionReview" || version.strip_prefix("admission.k8s.io/") != Some(self.review_version) {
-            let wanted = format!("admission.k8s.io/{}, Kind=AdmissionReview", self.review_version);
-            return Err(format!("expected webhook response of {wanted}, got {version}, Kind={kind}"));
+            let expected = format!("admission.k8s.io/{}, Kind=AdmissionReview", self.review_version);
+            return Err(format!("expected webhook response of {expected}, got {version}, Kind={kind}"));
         }
         let response = &review["response"];
         if !response.is_object() {
@@ -109,8 +109,8 @@ impl AdmissionWebhook {
 
     /// Returns the response's audit annotations, prefixed with the webhook's name.
     pub fn annotations<'a>(&'a self, review: &'a Value) -> impl Iterator<Item = (String, String)> + 'a {
-        let all = entries(&review["response"], "auditAnnotations");
-        all.take(MAX_ANNOTATIONS).map(|(key, value)| (format!("{}/{key}", self.name), value.to_owned()))
+        let annotation_entries = entries(&review["response"], "auditAnnotations");
+        annotation_entries.take(MAX_ANNOTATIONS).map(|(key, value)| (format!("{}/{key}", self.name), value.to_owned()))
     }
 
     fn denial(&self, json: &Value) -> Status {
@@ -161,8 +161,8 @@ impl Index for AdmissionWebhooks {
 
     fn add(&mut self, object: &KeyValue) {
         let json: Value = serde_json::from_slice(&object.value).unwrap_or_default();
-        let all = items(&json, "webhooks").iter().map(|hook| Arc::new(AdmissionWebhook::read(hook))).collect();
-        self.0.insert(key(&json), (object.mod_revision, all));
+        let webhooks = items(&json, "webhooks").iter().map(|hook| Arc::new(AdmissionWebhook::read(hook))).collect();
+        self.0.insert(key(&json), (object.mod_revision, webhooks));
     }
 
     fn remove(&mut self, object: &KeyValue) {
@@ -176,7 +176,7 @@ impl Index for AdmissionWebhooks {
 
 fn key(object: &Value) -> (Phase, String) {
     let is_mutating = str_field(object, "kind").starts_with("Mutating");
-    (if is_mutating { Phase::Mutating } else { Phase::Validating }, named(object))
+    (if is_mutating { Phase::Mutating } else { Phase::Validating }, owned_name(object))
 }
 
 impl AdmissionWebhooks {
@@ -187,8 +187,11 @@ impl AdmissionWebhooks {
         catalog: &Catalog,
         request: &AdmissionRequest<'_>,
     ) -> Vec<(Arc<AdmissionWebhook>, Arc<Kind>)> {
-        let all = self.0.iter().filter(|((of, _), _)| *of == phase).flat_map(|(_, (_, hooks))| hooks);
-        all.filter_map(|hook| Some((hook.clone(), hook.match_resources.kind(catalog, request)?))).collect()
+        let webhooks =
+            self.0.iter().filter(|((hook_phase, _), _)| *hook_phase == phase).flat_map(|(_, (_, hooks))| hooks);
+        webhooks
+            .filter_map(|hook| Some((hook.clone(), hook.match_resources.matching_kind(catalog, request)?)))
+            .collect()
     }
 }
 

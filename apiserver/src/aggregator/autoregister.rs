@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::{catalog::Catalog, meta};
 use serde_json::{Value, json};
 
-use super::kind;
+use super::api_service_kind;
 use crate::{
     app::App,
     request::info::{RequestInfo, Verb},
@@ -22,26 +22,32 @@ enum Change {
 }
 
 /// Creates and deletes local APIServices. Only the leader writes.
-pub async fn reconcile(app: &App, all: &[Value]) {
+pub async fn reconcile(app: &App, api_services: &[Value]) {
     if !app.storage.store.raw().membership().borrow().is_leader() {
         return;
     }
     let catalog = Arc::clone(&app.kinds.catalog.borrow());
-    for change in changes(&catalog, all) {
+    for change in changes(&catalog, api_services) {
         let (verb, name, op) = match change {
             Change::Add(object) => {
                 (Verb::Create, meta::name(&object).to_owned(), WriteOp::Create(Payload::Value(object)))
             }
             Change::Remove(name) => (Verb::Delete, name, WriteOp::Delete(Default::default())),
         };
-        let target = RequestInfo { kind: kind().clone(), verb, namespace: String::new(), name, subresource_spec: None };
+        let target = RequestInfo {
+            kind: api_service_kind().clone(),
+            verb,
+            namespace: String::new(),
+            name,
+            subresource_spec: None,
+        };
         if let Err(error) = app.write(&Write::internal(target, op)).await {
             tracing::debug!(%error, "failed to sync local APIService; retrying");
         }
     }
 }
 
-fn changes(catalog: &Catalog, all: &[Value]) -> Vec<Change> {
+fn changes(catalog: &Catalog, api_services: &[Value]) -> Vec<Change> {
     let mut groups: Vec<(&str, Vec<(&str, bool)>)> = Vec::new();
     for kind in catalog.served() {
         let version = (&*kind.version, kind.schema.crd_schema.is_none());
@@ -52,29 +58,29 @@ fn changes(catalog: &Catalog, all: &[Value]) -> Vec<Change> {
         }
     }
     let name = |group: &str, version: &str| format!("{version}.{group}");
-    let served = |wanted: &str| {
-        groups.iter().any(|(group, versions)| versions.iter().any(|(version, _)| name(group, version) == wanted))
+    let is_served = |service_name: &str| {
+        groups.iter().any(|(group, versions)| versions.iter().any(|(version, _)| name(group, version) == service_name))
     };
     let is_managed =
         |object: &&Value| meta::labels(object).is_some_and(|labels| labels.contains_key(AUTOMANAGED_LABEL));
-    let gone = all.iter().filter(is_managed).map(meta::name).filter(|name| !served(name));
-    let gone = gone.map(|name| Change::Remove(name.to_owned()));
-    let versions = groups.iter().enumerate().flat_map(|(group_at, (group, versions))| {
-        versions.iter().enumerate().map(move |(at, version)| (group_at, *group, at, *version))
+    let removals = api_services.iter().filter(is_managed).map(meta::name).filter(|name| !is_served(name));
+    let removals = removals.map(|name| Change::Remove(name.to_owned()));
+    let versions = groups.iter().enumerate().flat_map(|(group_index, (group, versions))| {
+        versions.iter().enumerate().map(move |(version_index, version)| (group_index, *group, version_index, *version))
     });
     let new = versions.filter(|(_, group, _, (version, _))| {
         let name = name(group, version);
-        !all.iter().any(|object| meta::name(object) == name)
+        !api_services.iter().any(|object| meta::name(object) == name)
     });
-    let new = new.map(|(group_at, group, at, (version, is_built_in))| {
+    let new = new.map(|(group_index, group, version_index, (version, is_built_in))| {
         // Priorities follow discovery order, within kube-apiserver's range.
-        let (of_group, of_version) =
-            if is_built_in { (18_000 - 100 * group_at, 15 - at.min(14)) } else { (1_000, 100) };
+        let (group_priority, version_priority) =
+            if is_built_in { (18_000 - 100 * group_index, 15 - version_index.min(14)) } else { (1_000, 100) };
         let label = if is_built_in { "onstart" } else { "true" };
         Change::Add(json!({"metadata": {"name": name(group, version), "labels": {AUTOMANAGED_LABEL: label}}, "spec": {
-            "group": group, "version": version, "groupPriorityMinimum": of_group, "versionPriority": of_version}}))
+            "group": group, "version": version, "groupPriorityMinimum": group_priority, "versionPriority": version_priority}}))
     });
-    gone.chain(new).collect()
+    removals.chain(new).collect()
 }
 
 #[cfg(test)]
@@ -92,12 +98,12 @@ mod tests {
             });
             added.collect()
         };
-        let mut all = added(changes(built_in(), &[]));
-        assert_eq!(all[0]["metadata"]["name"], "v1.");
-        assert!(all.iter().any(|object| object["metadata"]["name"] == "v2.autoscaling"));
-        assert_eq!(changes(built_in(), &all), [], "they stay");
-        all.push(json!({"metadata": {"name": "v1.gone.example.org", "labels": {AUTOMANAGED_LABEL: "true"}}}));
-        all.push(json!({"metadata": {"name": "v1.others.example.org"}, "spec": {"service": {"name": "s"}}}));
-        assert_eq!(changes(built_in(), &all), [Change::Remove("v1.gone.example.org".to_owned())]);
+        let mut api_services = added(changes(built_in(), &[]));
+        assert_eq!(api_services[0]["metadata"]["name"], "v1.");
+        assert!(api_services.iter().any(|object| object["metadata"]["name"] == "v2.autoscaling"));
+        assert_eq!(changes(built_in(), &api_services), [], "a second reconcile changes nothing");
+        api_services.push(json!({"metadata": {"name": "v1.gone.example.org", "labels": {AUTOMANAGED_LABEL: "true"}}}));
+        api_services.push(json!({"metadata": {"name": "v1.others.example.org"}, "spec": {"service": {"name": "s"}}}));
+        assert_eq!(changes(built_in(), &api_services), [Change::Remove("v1.gone.example.org".to_owned())]);
     }
 }

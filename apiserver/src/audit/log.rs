@@ -30,7 +30,7 @@ pub struct AuditOptions {
     /// The size at which the file is rotated.
     pub max_bytes: u64,
     /// How many rotated files are kept.
-    pub keep: u32,
+    pub max_backups: u32,
     /// The audit webhook's kubeconfig.
     pub webhook: Option<PathBuf>,
 }
@@ -127,19 +127,19 @@ impl RotatingFile {
     /// Renames the log to `<log>.1`, shifts older files, and opens a new one.
     fn rotate(&mut self) -> io::Result<()> {
         let options = self.options.clone();
-        let numbered = |nth: u32| match nth {
+        let numbered = |index: u32| match index {
             0 => options.log.clone(),
-            nth => PathBuf::from(format!("{}.{nth}", options.log.display())),
+            index => PathBuf::from(format!("{}.{index}", options.log.display())),
         };
         // The log may be missing after a failed rotation.
-        let full = if options.log.exists() { options.keep } else { 0 };
-        for nth in (0..full).rev() {
-            match fs::rename(numbered(nth), numbered(nth + 1)) {
+        let backups = if options.log.exists() { options.max_backups } else { 0 };
+        for index in (0..backups).rev() {
+            match fs::rename(numbered(index), numbered(index + 1)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
-        if options.keep == 0 && options.log.exists() {
+        if options.max_backups == 0 && options.log.exists() {
             fs::remove_file(&options.log)?;
         }
         *self = RotatingFile::open(options)?;
@@ -152,9 +152,9 @@ mod tests {
     use super::*;
 
     /// Accepts a number of bytes, fails once, then recovers.
-    struct Disk(mpsc::UnboundedSender<u8>, usize);
+    struct FlakyDisk(mpsc::UnboundedSender<u8>, usize);
 
-    impl Write for Disk {
+    impl Write for FlakyDisk {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let taken = bytes.len().min(std::mem::replace(&mut self.1, usize::MAX));
             if taken == 0 && !bytes.is_empty() {
@@ -173,8 +173,9 @@ mod tests {
     #[test]
     fn full_disk_corrupts_only_one_line() {
         let (sender, mut written) = mpsc::unbounded_channel();
-        let options = AuditOptions { policy: PathBuf::new(), log: "-".into(), max_bytes: 8, keep: 0, webhook: None };
-        let mut writer = RotatingFile { options, file: Box::new(Disk(sender, 2)), size: 0, is_torn: false };
+        let options =
+            AuditOptions { policy: PathBuf::new(), log: "-".into(), max_bytes: 8, max_backups: 0, webhook: None };
+        let mut writer = RotatingFile { options, file: Box::new(FlakyDisk(sender, 2)), size: 0, is_torn: false };
         assert!(writer.write(b"one\n").is_err());
         writer.write(b"two\n").unwrap();
         writer.write(b"three\n").unwrap();
@@ -187,7 +188,8 @@ mod tests {
     fn rotates_and_keeps_backups() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("audit.log");
-        let options = AuditOptions { policy: PathBuf::new(), log: log.clone(), max_bytes: 8, keep: 2, webhook: None };
+        let options =
+            AuditOptions { policy: PathBuf::new(), log: log.clone(), max_bytes: 8, max_backups: 2, webhook: None };
         let mut writer = RotatingFile::open(options.clone()).unwrap();
         for line in ["one\n", "two\n", "three\n", "four\n"] {
             writer.write(line.as_bytes()).unwrap();
@@ -195,9 +197,9 @@ mod tests {
         drop(writer);
         RotatingFile::open(options).unwrap().write(b"after a restart\n").unwrap();
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).ok();
-        let have = ["audit.log", "audit.log.1", "audit.log.2", "audit.log.3"].map(read);
+        let contents = ["audit.log", "audit.log.1", "audit.log.2", "audit.log.3"].map(read);
         assert_eq!(
-            have,
+            contents,
             ["after a restart\n", "four\n", "three\n"]
                 .map(|text| Some(text.to_owned()))
                 .into_iter()

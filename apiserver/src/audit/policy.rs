@@ -69,7 +69,7 @@ struct Resources {
 #[derive(Debug, PartialEq, Eq)]
 pub struct AuditDecision {
     pub level: Level,
-    pub omitted: Vec<Stage>,
+    pub omitted_stages: Vec<Stage>,
     pub omits_managed_fields: bool,
 }
 
@@ -78,14 +78,14 @@ impl ConfigFile for Policy {
 
     fn read(text: &str) -> Result<Self, String> {
         let policy: Policy = reloadable_file::parse(text, "audit.k8s.io", &["v1"], "Policy")?;
-        for (nth, rule) in policy.rules.iter().enumerate() {
-            let is_about_objects = !rule.resources.is_empty() || !rule.namespaces.is_empty();
-            if is_about_objects && !rule.urls.is_empty() {
+        for (index, rule) in policy.rules.iter().enumerate() {
+            let is_resource_rule = !rule.resources.is_empty() || !rule.namespaces.is_empty();
+            if is_resource_rule && !rule.urls.is_empty() {
                 return Err(format!(
-                    "rules[{nth}].nonResourceURLs: rules cannot apply to both regular resources and non-resource URLs"
+                    "rules[{index}].nonResourceURLs: rules cannot apply to both regular resources and non-resource URLs"
                 ));
             }
-            rule.validate().map_err(|error| format!("rules[{nth}].{error}"))?;
+            rule.validate().map_err(|error| format!("rules[{index}].{error}"))?;
         }
         Ok(policy)
     }
@@ -95,14 +95,14 @@ impl Policy {
     /// Returns `None` if the request is not audited.
     pub fn evaluate(&self, identity: &Identity, attributes: &Attributes<'_>) -> Option<AuditDecision> {
         let rule = self.rules.iter().find(|rule| rule.matches(identity, attributes))?;
-        let omitted = self.omit_stages.iter().chain(&rule.omit_stages).copied().collect();
+        let omitted_stages = self.omit_stages.iter().chain(&rule.omit_stages).copied().collect();
         let omits_managed_fields = rule.omit_managed_fields.unwrap_or(self.omit_managed_fields);
-        (rule.level != Level::None).then_some(AuditDecision { level: rule.level, omitted, omits_managed_fields })
+        (rule.level != Level::None).then_some(AuditDecision { level: rule.level, omitted_stages, omits_managed_fields })
     }
 }
 
 /// Requests that matter in an incident: verb, group, resource, subresource.
-const IMPORTANT: [(&str, &str, &str, &str); 6] = [
+const SENSITIVE_REQUESTS: [(&str, &str, &str, &str); 6] = [
     ("get", "", "secrets", ""),
     ("create", "", "pods", ""),
     ("patch", "apps", "deployments", ""),
@@ -113,24 +113,24 @@ const IMPORTANT: [(&str, &str, &str, &str); 6] = [
 
 impl Policy {
     /// Lists the important requests that are not audited for an ordinary user.
-    pub fn missed(&self) -> Vec<String> {
+    pub fn unaudited_requests(&self) -> Vec<String> {
         let user = Identity { user: "somebody".into(), groups: vec![AUTHENTICATED.into()], ..Identity::default() };
         let is_missed = |(verb, group, resource, subresource): &(&str, &str, &str, &str)| {
             let (version, namespace, name) = ("v1", "default", "some");
             let attributes = Attributes::Resource { verb, group, version, resource, subresource, namespace, name };
             self.evaluate(&user, &attributes).is_none()
         };
-        let shown = |(verb, _, resource, part): (&str, &str, &str, &str)| match part {
+        let describe = |(verb, _, resource, subresource_name): (&str, &str, &str, &str)| match subresource_name {
             "" => format!("{verb} {resource}"),
-            part => format!("{verb} {resource}/{part}"),
+            subresource_name => format!("{verb} {resource}/{subresource_name}"),
         };
-        IMPORTANT.into_iter().filter(is_missed).map(shown).collect()
+        SENSITIVE_REQUESTS.into_iter().filter(is_missed).map(describe).collect()
     }
 }
 
 /// An empty list matches everything.
-fn list_matches(list: &[String], wanted: &str) -> bool {
-    list.is_empty() || list.iter().any(|it| it == wanted)
+fn list_matches(list: &[String], value: &str) -> bool {
+    list.is_empty() || list.iter().any(|it| it == value)
 }
 
 impl Rule {
@@ -155,7 +155,7 @@ impl Rule {
     fn matches(&self, identity: &Identity, attributes: &Attributes<'_>) -> bool {
         let user_matches = list_matches(&self.users, &identity.user)
             && (self.user_groups.is_empty() || self.user_groups.iter().any(|group| identity.in_group(group)));
-        let is_about_objects = !self.resources.is_empty() || !self.namespaces.is_empty();
+        let is_resource_rule = !self.resources.is_empty() || !self.namespaces.is_empty();
         user_matches
             && match *attributes {
                 Attributes::Resource { verb, namespace, .. } => {
@@ -169,7 +169,7 @@ impl Rule {
                         Some(start) => path.starts_with(start),
                         None => path == url,
                     };
-                    !is_about_objects
+                    !is_resource_rule
                         && list_matches(&self.verbs, verb)
                         && (self.urls.is_empty() || self.urls.iter().any(url_matches))
                 }
@@ -180,15 +180,17 @@ impl Rule {
 impl Resources {
     fn matches(&self, attributes: &Attributes<'_>) -> bool {
         let Attributes::Resource { group, resource, subresource, name, .. } = *attributes else { return false };
-        let is_named = |pattern: &String| match pattern.split_once('/') {
+        let matches_pattern = |pattern: &String| match pattern.split_once('/') {
             None => pattern == "*" || pattern == resource && subresource.is_empty(),
-            Some((of, part)) => {
-                !subresource.is_empty() && (of == "*" || of == resource) && (part == "*" || part == subresource)
+            Some((resource_pattern, subresource_name)) => {
+                !subresource.is_empty()
+                    && (resource_pattern == "*" || resource_pattern == resource)
+                    && (subresource_name == "*" || subresource_name == subresource)
             }
         };
         (self.group == "*" || self.group == group)
             && list_matches(&self.resource_names, name)
-            && (self.resources.is_empty() || self.resources.iter().any(is_named))
+            && (self.resources.is_empty() || self.resources.iter().any(matches_pattern))
     }
 }
 
@@ -214,7 +216,7 @@ mod tests {
 
     #[test]
     fn wildcard_group_matches_every_group() {
-        assert_eq!(with_rule("resources: [{group: '*'}]").unwrap().missed(), [""; 0]);
+        assert_eq!(with_rule("resources: [{group: '*'}]").unwrap().unaudited_requests(), [""; 0]);
     }
 
     #[test]
@@ -259,11 +261,11 @@ rules:
             let identity = Identity { user: user.into(), groups: vec![group.into()], ..Identity::default() };
             let decision = policy.evaluate(&identity, &attributes);
             assert_eq!(decision.as_ref().map(|decision| decision.level), want, "{user} {attributes:?}");
-            assert!(decision.is_none_or(|decision| decision.omitted[0] == Stage::RequestReceived
+            assert!(decision.is_none_or(|decision| decision.omitted_stages[0] == Stage::RequestReceived
                 && decision.omits_managed_fields == (decision.level == Level::Metadata)));
         }
         let missed = ["create pods", "patch deployments", "create services/proxy"];
-        assert_eq!(policy.missed(), missed);
+        assert_eq!(policy.unaudited_requests(), missed);
         let broken = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- {level: Metadata, namespaces: [a], nonResourceURLs: [/]}";
         assert!(Policy::read(broken).is_err_and(|error| error.starts_with("rules[0].nonResourceURLs")));
         assert!(Policy::read("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- {level: All}").is_err());

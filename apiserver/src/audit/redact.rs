@@ -7,7 +7,7 @@ const REDACTED: &str = "[redacted]";
 
 /// Fields that hold no values: of a Secret, a Table, a JSON patch operation and DeleteOptions. Everything else is
 /// redacted, so that a misspelled `stringData` is too.
-const KEPT: [&str; 13] = [
+const UNREDACTED_FIELDS: [&str; 13] = [
     "apiVersion",
     "kind",
     "type",
@@ -33,23 +33,23 @@ pub fn secret(body: &mut Value) {
         Value::Object(fields) => {
             for (name, value) in fields {
                 match name.as_str() {
-                    name if KEPT.contains(&name) => {}
+                    name if UNREDACTED_FIELDS.contains(&name) => {}
                     "items" | "rows" | "object" => secret(value),
                     // kubectl and other tools keep a copy of the whole object in an annotation.
-                    "metadata" => value.get_mut("annotations").into_iter().for_each(leaves),
-                    _ => leaves(value),
+                    "metadata" => value.get_mut("annotations").into_iter().for_each(redact_leaves),
+                    _ => redact_leaves(value),
                 }
             }
         }
-        scalar => leaves(scalar),
+        scalar => redact_leaves(scalar),
     }
 }
 
-fn leaves(value: &mut Value) {
+fn redact_leaves(value: &mut Value) {
     match value {
         Value::Null => {}
-        Value::Array(items) => items.iter_mut().for_each(leaves),
-        Value::Object(fields) => fields.values_mut().for_each(leaves),
+        Value::Array(items) => items.iter_mut().for_each(redact_leaves),
+        Value::Object(fields) => fields.values_mut().for_each(redact_leaves),
         scalar => *scalar = REDACTED.into(),
     }
 }

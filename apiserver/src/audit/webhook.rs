@@ -27,7 +27,7 @@ use crate::util::{
 const MAX_BUFFERED_EVENTS: usize = 10_000;
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
 /// Batch limits in events and bytes, and how long the first event waits.
-const BATCH: (usize, usize) = (400, 8 << 20);
+const BATCH_LIMITS: (usize, usize) = (400, 8 << 20);
 const BATCH_MAX_WAIT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retries back off exponentially.
@@ -78,8 +78,8 @@ impl AuditWebhook {
 
     pub fn enqueue(&self, line: &str) {
         let BufferStats { bytes, lost } = &*self.stats;
-        let has_room = bytes.fetch_add(line.len(), Ordering::Relaxed) + line.len() <= MAX_BUFFERED_BYTES;
-        if !has_room || self.messages.try_send(Message::Line(line.to_owned())).is_err() {
+        let has_capacity = bytes.fetch_add(line.len(), Ordering::Relaxed) + line.len() <= MAX_BUFFERED_BYTES;
+        if !has_capacity || self.messages.try_send(Message::Line(line.to_owned())).is_err() {
             bytes.fetch_sub(line.len(), Ordering::Relaxed);
             lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -104,7 +104,7 @@ async fn run(
 ) {
     while let Some(first) = messages.recv().await {
         let (mut batch, mut bytes, mut closing) = (Vec::new(), 0, None);
-        let (end, mut next) = (clock::instant() + BATCH_MAX_WAIT, Some(first));
+        let (deadline, mut next) = (clock::instant() + BATCH_MAX_WAIT, Some(first));
         while let Some(message) = next {
             match message {
                 Message::Line(line) => {
@@ -113,10 +113,10 @@ async fn run(
                 }
                 Message::Close(ack) => closing = Some(ack),
             }
-            if closing.is_some() || batch.len() >= BATCH.0 || bytes >= BATCH.1 {
+            if closing.is_some() || batch.len() >= BATCH_LIMITS.0 || bytes >= BATCH_LIMITS.1 {
                 break;
             }
-            next = timeout_at(end, messages.recv()).await.ok().flatten();
+            next = timeout_at(deadline, messages.recv()).await.ok().flatten();
         }
         if !batch.is_empty() {
             send_batch(&config, &batch).await;
@@ -145,7 +145,7 @@ struct Events<'a> {
 async fn send_batch(config: &Reloadable<AuditWebhookConfig>, batch: &[String]) {
     let items = batch.iter().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let events = Events { kind: "EventList", api_version: "audit.k8s.io/v1", metadata: Map::new(), items };
-    let mut pause = INITIAL_BACKOFF;
+    let mut backoff = INITIAL_BACKOFF;
     for attempt in 1..=MAX_ATTEMPTS {
         let config = config.current();
         let Some(endpoint) = &config.0 else { return };
@@ -155,8 +155,8 @@ async fn send_batch(config: &Reloadable<AuditWebhookConfig>, batch: &[String]) {
                 tracing::error!(error, requests = batch.len(), "failed to send events to the audit webhook");
             }
             Err(_) => {
-                sleep(pause).await;
-                pause *= 2;
+                sleep(backoff).await;
+                backoff *= 2;
             }
         }
     }

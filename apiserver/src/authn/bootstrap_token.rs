@@ -27,8 +27,9 @@ impl<'a> BootstrapToken<'a> {
     /// Returns `None` for any other token format.
     pub fn read(token: &'a str) -> Option<BootstrapToken<'a>> {
         let (id, secret) = token.split_once('.')?;
-        let is_plain = |part: &str| part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-        (id.len() == 6 && secret.len() == 16 && is_plain(id) && is_plain(secret))
+        let is_lower_alphanumeric =
+            |part: &str| part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+        (id.len() == 6 && secret.len() == 16 && is_lower_alphanumeric(id) && is_lower_alphanumeric(secret))
             .then_some(BootstrapToken { id, secret })
     }
 
@@ -42,8 +43,8 @@ impl<'a> BootstrapToken<'a> {
         let matches = data("token-id")? == self.id && same_secret(self.secret, &data("token-secret")?);
         let is_for_authentication =
             str_field(secret, "type") == TYPE && data("usage-bootstrap-authentication")? == "true";
-        let end = data("expiration")?;
-        let is_unexpired = end.is_empty() || time::parse(&end).is_some_and(|end| now < end);
+        let expiration = data("expiration")?;
+        let is_unexpired = expiration.is_empty() || time::parse(&expiration).is_some_and(|expiration| now < expiration);
         if !(matches && is_for_authentication && is_unexpired) || meta::deletion_timestamp(secret).is_some() {
             return None;
         }
@@ -66,13 +67,13 @@ mod tests {
     #[test]
     fn token_is_validated_against_secret() {
         let token = BootstrapToken::read("abcdef.0123456789abcdef").unwrap();
-        let usual = "system:bootstrappers system:authenticated";
+        let default_groups = "system:bootstrappers system:authenticated";
         for (key, value, expected) in [
-            ("description", "", Some(usual)),
+            ("description", "", Some(default_groups)),
             ("token-id", "other1", None),
             ("token-secret", "0123456789abcdee", None),
             ("usage-bootstrap-authentication", "false", None),
-            ("expiration", "1970-01-01T00:01:41Z", Some(usual)),
+            ("expiration", "1970-01-01T00:01:41Z", Some(default_groups)),
             ("expiration", "1970-01-01T00:01:40Z", None),
             ("expiration", "tomorrow", None),
             ("auth-extra-groups", "system:masters", None),
@@ -83,9 +84,9 @@ mod tests {
             ),
         ] {
             let mut secret = json!({"type": TYPE, "data": {}});
-            let all =
+            let fields =
                 [("token-id", token.id), ("token-secret", token.secret), ("usage-bootstrap-authentication", "true")];
-            for (key, value) in all.into_iter().chain([(key, value)]) {
+            for (key, value) in fields.into_iter().chain([(key, value)]) {
                 secret["data"][key] = BASE64_STANDARD.encode(value).into();
             }
             let groups = token.identity(&secret, 100).map(|identity| identity.groups.join(" "));

@@ -10,8 +10,8 @@ use sha2::{Digest, Sha256};
 use crate::util::hex;
 
 /// Agents generate 64 characters; a much shorter secret could be guessed from its digest.
-const SECRET_MIN: usize = 32;
-const SECRET_MAX: usize = 256;
+const MIN_SECRET_LEN: usize = 32;
+const MAX_SECRET_LEN: usize = 256;
 
 /// How long a name stays reserved for a joined machine to create its Node.
 const RESERVATION_SECONDS: i64 = 300;
@@ -68,7 +68,7 @@ pub struct NameRequest<'a> {
     pub secret: &'a str,
     pub address: IpAddr,
     /// The source address, if it came over the network.
-    pub from: Option<IpAddr>,
+    pub source_address: Option<IpAddr>,
     /// Seconds since the epoch.
     pub now: i64,
 }
@@ -84,26 +84,26 @@ pub enum NameRejection {
     /// Another machine has joined under the name and may be about to create its Node.
     Reserved { seconds: i64 },
     /// A machine with the same credentials is alive at another address.
-    Alive { at: IpAddr },
+    Alive { address: IpAddr },
     /// A node may only move to the request's source address.
     AddressMismatch,
 }
 
 /// Decides a request. Returns the record to store, or `None` to keep the current one.
 pub fn decide(state: &NameState, request: &NameRequest<'_>) -> Result<Option<Record>, NameRejection> {
-    if !(SECRET_MIN..=SECRET_MAX).contains(&request.secret.len()) {
+    if !(MIN_SECRET_LEN..=MAX_SECRET_LEN).contains(&request.secret.len()) {
         return Err(NameRejection::NoSecret);
     }
-    let ours = Record { secret: digest(request.secret), address: request.address, since: request.now };
+    let requested = Record { secret: digest(request.secret), address: request.address, since: request.now };
     match request.credentials {
-        Credentials::Token | Credentials::Both | Credentials::Server => by_token(state, request, ours),
-        Credentials::Certificate => by_certificate(state, request, ours),
+        Credentials::Token | Credentials::Both | Credentials::Server => by_token(state, request, requested),
+        Credentials::Certificate => by_certificate(state, request, requested),
     }
 }
 
-fn by_token(state: &NameState, request: &NameRequest<'_>, ours: Record) -> Result<Option<Record>, NameRejection> {
+fn by_token(state: &NameState, request: &NameRequest<'_>, requested: Record) -> Result<Option<Record>, NameRejection> {
     match (&state.record, &state.node) {
-        (Some(record), _) if record.secret == ours.secret => {}
+        (Some(record), _) if record.secret == requested.secret => {}
         // A Node without a record joined before records existed; its certificate identifies it.
         (None, Some(_)) if request.credentials == Credentials::Both => {}
         (_, Some(_)) if request.credentials == Credentials::Server => match state.liveness {
@@ -117,22 +117,26 @@ fn by_token(state: &NameState, request: &NameRequest<'_>, ours: Record) -> Resul
         }
         (_, None) => {}
     }
-    not_alive_elsewhere(state, request)?;
-    Ok(Some(ours))
+    check_not_alive_elsewhere(state, request)?;
+    Ok(Some(requested))
 }
 
-fn by_certificate(state: &NameState, request: &NameRequest<'_>, ours: Record) -> Result<Option<Record>, NameRejection> {
+fn by_certificate(
+    state: &NameState,
+    request: &NameRequest<'_>,
+    requested: Record,
+) -> Result<Option<Record>, NameRejection> {
     let Some(record) = &state.record else {
         // A deleted Node's name stays free until the Node is re-created.
-        return Ok(state.node.is_some().then_some(ours));
+        return Ok(state.node.is_some().then_some(requested));
     };
     if record.address == request.address {
         return Ok(None);
     }
-    if request.from.is_some_and(|from| from.to_canonical() != request.address) {
+    if request.source_address.is_some_and(|from| from.to_canonical() != request.address) {
         return Err(NameRejection::AddressMismatch);
     }
-    not_alive_elsewhere(state, request)?;
+    check_not_alive_elsewhere(state, request)?;
     // Keep the original secret: a certificate can outlive its machine.
     Ok(Some(Record { address: request.address, ..record.clone() }))
 }
@@ -150,11 +154,13 @@ pub fn name_taken_message(name: &str) -> String {
 }
 
 /// Rejects a clone: of two machines with the same credentials, only one can be the node.
-fn not_alive_elsewhere(state: &NameState, request: &NameRequest<'_>) -> Result<(), NameRejection> {
+fn check_not_alive_elsewhere(state: &NameState, request: &NameRequest<'_>) -> Result<(), NameRejection> {
     let Some(node) = state.node.as_ref().filter(|_| !state.unreachable) else { return Ok(()) };
     let terminating = api::meta::deletion_timestamp(node).is_some();
     match address(node) {
-        Some(at) if is_ready(node) && !terminating && at != request.address => Err(NameRejection::Alive { at }),
+        Some(node_address) if is_ready(node) && !terminating && node_address != request.address => {
+            Err(NameRejection::Alive { address: node_address })
+        }
         _ => Ok(()),
     }
 }
@@ -178,7 +184,7 @@ const RESERVED_SUFFIXES: &[&str] = &[".localhost", ".svc", ".cluster.local"];
 pub fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
         || name.starts_with("kubernetes.default")
-        || RESERVED_SUFFIXES.iter().any(|end| name.ends_with(end))
+        || RESERVED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
 #[cfg(test)]
@@ -187,8 +193,8 @@ mod tests {
 
     use super::*;
 
-    const OURS: &str = "0123456789abcdef0123456789abcdef";
-    const OTHER: &str = "f123456789abcdef0123456789abcdef";
+    const OWNER_SECRET: &str = "0123456789abcdef0123456789abcdef";
+    const OTHER_SECRET: &str = "f123456789abcdef0123456789abcdef";
 
     fn node(ready: &str) -> Value {
         json!({"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": ready}],
@@ -204,81 +210,128 @@ mod tests {
         use Credentials::{Both, Certificate, Token};
         use NameRejection::{AddressMismatch, Alive, NoSecret, Reserved, Taken};
         const NOW: i64 = 1000;
-        let made = |secret: &str, address: &str, since| Record { secret: digest(secret), address: ip(address), since };
-        let record = || Some(made(OURS, "10.0.0.2", NOW - 10));
-        let gone = || Some(made(OURS, "10.0.0.2", NOT_RESERVED));
-        let old = || Some(made(OURS, "10.0.0.2", NOW - RESERVATION_SECONDS));
+        let new_record =
+            |secret: &str, address: &str, since| Record { secret: digest(secret), address: ip(address), since };
+        let record = || Some(new_record(OWNER_SECRET, "10.0.0.2", NOW - 10));
+        let released = || Some(new_record(OWNER_SECRET, "10.0.0.2", NOT_RESERVED));
+        let expired = || Some(new_record(OWNER_SECRET, "10.0.0.2", NOW - RESERVATION_SECONDS));
         let (ready, lost) = (|| Some(node("True")), || Some(node("Unknown")));
-        let at = |address: &str| Ok(Some(made(OURS, address, NOW)));
+        let registered_at = |address: &str| Ok(Some(new_record(OWNER_SECRET, address, NOW)));
         let table = [
             // A new name, and one whose Node has been deleted.
-            (None, None, Token, OURS, "10.0.0.2", "10.0.0.2", at("10.0.0.2")),
-            (gone(), None, Token, OTHER, "10.0.0.9", "10.0.0.9", Ok(Some(made(OTHER, "10.0.0.9", NOW)))),
+            (None, None, Token, OWNER_SECRET, "10.0.0.2", "10.0.0.2", registered_at("10.0.0.2")),
+            (
+                released(),
+                None,
+                Token,
+                OTHER_SECRET,
+                "10.0.0.9",
+                "10.0.0.9",
+                Ok(Some(new_record(OTHER_SECRET, "10.0.0.9", NOW))),
+            ),
             // The machine has already re-created its Node.
-            (gone(), ready(), Token, OTHER, "10.0.0.9", "10.0.0.9", Err(Taken)),
-            (gone(), ready(), Token, OURS, "10.0.0.2", "10.0.0.2", at("10.0.0.2")),
+            (released(), ready(), Token, OTHER_SECRET, "10.0.0.9", "10.0.0.9", Err(Taken)),
+            (released(), ready(), Token, OWNER_SECRET, "10.0.0.2", "10.0.0.2", registered_at("10.0.0.2")),
             // The owner rejoins: at its address, at another, and before its Node exists.
-            (record(), ready(), Token, OURS, "10.0.0.2", "10.0.0.2", at("10.0.0.2")),
-            (record(), lost(), Token, OURS, "10.0.0.3", "10.0.0.3", at("10.0.0.3")),
-            (record(), None, Token, OURS, "10.0.0.2", "10.0.0.2", at("10.0.0.2")),
+            (record(), ready(), Token, OWNER_SECRET, "10.0.0.2", "10.0.0.2", registered_at("10.0.0.2")),
+            (record(), lost(), Token, OWNER_SECRET, "10.0.0.3", "10.0.0.3", registered_at("10.0.0.3")),
+            (record(), None, Token, OWNER_SECRET, "10.0.0.2", "10.0.0.2", registered_at("10.0.0.2")),
             // A clone of the owner.
-            (record(), ready(), Token, OURS, "10.0.0.3", "10.0.0.3", Err(Alive { at: ip("10.0.0.2") })),
+            (record(), ready(), Token, OWNER_SECRET, "10.0.0.3", "10.0.0.3", Err(Alive { address: ip("10.0.0.2") })),
             // Another machine with the token, at its own address or the owner's.
-            (record(), ready(), Token, OTHER, "10.0.0.9", "10.0.0.9", Err(Taken)),
-            (record(), ready(), Token, OTHER, "10.0.0.2", "10.0.0.9", Err(Taken)),
-            (record(), lost(), Token, OTHER, "10.0.0.2", "10.0.0.9", Err(Taken)),
-            (record(), None, Token, OTHER, "10.0.0.9", "10.0.0.9", Err(Reserved { seconds: RESERVATION_SECONDS - 10 })),
-            (old(), None, Token, OTHER, "10.0.0.9", "10.0.0.9", Ok(Some(made(OTHER, "10.0.0.9", NOW)))),
+            (record(), ready(), Token, OTHER_SECRET, "10.0.0.9", "10.0.0.9", Err(Taken)),
+            (record(), ready(), Token, OTHER_SECRET, "10.0.0.2", "10.0.0.9", Err(Taken)),
+            (record(), lost(), Token, OTHER_SECRET, "10.0.0.2", "10.0.0.9", Err(Taken)),
+            (
+                record(),
+                None,
+                Token,
+                OTHER_SECRET,
+                "10.0.0.9",
+                "10.0.0.9",
+                Err(Reserved { seconds: RESERVATION_SECONDS - 10 }),
+            ),
+            (
+                expired(),
+                None,
+                Token,
+                OTHER_SECRET,
+                "10.0.0.9",
+                "10.0.0.9",
+                Ok(Some(new_record(OTHER_SECRET, "10.0.0.9", NOW))),
+            ),
             // A node that joined before there were records.
-            (None, ready(), Token, OTHER, "10.0.0.2", "10.0.0.9", Err(Taken)),
-            (None, lost(), Token, OTHER, "10.0.0.9", "10.0.0.9", Err(Taken)),
-            (None, lost(), Both, OURS, "10.0.0.3", "10.0.0.3", at("10.0.0.3")),
-            (None, ready(), Both, OURS, "10.0.0.3", "10.0.0.3", Err(Alive { at: ip("10.0.0.2") })),
-            (record(), lost(), Both, OTHER, "10.0.0.3", "10.0.0.3", Err(Taken)),
-            (None, ready(), Certificate, OURS, "10.0.0.2", "10.0.0.2", at("10.0.0.2")),
-            (None, None, Certificate, OURS, "10.0.0.2", "10.0.0.2", Ok(None)),
+            (None, ready(), Token, OTHER_SECRET, "10.0.0.2", "10.0.0.9", Err(Taken)),
+            (None, lost(), Token, OTHER_SECRET, "10.0.0.9", "10.0.0.9", Err(Taken)),
+            (None, lost(), Both, OWNER_SECRET, "10.0.0.3", "10.0.0.3", registered_at("10.0.0.3")),
+            (None, ready(), Both, OWNER_SECRET, "10.0.0.3", "10.0.0.3", Err(Alive { address: ip("10.0.0.2") })),
+            (record(), lost(), Both, OTHER_SECRET, "10.0.0.3", "10.0.0.3", Err(Taken)),
+            (None, ready(), Certificate, OWNER_SECRET, "10.0.0.2", "10.0.0.2", registered_at("10.0.0.2")),
+            (None, None, Certificate, OWNER_SECRET, "10.0.0.2", "10.0.0.2", Ok(None)),
             // With a certificate, a node keeps its address or moves to the source address.
-            (record(), ready(), Certificate, OURS, "10.0.0.2", "10.0.0.2", Ok(None)),
-            (record(), lost(), Certificate, OTHER, "10.0.0.3", "10.0.0.3", Ok(Some(made(OURS, "10.0.0.3", NOW - 10)))),
-            (record(), ready(), Certificate, OURS, "10.0.0.3", "10.0.0.3", Err(Alive { at: ip("10.0.0.2") })),
-            (record(), ready(), Certificate, OURS, "10.0.0.1", "10.0.0.2", Err(AddressMismatch)),
+            (record(), ready(), Certificate, OWNER_SECRET, "10.0.0.2", "10.0.0.2", Ok(None)),
+            (
+                record(),
+                lost(),
+                Certificate,
+                OTHER_SECRET,
+                "10.0.0.3",
+                "10.0.0.3",
+                Ok(Some(new_record(OWNER_SECRET, "10.0.0.3", NOW - 10))),
+            ),
+            (
+                record(),
+                ready(),
+                Certificate,
+                OWNER_SECRET,
+                "10.0.0.3",
+                "10.0.0.3",
+                Err(Alive { address: ip("10.0.0.2") }),
+            ),
+            (record(), ready(), Certificate, OWNER_SECRET, "10.0.0.1", "10.0.0.2", Err(AddressMismatch)),
             // No usable secret.
             (None, None, Token, "", "10.0.0.2", "10.0.0.2", Err(NoSecret)),
             (record(), ready(), Certificate, "short", "10.0.0.2", "10.0.0.2", Err(NoSecret)),
         ];
         for (record, node, credentials, secret, address, from, want) in table {
             let state = NameState { record, node, ..NameState::default() };
-            let request = NameRequest { credentials, secret, address: ip(address), from: Some(ip(from)), now: NOW };
+            let request =
+                NameRequest { credentials, secret, address: ip(address), source_address: Some(ip(from)), now: NOW };
             let decided = decide(&state, &request);
             assert_eq!(decided, want, "{state:?} {request:?}");
             // If the old address is unreachable, the owner may move; other machines are still rejected.
-            let left = decide(&NameState { unreachable: true, ..state }, &request);
-            assert_eq!(left.is_ok(), matches!(decided, Ok(_) | Err(Alive { .. })), "{request:?}");
+            let if_unreachable = decide(&NameState { unreachable: true, ..state }, &request);
+            assert_eq!(if_unreachable.is_ok(), matches!(decided, Ok(_) | Err(Alive { .. })), "{request:?}");
         }
     }
 
     #[test]
     fn embedded_node_takes_over_dead_node_name() {
         let record = |secret| Some(Record { secret: digest(secret), address: ip("10.0.0.2"), since: NOT_RESERVED });
-        let request =
-            |credentials, address| NameRequest { credentials, secret: OURS, address: ip(address), from: None, now: 9 };
-        let at = |address| Ok(Some(Record { secret: digest(OURS), address: ip(address), since: 9 }));
+        let request = |credentials, address| NameRequest {
+            credentials,
+            secret: OWNER_SECRET,
+            address: ip(address),
+            source_address: None,
+            now: 9,
+        };
+        let registered_at = |address| Ok(Some(Record { secret: digest(OWNER_SECRET), address: ip(address), since: 9 }));
         for (record, liveness, credentials, address, want) in [
-            (record(OTHER), Liveness::Unknown, Credentials::Server, "10.0.0.2", Err(NameRejection::Observing)),
-            (record(OTHER), Liveness::Alive, Credentials::Server, "10.0.0.2", Err(NameRejection::Taken)),
-            (record(OTHER), Liveness::Gone, Credentials::Server, "10.0.0.2", at("10.0.0.2")),
-            (None, Liveness::Gone, Credentials::Server, "10.0.0.2", at("10.0.0.2")),
+            (record(OTHER_SECRET), Liveness::Unknown, Credentials::Server, "10.0.0.2", Err(NameRejection::Observing)),
+            (record(OTHER_SECRET), Liveness::Alive, Credentials::Server, "10.0.0.2", Err(NameRejection::Taken)),
+            (record(OTHER_SECRET), Liveness::Gone, Credentials::Server, "10.0.0.2", registered_at("10.0.0.2")),
+            (None, Liveness::Gone, Credentials::Server, "10.0.0.2", registered_at("10.0.0.2")),
             // It responds at its address although it does not renew its Lease.
             (
-                record(OTHER),
+                record(OTHER_SECRET),
                 Liveness::Gone,
                 Credentials::Server,
                 "10.0.0.3",
-                Err(NameRejection::Alive { at: ip("10.0.0.2") }),
+                Err(NameRejection::Alive { address: ip("10.0.0.2") }),
             ),
-            (record(OURS), Liveness::Unknown, Credentials::Server, "10.0.0.2", at("10.0.0.2")),
+            (record(OWNER_SECRET), Liveness::Unknown, Credentials::Server, "10.0.0.2", registered_at("10.0.0.2")),
             // The token alone is never enough.
-            (record(OTHER), Liveness::Gone, Credentials::Token, "10.0.0.2", Err(NameRejection::Taken)),
+            (record(OTHER_SECRET), Liveness::Gone, Credentials::Token, "10.0.0.2", Err(NameRejection::Taken)),
         ] {
             let state = NameState { record, node: Some(node("True")), liveness, unreachable: false };
             assert_eq!(decide(&state, &request(credentials, address)), want, "{state:?} {credentials:?} {address}");

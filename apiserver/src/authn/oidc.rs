@@ -25,7 +25,7 @@ use claims::Mapping;
 use jwks::Keys;
 
 /// Allowed clock skew, in seconds.
-const LEEWAY: i64 = 300;
+const CLOCK_SKEW_SECONDS: i64 = 300;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -72,7 +72,7 @@ struct Condition {
 
 #[derive(Default)]
 pub struct Issuers {
-    all: Vec<Issuer>,
+    issuers: Vec<Issuer>,
     /// `None` allows anonymous requests on every path, subject to authorization.
     anonymous: Option<AnonymousConfig>,
 }
@@ -94,18 +94,18 @@ impl ConfigFile for Issuers {
             reloadable_file::VERSIONS,
             "AuthenticationConfiguration",
         )?;
-        if config.anonymous.as_ref().is_some_and(|it| !it.enabled && !it.conditions.is_empty()) {
+        if config.anonymous.as_ref().is_some_and(|entry| !entry.enabled && !entry.conditions.is_empty()) {
             return Err("anonymous.conditions: requires anonymous.enabled to be true".to_owned());
         }
-        let mut all: Vec<Issuer> = Vec::new();
-        for (nth, issuer) in config.jwt.iter().enumerate() {
-            let issuer = Issuer::new(issuer).map_err(|error| format!("jwt[{nth}].{error}"))?;
-            if all.iter().any(|other| other.url == issuer.url) {
-                return Err(format!("jwt[{nth}].issuer.url: {} is listed more than once", issuer.url));
+        let mut issuers: Vec<Issuer> = Vec::new();
+        for (index, issuer) in config.jwt.iter().enumerate() {
+            let issuer = Issuer::new(issuer).map_err(|error| format!("jwt[{index}].{error}"))?;
+            if issuers.iter().any(|other| other.url == issuer.url) {
+                return Err(format!("jwt[{index}].issuer.url: {} is listed more than once", issuer.url));
             }
-            all.push(issuer);
+            issuers.push(issuer);
         }
-        Ok(Issuers { all, anonymous: config.anonymous })
+        Ok(Issuers { issuers, anonymous: config.anonymous })
     }
 }
 
@@ -146,7 +146,7 @@ impl Issuers {
     /// Authenticates a token from one of the issuers.
     pub async fn authenticate(&self, token: &str) -> Option<Identity> {
         let token = Jwt::read(token)?;
-        let issuer = self.all.iter().find(|issuer| token.claims["iss"] == issuer.url.as_str())?;
+        let issuer = self.issuers.iter().find(|issuer| token.claims["iss"] == issuer.url.as_str())?;
         match issuer.keys.verify(&token).await {
             Ok(true) => {}
             Ok(false) => return None,
@@ -167,13 +167,14 @@ impl Issuers {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.issuers.is_empty()
     }
 
     /// Whether an anonymous request for `path` may proceed to authorization.
     pub fn allows_anonymous(&self, path: &str) -> bool {
-        self.anonymous.as_ref().is_none_or(|it| {
-            it.enabled && (it.conditions.is_empty() || it.conditions.iter().any(|condition| condition.path == path))
+        self.anonymous.as_ref().is_none_or(|entry| {
+            entry.enabled
+                && (entry.conditions.is_empty() || entry.conditions.iter().any(|condition| condition.path == path))
         })
     }
 }
@@ -181,7 +182,7 @@ impl Issuers {
 fn check_validity_period(claims: &Value, now: i64) -> Result<(), String> {
     let time = |name: &str| claims[name].as_f64();
     #[expect(clippy::cast_precision_loss, reason = "seconds since 1970 are few")]
-    let (now, leeway) = (now as f64, LEEWAY as f64);
+    let (now, leeway) = (now as f64, CLOCK_SKEW_SECONDS as f64);
     match (time("exp"), time("nbf")) {
         (None, _) => Err("token has no exp claim".to_owned()),
         (Some(end), _) if end <= now => Err("token has expired".to_owned()),
@@ -231,7 +232,7 @@ impl TokenWebhook {
         let endpoint = self.endpoint.as_ref()?;
         let digest = Sha256::digest(token.as_bytes()).into();
         let result = match self.cache.get(&digest) {
-            Some(known) => known,
+            Some(cached) => cached,
             None => {
                 let _permit = timeout(REVIEW_TIMEOUT, self.permits.acquire()).await.ok()?.ok()?;
                 // A failed call says nothing about the token, so it is not cached.
@@ -243,7 +244,7 @@ impl TokenWebhook {
                 found
             }
         };
-        result.map(|known| (*known).clone())
+        result.map(|cached| (*cached).clone())
     }
 }
 
@@ -256,7 +257,7 @@ async fn review_token(endpoint: &Endpoint, token: &str) -> Result<Option<Identit
     let result = endpoint.review(&review, REVIEW_TIMEOUT).await?;
     let status = &result["status"];
     let audiences = items(status, "audiences");
-    if status["authenticated"] != true || !audiences.is_empty() && !audiences.iter().any(|it| it == ISSUER) {
+    if status["authenticated"] != true || !audiences.is_empty() && !audiences.iter().any(|entry| entry == ISSUER) {
         return Ok(None);
     }
     let user = &status["user"];
@@ -285,8 +286,11 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_field() {
-        let issuer = |more: &str| format!("jwt:\n- issuer: {{url: 'https://a.example', audiences: [k], {more}}}\n");
-        let mapped = |more: &str| issuer(more) + "  claimMappings: {username: {claim: sub, prefix: ''}}\n";
+        let issuer = |extra_fields: &str| {
+            format!("jwt:\n- issuer: {{url: 'https://a.example', audiences: [k], {extra_fields}}}\n")
+        };
+        let mapped =
+            |extra_fields: &str| issuer(extra_fields) + "  claimMappings: {username: {claim: sub, prefix: ''}}\n";
         assert!(read(&mapped("")).is_ok());
         for (text, want) in [
             (issuer(""), "jwt[0].claimMappings.username: "),
@@ -311,20 +315,20 @@ mod tests {
     fn anonymous_config_limits_paths() {
         assert!(read("").unwrap().allows_anonymous("/livez"));
         assert!(!read("anonymous: {enabled: false}").unwrap().allows_anonymous("/livez"));
-        let some = read("anonymous: {enabled: true, conditions: [{path: /livez}]}").unwrap();
-        assert!(some.allows_anonymous("/livez") && !some.allows_anonymous("/readyz"));
+        let limited = read("anonymous: {enabled: true, conditions: [{path: /livez}]}").unwrap();
+        assert!(limited.allows_anonymous("/livez") && !limited.allows_anonymous("/readyz"));
     }
 
     #[test]
     fn checks_exp_and_nbf() {
-        for (claims, is_fine) in [
+        for (claims, is_valid) in [
             (json!({"exp": 101}), true),
             (json!({"exp": 100}), false),
             (json!({}), false),
             (json!({"exp": 999, "nbf": 300}), true),
             (json!({"exp": 999, "nbf": 500}), false),
         ] {
-            assert_eq!(check_validity_period(&claims, 100).is_ok(), is_fine, "{claims}");
+            assert_eq!(check_validity_period(&claims, 100).is_ok(), is_valid, "{claims}");
         }
     }
 }

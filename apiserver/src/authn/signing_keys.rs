@@ -40,7 +40,7 @@ mod key_ring;
 use key_ring::{Entry, MAX_KEYS, PUBLISH_LEAD, Record};
 
 /// Retries on write conflicts.
-const MAX_TRIES: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 /// Poll instead of sleeping until a key is due, because the wall clock may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -48,29 +48,29 @@ pub struct SigningKeys {
     store: Arc<EncryptedStore>,
     /// The cluster's first key, which is a file.
     first: Arc<TokenKey>,
-    known: RwLock<Arc<Ring>>,
+    cached: RwLock<Arc<KeyRing>>,
 }
 
 /// The keys at a revision. Revision 0 has only the file key.
-pub struct Ring {
+pub struct KeyRing {
     revision: Revision,
     record: Record,
     // Invariant: the record's keys with their IDs, in order; only the file key if there is no record.
-    all: Vec<(String, Arc<TokenKey>)>,
+    signing_keys: Vec<(String, Arc<TokenKey>)>,
 }
 
-impl Ring {
-    pub fn of(first: &Arc<TokenKey>) -> Ring {
-        Ring { revision: 0, record: Record::default(), all: vec![(first.id(), Arc::clone(first))] }
+impl KeyRing {
+    pub fn of(first: &Arc<TokenKey>) -> KeyRing {
+        KeyRing { revision: 0, record: Record::default(), signing_keys: vec![(first.id(), Arc::clone(first))] }
     }
 
     /// Returns the active signing key.
     pub fn signer(&self, now: i64) -> &TokenKey {
-        &self.all[self.record.signer(now)].1
+        &self.signing_keys[self.record.signer(now)].1
     }
 
     fn get(&self, id: &str) -> Option<&Arc<TokenKey>> {
-        self.all.iter().find(|(known, _)| known == id).map(|(_, key)| key)
+        self.signing_keys.iter().find(|(key_id, _)| key_id == id).map(|(_, key)| key)
     }
 
     /// Verifies a token with the key that its `kid` names.
@@ -81,7 +81,7 @@ impl Ring {
 
     /// Returns the public keys as JWKs, newest first.
     pub fn to_json(&self) -> Vec<Value> {
-        self.all.iter().rev().map(|(_, key)| key.to_json()).collect()
+        self.signing_keys.iter().rev().map(|(_, key)| key.to_json()).collect()
     }
 
     /// A transaction condition that the keys are unchanged.
@@ -92,21 +92,21 @@ impl Ring {
 
 impl SigningKeys {
     pub fn new(store: Arc<EncryptedStore>, first: Arc<TokenKey>) -> SigningKeys {
-        let known = RwLock::new(Arc::new(Ring::of(&first)));
-        SigningKeys { store, first, known }
+        let cached = RwLock::new(Arc::new(KeyRing::of(&first)));
+        SigningKeys { store, first, cached }
     }
 
     /// Returns the keys from the local replica.
-    pub fn ring(&self) -> Result<Arc<Ring>, Status> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner).clone();
+    pub fn ring(&self) -> Result<Arc<KeyRing>, Status> {
+        let cached = self.cached.read().unwrap_or_else(PoisonError::into_inner).clone();
         let snapshot = self.store.raw().snapshot();
-        let Some(kv) = snapshot.get(keys::TOKEN_KEYS.as_bytes()).filter(|kv| kv.mod_revision > known.revision) else {
-            return Ok(known);
+        let Some(kv) = snapshot.get(keys::TOKEN_KEYS.as_bytes()).filter(|kv| kv.mod_revision > cached.revision) else {
+            return Ok(cached);
         };
-        let corrupt = |what: &dyn std::fmt::Display| Status::internal(format!("{}: {what}", keys::TOKEN_KEYS));
+        let corrupt = |detail: &dyn std::fmt::Display| Status::internal(format!("{}: {detail}", keys::TOKEN_KEYS));
         let record: Record = serde_json::from_slice(&kv.value).map_err(|error| corrupt(&error))?;
-        let open = |entry: &Entry| {
-            let key = match (&entry.wrapped, known.get(&entry.id)) {
+        let unwrap_key = |entry: &Entry| {
+            let key = match (&entry.wrapped, cached.get(&entry.id)) {
                 (None, _) => Arc::clone(&self.first),
                 (Some(_), Some(key)) => Arc::clone(key),
                 (Some(wrapped), None) => {
@@ -116,20 +116,20 @@ impl SigningKeys {
             };
             Ok::<_, Status>((key.id(), key))
         };
-        let all = record.keys.iter().map(open).collect::<Result<Vec<_>, _>>()?;
-        if all.is_empty() {
-            return Err(corrupt(&"it has no key"));
+        let signing_keys = record.keys.iter().map(unwrap_key).collect::<Result<Vec<_>, _>>()?;
+        if signing_keys.is_empty() {
+            return Err(corrupt(&"the record has no keys"));
         }
-        let read = Arc::new(Ring { revision: kv.mod_revision, record, all });
-        let mut current = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        if current.revision < read.revision {
-            *current = read;
+        let loaded = Arc::new(KeyRing { revision: kv.mod_revision, record, signing_keys });
+        let mut current = self.cached.write().unwrap_or_else(PoisonError::into_inner);
+        if current.revision < loaded.revision {
+            *current = loaded;
         }
         Ok(current.clone())
     }
 
     /// Returns the keys, with a consistent read if `id` is unknown: a peer may have just created it.
-    pub async fn ring_with_key(&self, id: &str) -> Result<Arc<Ring>, Status> {
+    pub async fn ring_with_key(&self, id: &str) -> Result<Arc<KeyRing>, Status> {
         let ring = self.ring()?;
         if ring.get(id).is_some() {
             return Ok(ring);
@@ -139,8 +139,8 @@ impl SigningKeys {
     }
 
     /// Returns the keys after recording that the signer must be kept until `end`.
-    pub async fn ring_valid_until(&self, end: i64, now: i64) -> Result<Arc<Ring>, Status> {
-        for _ in 0..MAX_TRIES {
+    pub async fn ring_valid_until(&self, end: i64, now: i64) -> Result<Arc<KeyRing>, Status> {
+        for _ in 0..MAX_ATTEMPTS {
             let ring = self.ring()?;
             let Some(record) = ring.record.extended_until(end, now) else { return Ok(ring) };
             if self.replace(&ring, &record).await? {
@@ -159,14 +159,14 @@ impl SigningKeys {
         let registry = keys::Range::prefix(keys::REGISTRY.to_owned());
         let is_new = snapshot.range(&registry.start..&registry.end).next().is_none();
         // Older servers did not record token lifetimes, so assume the maximum.
-        let lasts = if is_new { 0 } else { now + *TOKEN_TTL_RANGE.end() };
+        let latest_expiry = if is_new { 0 } else { now + *TOKEN_TTL_RANGE.end() };
         // Losing the race to a peer is fine.
-        self.replace(&Ring::of(&self.first), &Record::first(self.first.id(), now, lasts)).await.map(drop)
+        self.replace(&KeyRing::of(&self.first), &Record::first(self.first.id(), now, latest_expiry)).await.map(drop)
     }
 
     /// Adds a key that signs from `from` on.
     pub async fn rotate(&self, now: i64, from: i64) -> Result<(), Status> {
-        for _ in 0..MAX_TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let ring = self.ring()?;
             if ring.revision == 0 {
                 return Err(Status::service_unavailable("the server is starting").retry_after(1));
@@ -188,14 +188,14 @@ impl SigningKeys {
 
     /// Removes a retired key, which invalidates its tokens.
     pub async fn forget(&self, id: &str, now: i64) -> Result<(), Status> {
-        for _ in 0..MAX_TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let ring = self.ring()?;
             match ring.record.keys.iter().position(|key| key.id == id) {
                 None => {
                     let message = format!("there is no key {id:?}: `minik8s signing status` lists the keys");
                     return Err(Status::new(Reason::NotFound, message));
                 }
-                Some(nth) if nth >= ring.record.signer(now) => {
+                Some(index) if index >= ring.record.signer(now) => {
                     let message =
                         "this key is the active or next signing key; replace it first with `minik8s signing rotate`";
                     return Err(Status::bad_request(message));
@@ -216,14 +216,14 @@ impl SigningKeys {
             self.rotate(now, now + PUBLISH_LEAD).await?;
         }
         let ring = self.ring()?;
-        let mut gone: Vec<String> = ring.record.expired(now).map(|key| key.id.clone()).collect();
-        if gone.is_empty() {
+        let mut expired_ids: Vec<String> = ring.record.expired(now).map(|key| key.id.clone()).collect();
+        if expired_ids.is_empty() {
             return Ok(());
         }
         let needed = self.secrets()?;
-        gone.retain(|id| !needed.contains_key(id));
-        if !gone.is_empty() && self.replace(&ring, &ring.record.without(&gone)).await? {
-            tracing::info!(keys = gone.join(","), "removed expired service account signing keys");
+        expired_ids.retain(|id| !needed.contains_key(id));
+        if !expired_ids.is_empty() && self.replace(&ring, &ring.record.without(&expired_ids)).await? {
+            tracing::info!(keys = expired_ids.join(","), "removed expired service account signing keys");
         }
         Ok(())
     }
@@ -248,13 +248,13 @@ impl SigningKeys {
     pub fn describe(&self, now: i64) -> Result<Value, Status> {
         let (ring, secrets) = (self.ring()?, self.secrets()?);
         let signer = ring.record.signer(now);
-        let key = |(nth, key): (usize, &Entry)| {
+        let key = |(index, key): (usize, &Entry)| {
             json!({
                 "id": key.id,
-                "signs": nth == signer,
+                "signs": index == signer,
                 "created": time::rfc3339(key.created),
                 "replaced": key.replaced.map(time::rfc3339),
-                "ends": key.ends().map(time::rfc3339),
+                "ends": key.removable_at().map(time::rfc3339),
                 "secrets": secrets.get(&key.id).map_or(&[][..], Vec::as_slice),
             })
         };
@@ -262,7 +262,7 @@ impl SigningKeys {
     }
 
     /// Replaces the record of `ring`. Returns false on conflict.
-    async fn replace(&self, ring: &Ring, record: &Record) -> Result<bool, Status> {
+    async fn replace(&self, ring: &KeyRing, record: &Record) -> Result<bool, Status> {
         let value = serde_json::to_vec(record).map_err(Status::internal)?.into();
         let then = vec![Op::Put { key: record_key(), value, lease: None }];
         let txn = Txn { compare: vec![ring.guard()], then, otherwise: Vec::new() };
@@ -272,8 +272,8 @@ impl SigningKeys {
 
 /// Reconciles the keys while this server leads, until the store closes.
 pub async fn run(signing: Arc<SigningKeys>) {
-    let mut group = signing.store.raw().membership();
-    while group.wait_for(Membership::is_leader).await.is_ok() {
+    let mut membership = signing.store.raw().membership();
+    while membership.wait_for(Membership::is_leader).await.is_ok() {
         if let Err(status) = signing.reconcile(clock::seconds()).await {
             tracing::warn!(error = status.message, "failed to reconcile service account signing keys");
         }

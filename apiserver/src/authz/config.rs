@@ -116,8 +116,8 @@ impl ConfigFile for Authorizers {
             reloadable_file::VERSIONS,
             "AuthorizationConfiguration",
         )?;
-        let read = |(nth, config): (usize, &AuthorizerConfig)| {
-            let invalid = |reason: String| format!("authorizers[{nth}].{reason}");
+        let read = |(index, config): (usize, &AuthorizerConfig)| {
+            let invalid = |reason: String| format!("authorizers[{index}].{reason}");
             match (config.r#type.as_str(), &config.webhook) {
                 ("Node", None) => Ok(Authorizer::Node),
                 ("RBAC", None) => Ok(Authorizer::Rbac),
@@ -131,22 +131,22 @@ impl ConfigFile for Authorizers {
                 ))),
             }
         };
-        let all = config.authorizers.iter().enumerate().map(read).collect::<Result<_, _>>()?;
-        for needed in ["Node", "RBAC"] {
-            let times = config.authorizers.iter().filter(|it| it.r#type == needed).count();
-            if times != 1 {
-                return Err(format!("authorizers: {needed} is listed {times} times; it must be listed exactly once"));
+        let authorizers = config.authorizers.iter().enumerate().map(read).collect::<Result<_, _>>()?;
+        for required in ["Node", "RBAC"] {
+            let count = config.authorizers.iter().filter(|it| it.r#type == required).count();
+            if count != 1 {
+                return Err(format!("authorizers: {required} is listed {count} times; it must be listed exactly once"));
             }
         }
-        Ok(Authorizers(all))
+        Ok(Authorizers(authorizers))
     }
 
     fn files(&self) -> Vec<PathBuf> {
-        let of = |authorizer: &Authorizer| match authorizer {
+        let files_of = |authorizer: &Authorizer| match authorizer {
             Authorizer::Webhook(webhook) => [vec![webhook.kubeconfig.clone()], webhook.endpoint.files.clone()].concat(),
             Authorizer::Node | Authorizer::Rbac => Vec::new(),
         };
-        self.0.iter().flat_map(of).collect()
+        self.0.iter().flat_map(files_of).collect()
     }
 }
 
@@ -180,9 +180,9 @@ impl Webhook {
         };
         let endpoint = input::read(path.as_ref()).map_err(|error| error.to_string());
         let endpoint = endpoint.and_then(|text| Endpoint::read(&text));
-        let condition = |(nth, condition): (usize, &Condition)| {
-            let read = program(&condition.expression, "request", &[Type::BOOL]);
-            read.map_err(|reason| format!("matchConditions[{nth}].expression: {reason}"))
+        let condition = |(index, condition): (usize, &Condition)| {
+            let compiled = program(&condition.expression, "request", &[Type::BOOL]);
+            compiled.map_err(|reason| format!("matchConditions[{index}].expression: {reason}"))
         };
         Ok(Webhook {
             name: name.to_owned(),
@@ -240,8 +240,8 @@ impl Webhook {
 impl Webhook {
     fn matches(&self, request: &Value) -> Result<bool, String> {
         let activation = Activation::new([("request", request)]);
-        let all = self.conditions.iter().map(|condition| activation.eval_bool(condition));
-        all.reduce(|one, other| Ok(one? && other?)).unwrap_or(Ok(true))
+        let results = self.conditions.iter().map(|condition| activation.eval_bool(condition));
+        results.reduce(|first, second| Ok(first? && second?)).unwrap_or(Ok(true))
     }
 }
 
@@ -280,18 +280,18 @@ mod tests {
             let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthorizationConfiguration\nauthorizers:\n";
             Authorizers::read(&format!("{head}{authorizers}"))
         };
-        let both = "- {type: Node, name: node}\n- {type: RBAC, name: rbac}\n";
-        assert_eq!(read(both).map(|it| it.0.len()), Ok(2));
-        let webhook = |more: &str| {
+        let node_and_rbac = "- {type: Node, name: node}\n- {type: RBAC, name: rbac}\n";
+        assert_eq!(read(node_and_rbac).map(|it| it.0.len()), Ok(2));
+        let webhook = |extra_fields: &str| {
             format!(
-                "{both}- type: Webhook\n  name: w\n  webhook: {{timeout: 3s, subjectAccessReviewVersion: v1, failurePolicy: \
-                 Deny, connectionInfo: {{type: KubeConfigFile, kubeConfigFile: /nowhere}}{more}}}\n"
+                "{node_and_rbac}- type: Webhook\n  name: w\n  webhook: {{timeout: 3s, subjectAccessReviewVersion: v1, failurePolicy: \
+                 Deny, connectionInfo: {{type: KubeConfigFile, kubeConfigFile: /nowhere}}{extra_fields}}}\n"
             )
         };
         for (text, want) in [
             ("- {type: Node, name: node}\n".to_owned(), "authorizers: RBAC is listed 0 times"),
-            (format!("{both}- {{type: ABAC, name: a}}\n"), "authorizers[2].type: \"ABAC\""),
-            (format!("{both}- {{type: Webhook, name: a}}\n"), "authorizers[2].webhook: "),
+            (format!("{node_and_rbac}- {{type: ABAC, name: a}}\n"), "authorizers[2].type: \"ABAC\""),
+            (format!("{node_and_rbac}- {{type: Webhook, name: a}}\n"), "authorizers[2].webhook: "),
             (webhook(""), "authorizers[2].webhook.connectionInfo.kubeConfigFile: /nowhere: "),
             (webhook(", nonsense: 1"), "nonsense"),
         ] {

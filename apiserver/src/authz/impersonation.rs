@@ -11,8 +11,8 @@ use crate::{
     request::user::{AUTHENTICATED, Identity, SERVICE_ACCOUNTS, UNAUTHENTICATED},
 };
 
-const AUTHENTICATION: &str = "authentication.k8s.io";
-const EXTRA: &str = "impersonate-extra-";
+const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
+const EXTRA_HEADER_PREFIX: &str = "impersonate-extra-";
 
 /// Authorizes the `Impersonate-*` headers and returns the effective user.
 pub async fn impersonate(
@@ -32,8 +32,8 @@ pub async fn impersonate(
 /// Parses a valid service account user name into namespace and name.
 fn account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-    let is_possible = names::dns1123_label(namespace).is_empty() && names::dns1123_subdomain(name).is_empty();
-    is_possible.then_some((namespace, name))
+    let is_valid = names::dns1123_label(namespace).is_empty() && names::dns1123_subdomain(name).is_empty();
+    is_valid.then_some((namespace, name))
 }
 
 fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
@@ -42,20 +42,22 @@ fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     }
     // Dropping a value would run the request as the caller, or without a restriction that the caller meant to add.
     let not_utf8 = |name: &str| Status::bad_request(format!("the header {name} is not valid UTF-8"));
-    let all = |name: &str| -> Result<Vec<String>, Status> {
+    let all_values = |name: &str| -> Result<Vec<String>, Status> {
         let decode = |value: &HeaderValue| String::from_utf8(value.as_bytes().to_vec()).map_err(|_| not_utf8(name));
         headers.get_all(name).iter().map(decode).collect()
     };
     // Use the first value, as a proxy that inspects the header would.
-    let first = |name: &str| all(name).map(|values| values.into_iter().next().unwrap_or_default());
+    let first = |name: &str| all_values(name).map(|values| values.into_iter().next().unwrap_or_default());
     let mut extra = Vec::new();
-    for (name, key) in headers.keys().filter_map(|name| Some((name.as_str(), name.as_str().strip_prefix(EXTRA)?))) {
+    for (name, key) in
+        headers.keys().filter_map(|name| Some((name.as_str(), name.as_str().strip_prefix(EXTRA_HEADER_PREFIX)?)))
+    {
         let key = percent_decode_str(key).decode_utf8().map_err(|_| not_utf8(name))?;
-        extra.push((key.into_owned(), all(name)?));
+        extra.push((key.into_owned(), all_values(name)?));
     }
     extra.sort();
     let (user, uid) = (first("impersonate-user")?, first("impersonate-uid")?);
-    let target = Identity { user, groups: all("impersonate-group")?, uid, extra, term: None };
+    let target = Identity { user, groups: all_values("impersonate-group")?, uid, extra, term: None };
     match target.user.is_empty() {
         true if target == Identity::default() => Ok(None),
         true => Err(Status::bad_request("requested impersonation without a user: set Impersonate-User")),
@@ -70,11 +72,10 @@ fn required_permissions(target: &Identity) -> Vec<Attributes<'_>> {
         None => permission("", "users", "", "", &target.user),
     };
     let groups = target.groups.iter().map(|group| permission("", "groups", "", "", group));
-    let uid = (!target.uid.is_empty()).then(|| permission(AUTHENTICATION, "uids", "", "", &target.uid));
-    let extra = target
-        .extra
-        .iter()
-        .flat_map(|(key, values)| values.iter().map(|value| permission(AUTHENTICATION, "userextras", key, "", value)));
+    let uid = (!target.uid.is_empty()).then(|| permission(AUTHENTICATION_GROUP, "uids", "", "", &target.uid));
+    let extra = target.extra.iter().flat_map(|(key, values)| {
+        values.iter().map(|value| permission(AUTHENTICATION_GROUP, "userextras", key, "", value))
+    });
     [user].into_iter().chain(groups).chain(uid).chain(extra).collect()
 }
 
@@ -95,9 +96,9 @@ fn with_implicit_groups(mut target: Identity) -> Identity {
     {
         target.groups = vec![SERVICE_ACCOUNTS.to_owned(), format!("{SERVICE_ACCOUNTS}:{namespace}")];
     }
-    let rest = if target.user == "system:anonymous" { UNAUTHENTICATED } else { AUTHENTICATED };
+    let implicit_group = if target.user == "system:anonymous" { UNAUTHENTICATED } else { AUTHENTICATED };
     if !target.groups.iter().any(|group| [AUTHENTICATED, UNAUTHENTICATED].contains(&group.as_str())) {
-        target.groups.push(rest.to_owned());
+        target.groups.push(implicit_group.to_owned());
     }
     target
 }
@@ -122,14 +123,17 @@ mod tests {
         let expected = [
             permission("", "users", "", "", "eve"),
             permission("", "groups", "", "", "g"),
-            permission(AUTHENTICATION, "uids", "", "", "7"),
-            permission(AUTHENTICATION, "userextras", "acme.com/project", "", "x"),
+            permission(AUTHENTICATION_GROUP, "uids", "", "", "7"),
+            permission(AUTHENTICATION_GROUP, "userextras", "acme.com/project", "", "x"),
         ];
         assert_eq!(required_permissions(&target), expected);
         assert_eq!(with_implicit_groups(target).groups, ["g", AUTHENTICATED]);
         assert_eq!(account("system:serviceaccount:A_:b"), None);
-        let robot = Identity { user: "system:serviceaccount:n:a".into(), ..Identity::default() };
-        assert_eq!(required_permissions(&robot), [permission("", "serviceaccounts", "", "n", "a")]);
-        assert_eq!(with_implicit_groups(robot).groups, [SERVICE_ACCOUNTS, "system:serviceaccounts:n", AUTHENTICATED]);
+        let service_account = Identity { user: "system:serviceaccount:n:a".into(), ..Identity::default() };
+        assert_eq!(required_permissions(&service_account), [permission("", "serviceaccounts", "", "n", "a")]);
+        assert_eq!(
+            with_implicit_groups(service_account).groups,
+            [SERVICE_ACCOUNTS, "system:serviceaccounts:n", AUTHENTICATED]
+        );
     }
 }

@@ -9,7 +9,7 @@ pub mod relations;
 use std::borrow::Cow;
 
 use api::{
-    kinds::storage::storage_class::NODE,
+    kinds::storage::storage_class::VOLUME_NODE_LABEL,
     meta::{
         selector::FieldSelector,
         status::{Details, Reason, Status},
@@ -37,7 +37,7 @@ pub enum Verdict {
     /// Allowed if the pod that the request names is bound to this node.
     IfPodOnNode(String),
     /// Allowed if the VolumeAttachment or ResourceSlice belongs to this node.
-    IfAttached(String),
+    IfOwnedByNode(String),
     /// Allowed if the volume is a local directory of this node and has been released.
     IfVolumeReleased(String),
     /// Allowed if a pod bound to this node uses the volume.
@@ -157,13 +157,15 @@ fn authorize_node(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
         }
         ("csinodes.storage.k8s.io", "", Create) => Verdict::Allow,
         ("csinodes.storage.k8s.io", "", Get | Update | Patch | Delete) => Verdict::allow_if(target.name == node),
-        ("volumeattachments.storage.k8s.io", "", Get) => Verdict::IfAttached(node.to_owned()),
+        ("volumeattachments.storage.k8s.io", "", Get) => Verdict::IfOwnedByNode(node.to_owned()),
         ("persistentvolumes", "", Get) => Verdict::IfVolumeUsed(node.to_owned()),
         ("persistentvolumes", "", List | Watch) => own_volumes(node, query),
         ("persistentvolumes", "", Delete | Patch) => Verdict::IfVolumeReleased(node.to_owned()),
         ("resourceclaims.resource.k8s.io", "", Get) => referenced(node, ReferenceKind::DeviceClaim, target, query),
         ("resourceslices.resource.k8s.io", "", Create) => Verdict::Allow,
-        ("resourceslices.resource.k8s.io", "", Get | Update | Patch | Delete) => Verdict::IfAttached(node.to_owned()),
+        ("resourceslices.resource.k8s.io", "", Get | Update | Patch | Delete) => {
+            Verdict::IfOwnedByNode(node.to_owned())
+        }
         ("resourceslices.resource.k8s.io", "", List | Watch) => own_slices(node, query),
         ("secrets" | "configmaps", ..) => Verdict::Deny("can only read resources of this type".to_owned()),
         ("serviceaccounts", "", Get) | ("serviceaccounts", "token", Create) => {
@@ -182,9 +184,10 @@ fn own_pods(node: &str, target: &RequestInfo, query: &Query) -> Verdict {
         return Verdict::IfPodOnNode(node.to_owned());
     }
     let fields = fields(query);
-    let of_node = fields.exact("spec.nodeName").is_some_and(|name| may_act_for(node, name));
-    let of_all = hollow::agent_of_first_node(node).is_some_and(|agent| fields.exact(hollow::HOLLOW) == Some(agent));
-    match of_node || of_all {
+    let selects_node = fields.exact("spec.nodeName").is_some_and(|name| may_act_for(node, name));
+    let selects_hollow_agent =
+        hollow::agent_of_first_node(node).is_some_and(|agent| fields.exact(hollow::HOLLOW) == Some(agent));
+    match selects_node || selects_hollow_agent {
         true => Verdict::Allow,
         false => Verdict::Deny("can only list/watch pods with spec.nodeName field selector".to_owned()),
     }
@@ -199,9 +202,9 @@ fn own_slices(node: &str, query: &Query) -> Verdict {
 
 /// Allows only the node's local volumes.
 fn own_volumes(node: &str, query: &Query) -> Verdict {
-    match query.get("labelSelector") == Some(&*format!("{NODE}={node}")) {
+    match query.get("labelSelector") == Some(&*format!("{VOLUME_NODE_LABEL}={node}")) {
         true => Verdict::Allow,
-        false => Verdict::Deny(format!("can only list/watch volumes with the label {NODE}")),
+        false => Verdict::Deny(format!("can only list/watch volumes with the label {VOLUME_NODE_LABEL}")),
     }
 }
 
@@ -286,12 +289,12 @@ mod tests {
         match authorize(identity, &route, &Query::parse(uri.query())) {
             Verdict::Allow => "yes",
             Verdict::Deny(_) => "no",
-            Verdict::IfPodOnNode(_) => "own pods",
-            Verdict::IfAttached(_) => "what is attached",
-            Verdict::IfVolumeReleased(_) => "what is left",
-            Verdict::IfVolumeUsed(_) => "what is used",
-            Verdict::IfReferenced { name, .. } if name == "x" => "its pods' x",
-            Verdict::IfReferenced { .. } => "its pods'",
+            Verdict::IfPodOnNode(_) => "if pod on node",
+            Verdict::IfOwnedByNode(_) => "if owned by node",
+            Verdict::IfVolumeReleased(_) => "if volume released",
+            Verdict::IfVolumeUsed(_) => "if volume used",
+            Verdict::IfReferenced { name, .. } if name == "x" => "if x referenced",
+            Verdict::IfReferenced { .. } => "if referenced",
         }
     }
 
@@ -330,41 +333,41 @@ mod tests {
             (&node, "GET", "/api/v1/pods?fieldSelector=spec.nodeName%3Db", "no"),
             (&node, "GET", "/api/v1/pods?fieldSelector=spec.nodeName%21%3Da", "no"),
             (&node, "GET", "/api/v1/pods?fieldSelector=nonsense", "no"),
-            (&node, "GET", "/api/v1/namespaces/n/pods/p", "own pods"),
-            (&node, "GET", "/api/v1/watch/namespaces/n/pods/p", "own pods"),
+            (&node, "GET", "/api/v1/namespaces/n/pods/p", "if pod on node"),
+            (&node, "GET", "/api/v1/watch/namespaces/n/pods/p", "if pod on node"),
             (&node, "DELETE", "/api/v1/namespaces/n/pods", "no"),
             (&node, "POST", "/api/v1/namespaces/n/pods", "yes"),
             (&node, "PUT", "/api/v1/namespaces/n/pods/p", "no"),
             (&node, "GET", "/api/v1/secrets", "no"),
             (&node, "GET", "/api/v1/namespaces/n/secrets", "no"),
             (&node, "GET", "/api/v1/namespaces/n/secrets?watch=1", "no"),
-            (&node, "GET", "/api/v1/namespaces/n/secrets/x", "its pods' x"),
-            (&node, "GET", "/api/v1/namespaces/n/secrets?fieldSelector=metadata.name%3Dx", "its pods' x"),
+            (&node, "GET", "/api/v1/namespaces/n/secrets/x", "if x referenced"),
+            (&node, "GET", "/api/v1/namespaces/n/secrets?fieldSelector=metadata.name%3Dx", "if x referenced"),
             (&node, "GET", "/api/v1/secrets?fieldSelector=metadata.name%3Dx", "no"),
-            (&node, "GET", "/api/v1/namespaces/n/configmaps/x", "its pods' x"),
+            (&node, "GET", "/api/v1/namespaces/n/configmaps/x", "if x referenced"),
             (&node, "PUT", "/api/v1/namespaces/n/configmaps/x", "no"),
             (&node, "GET", "/api/v1/configmaps", "no"),
-            (&node, "GET", "/api/v1/namespaces/n/persistentvolumeclaims/x", "its pods' x"),
+            (&node, "GET", "/api/v1/namespaces/n/persistentvolumeclaims/x", "if x referenced"),
             (&node, "GET", "/api/v1/persistentvolumes?watch=1", "no"),
             (&node, "GET", "/api/v1/persistentvolumes?labelSelector=minik8s.io%2Fnode%3Da", "yes"),
             (&node, "GET", "/api/v1/persistentvolumes?labelSelector=minik8s.io%2Fnode%3Dother", "no"),
-            (&node, "GET", "/api/v1/persistentvolumes/v", "what is used"),
-            (&node, "DELETE", "/api/v1/persistentvolumes/v", "what is left"),
-            (&node, "PATCH", "/api/v1/persistentvolumes/v", "what is left"),
+            (&node, "GET", "/api/v1/persistentvolumes/v", "if volume used"),
+            (&node, "DELETE", "/api/v1/persistentvolumes/v", "if volume released"),
+            (&node, "PATCH", "/api/v1/persistentvolumes/v", "if volume released"),
             (&node, "PUT", "/api/v1/persistentvolumes/v", "no"),
-            (&node, "GET", "/apis/storage.k8s.io/v1/volumeattachments/v", "what is attached"),
+            (&node, "GET", "/apis/storage.k8s.io/v1/volumeattachments/v", "if owned by node"),
             (&node, "GET", "/apis/storage.k8s.io/v1/volumeattachments", "no"),
             (&node, "PATCH", "/apis/storage.k8s.io/v1/csinodes/a", "yes"),
             (&node, "PATCH", "/apis/storage.k8s.io/v1/csinodes/b", "no"),
-            (&node, "GET", "/api/v1/namespaces/n/serviceaccounts/x", "its pods' x"),
+            (&node, "GET", "/api/v1/namespaces/n/serviceaccounts/x", "if x referenced"),
             (&node, "GET", "/api/v1/namespaces/n/serviceaccounts", "no"),
-            (&node, "POST", "/api/v1/namespaces/n/serviceaccounts/x/token", "its pods' x"),
+            (&node, "POST", "/api/v1/namespaces/n/serviceaccounts/x/token", "if x referenced"),
             (&node, "POST", "/api/v1/namespaces/n/secrets", "no"),
             (&node, "PATCH", "/api/v1/nodes/a/status", "yes"),
             (&node, "PATCH", "/api/v1/nodes/b/status", "no"),
             (&node, "DELETE", "/api/v1/nodes/a", "no"),
-            (&node, "PATCH", "/api/v1/namespaces/n/pods/p/status", "own pods"),
-            (&node, "DELETE", "/api/v1/namespaces/n/pods/p", "own pods"),
+            (&node, "PATCH", "/api/v1/namespaces/n/pods/p/status", "if pod on node"),
+            (&node, "DELETE", "/api/v1/namespaces/n/pods/p", "if pod on node"),
             (&node, "PATCH", "/api/v1/namespaces/n/pods/p", "no"),
             (&node, "GET", "/api/v1/namespaces/n/pods/p/exec", "no"),
             (&node, "POST", "/api/v1/namespaces/n/events", "yes"),

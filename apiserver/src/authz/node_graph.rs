@@ -57,23 +57,23 @@ impl NodeGraph {
     }
 
     fn add_pod(&mut self, pod: &[u8]) {
-        let Some((node, names)) = bound(pod) else { return };
-        let known = self.0.entry(node).or_default();
+        let Some((node, names)) = node_and_references(pod) else { return };
+        let counts = self.0.entry(node).or_default();
         for name in names {
-            *known.entry(name).or_default() += 1;
+            *counts.entry(name).or_default() += 1;
         }
     }
 
     fn remove_pod(&mut self, pod: &[u8]) {
-        let Some((node, names)) = bound(pod) else { return };
-        let Some(known) = self.0.get_mut(&node) else { return };
+        let Some((node, names)) = node_and_references(pod) else { return };
+        let Some(counts) = self.0.get_mut(&node) else { return };
         for name in names {
-            match known.get_mut(&name) {
-                Some(1) | None => drop(known.remove(&name)),
+            match counts.get_mut(&name) {
+                Some(1) | None => drop(counts.remove(&name)),
                 Some(count) => *count -= 1,
             }
         }
-        if known.is_empty() {
+        if counts.is_empty() {
             self.0.remove(&node);
         }
     }
@@ -108,7 +108,7 @@ fn is_same(old: &KeyValue, new: &KeyValue) -> bool {
 }
 
 /// Returns a bound pod's node and its distinct references.
-fn bound(pod: &[u8]) -> Option<(String, Vec<PodReference>)> {
+fn node_and_references(pod: &[u8]) -> Option<(String, Vec<PodReference>)> {
     let pod: Value = serde_json::from_slice(pod).ok()?;
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())?;
     Some((node.to_owned(), references(&pod)))
@@ -117,25 +117,25 @@ fn bound(pod: &[u8]) -> Option<(String, Vec<PodReference>)> {
 /// Lists the objects that the kubelet must read to run a pod.
 pub fn references(pod: &Value) -> Vec<PodReference> {
     let spec = &pod["spec"];
-    let mut found = Collector { namespace: api::meta::namespace(pod), names: Vec::new() };
-    found.note(ReferenceKind::ServiceAccount, spec["serviceAccountName"].as_str());
+    let mut collector = Collector { namespace: api::meta::namespace(pod), names: Vec::new() };
+    collector.add_reference(ReferenceKind::ServiceAccount, spec["serviceAccountName"].as_str());
     for secret in list(&spec["imagePullSecrets"]) {
-        found.note(ReferenceKind::Secret, secret["name"].as_str());
+        collector.add_reference(ReferenceKind::Secret, secret["name"].as_str());
     }
     for field in ["initContainers", "containers", "ephemeralContainers"] {
-        list(&spec[field]).for_each(|container| found.container(container));
+        list(&spec[field]).for_each(|container| collector.container(container));
     }
     for volume in list(&spec["volumes"]) {
-        found.volume(volume);
+        collector.volume(volume);
         let name = volume["ephemeral"]
             .as_object()
             .map(|_| ephemeral_claim_name(api::meta::name(pod), str_field(volume, "name")));
-        found.note(ReferenceKind::Claim, name.as_deref());
+        collector.add_reference(ReferenceKind::Claim, name.as_deref());
     }
     for claim in list(&spec["resourceClaims"]).chain(list(&pod["status"]["resourceClaimStatuses"])) {
-        found.note(ReferenceKind::DeviceClaim, claim["resourceClaimName"].as_str());
+        collector.add_reference(ReferenceKind::DeviceClaim, claim["resourceClaimName"].as_str());
     }
-    found.names
+    collector.names
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -148,7 +148,7 @@ struct Collector<'a> {
 }
 
 impl Collector<'_> {
-    fn note(&mut self, kind: ReferenceKind, name: Option<&str>) {
+    fn add_reference(&mut self, kind: ReferenceKind, name: Option<&str>) {
         let Some(name) = name.filter(|name| !name.is_empty()) else { return };
         let name = PodReference { kind, namespace: self.namespace.to_owned(), name: name.to_owned() };
         if !self.names.contains(&name) {
@@ -157,30 +157,30 @@ impl Collector<'_> {
     }
 
     fn container(&mut self, container: &Value) {
-        for from in list(&container["envFrom"]) {
-            self.note(ReferenceKind::ConfigMap, from["configMapRef"]["name"].as_str());
-            self.note(ReferenceKind::Secret, from["secretRef"]["name"].as_str());
+        for source in list(&container["envFrom"]) {
+            self.add_reference(ReferenceKind::ConfigMap, source["configMapRef"]["name"].as_str());
+            self.add_reference(ReferenceKind::Secret, source["secretRef"]["name"].as_str());
         }
         for variable in list(&container["env"]) {
-            let from = &variable["valueFrom"];
-            self.note(ReferenceKind::ConfigMap, from["configMapKeyRef"]["name"].as_str());
-            self.note(ReferenceKind::Secret, from["secretKeyRef"]["name"].as_str());
+            let source = &variable["valueFrom"];
+            self.add_reference(ReferenceKind::ConfigMap, source["configMapKeyRef"]["name"].as_str());
+            self.add_reference(ReferenceKind::Secret, source["secretKeyRef"]["name"].as_str());
         }
     }
 
     fn volume(&mut self, volume: &Value) {
-        self.note(ReferenceKind::ConfigMap, volume["configMap"]["name"].as_str());
-        self.note(ReferenceKind::Secret, volume["secret"]["secretName"].as_str());
-        self.note(ReferenceKind::Claim, volume["persistentVolumeClaim"]["claimName"].as_str());
-        self.note(ReferenceKind::Secret, volume["azureFile"]["secretName"].as_str());
+        self.add_reference(ReferenceKind::ConfigMap, volume["configMap"]["name"].as_str());
+        self.add_reference(ReferenceKind::Secret, volume["secret"]["secretName"].as_str());
+        self.add_reference(ReferenceKind::Claim, volume["persistentVolumeClaim"]["claimName"].as_str());
+        self.add_reference(ReferenceKind::Secret, volume["azureFile"]["secretName"].as_str());
         for source in list(&volume["projected"]["sources"]) {
-            self.note(ReferenceKind::ConfigMap, source["configMap"]["name"].as_str());
-            self.note(ReferenceKind::Secret, source["secret"]["name"].as_str());
+            self.add_reference(ReferenceKind::ConfigMap, source["configMap"]["name"].as_str());
+            self.add_reference(ReferenceKind::Secret, source["secret"]["name"].as_str());
         }
         // Volume plugins share these field names.
         for source in volume.as_object().into_iter().flat_map(|fields| fields.values()) {
-            self.note(ReferenceKind::Secret, source["secretRef"]["name"].as_str());
-            self.note(ReferenceKind::Secret, source["nodePublishSecretRef"]["name"].as_str());
+            self.add_reference(ReferenceKind::Secret, source["secretRef"]["name"].as_str());
+            self.add_reference(ReferenceKind::Secret, source["nodePublishSecretRef"]["name"].as_str());
         }
     }
 }
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn finds_all_pod_references() {
-        let env = |what: &str, field: &str| json!({"name": "E", "valueFrom": {field: {"name": what, "key": "k"}}});
+        let env = |name: &str, field: &str| json!({"name": "E", "valueFrom": {field: {"name": name, "key": "k"}}});
         let pod = json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {
             "serviceAccountName": "robot",
             "imagePullSecrets": [{"name": "pull"}, {}],

@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub const GROUP: &str = "rbac.authorization.k8s.io";
-const ALL: &str = "*";
+const WILDCARD: &str = "*";
 
 /// The attributes of a request, for authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl<'a> Attributes<'a> {
         let Attributes::Resource { group, version, resource, subresource, namespace, name, .. } = *self else {
             return None;
         };
-        let all = [
+        let fields = [
             (group_key, group),
             (version_key, version),
             ("resource", resource),
@@ -85,7 +85,7 @@ impl<'a> Attributes<'a> {
             ("namespace", namespace),
             ("name", name),
         ];
-        let present = all.into_iter().filter(|(_, value)| !value.is_empty());
+        let present = fields.into_iter().filter(|(_, value)| !value.is_empty());
         Some(present.map(|(field, value)| (field.to_owned(), value.into())).collect())
     }
 
@@ -109,76 +109,84 @@ pub struct Rule {
     urls: Vec<String>,
 }
 
-fn has(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|it| it == ALL || it == wanted)
+fn contains_or_wildcard(list: &[String], value: &str) -> bool {
+    list.iter().any(|entry| entry == WILDCARD || entry == value)
 }
 
 impl Rule {
     pub fn allows(&self, attributes: &Attributes<'_>) -> bool {
         match *attributes {
             Attributes::Resource { verb, group, resource, subresource, name, .. } => {
-                let whole = match subresource {
+                let full_resource = match subresource {
                     "" => Cow::Borrowed(resource),
-                    part => Cow::Owned(format!("{resource}/{part}")),
+                    subresource_name => Cow::Owned(format!("{resource}/{subresource_name}")),
                 };
-                has(&self.verbs, verb)
-                    && has(&self.api_groups, group)
-                    && self.matches_resource(&whole)
+                contains_or_wildcard(&self.verbs, verb)
+                    && contains_or_wildcard(&self.api_groups, group)
+                    && self.matches_resource(&full_resource)
                     && self.matches_name(name)
             }
             Attributes::NonResource { verb, path } => {
-                has(&self.verbs, verb) && self.urls.iter().any(|url| url_matches(url, path))
+                contains_or_wildcard(&self.verbs, verb) && self.urls.iter().any(|url| url_matches(url, path))
             }
         }
     }
 
     /// Matches `pods`, `pods/log` or `*/scale`.
     fn matches_resource(&self, resource: &str) -> bool {
-        let part = resource.split_once('/').map(|(_, part)| part);
-        self.resources
-            .iter()
-            .any(|it| it == ALL || it == resource || part.is_some_and(|part| it.strip_prefix("*/") == Some(part)))
+        let subresource = resource.split_once('/').map(|(_, subresource)| subresource);
+        self.resources.iter().any(|entry| {
+            entry == WILDCARD
+                || entry == resource
+                || subresource.is_some_and(|subresource| entry.strip_prefix("*/") == Some(subresource))
+        })
     }
 
     fn matches_name(&self, name: &str) -> bool {
-        self.resource_names.is_empty() || self.resource_names.iter().any(|it| it == name)
+        self.resource_names.is_empty() || self.resource_names.iter().any(|entry| entry == name)
     }
 
     /// Splits the rule into rules of one verb and one resource or URL.
     fn split(&self) -> impl Iterator<Item = Rule> {
-        let one = |text: &String| vec![text.clone()];
+        let singleton = |text: &String| vec![text.clone()];
         let names = if self.resource_names.is_empty() {
             vec![Vec::new()]
         } else {
-            self.resource_names.iter().map(one).collect()
+            self.resource_names.iter().map(singleton).collect()
         };
         self.verbs.iter().flat_map(move |verb| {
-            let of_urls = self.urls.iter().map(move |url| Rule { verbs: one(verb), urls: one(url), ..Rule::default() });
+            let url_rules = self.urls.iter().map(move |url| Rule {
+                verbs: singleton(verb),
+                urls: singleton(url),
+                ..Rule::default()
+            });
             let names = names.clone();
-            let of_resources = self.api_groups.iter().flat_map(move |group| {
+            let resource_rules = self.api_groups.iter().flat_map(move |group| {
                 let names = names.clone();
                 self.resources.iter().flat_map(move |resource| {
-                    let (verbs, api_groups, resources) = (one(verb), one(group), one(resource));
+                    let (verbs, api_groups, resources) = (singleton(verb), singleton(group), singleton(resource));
                     let rule = Rule { verbs, api_groups, resources, ..Rule::default() };
                     names.clone().into_iter().map(move |names| Rule { resource_names: names, ..rule.clone() })
                 })
             });
-            of_urls.chain(of_resources)
+            url_rules.chain(resource_rules)
         })
     }
 
     /// Whether this rule covers a single-permission rule.
-    fn covers(&self, part: &Rule) -> bool {
-        let each = |mine: &[String], of: &[String]| of.iter().all(|it| has(mine, it));
-        let urls = part.urls.iter().all(|url| self.urls.iter().any(|mine| url_matches(mine, url)));
-        let names = part.resource_names.iter().all(|name| self.matches_name(name));
-        let is_as_narrow = self.resource_names.is_empty() || !part.resource_names.is_empty();
-        each(&self.verbs, &part.verbs)
+    fn covers(&self, permission: &Rule) -> bool {
+        let covers_all = |granted: &[String], requested_values: &[String]| {
+            requested_values.iter().all(|entry| contains_or_wildcard(granted, entry))
+        };
+        let urls = permission.urls.iter().all(|url| self.urls.iter().any(|granted| url_matches(granted, url)));
+        let names = permission.resource_names.iter().all(|name| self.matches_name(name));
+        let is_as_narrow = self.resource_names.is_empty() || !permission.resource_names.is_empty();
+        covers_all(&self.verbs, &permission.verbs)
             && urls
-            && each(&self.api_groups, &part.api_groups)
-            && part.resources.iter().all(|resource| self.matches_resource(resource))
+            && covers_all(&self.api_groups, &permission.api_groups)
+            && permission.resources.iter().all(|resource| self.matches_resource(resource))
             && names
-            && (is_as_narrow || !part.urls.is_empty())
+            && (is_as_narrow || !permission.urls.is_empty())
     }
 
     pub fn to_json(&self) -> Value {
@@ -210,19 +218,23 @@ impl Display for Rule {
             ("NonResourceURLs", &self.urls),
             ("Verbs", &self.verbs),
         ];
-        let shown =
+        let parts =
             lists.into_iter().filter(|(_, list)| !list.is_empty()).map(|(name, list)| format!("{name}:{list:?}"));
-        write!(f, "{{{}}}", shown.collect::<Vec<_>>().join(", "))
+        write!(f, "{{{}}}", parts.collect::<Vec<_>>().join(", "))
     }
 }
 
 fn url_matches(url: &str, path: &str) -> bool {
-    url == path || url.strip_suffix(ALL).is_some_and(|begin| path.starts_with(begin))
+    url == path || url.strip_suffix(WILDCARD).is_some_and(|prefix| path.starts_with(prefix))
 }
 
-/// Returns the wanted permissions that `held` does not cover.
-pub fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
-    wanted.iter().flat_map(Rule::split).filter(|part| !held.iter().any(|rule| rule.covers(part))).collect()
+/// Returns the requested permissions that `held` does not cover.
+pub fn missing(held: &[Rule], requested: &[Rule]) -> Vec<Rule> {
+    requested
+        .iter()
+        .flat_map(Rule::split)
+        .filter(|permission| !held.iter().any(|rule| rule.covers(permission)))
+        .collect()
 }
 
 /// Namespace (empty for a ClusterRole) and name.
@@ -241,16 +253,16 @@ pub struct RbacIndex {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Stored {
-    metadata: Named,
+struct StoredRbacObject {
+    metadata: NamedRef,
     rules: Option<Vec<Rule>>,
-    role_ref: Option<Named>,
-    subjects: Option<Vec<Named>>,
+    role_ref: Option<NamedRef>,
+    subjects: Option<Vec<NamedRef>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Named {
+struct NamedRef {
     kind: String,
     namespace: String,
     name: String,
@@ -265,7 +277,7 @@ impl Index for RbacIndex {
     }
 
     fn add(&mut self, object: &KeyValue) {
-        let Ok(stored) = serde_json::from_slice::<Stored>(&object.value) else { return };
+        let Ok(stored) = serde_json::from_slice::<StoredRbacObject>(&object.value) else { return };
         if stored.role_ref.is_none() {
             let name = (stored.metadata.namespace, stored.metadata.name);
             drop(self.roles.insert(name, (object.mod_revision, stored.rules.unwrap_or_default())));
@@ -275,7 +287,7 @@ impl Index for RbacIndex {
     }
 
     fn remove(&mut self, object: &KeyValue) {
-        let Ok(stored) = serde_json::from_slice::<Stored>(&object.value) else { return };
+        let Ok(stored) = serde_json::from_slice::<StoredRbacObject>(&object.value) else { return };
         if stored.role_ref.is_none() {
             let name = (stored.metadata.namespace, stored.metadata.name);
             // A newer revision may already be indexed.
@@ -293,13 +305,17 @@ impl Index for RbacIndex {
 
 impl RbacIndex {
     /// Applies `change` for each subject of a binding.
-    fn for_each_subject(&mut self, binding: Stored, change: impl Fn(&mut HashMap<RoleName, usize>, RoleName)) {
-        let (Stored { metadata, subjects, .. }, role) = (&binding, binding.role_ref.as_ref());
+    fn for_each_subject(
+        &mut self,
+        binding: StoredRbacObject,
+        change: impl Fn(&mut HashMap<RoleName, usize>, RoleName),
+    ) {
+        let (StoredRbacObject { metadata, subjects, .. }, role) = (&binding, binding.role_ref.as_ref());
         let Some(role) = role else { return };
         let role_namespace = if role.kind == "Role" { metadata.namespace.clone() } else { String::new() };
         let role = (role_namespace, role.name.clone());
-        for Named { kind, namespace, name } in subjects.iter().flatten() {
-            let (all, subject) = match kind.as_str() {
+        for NamedRef { kind, namespace, name } in subjects.iter().flatten() {
+            let (by_subject, subject) = match kind.as_str() {
                 "User" => (&mut self.users, name.clone()),
                 "Group" => (&mut self.groups, name.clone()),
                 _ => {
@@ -307,30 +323,30 @@ impl RbacIndex {
                     (&mut self.users, format!("system:serviceaccount:{namespace}:{name}"))
                 }
             };
-            let roles = all.entry(subject.clone()).or_default();
-            let here = roles.entry(metadata.namespace.clone()).or_default();
-            change(here, role.clone());
-            if here.is_empty() {
+            let roles = by_subject.entry(subject.clone()).or_default();
+            let in_namespace = roles.entry(metadata.namespace.clone()).or_default();
+            change(in_namespace, role.clone());
+            if in_namespace.is_empty() {
                 roles.remove(&metadata.namespace);
             }
             if roles.is_empty() {
-                all.remove(&subject);
+                by_subject.remove(&subject);
             }
         }
     }
 
     /// Returns a user's rules in a namespace, or cluster-wide if it is empty.
     pub fn rules_for<'a>(&'a self, subject: &'a Identity, namespace: &'a str) -> impl Iterator<Item = &'a Rule> {
-        let of_groups = subject.groups.iter().filter_map(|group| self.groups.get(group));
-        let everywhere = (!namespace.is_empty()).then_some("");
-        let bound = self.users.get(&subject.user).into_iter().chain(of_groups).flat_map(move |roles| {
-            let here = [Some(namespace), everywhere].into_iter().flatten();
-            here.filter_map(|namespace| roles.get(namespace)).flat_map(HashMap::keys)
+        let group_roles = subject.groups.iter().filter_map(|group| self.groups.get(group));
+        let cluster_scope = (!namespace.is_empty()).then_some("");
+        let bound = self.users.get(&subject.user).into_iter().chain(group_roles).flat_map(move |roles| {
+            let namespaces = [Some(namespace), cluster_scope].into_iter().flatten();
+            namespaces.filter_map(|namespace| roles.get(namespace)).flat_map(HashMap::keys)
         });
         bound.filter_map(|role| self.roles.get(role)).flat_map(|(_, rules)| rules)
     }
 
-    pub fn allow(&self, subject: &Identity, attributes: &Attributes<'_>) -> bool {
+    pub fn allows(&self, subject: &Identity, attributes: &Attributes<'_>) -> bool {
         self.rules_for(subject, attributes.namespace()).any(|rule| rule.allows(attributes))
     }
 
@@ -379,7 +395,8 @@ mod tests {
             name,
         };
         let pods = json!({"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "pods/log"]});
-        let one = json!({"verbs": ["*"], "apiGroups": ["apps"], "resources": ["*"], "resourceNames": ["a"]});
+        let named_deployment =
+            json!({"verbs": ["*"], "apiGroups": ["apps"], "resources": ["*"], "resourceNames": ["a"]});
         let scale = json!({"verbs": ["get"], "apiGroups": ["*"], "resources": ["*/scale"]});
         let urls = json!({"verbs": ["get"], "nonResourceURLs": ["/metrics", "/logs/*"]});
         let url = |verb, path| Attributes::NonResource { verb, path };
@@ -389,9 +406,9 @@ mod tests {
             (&pods, request("get", "", "pods", "exec", "x"), false),
             (&pods, request("watch", "", "pods", "", ""), false),
             (&pods, request("get", "apps", "pods", "", "x"), false),
-            (&one, request("delete", "apps", "deployments", "", "a"), true),
-            (&one, request("delete", "apps", "deployments", "", "b"), false),
-            (&one, request("list", "apps", "deployments", "", ""), false),
+            (&named_deployment, request("delete", "apps", "deployments", "", "a"), true),
+            (&named_deployment, request("delete", "apps", "deployments", "", "b"), false),
+            (&named_deployment, request("list", "apps", "deployments", "", ""), false),
             (&scale, request("get", "apps", "deployments", "scale", "a"), true),
             (&scale, request("get", "apps", "deployments", "", "a"), false),
             (&urls, url("get", "/metrics"), true),
@@ -410,29 +427,36 @@ mod tests {
         let read = json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"]}]);
         index.add(&stored(1, role("", "reader", read.clone())));
         let account = json!({"kind": "ServiceAccount", "name": "robot"});
-        let here = stored(2, binding("n", "ClusterRole", "reader", account));
-        index.add(&here);
+        let namespaced_binding = stored(2, binding("n", "ClusterRole", "reader", account));
+        index.add(&namespaced_binding);
         index.add(&stored(3, binding("", "ClusterRole", "reader", json!({"kind": "Group", "name": "ops"}))));
         index.add(&stored(4, binding("n", "Role", "reader", json!({"kind": "User", "name": "eve"}))));
-        let may = |index: &RbacIndex, subject: &Identity, namespace: &str| {
+        let can_get_secret = |index: &RbacIndex, subject: &Identity, namespace: &str| {
             let (verb, group, resource, subresource, name) = ("get", "", "secrets", "", "s");
-            index.allow(
+            index.allows(
                 subject,
                 &Attributes::Resource { verb, group, version: "", resource, subresource, namespace, name },
             )
         };
-        let robot = user("system:serviceaccount:n:robot", &[]);
-        assert_eq!((may(&index, &robot, "n"), may(&index, &robot, "m"), may(&index, &robot, "")), (true, false, false));
+        let service_account = user("system:serviceaccount:n:robot", &[]);
+        assert_eq!(
+            (
+                can_get_secret(&index, &service_account, "n"),
+                can_get_secret(&index, &service_account, "m"),
+                can_get_secret(&index, &service_account, "")
+            ),
+            (true, false, false)
+        );
         let admin = user("a", &["ops"]);
-        assert_eq!((may(&index, &admin, "n"), may(&index, &admin, "")), (true, true));
-        assert!(!may(&index, &user("eve", &[]), "n"), "that namespace has no such role");
+        assert_eq!((can_get_secret(&index, &admin, "n"), can_get_secret(&index, &admin, "")), (true, true));
+        assert!(!can_get_secret(&index, &user("eve", &[]), "n"), "that namespace has no such role");
         // The new revision is added before the old one is removed.
         index.add(&stored(5, role("", "reader", json!([]))));
         index.remove(&stored(1, role("", "reader", read.clone())));
-        assert!(!may(&index, &admin, "n") && index.rules("", "reader").is_some());
+        assert!(!can_get_secret(&index, &admin, "n") && index.rules("", "reader").is_some());
         index.add(&stored(6, role("", "reader", read)));
-        index.remove(&here);
-        assert!(!may(&index, &robot, "n") && index.users.len() == 1);
+        index.remove(&namespaced_binding);
+        assert!(!can_get_secret(&index, &service_account, "n") && index.users.len() == 1);
     }
 
     #[test]
@@ -442,7 +466,7 @@ mod tests {
             rule(json!({"verbs": ["*"], "apiGroups": ["apps"], "resources": ["deployments"], "resourceNames": ["a"]})),
             rule(json!({"verbs": ["get"], "nonResourceURLs": ["/healthz/*"]})),
         ];
-        for (wanted, shown) in [
+        for (requested, expected) in [
             (json!({"verbs": ["list", "get"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["x"]}), ""),
             (
                 json!({"verbs": ["get", "delete"], "apiGroups": [""], "resources": ["pods"]}),
@@ -463,8 +487,8 @@ mod tests {
             (json!({"verbs": ["get"], "nonResourceURLs": ["/healthz/a"]}), ""),
             (json!({"verbs": ["get"], "nonResourceURLs": ["/x"]}), r#"{NonResourceURLs:["/x"], Verbs:["get"]}"#),
         ] {
-            let missing: Vec<String> = missing(&held, &[rule(wanted.clone())]).iter().map(Rule::to_string).collect();
-            assert_eq!(missing.join("\n"), shown, "{wanted}");
+            let missing: Vec<String> = missing(&held, &[rule(requested.clone())]).iter().map(Rule::to_string).collect();
+            assert_eq!(missing.join("\n"), expected, "{requested}");
         }
     }
 }

@@ -42,20 +42,21 @@ use crate::{
 pub mod node_role_label;
 pub mod roles;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rate limit for repeated warnings.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Bootstraps at startup, waiting for quorum if needed.
 pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> {
-    let mut reminder = LogThrottle::default();
+    let mut log_throttle = LogThrottle::default();
     loop {
-        let ended = |what: store::Error| Error::Bootstrap { object: "store".into(), what: what.to_string() };
+        let bootstrap_error =
+            |store_error: store::Error| Error::Bootstrap { object: "store".into(), what: store_error.to_string() };
         let result = match app.storage.store.read_barrier().await {
-            Ok(()) => attempt(app, advertised).await,
-            Err(fatal @ (store::Error::Fatal { .. } | store::Error::Closed)) => return Err(ended(fatal)),
-            Err(error) => Err(ended(error)),
+            Ok(()) => try_bootstrap(app, advertised).await,
+            Err(fatal @ (store::Error::Fatal { .. } | store::Error::Closed)) => return Err(bootstrap_error(fatal)),
+            Err(error) => Err(bootstrap_error(error)),
         };
         match result {
             // A single server has no peers to wait for.
@@ -65,7 +66,7 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
                 } else {
                     members::report_address(&app.cluster).await?
                 };
-                if reminder.is_due(LOG_INTERVAL) {
+                if log_throttle.is_due(LOG_INTERVAL) {
                     match (was_contacted(&app.storage.store), error_detail) {
                         (true, _) => tracing::warn!(what, "waiting for a majority of the cluster's servers"),
                         (false, error_detail) => tracing::warn!(
@@ -76,14 +77,14 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
                         ),
                     }
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             result => return result,
         }
     }
 }
 
-async fn attempt(app: &App, advertised: Advertised) -> Result<(), Error> {
+async fn try_bootstrap(app: &App, advertised: Advertised) -> Result<(), Error> {
     let announced = members::announce(&app.cluster).await;
     announced.map_err(|status| Error::Bootstrap { object: "this server".into(), what: status.message })?;
     app.storage.store.initialize(&app.cluster.data_dir).await?;
@@ -122,7 +123,7 @@ async fn ensure_optional(app: &App, advertised: Advertised) -> Result<(), Error>
     let accounts = core("namespaces").protected.iter();
     let accounts =
         accounts.map(|name| ensure(app, "", "serviceaccounts", name, json!({"metadata": {"name": "default"}})));
-    let classes = priority_class::SYSTEM.map(|(name, value, description)| {
+    let classes = priority_class::SYSTEM_CLASSES.map(|(name, value, description)| {
         let class = json!({"metadata": {"name": name}, "value": value, "description": description});
         ensure(app, "scheduling.k8s.io", "priorityclasses", "", class)
     });
@@ -134,7 +135,7 @@ async fn ensure_optional(app: &App, advertised: Advertised) -> Result<(), Error>
         ("prioritylevelconfigurations", priority_level_configuration::defaults()),
         ("flowschemas", flow_schema::defaults()),
     ];
-    let flows = flows.into_iter().flat_map(|(plural, all)| all.into_iter().map(move |object| (plural, object)));
+    let flows = flows.into_iter().flat_map(|(plural, objects)| objects.into_iter().map(move |object| (plural, object)));
     try_join_all(flows.map(|(plural, object)| ensure(app, flowcontrol::flow_schema::GROUP, plural, "", object)))
         .await?;
     if !advertised.is_routable() {
@@ -166,29 +167,29 @@ async fn ensure_service_cidr(app: &App) -> Result<(), Error> {
 
 /// Returns the URLs of all members, reachable or not, for agents.
 pub fn servers(cluster: &ClusterState) -> Vec<String> {
-    let group = cluster.store.raw().membership().borrow().clone();
-    let known = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
-    let mut all: BTreeSet<String> =
-        known.into_iter().filter(|(id, _)| group.contains(*id)).map(|(_, url)| url).collect();
+    let membership = cluster.store.raw().membership().borrow().clone();
+    let peer_urls = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
+    let mut urls: BTreeSet<String> =
+        peer_urls.into_iter().filter(|(id, _)| membership.contains(*id)).map(|(_, url)| url).collect();
     // A loopback address is useless to other machines.
     if cluster.network.advertised.is_routable() {
-        all.insert(cluster.url());
+        urls.insert(cluster.url());
     }
-    all.into_iter().collect()
+    urls.into_iter().collect()
 }
 
 /// Returns the addresses of active servers. A Service's endpoints share one port, so servers on other ports are left
 /// out.
 fn addresses(cluster: &ClusterState, advertised: Advertised) -> Vec<IpAddr> {
-    let group = cluster.store.raw().membership().borrow().clone();
-    let known = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
-    let active = known.iter().filter(|(id, _)| group.active.contains(id));
+    let membership = cluster.store.raw().membership().borrow().clone();
+    let peer_urls = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
+    let active = peer_urls.iter().filter(|(id, _)| membership.active.contains(id));
     let address = |(_, url): (_, &String)| url.strip_prefix("https://")?.parse::<SocketAddr>().ok();
-    let others = active.filter_map(address).filter(|address| address.port() == advertised.port);
-    let mut all: BTreeSet<IpAddr> = others.map(|address| address.ip()).collect();
-    all.retain(|address| address.is_ipv4() == advertised.address.is_ipv4());
-    all.insert(advertised.address);
-    all.into_iter().collect()
+    let peer_addresses = active.filter_map(address).filter(|address| address.port() == advertised.port);
+    let mut ips: BTreeSet<IpAddr> = peer_addresses.map(|address| address.ip()).collect();
+    ips.retain(|address| address.is_ipv4() == advertised.address.is_ipv4());
+    ips.insert(advertised.address);
+    ips.into_iter().collect()
 }
 
 /// Rejects a changed `--service-cidr`: addresses have been allocated from the stored one.
@@ -213,7 +214,7 @@ fn check_service_cidr(storage: &Storage, network: &Network) -> Result<(), Error>
     }
     let what = "differs from the service CIDR stored in this data directory; use the original value. Only a range of a \
                 second family may be added";
-    Err(Error::Flag { flag: "service-cidr", value: ranges.services.to_string(), what })
+    Err(Error::Flag { flag: "service-cidr", value: ranges.services.to_string(), problem: what })
 }
 
 /// Whether the configured ranges equal the stored ones or add a second family. Pure.
@@ -223,10 +224,10 @@ fn is_compatible(stored: &[Cidr], requested: Dual<Cidr>) -> bool {
 
 /// Restores deleted or changed bootstrap objects until shutdown.
 pub async fn reconcile_forever(app: Arc<App>, advertised: Advertised) {
-    let (mut group, mut reminder, ranges) =
+    let (mut membership, mut log_throttle, ranges) =
         (app.storage.store.raw().membership(), LogThrottle::default(), watched_keys());
     loop {
-        group.mark_unchanged();
+        membership.mark_unchanged();
         let watch = |range: &keys::Range| app.storage.store.watch(range.start.clone(), range.end.clone(), 0);
         // Also react when a member's address changes.
         let Ok(mut members) = app.storage.store.raw().watch(Bytes::from_static(MEMBERS), prefix_end(MEMBERS), 0) else {
@@ -235,10 +236,10 @@ pub async fn reconcile_forever(app: Arc<App>, advertised: Advertised) {
         // Watch before reading, so that no change is missed.
         let Ok(mut watchers) = ranges.iter().map(watch).collect::<Result<Vec<_>, _>>() else { return };
         if let Err(error) = run(&app, advertised).await {
-            if reminder.is_due(LOG_INTERVAL) {
+            if log_throttle.is_due(LOG_INTERVAL) {
                 tracing::warn!(%error, "failed to reconcile bootstrap objects; retrying");
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         }
         let changes = watchers.iter_mut().map(|watcher| Box::pin(watcher.next()));
@@ -249,7 +250,7 @@ pub async fn reconcile_forever(app: Arc<App>, advertised: Advertised) {
                 }
             }
             event = members.next() => if let Err(store::WatchError::Closed) = event { return },
-            changed = group.changed() => if changed.is_err() { return },
+            changed = membership.changed() => if changed.is_err() { return },
         }
     }
 }
@@ -260,10 +261,13 @@ fn watched_keys() -> Vec<keys::Range> {
         keys::Range::key(keys::object(kind_of(group, plural), namespace, name))
     };
     let namespaces = core("namespaces").protected.iter().map(|name| key("", "namespaces", "", name));
-    let rest = [("", "services"), ("", "endpoints"), ("discovery.k8s.io", "endpointslices")];
+    let service_objects = [("", "services"), ("", "endpoints"), ("discovery.k8s.io", "endpointslices")];
     let flows = ["flowschemas", "prioritylevelconfigurations"]
         .map(|plural| keys::collection(kind_of(flowcontrol::flow_schema::GROUP, plural), ""));
-    namespaces.chain(rest.map(|(group, plural)| key(group, plural, "default", "kubernetes"))).chain(flows).collect()
+    namespaces
+        .chain(service_objects.map(|(group, plural)| key(group, plural, "default", "kubernetes")))
+        .chain(flows)
+        .collect()
 }
 
 fn service(network: &Network, advertised: Advertised) -> Value {
@@ -346,7 +350,7 @@ mod tests {
 
     #[test]
     fn service_cidr_may_only_gain_a_second_family() {
-        for (stored, requested, good) in [
+        for (stored, requested, expected) in [
             (&["10.96.0.0/16"][..], "10.96.0.0/16", true),
             (&[], "10.96.0.0/16", true),
             (&["10.96.0.0/16"], "10.96.0.0/16,fd00:96::/112", true),
@@ -357,7 +361,7 @@ mod tests {
             (&["10.96.0.0/16", "fd00:96::/112"], "10.96.0.0/16", false),
         ] {
             let stored: Vec<Cidr> = stored.iter().map(|network| network.parse().unwrap()).collect();
-            assert_eq!(is_compatible(&stored, requested.parse().unwrap()), good, "{stored:?} {requested}");
+            assert_eq!(is_compatible(&stored, requested.parse().unwrap()), expected, "{stored:?} {requested}");
         }
     }
 }

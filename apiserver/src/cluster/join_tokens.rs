@@ -35,8 +35,8 @@ const EXPIRED_RETENTION_SECONDS: i64 = 24 * 3600;
 /// Displayed tokens are short-lived, because they end up in shell histories, chats and logs.
 const DAY: i64 = 24 * 3600;
 /// In bytes.
-const MAX_NOTE: usize = 256;
-const RETRY: Duration = Duration::from_secs(5);
+const MAX_NOTE_BYTES: usize = 256;
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A stored expiring token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,11 +67,11 @@ pub fn derive_for_one_day(permanent: &str) -> String {
 
 /// Derives `m8s1.<sha256 of the CA>.<expiry in Unix seconds>.<secret>`. It is recomputed instead of stored, so rotation
 /// revokes it too.
-fn derive_expiring(permanent: &str, end: i64) -> String {
+fn derive_expiring(permanent: &str, expiry: i64) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, permanent.as_bytes());
-    let secret = hex::encode(&hmac::sign(&key, &end.to_be_bytes()).as_ref()[..16]);
+    let secret = hex::encode(&hmac::sign(&key, &expiry.to_be_bytes()).as_ref()[..16]);
     let cluster = permanent.rsplit_once('.').map_or(permanent, |(cluster, _)| cluster);
-    format!("{cluster}.{end}.{secret}")
+    format!("{cluster}.{expiry}.{secret}")
 }
 
 /// Checks an agent's join token.
@@ -82,11 +82,11 @@ pub async fn authenticate(storage: &Storage, pki: &Pki, presented: &str) -> Resu
     if same_secret(presented, &permanent.to_string()) {
         return Ok(());
     }
-    let Some((id, secret)) = parts(presented, &permanent.ca_hash) else { return Err(invalid_token()) };
-    if let Ok(end) = id.parse()
-        && same_secret(presented, &derive_expiring(&permanent.to_string(), end))
+    let Some((id, secret)) = id_and_secret(presented, &permanent.ca_hash) else { return Err(invalid_token()) };
+    if let Ok(expiry) = id.parse()
+        && same_secret(presented, &derive_expiring(&permanent.to_string(), expiry))
     {
-        return if now < end { Ok(()) } else { Err(expired()) };
+        return if now < expiry { Ok(()) } else { Err(expired()) };
     }
     let snapshot = storage.store.snapshot();
     let Some(kv) = snapshot.get(&keys::token(id))? else { return Err(invalid_token()) };
@@ -102,7 +102,7 @@ fn expired() -> Status {
 }
 
 /// Splits `m8s1.<sha256 of the CA>.<id>.<secret>` into ID and secret.
-fn parts<'a>(token: &'a str, ca_hash: &str) -> Option<(&'a str, &'a str)> {
+fn id_and_secret<'a>(token: &'a str, ca_hash: &str) -> Option<(&'a str, &'a str)> {
     token.strip_prefix("m8s1.")?.strip_prefix(ca_hash)?.strip_prefix('.')?.split_once('.')
 }
 
@@ -130,18 +130,20 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
     if !(1..=MAX_TTL_SECONDS).contains(&ttl_seconds) {
         return Err(Status::bad_request("the token's TTL must be between one second and one year"));
     }
-    if note.len() > MAX_NOTE || note.chars().any(char::is_control) {
-        return Err(Status::bad_request(format!("the token's note must be a single line of at most {MAX_NOTE} bytes")));
+    if note.len() > MAX_NOTE_BYTES || note.chars().any(char::is_control) {
+        return Err(Status::bad_request(format!(
+            "the token's note must be a single line of at most {MAX_NOTE_BYTES} bytes"
+        )));
     }
     app.storage.read_barrier().await?;
     let now = clock::seconds();
-    let known = all(&app.storage.store)?;
+    let existing = list_records(&app.storage.store)?;
     let mut txn = Txn::default();
-    for (id, _) in known.iter().filter(|(_, record)| record.expires + EXPIRED_RETENTION_SECONDS <= now) {
+    for (id, _) in existing.iter().filter(|(_, record)| record.expires + EXPIRED_RETENTION_SECONDS <= now) {
         txn.then.push(Op::Delete { start: keys::token(id), end: None });
     }
-    if known.len() >= MAX_TOKENS + txn.then.len() {
-        let message = format!("there are {} tokens already: remove some with `minik8s token rm`", known.len());
+    if existing.len() >= MAX_TOKENS + txn.then.len() {
+        let message = format!("there are {} tokens already: remove some with `minik8s token rm`", existing.len());
         return Err(Status::new(Reason::Forbidden, message));
     }
     let (id, secret) = (hex::encode(&util::random::bytes::<3>()), hex::encode(&util::random::bytes::<16>()));
@@ -161,7 +163,7 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
     Ok(response::value(StatusCode::CREATED, Form::JSON, &body))
 }
 
-fn all(store: &EncryptedStore) -> Result<Vec<(String, Record)>, Status> {
+fn list_records(store: &EncryptedStore) -> Result<Vec<(String, Record)>, Status> {
     let range = keys::Range::prefix(keys::TOKENS.to_owned());
     let snapshot = store.snapshot();
     let tokens = snapshot.range(&range.start, &range.end).map(|kv| {
@@ -186,7 +188,8 @@ fn describe(id: &str, record: &Record, now: i64) -> Value {
 pub async fn list(storage: &Storage) -> Result<Response<Body>, Status> {
     storage.read_barrier().await?;
     let now = clock::seconds();
-    let tokens: Vec<Value> = all(&storage.store)?.iter().map(|(id, record)| describe(id, record, now)).collect();
+    let tokens: Vec<Value> =
+        list_records(&storage.store)?.iter().map(|(id, record)| describe(id, record, now)).collect();
     Ok(response::value(StatusCode::OK, Form::JSON, &json!({"tokens": tokens})))
 }
 
@@ -230,7 +233,7 @@ async fn forget_rotation(store: &EncryptedStore) {
         && let Err(error) = store.txn(Txn { then: vec![delete.clone()], ..Txn::default() }).await
     {
         tracing::debug!(%error, "failed to delete the previous join token; retrying");
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -248,7 +251,7 @@ pub async fn sync_token_file(app: Arc<App>) {
             written.and_then(|token| pki::write_token(&app.cluster.data_dir, &token).map_err(|e| e.to_string()));
         if let Err(error) = written {
             tracing::warn!(error, "failed to write the rotated join token; retrying");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         }
         if let Err(WatchError::Closed) = watcher.next().await {
@@ -266,9 +269,9 @@ mod tests {
         let token = derive_expiring("m8s1.ab.s3cret", 1_900_000_000);
         assert!(token.starts_with("m8s1.ab.1900000000.") && !token.contains("s3cret"), "{token}");
         assert_eq!(token, derive_expiring("m8s1.ab.s3cret", 1_900_000_000));
-        let other = |token: String| token.rsplit('.').next().map(str::to_owned);
-        assert_ne!(other(token.clone()), other(derive_expiring("m8s1.ab.s3cret", 1_900_000_001)));
-        assert_ne!(other(token), other(derive_expiring("m8s1.ab.rotated", 1_900_000_000)));
+        let secret_of = |token: String| token.rsplit('.').next().map(str::to_owned);
+        assert_ne!(secret_of(token.clone()), secret_of(derive_expiring("m8s1.ab.s3cret", 1_900_000_001)));
+        assert_ne!(secret_of(token), secret_of(derive_expiring("m8s1.ab.rotated", 1_900_000_000)));
     }
 
     #[test]
@@ -280,7 +283,7 @@ mod tests {
             ("m8s2.ab.c1.s3cret", None),
             ("", None),
         ] {
-            assert_eq!(parts(token, "ab"), want, "{token}");
+            assert_eq!(id_and_secret(token, "ab"), want, "{token}");
         }
     }
 }

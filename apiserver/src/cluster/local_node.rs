@@ -60,10 +60,10 @@ impl LocalNode {
     }
 }
 
-fn advance(before: Option<Observation>, name: &str, revision: Revision, now: Instant) -> Observation {
+fn advance(previous: Option<Observation>, name: &str, revision: Revision, now: Instant) -> Observation {
     let new = Observation { name: name.to_owned(), revision, since: now, last_checked: now, renewed: false };
-    match before.filter(|before| before.name == name && now - before.last_checked < MAX_OBSERVATION_GAP) {
-        Some(before) if before.revision == revision => Observation { last_checked: now, ..before },
+    match previous.filter(|previous| previous.name == name && now - previous.last_checked < MAX_OBSERVATION_GAP) {
+        Some(previous) if previous.revision == revision => Observation { last_checked: now, ..previous },
         Some(_) => Observation { renewed: true, ..new },
         None => new,
     }
@@ -71,7 +71,7 @@ fn advance(before: Option<Observation>, name: &str, revision: Revision, now: Ins
 
 fn liveness(observation: &Observation, grace: Duration) -> Liveness {
     match observation.last_checked - observation.since {
-        silent if silent >= grace => Liveness::Gone,
+        silence if silence >= grace => Liveness::Gone,
         _ if observation.renewed => Liveness::Alive,
         _ => Liveness::Unknown,
     }
@@ -85,7 +85,7 @@ mod tests {
     fn node_is_dead_only_after_observed_grace_period() {
         let local = LocalNode::new("ab", Duration::from_secs(40));
         let start = crate::util::clock::instant();
-        // (second, name, revision, life)
+        // (second, name, revision, expected liveness)
         for (second, name, revision, want) in [
             (0, "a", 7, Liveness::Unknown),
             (15, "a", 7, Liveness::Unknown),
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn accepts_only_its_own_token() {
-        let [one, other] = [(); 2].map(|()| LocalNode::new("ab", Duration::ZERO));
-        assert!(one.is_own_token(&one.token.to_string()));
-        assert!(!one.is_own_token(&other.token.to_string()) && !one.is_own_token(""));
+        let [first, second] = [(); 2].map(|()| LocalNode::new("ab", Duration::ZERO));
+        assert!(first.is_own_token(&first.token.to_string()));
+        assert!(!first.is_own_token(&second.token.to_string()) && !first.is_own_token(""));
     }
 }

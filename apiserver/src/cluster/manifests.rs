@@ -40,7 +40,7 @@ pub fn dir(data_dir: &Path) -> PathBuf {
 }
 
 /// Modification time and size, to detect changes.
-type Stamp = (Option<SystemTime>, u64);
+type FileStamp = (Option<SystemTime>, u64);
 
 /// Applies manifests until shutdown.
 pub async fn run(app: Arc<App>) {
@@ -50,7 +50,7 @@ pub async fn run(app: Arc<App>) {
         return;
     }
     let mut progress: BTreeMap<PathBuf, Progress> = BTreeMap::new();
-    let (mut before, mut logged) = (BTreeSet::new(), BTreeSet::new());
+    let (mut previous_errors, mut logged) = (BTreeSet::new(), BTreeSet::new());
     let mut skipped = SkippedFiles::default();
     loop {
         let mut errors: BTreeSet<String> = BTreeSet::new();
@@ -73,19 +73,19 @@ pub async fn run(app: Arc<App>) {
         }
         // Log an error once, and only if it survives a retry: a new CRD takes a moment to be served.
         logged.retain(|message| errors.contains(message));
-        for message in errors.intersection(&before) {
+        for message in errors.intersection(&previous_errors) {
             if logged.insert(message.clone()) {
                 tracing::error!("failed to apply manifest: {message}");
             }
         }
-        let is_new = errors != before;
-        before = errors;
+        let is_new = errors != previous_errors;
+        previous_errors = errors;
         tokio::time::sleep(if is_new { RETRY_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
 /// Finds manifests recursively. Files with another extension are added to `other_files`.
-fn find(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<BTreeMap<PathBuf, Stamp>> {
+fn find(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<BTreeMap<PathBuf, FileStamp>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -118,7 +118,7 @@ fn find(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<BTreeMap<
 
 /// A file's apply progress.
 struct Progress {
-    stamp: Stamp,
+    stamp: FileStamp,
     /// Indexes of the applied objects; `None` once all are.
     objects: Option<BTreeSet<usize>>,
 }
@@ -135,10 +135,10 @@ async fn apply(app: &App, path: &Path, progress: &mut Progress) -> Vec<String> {
         if applied.contains(&index) {
             continue;
         }
-        let named = format!("line {line}: {} {:?}", str_field(&object, "kind"), meta::name(&object));
+        let description = format!("line {line}: {} {:?}", str_field(&object, "kind"), meta::name(&object));
         match apply_one(app, object).await {
             Ok(()) => drop(applied.insert(index)),
-            Err(message) => failures.push(format!("{named}: {message}")),
+            Err(message) => failures.push(format!("{description}: {message}")),
         }
     }
     if failures.is_empty() {
@@ -187,11 +187,11 @@ async fn apply_one(app: &App, mut object: Value) -> Result<(), String> {
     if kind.namespaced() {
         object["metadata"]["namespace"] = namespace.clone().into();
     }
-    let named = meta::name(&object).to_owned();
-    if named.is_empty() {
+    let object_name = meta::name(&object).to_owned();
+    if object_name.is_empty() {
         return Err("metadata.name is missing".to_owned());
     }
-    let target = RequestInfo { kind, verb: Verb::Patch, namespace, name: named, subresource_spec: None };
+    let target = RequestInfo { kind, verb: Verb::Patch, namespace, name: object_name, subresource_spec: None };
     let manager = manager(MANAGER, Operation::Apply, &target);
     let write =
         Write { manager, skips_admission: false, ..Write::internal(target, WriteOp::Apply(object, Force::Yes)) };
@@ -220,10 +220,11 @@ mod tests {
     fn reads_documents_and_lists() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.yaml");
-        let read = |written: &str| {
-            fs::write(&path, written).unwrap();
-            read(&path)
-                .map(|all| all.iter().map(|(_, it)| str_field(it, "kind").to_owned()).collect::<Vec<_>>().join(" "))
+        let read = |content: &str| {
+            fs::write(&path, content).unwrap();
+            read(&path).map(|objects| {
+                objects.iter().map(|(_, it)| str_field(it, "kind").to_owned()).collect::<Vec<_>>().join(" ")
+            })
         };
         assert_eq!(read("---\nkind: A\n---\n# nothing\n---\nkind: B\n").as_deref(), Ok("A B"));
         assert_eq!(read(r#"{"kind": "List", "items": [{"kind": "A"}, {"kind": "B"}]}"#).as_deref(), Ok("A B"));

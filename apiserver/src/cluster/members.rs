@@ -137,14 +137,14 @@ pub struct ServerJoinResponse {
 
 /// Handles a server's request to join.
 pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let wanted = app.pki.server_token.to_string();
+    let server_token = app.pki.server_token.to_string();
     let presented = bearer(request.headers());
-    if !presented.is_some_and(|presented| same_secret(presented, &wanted)) && !identity.in_group(MASTERS) {
-        let agents = match presented {
+    if !presented.is_some_and(|presented| same_secret(presented, &server_token)) && !identity.in_group(MASTERS) {
+        let is_agent_token = match presented {
             Some(presented) => join_tokens::authenticate(&app.storage, &app.pki, presented).await.is_ok(),
             None => false,
         };
-        let explanation = if agents {
+        let explanation = if is_agent_token {
             "this --token is the agent token: a server needs the one in the file server-token of another server's data directory"
         } else {
             "--token is wrong: a server needs the one in the file server-token of another server's data directory"
@@ -152,7 +152,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         return Err(Status::new(Reason::Unauthorized, explanation));
     }
     let bytes = body::read(request.into_body()).await?;
-    let join_request = read(&bytes)?;
+    let join_request = parse_join_request(&bytes)?;
     if let Some(forwarded) = forward_to_leader(&app.cluster, Method::POST, paths::SERVERS, bytes).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
@@ -170,28 +170,28 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
 /// Updates the address of a member that no peer has reached yet.
 pub async fn update_address(
     cluster: &ClusterState,
-    which: &str,
+    member_ref: &str,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     let bytes = body::read(request.into_body()).await?;
-    let path = paths::server(which);
+    let path = paths::server(member_ref);
     if let Some(forwarded) = forward_to_leader(cluster, Method::PUT, &path, bytes.clone()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
-    let ServerJoinRequest { name, url, .. } = read(&bytes)?;
-    let id = parse_member_id(which)?;
+    let ServerJoinRequest { name, url, .. } = parse_join_request(&bytes)?;
+    let id = parse_member_id(member_ref)?;
     let _guard = cluster.membership_lock.lock().await;
     catch_up(&cluster.store).await?;
     check_peer_url(cluster, &url)?;
-    let placed = |mut known: BTreeMap<u64, MemberInfo>| {
-        let info = known.remove(&id).filter(|info| !info.removed).ok_or_else(|| Status::gone(REMOVED))?;
-        if let Some(other) = known.values().find(|other| is_at(other, &url)) {
+    let with_new_address = |mut members: BTreeMap<u64, MemberInfo>| {
+        let info = members.remove(&id).filter(|info| !info.removed).ok_or_else(|| Status::gone(REMOVED))?;
+        if let Some(other) = members.values().find(|other| has_peer_url(other, &url)) {
             return Err(Status::bad_request(format!("{url} is the address of another server, {:?}", other.name)));
         }
         Ok(MemberInfo { name: name.clone(), peer_urls: vec![url.clone()], ..info })
     };
-    update_record(&cluster.store, id, placed).await??;
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": which})))
+    update_record(&cluster.store, id, with_new_address).await??;
+    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": member_ref})))
 }
 
 /// Reports this server's address to its `--join` servers. Returns the last transient error.
@@ -216,17 +216,18 @@ pub async fn report_address(cluster: &ClusterState) -> Result<Option<String>, Er
     Ok(last_error)
 }
 
-fn read(join_request: &[u8]) -> Result<ServerJoinRequest, Status> {
+fn parse_join_request(join_request: &[u8]) -> Result<ServerJoinRequest, Status> {
     serde_json::from_slice(join_request).map_err(|e| Status::bad_request(format!("invalid server join request: {e}")))
 }
 
-fn parse_member_id(which: &str) -> Result<u64, Status> {
-    u64::from_str_radix(which, 16).map_err(|_| Status::bad_request(format!("{which:?} is not a valid member ID")))
+fn parse_member_id(member_ref: &str) -> Result<u64, Status> {
+    u64::from_str_radix(member_ref, 16)
+        .map_err(|_| Status::bad_request(format!("{member_ref:?} is not a valid member ID")))
 }
 
 /// Whether an active member has this URL.
-fn is_at(info: &MemberInfo, url: &str) -> bool {
-    !info.removed && info.peer_urls.iter().any(|known| known == url)
+fn has_peer_url(info: &MemberInfo, url: &str) -> bool {
+    !info.removed && info.peer_urls.iter().any(|members| members == url)
 }
 
 /// Rejects a URL that peers evidently cannot reach.
@@ -234,8 +235,8 @@ fn check_peer_url(cluster: &ClusterState, url: &str) -> Result<(), Status> {
     if host(url).is_none() {
         return Err(Status::bad_request(format!("{url:?} is not of the form https://HOST:PORT")));
     }
-    let (ours, own) = (cluster.url(), |url: &str| host(url).is_some_and(is_local_host));
-    match (own(url), own(&ours)) {
+    let (ours, is_local) = (cluster.url(), |url: &str| host(url).is_some_and(is_local_host));
+    match (is_local(url), is_local(&ours)) {
         (true, false) => Err(Status::bad_request(format!(
             "other servers cannot reach {url}: give the new server a reachable address with --advertise-address"
         ))),
@@ -280,43 +281,43 @@ pub async fn check_node(app: &App, name: &str) -> Result<(), Status> {
 }
 
 /// Removes a server by name, address or ID.
-pub async fn remove(cluster: &ClusterState, which: &str) -> Result<Response<Body>, Status> {
+pub async fn remove(cluster: &ClusterState, member_ref: &str) -> Result<Response<Body>, Status> {
     let deadline: Instant = clock::instant() + CHANGE_TIMEOUT;
     loop {
-        match try_remove(cluster, which).await {
+        match try_remove(cluster, member_ref).await {
             // A leader that is being removed first transfers leadership; the new leader removes it.
             Err(status) if status.reason == Reason::ServiceUnavailable && clock::instant() < deadline => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            tried => return tried,
+            result => return result,
         }
     }
 }
 
-async fn try_remove(cluster: &ClusterState, which: &str) -> Result<Response<Body>, Status> {
-    let path = paths::server(which);
+async fn try_remove(cluster: &ClusterState, member_ref: &str) -> Result<Response<Body>, Status> {
+    let path = paths::server(member_ref);
     if let Some(forwarded) = forward_to_leader(cluster, Method::DELETE, &path, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     catch_up(&cluster.store).await?;
-    let known = cluster.store.raw().snapshot().members();
+    let members = cluster.store.raw().snapshot().members();
     let matches = |id: u64, info: &MemberInfo| {
-        let host = info.peer_urls.iter().any(|url| url == which || host(url) == Some(which));
-        !info.removed && (info.name == which || host || format!("{id:016x}") == which)
+        let host = info.peer_urls.iter().any(|url| url == member_ref || host(url) == Some(member_ref));
+        !info.removed && (info.name == member_ref || host || format!("{id:016x}") == member_ref)
     };
-    let matching: Vec<u64> = known.iter().filter(|(id, info)| matches(**id, info)).map(|(id, _)| *id).collect();
+    let matching: Vec<u64> = members.iter().filter(|(id, info)| matches(**id, info)).map(|(id, _)| *id).collect();
     let [id] = matching[..] else {
-        let present = known.values().filter(|info| !info.removed);
+        let present = members.values().filter(|info| !info.removed);
         let names: Vec<String> =
             present.map(|info| format!("{} at {}", info.name, info.peer_urls.join(", "))).collect();
-        let what =
+        let problem =
             if matching.is_empty() { "is not a server of this cluster" } else { "is the name of several servers" };
-        let message = format!("{which:?} {what}; its servers are {}", names.join(", "));
+        let message = format!("{member_ref:?} {problem}; its servers are {}", names.join(", "));
         return Err(Status::new(Reason::NotFound, message));
     };
     let _guard = cluster.membership_lock.lock().await;
     if cluster.store.raw().membership().borrow().voters[..] == [id] {
-        let name = known.get(&id).map_or(which, |info| &info.name);
+        let name = members.get(&id).map_or(member_ref, |info| &info.name);
         let explanation =
             format!("{name} is the cluster's last voting server: to delete the cluster, run `minik8s uninstall` on it");
         return Err(Status::bad_request(explanation));
@@ -326,18 +327,18 @@ async fn try_remove(cluster: &ClusterState, which: &str) -> Result<Response<Body
 }
 
 /// Promotes a learner by ID.
-pub async fn promote(cluster: &ClusterState, which: &str) -> Result<Response<Body>, Status> {
-    let path = paths::server(which);
+pub async fn promote(cluster: &ClusterState, member_ref: &str) -> Result<Response<Body>, Status> {
+    let path = paths::server(member_ref);
     if let Some(forwarded) = forward_to_leader(cluster, Method::POST, &path, Bytes::new()).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
-    let id = parse_member_id(which)?;
-    promote_one(&cluster.store, id).await?;
-    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": which})))
+    let id = parse_member_id(member_ref)?;
+    promote_learner(&cluster.store, id).await?;
+    Ok(response::value(StatusCode::OK, Form::JSON, &json!({"member": member_ref})))
 }
 
-async fn promote_one(store: &EncryptedStore, id: u64) -> Result<(), Status> {
-    change(store, MemberChange::Promote(id), |group| group.voters.contains(&id)).await
+async fn promote_learner(store: &EncryptedStore, id: u64) -> Result<(), Status> {
+    change(store, MemberChange::Promote(id), |membership| membership.voters.contains(&id)).await
 }
 
 fn host(url: &str) -> Option<&str> {
@@ -354,18 +355,19 @@ fn describe_stalled(component: &ComponentHealth) -> Value {
 /// Reports this server's status and the members. Peer liveness comes from the leader.
 pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
     let active = active_members(&app.cluster, headers).await;
-    let (status, group) = (app.storage.store.raw().status(), app.storage.store.raw().membership().borrow().clone());
-    let known = app.storage.store.raw().snapshot().members();
-    let addresses = app.cluster.peers.addresses(&known);
+    let (status, membership) =
+        (app.storage.store.raw().status(), app.storage.store.raw().membership().borrow().clone());
+    let members = app.storage.store.raw().snapshot().members();
+    let addresses = app.cluster.peers.addresses(&members);
     let stalled: Vec<Value> = healthz::stalled_components(&app.metrics).iter().map(describe_stalled).collect();
     let member = |id: u64| {
-        let info = known.get(&id);
+        let info = members.get(&id);
         let reachable = active.as_ref().map(|active| active.contains(&format!("{id:016x}")));
         json!({
             "id": format!("{id:016x}"),
             "name": info.map(|info| info.name.as_str()),
             "url": addresses.get(&id),
-            "voter": group.voters.contains(&id),
+            "voter": membership.voters.contains(&id),
             "reachable": reachable,
             // The deprecated name, which older servers and commands read.
             "heard": reachable,
@@ -396,16 +398,16 @@ pub async fn status(app: &App, headers: &HeaderMap) -> Response<Body> {
             "stalled": stalled,
             // The deprecated name.
             "standingStill": stalled,
-            "members": group.ids().map(member).collect::<Vec<_>>(),
+            "members": membership.ids().map(member).collect::<Vec<_>>(),
         }),
     )
 }
 
 /// Returns the IDs of active members, or `None` if unknown.
 async fn active_members(cluster: &ClusterState, headers: &HeaderMap) -> Option<BTreeSet<String>> {
-    let group = cluster.store.raw().membership().borrow().clone();
-    if group.is_leader() {
-        let present = group.active.iter().chain([&group.member_id]);
+    let membership = cluster.store.raw().membership().borrow().clone();
+    if membership.is_leader() {
+        let present = membership.active.iter().chain([&membership.member_id]);
         return Some(present.map(|id| format!("{id:016x}")).collect());
     }
     // Never forward twice: two servers may each take the other for the leader.
@@ -431,12 +433,12 @@ pub async fn forward_to_leader(
     path: &str,
     body: Bytes,
 ) -> Result<Option<Bytes>, Status> {
-    let group = cluster.store.raw().membership().borrow().clone();
-    if group.is_leader() {
+    let membership = cluster.store.raw().membership().borrow().clone();
+    if membership.is_leader() {
         return Ok(None);
     }
     let addresses = cluster.peers.addresses(&cluster.store.raw().snapshot().members());
-    let leader = addresses.get(&group.leader_id).ok_or_else(no_leader)?;
+    let leader = addresses.get(&membership.leader_id).ok_or_else(no_leader)?;
     raft_transport::post(cluster, leader, method, path, body).await.map(Some)
 }
 
@@ -457,42 +459,42 @@ async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> 
     check_peer_url(cluster, &url)?;
     // A new leader may not have applied its predecessor's changes yet.
     catch_up(&cluster.store).await?;
-    let known = cluster.store.raw().snapshot().members();
-    for (&before, info) in known.iter().filter(|(_, info)| is_at(info, &url)) {
-        if before == cluster.store.raw().status().member_id {
+    let members = cluster.store.raw().snapshot().members();
+    for (&old_id, info) in members.iter().filter(|(_, info)| has_peer_url(info, &url)) {
+        if old_id == cluster.store.raw().status().member_id {
             return Err(Status::bad_request(format!(
                 "{url} is the address of this server: give the new one its own by --advertise-address or --bind"
             )));
         }
         // A server that just died and returns with an empty disk briefly still counts as active.
-        if cluster.store.raw().membership().borrow().active.contains(&before) {
+        if cluster.store.raw().membership().borrow().active.contains(&old_id) {
             return Err(Status::service_unavailable(format!(
                 "{url} is the address of the server {:?}, which is running: give the new one its own by --advertise-address or --bind",
                 info.name
             ))
             .retry_after(1));
         }
-        tracing::info!(member = format!("{before:016x}"), url, "replacing a member that rejoined with an empty disk");
+        tracing::info!(member = format!("{old_id:016x}"), url, "replacing a member that rejoined with an empty disk");
         // Too few peers may be active right now; the joining server retries.
-        let later = |rejection: Status| match rejection.reason {
+        let make_retryable = |rejection: Status| match rejection.reason {
             Reason::BadRequest => Status::service_unavailable(rejection.message).retry_after(1),
             _ => rejection,
         };
-        remove_member(&cluster.store, before).await.map_err(later)?;
+        remove_member(&cluster.store, old_id).await.map_err(make_retryable)?;
     }
     let id = util::random::number().max(1);
     let info = MemberInfo { name, peer_urls: vec![url.clone()], ..MemberInfo::default() };
-    write(&cluster.store, id, &info).await?;
-    change(&cluster.store, MemberChange::AddLearner(id), |group| group.contains(id)).await?;
+    write_record(&cluster.store, id, &info).await?;
+    change(&cluster.store, MemberChange::AddLearner(id), |membership| membership.contains(id)).await?;
     tracing::info!(member = format!("{id:016x}"), url, "a server has joined");
     Ok(id)
 }
 
 /// Removes a member and leaves a tombstone.
 async fn remove_member(store: &EncryptedStore, id: u64) -> Result<(), Status> {
-    change(store, MemberChange::Remove(id), |group| !group.contains(id)).await?;
-    let known = store.raw().snapshot().members().remove(&id).unwrap_or_default();
-    write(store, id, &MemberInfo { removed: true, ..known }).await?;
+    change(store, MemberChange::Remove(id), |membership| !membership.contains(id)).await?;
+    let members = store.raw().snapshot().members().remove(&id).unwrap_or_default();
+    write_record(store, id, &MemberInfo { removed: true, ..members }).await?;
     tracing::info!(member = format!("{id:016x}"), "a server was removed");
     Ok(())
 }
@@ -501,12 +503,12 @@ async fn remove_member(store: &EncryptedStore, id: u64) -> Result<(), Status> {
 async fn catch_up(store: &EncryptedStore) -> Result<(), Status> {
     store.read_barrier().await.map_err(|error| match classify_failure(error) {
         // A read changes nothing.
-        Ok(Residue::Nothing | Residue::Proposal) => no_leader(),
+        Ok(AttemptEffect::Nothing | AttemptEffect::Proposal) => no_leader(),
         Err(status) => status,
     })
 }
 
-async fn write(store: &EncryptedStore, id: u64, info: &MemberInfo) -> Result<(), Status> {
+async fn write_record(store: &EncryptedStore, id: u64, info: &MemberInfo) -> Result<(), Status> {
     let put = Op::Put { key: member_key(id), value: info.encode(), lease: None };
     store.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.map(drop).map_err(store_failure)
 }
@@ -518,28 +520,28 @@ async fn change(
     done: impl Fn(&Membership) -> bool,
 ) -> Result<(), Status> {
     let deadline: Instant = clock::instant() + CHANGE_TIMEOUT;
-    let mut group = store.raw().membership();
-    let mut residue = Residue::Nothing;
+    let mut membership = store.raw().membership();
+    let mut effect = AttemptEffect::Nothing;
     loop {
         let rejection = match store.raw().change_members(change).await {
             // The change is applied, but the group watch may lag.
-            Ok(()) => return group.wait_for(&done).await.map(drop).map_err(|_| no_leader()),
+            Ok(()) => return membership.wait_for(&done).await.map(drop).map_err(|_| no_leader()),
             Err(error) => match classify_failure(error) {
                 Ok(now) => {
-                    residue = residue.max(now);
+                    effect = effect.max(now);
                     None
                 }
                 Err(status) => Some(status),
             },
         };
-        let now = group.borrow().clone();
+        let now = membership.borrow().clone();
         match rejection {
             _ if done(&now) => return Ok(()),
             Some(status) => return Err(status),
             None if !now.is_leader() || clock::instant() > deadline => {
-                return Err(match residue {
-                    Residue::Nothing => no_leader(),
-                    Residue::Proposal => unknown_outcome(),
+                return Err(match effect {
+                    AttemptEffect::Nothing => no_leader(),
+                    AttemptEffect::Proposal => unknown_outcome(),
                 });
             }
             None => tokio::time::sleep(RETRY_INTERVAL).await,
@@ -577,19 +579,19 @@ pub async fn update_record<E>(
 
 /// What a failed attempt may have left behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Residue {
+enum AttemptEffect {
     Nothing,
     /// A proposal that may still commit.
     Proposal,
 }
 
 /// Classifies a failed membership change. `Err` is not retryable.
-fn classify_failure(error: store::Error) -> Result<Residue, Status> {
+fn classify_failure(error: store::Error) -> Result<AttemptEffect, Status> {
     use store::Error;
     match error {
         // An earlier change is in progress, or this server is not the leader.
-        Error::Unavailable => Ok(Residue::Nothing),
-        Error::Timeout { .. } | Error::LeaderChanged { .. } => Ok(Residue::Proposal),
+        Error::Unavailable => Ok(AttemptEffect::Nothing),
+        Error::Timeout { .. } | Error::LeaderChanged { .. } => Ok(AttemptEffect::Proposal),
         Error::InvalidChange { reason } => Err(Status::bad_request(reason)),
         Error::Compacted { .. }
         | Error::Future { .. }
@@ -618,9 +620,9 @@ pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
         client_urls: cluster.etcd_urls.clone(),
         removed: false,
     };
-    let is_current = |written: &MemberInfo| written.removed || *written == info;
-    let decide = |known: BTreeMap<u64, MemberInfo>| {
-        if known.get(&id).is_some_and(is_current) { Err(()) } else { Ok(info.clone()) }
+    let is_current = |result: &MemberInfo| result.removed || *result == info;
+    let decide = |members: BTreeMap<u64, MemberInfo>| {
+        if members.get(&id).is_some_and(is_current) { Err(()) } else { Ok(info.clone()) }
     };
     update_record(&cluster.store, id, decide).await.map(|_| ())
 }
@@ -637,8 +639,8 @@ pub fn save_join_response(data_dir: &Path, joined: &ServerJoinResponse) -> Resul
         }
         let path = data_dir.join(name);
         if name == data_dir::JOIN_TOKEN {
-            let written = data_dir::write_private(&path, content.as_bytes());
-            written.map_err(|error| format!("write {}: {error}", path.display()))?;
+            let result = data_dir::write_private(&path, content.as_bytes());
+            result.map_err(|error| format!("write {}: {error}", path.display()))?;
             continue;
         }
         write_once(&path, content)?;
@@ -665,9 +667,10 @@ mod tests {
         assert_eq!(host("https://10.0.0.1:6443"), Some("10.0.0.1"));
         assert_eq!(host("https://[fd00::1]:6443"), Some("fd00::1"));
         assert_eq!(host("10.0.0.1"), None);
-        for (host, own) in [("127.0.0.1", true), ("::1", true), ("0.0.0.0", true), ("10.0.0.1", false), ("a.b", false)]
+        for (host, is_local) in
+            [("127.0.0.1", true), ("::1", true), ("0.0.0.0", true), ("10.0.0.1", false), ("a.b", false)]
         {
-            assert_eq!(is_local_host(host), own, "{host}");
+            assert_eq!(is_local_host(host), is_local, "{host}");
         }
     }
 
@@ -691,15 +694,19 @@ mod tests {
     fn classifies_failed_changes() {
         use store::Error;
         let (operation, waited) = ("change", Duration::ZERO);
-        for (error, residue) in [
-            (Error::Unavailable, Ok(Residue::Nothing)),
-            (Error::Timeout { operation, waited }, Ok(Residue::Proposal)),
-            (Error::LeaderChanged { operation }, Ok(Residue::Proposal)),
+        for (error, effect) in [
+            (Error::Unavailable, Ok(AttemptEffect::Nothing)),
+            (Error::Timeout { operation, waited }, Ok(AttemptEffect::Proposal)),
+            (Error::LeaderChanged { operation }, Ok(AttemptEffect::Proposal)),
             (Error::InvalidChange { reason: "no".into() }, Err((Reason::BadRequest, "no".into()))),
             (Error::Closed, Err((Reason::ServiceUnavailable, Error::Closed.to_string()))),
         ] {
-            let shown = format!("{error:?}");
-            assert_eq!(classify_failure(error).map_err(|status| (status.reason, status.message)), residue, "{shown}");
+            let description = format!("{error:?}");
+            assert_eq!(
+                classify_failure(error).map_err(|status| (status.reason, status.message)),
+                effect,
+                "{description}"
+            );
         }
     }
 }

@@ -57,7 +57,7 @@ struct NodeJoinRequest {
 
 pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let credentials = authenticate(app, identity, bearer(request.headers())).await?;
-    let from = request.extensions().get::<ClientAddress>().map(|ClientAddress(address)| *address);
+    let client_address = request.extensions().get::<ClientAddress>().map(|ClientAddress(address)| *address);
     let bytes = body::read(request.into_body()).await?;
     let join_request: NodeJoinRequest =
         serde_json::from_slice(&bytes).map_err(|e| Status::bad_request(format!("invalid join request: {e}")))?;
@@ -71,14 +71,18 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         (Credentials::Token, true) => Credentials::Both,
         (credentials, _) => credentials,
     };
-    check(&app.cluster.network, node_name, *node_ip)?;
+    validate_node(&app.cluster.network, node_name, *node_ip)?;
     // Sign first, so that a bad CSR stores nothing.
     let certificates = app
         .pki
         .sign_node(csr, node_name, *node_ip, clock::seconds())
         .map_err(|e| Status::bad_request(format!("the certificate request cannot be signed: {e}")))?;
-    claim_name(app, node_name, &NameRequest { credentials, secret, address: *node_ip, from, now: clock::seconds() })
-        .await?;
+    claim_name(
+        app,
+        node_name,
+        &NameRequest { credentials, secret, address: *node_ip, source_address: client_address, now: clock::seconds() },
+    )
+    .await?;
     tracing::info!(node = node_name, address = %node_ip, "signed a node's certificates");
     let body = json!({
         "certificate": certificates.client,
@@ -108,7 +112,7 @@ async fn authenticate(app: &App, identity: &Identity, token: Option<&str>) -> Re
 }
 
 /// Rejects invalid node names and addresses.
-fn check(network: &Network, name: &str, address: IpAddr) -> Result<(), Status> {
+fn validate_node(network: &Network, name: &str, address: IpAddr) -> Result<(), Status> {
     // The name is also a label value, which has a shorter limit.
     if let Some(problem) = names::dns1123_subdomain(name).into_iter().chain(names::label_value(name)).next() {
         return Err(Status::bad_request(format!("{name:?} cannot be a node's name: {problem}; use --node-name")));
@@ -137,9 +141,9 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
         // See names granted by other servers.
         app.storage.read_barrier().await?;
         let snapshot = app.storage.store.snapshot();
-        let (claimed, node) = (snapshot.get(&claim_key)?, snapshot.get(&node_key)?);
+        let (claim, node) = (snapshot.get(&claim_key)?, snapshot.get(&node_key)?);
         let mut txn = Txn::default();
-        let equals = claimed.as_ref().map_or(0, |kv| kv.mod_revision);
+        let equals = claim.as_ref().map_or(0, |kv| kv.mod_revision);
         txn.compare.push(Compare::ModRevision { key: claim_key.clone(), equals });
         if node.is_none() {
             // An existing Node changes constantly, so only its absence is guarded.
@@ -152,8 +156,8 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
             }
             Credentials::Token | Credentials::Certificate | Credentials::Both => Liveness::default(),
         };
-        let record = claimed.as_ref().map(|kv| serde_json::from_slice::<Record>(&kv.value));
-        let known = NameState {
+        let record = claim.as_ref().map(|kv| serde_json::from_slice::<Record>(&kv.value));
+        let name_state = NameState {
             record: record.transpose().map_err(Status::internal)?,
             node: node
                 .map(|kv| storage::codec::decode(&kv.value, kv.mod_revision))
@@ -169,16 +173,16 @@ async fn claim_name(app: &App, name: &str, request: &NameRequest<'_>) -> Result<
             );
             return Err(Status::service_unavailable(message));
         }
-        let decided = match (node_identity::decide(&known, request), &known.node) {
+        let decision = match (node_identity::decide(&name_state, request), &name_state.node) {
             (Err(NameRejection::Alive { .. }), Some(node))
                 if !egress::node::is_reachable(&app.egress, name, node).await =>
             {
                 is_unreachable = true;
                 continue;
             }
-            (decided, _) => decided.map_err(|rejection| rejection_status(&app.cluster, nodes, name, rejection))?,
+            (decision, _) => decision.map_err(|rejection| rejection_status(&app.cluster, nodes, name, rejection))?,
         };
-        let Some(record) = decided else { return Ok(()) };
+        let Some(record) = decision else { return Ok(()) };
         let value = serde_json::to_vec(&record).map_err(Status::internal)?;
         txn.then = prune_records(&snapshot, nodes, &claim_key)?;
         txn.then.push(Op::Put { key: claim_key.clone(), value: value.into(), lease: None });
@@ -226,7 +230,7 @@ fn rejection_status(cluster: &ClusterState, nodes: &Arc<Kind>, name: &str, rejec
         NameRejection::Reserved { seconds } => Status::service_unavailable(format!(
             "another machine has just joined as {name:?}, and has not created its Node yet: the name is released in {seconds} s unless it does"
         )),
-        NameRejection::Alive { at } => {
+        NameRejection::Alive { address: at } => {
             let message =
                 format!("a node of this name is alive at {at}: choose another with --node-name, or stop that one");
             Status::conflict_because(nodes, name, &message)

@@ -93,7 +93,7 @@ impl Peers {
 
     pub(crate) fn record_address(&self, id: u64, url: &str) {
         self.reported.send_if_modified(|reported| {
-            let changed = reported.get(&id).is_none_or(|known| known != url);
+            let changed = reported.get(&id).is_none_or(|current| current != url);
             if changed {
                 reported.insert(id, url.to_owned());
             }
@@ -103,9 +103,9 @@ impl Peers {
 
     /// Returns peer addresses, preferring reported ones over stored ones.
     pub fn addresses(&self, stored: &BTreeMap<u64, MemberInfo>) -> BTreeMap<u64, String> {
-        let known = stored.iter().filter(|(_, info)| !info.removed);
+        let current = stored.iter().filter(|(_, info)| !info.removed);
         let mut urls: BTreeMap<u64, String> =
-            known.filter_map(|(&id, info)| Some((id, info.peer_urls.first()?.clone()))).collect();
+            current.filter_map(|(&id, info)| Some((id, info.peer_urls.first()?.clone()))).collect();
         let reported = self.reported.borrow().clone();
         urls.extend(reported.into_iter().filter(|(id, _)| stored.get(id).is_none_or(|info| !info.removed)));
         urls

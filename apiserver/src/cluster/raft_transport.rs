@@ -44,11 +44,11 @@ pub async fn run(app: Arc<App>) {
         else {
             return;
         };
-        let known = snapshot.members();
+        let members = snapshot.members();
         drop(snapshot);
-        let removed: BTreeSet<u64> = known.iter().filter(|(_, info)| info.removed).map(|(&id, _)| id).collect();
+        let removed: BTreeSet<u64> = members.iter().filter(|(_, info)| info.removed).map(|(&id, _)| id).collect();
         app.cluster.peers.removed.send_if_modified(|current| std::mem::replace(current, removed.clone()) != removed);
-        sync_links(&app, &app.cluster.peers.addresses(&known), &known);
+        sync_links(&app, &app.cluster.peers.addresses(&members), &members);
         tokio::select! {
             _ = group.changed() => {}
             _ = reported.changed() => {}
@@ -58,20 +58,20 @@ pub async fn run(app: Arc<App>) {
 }
 
 /// Opens missing links and closes obsolete ones.
-fn sync_links(app: &Arc<App>, addresses: &BTreeMap<u64, String>, known: &BTreeMap<u64, MemberInfo>) {
+fn sync_links(app: &Arc<App>, addresses: &BTreeMap<u64, String>, members: &BTreeMap<u64, MemberInfo>) {
     let group = app.storage.store.raw().membership().borrow().clone();
-    let me = app.storage.store.raw().status().member_id;
-    let wanted: BTreeSet<u64> = addresses
+    let local_id = app.storage.store.raw().status().member_id;
+    let peer_ids: BTreeSet<u64> = addresses
         .keys()
         .copied()
         // An unknown caller may be the leader that this new server has not heard of yet.
-        .filter(|&id| id != me && (group.contains(id) || !known.contains_key(&id)))
+        .filter(|&id| id != local_id && (group.contains(id) || !members.contains_key(&id)))
         .collect();
     let mut links = app.cluster.peers.links();
-    links.retain(|id, _| wanted.contains(id));
-    for id in wanted {
+    links.retain(|id, _| peer_ids.contains(id));
+    for id in peer_ids {
         let url = &addresses[&id];
-        let link = links.entry(id).or_insert_with(|| open(app, id, url.clone()));
+        let link = links.entry(id).or_insert_with(|| open_link(app, id, url.clone()));
         link.url.send_if_modified(|current| {
             let moved = current != url;
             current.clone_from(url);
@@ -80,15 +80,15 @@ fn sync_links(app: &Arc<App>, addresses: &BTreeMap<u64, String>, known: &BTreeMa
     }
 }
 
-fn open(app: &Arc<App>, id: u64, url: String) -> Link {
+fn open_link(app: &Arc<App>, id: u64, url: String) -> Link {
     let (messages, queue) = mpsc::channel(QUEUE);
     // Do not queue snapshots: the next one is newer anyway.
     let (snapshots, outgoing) = mpsc::channel(1);
     let (url, urls) = watch::channel(url);
-    let waiting = Arc::new(AtomicUsize::new(0));
+    let queued_bytes = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
-    let outbox = dial::Outbox { queue, bytes: waiting.clone() };
+    let outbox = dial::Outbox { queue, bytes: queued_bytes.clone() };
     tasks.spawn_on(dial::messages(app.clone(), id, urls.clone(), outbox), &app.cluster.raft_thread.runtime);
     tasks.spawn(dial::snapshots(app.clone(), id, urls, outgoing));
-    Link { messages, queued_bytes: waiting, snapshots, url, _tasks: tasks }
+    Link { messages, queued_bytes: queued_bytes, snapshots, url, _tasks: tasks }
 }

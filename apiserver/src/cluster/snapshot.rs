@@ -44,20 +44,20 @@ impl Snapshot {
         for entry in tar::Archive::new(archive).entries().map_err(unreadable)? {
             let mut entry = entry.map_err(unreadable)?;
             let name = entry.path().map_err(unreadable)?.to_string_lossy().into_owned();
-            let known = FILES.into_iter().find(|file| *file == name);
-            if name != IMAGE && (known.is_none() || entry.size() > MAX_FILE) {
+            let known_file = FILES.into_iter().find(|file| *file == name);
+            if name != IMAGE && (known_file.is_none() || entry.size() > MAX_FILE) {
                 return Err(format!("{name:?} does not belong in a snapshot"));
             }
             let mut content = Vec::new();
             entry.read_to_end(&mut content).map_err(unreadable)?;
-            match known {
+            match known_file {
                 Some(file) => files.push((file, content)),
                 None => image = Some(Bytes::from(content)),
             }
         }
         let missing = |name: &str| format!("not a snapshot, or a truncated one: {name} is missing");
-        let lacks = |file: &&str| files.iter().all(|(name, _)| name != file) && !OPTIONAL_FILES.contains(file);
-        if let Some(file) = FILES.into_iter().find(lacks) {
+        let is_missing = |file: &&str| files.iter().all(|(name, _)| name != file) && !OPTIONAL_FILES.contains(file);
+        if let Some(file) = FILES.into_iter().find(is_missing) {
             return Err(missing(file));
         }
         Ok(Snapshot { image: image.ok_or_else(|| missing(IMAGE))?, files })
@@ -118,10 +118,10 @@ fn pack_files(data_dir: &Path, files: &[&str], image: &[u8]) -> Result<Vec<u8>, 
 
 pub async fn respond(storage: &Storage, cluster: &ClusterState) -> Result<Response<Body>, Status> {
     storage.read_barrier().await?;
-    let taken = cluster.snapshots().take().await;
-    let taken =
-        taken.map_err(|what| Status::new(Reason::InternalError, format!("failed to take a snapshot: {what}")))?;
-    Ok(response::bytes(StatusCode::OK, "application/x-tar", taken.archive))
+    let snapshot = cluster.snapshots().take().await;
+    let snapshot =
+        snapshot.map_err(|error| Status::new(Reason::InternalError, format!("failed to take a snapshot: {error}")))?;
+    Ok(response::bytes(StatusCode::OK, "application/x-tar", snapshot.archive))
 }
 
 #[cfg(test)]
@@ -141,13 +141,13 @@ mod tests {
         assert_eq!(snapshot.files, FILES.map(|name| (name, name.as_bytes().to_vec())));
 
         for end in [0, 512, archive.len() / 2, archive.len() - 2048] {
-            let error = Snapshot::read(&archive[..end]).expect_err("cut short");
+            let error = Snapshot::read(&archive[..end]).expect_err("truncated archive");
             assert!(error.contains("a truncated one"), "{end}: {error}");
         }
-        let earlier: Vec<&str> = FILES.into_iter().filter(|name| !OPTIONAL_FILES.contains(name)).collect();
-        let archive = pack_files(dir.path(), &earlier, b"image").expect("packed");
-        let files = Snapshot::read(&archive).expect("an archive of before is read").files;
-        assert_eq!(files.iter().map(|(name, _)| *name).collect::<Vec<_>>(), earlier);
+        let required_files: Vec<&str> = FILES.into_iter().filter(|name| !OPTIONAL_FILES.contains(name)).collect();
+        let archive = pack_files(dir.path(), &required_files, b"image").expect("packed");
+        let files = Snapshot::read(&archive).expect("an older archive is readable").files;
+        assert_eq!(files.iter().map(|(name, _)| *name).collect::<Vec<_>>(), required_files);
 
         let mut builder = tar::Builder::new(Vec::new());
         let mut header = tar::Header::new_gnu();

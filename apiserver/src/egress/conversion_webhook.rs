@@ -34,35 +34,35 @@ pub fn is_needed(view: &View) -> bool {
 pub async fn convert_stored(
     egress: &Egress,
     view: &View,
-    mut all: Vec<Arc<KeyValue>>,
+    mut entries: Vec<Arc<KeyValue>>,
 ) -> Result<Vec<Arc<KeyValue>>, Status> {
     if !is_needed(view) {
-        return Ok(all);
+        return Ok(entries);
     }
-    let wanted = view.kind.api_version();
-    let others = |(_, kv): &(usize, &Arc<KeyValue>)| version(&kv.value) != wanted;
-    let (indexes, objects): (Vec<usize>, Vec<Result<Value, _>>) = all
+    let api_version = view.kind.api_version();
+    let needs_conversion = |(_, kv): &(usize, &Arc<KeyValue>)| version(&kv.value) != api_version;
+    let (indexes, objects): (Vec<usize>, Vec<Result<Value, _>>) = entries
         .iter()
         .enumerate()
-        .filter(others)
+        .filter(needs_conversion)
         .map(|(index, kv)| (index, storage::codec::decode(&kv.value, kv.mod_revision)))
         .unzip();
     let objects = objects.into_iter().collect::<Result<_, _>>().map_err(Status::internal)?;
-    for (index, object) in indexes.into_iter().zip(convert_objects(egress, &view.kind, &wanted, objects).await?) {
-        let kv = KeyValue { value: storage::codec::encode(&object), ..(*all[index]).clone() };
-        all[index] = Arc::new(kv);
+    for (index, object) in indexes.into_iter().zip(convert_objects(egress, &view.kind, &api_version, objects).await?) {
+        let kv = KeyValue { value: storage::codec::encode(&object), ..(*entries[index]).clone() };
+        entries[index] = Arc::new(kv);
     }
-    Ok(all)
+    Ok(entries)
 }
 
 /// Converts a batch of watch events to the view's version.
 pub async fn convert_batch(egress: &Egress, view: &View, batch: &Batch) -> Result<Batch, Status> {
-    let both = batch.events.iter().flat_map(|event| [Some(&event.kv), event.previous.as_ref()]);
-    let plain = both
+    let versions = batch.events.iter().flat_map(|event| [Some(&event.kv), event.previous.as_ref()]);
+    let decrypted = versions
         .flatten()
         .map(|kv| Ok(egress.storage.store.decrypt_cached(kv)?.into_owned()))
         .collect::<Result<Vec<_>, Status>>()?;
-    let mut converted = convert_stored(egress, view, plain).await?.into_iter();
+    let mut converted = convert_stored(egress, view, decrypted).await?.into_iter();
     let mut next = |kv: &Arc<KeyValue>| converted.next().unwrap_or_else(|| kv.clone());
     let event = |event: &Event| Event {
         kind: event.kind,
@@ -83,28 +83,33 @@ fn version(value: &[u8]) -> String {
     serde_json::from_slice::<Object>(value).unwrap_or_default().api_version
 }
 
-/// Converts objects to the `wanted` API version.
+/// Converts objects to `api_version`.
 pub async fn convert_objects(
     egress: &Egress,
     kind: &Kind,
-    wanted: &str,
+    api_version: &str,
     objects: Vec<Value>,
 ) -> Result<Vec<Value>, Status> {
     let Some(converter) = kind.converter.as_ref().filter(|_| !objects.is_empty()) else { return Ok(objects) };
     let uid = util::random::uid();
     let review = json!({
         "apiVersion": format!("apiextensions.k8s.io/{}", converter.review_version), "kind": "ConversionReview",
-        "request": {"uid": uid, "desiredAPIVersion": wanted, "objects": objects}});
+        "request": {"uid": uid, "desiredAPIVersion": api_version, "objects": objects}});
     let reply = webhook::call(egress, &converter.client, &review, CONVERSION_TIMEOUT).await;
-    let converted = reply.and_then(|reply| parse_response(&reply["response"], &uid, wanted, &objects));
+    let converted = reply.and_then(|reply| parse_response(&reply["response"], &uid, api_version, &objects));
     converted.map_err(|error| {
-        let about = format!("{}, Kind={}", kind.api_version(), kind.kind);
-        Status::new(Reason::InternalError, format!("conversion webhook for {about} failed: {error}"))
+        let gvk = format!("{}, Kind={}", kind.api_version(), kind.kind);
+        Status::new(Reason::InternalError, format!("conversion webhook for {gvk} failed: {error}"))
     })
 }
 
 /// Validates a ConversionReview response. Of the metadata, only labels and annotations may change.
-pub fn parse_response(response: &Value, uid: &str, wanted: &str, originals: &[Value]) -> Result<Vec<Value>, String> {
+pub fn parse_response(
+    response: &Value,
+    uid: &str,
+    api_version: &str,
+    originals: &[Value],
+) -> Result<Vec<Value>, String> {
     if str_field(response, "uid") != uid {
         return Err(format!("expected response.uid={uid:?}, got {:?}", str_field(response, "uid")));
     }
@@ -118,10 +123,13 @@ pub fn parse_response(response: &Value, uid: &str, wanted: &str, originals: &[Va
     if converted.len() != originals.len() {
         return Err(format!("expected {} converted objects, got {}", originals.len(), converted.len()));
     }
-    let check = |(at, (new, old)): (usize, (&Value, &Value))| {
-        for (key, wanted) in [("apiVersion", wanted), ("kind", str_field(old, "kind"))] {
-            if str_field(new, key) != wanted {
-                return Err(format!("invalid {key} at index {at}: expected {wanted:?}, got {:?}", str_field(new, key)));
+    let check = |(index, (new, old)): (usize, (&Value, &Value))| {
+        for (key, api_version) in [("apiVersion", api_version), ("kind", str_field(old, "kind"))] {
+            if str_field(new, key) != api_version {
+                return Err(format!(
+                    "invalid {key} at index {index}: expected {api_version:?}, got {:?}",
+                    str_field(new, key)
+                ));
             }
         }
         let mut object = new.clone();

@@ -38,7 +38,7 @@ pub enum DialTarget {
 /// Picks a ready endpoint of a Service port, by number or name (empty for the only port). Any address is allowed, since
 /// only privileged users configure webhooks.
 pub fn service(storage: &Storage, namespace: &str, name: &str, port: &str) -> Result<DialTarget, Status> {
-    let service = find(storage, namespace, name)?;
+    let service = find_service(storage, namespace, name)?;
     if str_field(&service["spec"], "type") == "ExternalName" {
         let port = port
             .parse()
@@ -51,22 +51,24 @@ pub fn service(storage: &Storage, namespace: &str, name: &str, port: &str) -> Re
 /// Like [`service`], but only for pods of that namespace. Users control Endpoints, and must not reach other hosts
 /// through this server.
 pub fn pod_of_service(storage: &Storage, namespace: &str, name: &str, port: &str) -> Result<DialTarget, Status> {
-    pick_endpoint(storage, &find(storage, namespace, name)?, port, |endpoint| is_pod(storage, namespace, endpoint))
+    pick_endpoint(storage, &find_service(storage, namespace, name)?, port, |endpoint| {
+        is_pod(storage, namespace, endpoint)
+    })
 }
 
-fn find(storage: &Storage, namespace: &str, name: &str) -> Result<Value, Status> {
+fn find_service(storage: &Storage, namespace: &str, name: &str) -> Result<Value, Status> {
     let services = core("services");
     storage.find(services, namespace, name)?.ok_or_else(|| Status::not_found(services, name))
 }
 
 /// Whether the endpoint's address belongs to the pod that it references.
 fn is_pod(storage: &Storage, namespace: &str, endpoint: &Value) -> bool {
-    let (to, address) = (&endpoint["targetRef"], &endpoint["addresses"][0]);
-    let pod = storage.find(core("pods"), namespace, str_field(to, "name"));
-    str_field(to, "kind") == "Pod"
+    let (target_ref, address) = (&endpoint["targetRef"], &endpoint["addresses"][0]);
+    let pod = storage.find(core("pods"), namespace, str_field(target_ref, "name"));
+    str_field(target_ref, "kind") == "Pod"
         && address.is_string()
         && pod.is_ok_and(|pod| {
-            pod.is_some_and(|pod| items(&pod["status"], "podIPs").iter().any(|it| it["ip"] == *address))
+            pod.is_some_and(|pod| items(&pod["status"], "podIPs").iter().any(|entry| entry["ip"] == *address))
         })
 }
 
@@ -78,9 +80,11 @@ fn pick_endpoint(
 ) -> Result<DialTarget, Status> {
     let (namespace, name) = (meta::namespace(service), meta::name(service));
     let ports = items(&service["spec"], "ports");
-    let matches = |it: &&Value| match port {
+    let matches = |entry: &&Value| match port {
         "" => ports.len() == 1,
-        port => str_field(it, "name") == port || it["port"].as_i64().is_some_and(|number| number.to_string() == port),
+        port => {
+            str_field(entry, "name") == port || entry["port"].as_i64().is_some_and(|number| number.to_string() == port)
+        }
     };
     let Some(port) = ports.iter().find(matches) else {
         return Err(Status::service_unavailable(format!("no service port {port:?} found for service {name:?}")));
@@ -91,7 +95,7 @@ fn pick_endpoint(
     for kv in snapshot.range(&range.start, &range.end) {
         let slice = storage.parse_cache.of(&*kv?);
         if meta::label(&slice, SERVICE_NAME_LABEL) == Some(name) {
-            targets.extend(ready(&slice, str_field(port, "name"), &is_eligible));
+            targets.extend(ready_endpoints(&slice, str_field(port, "name"), &is_eligible));
         }
     }
     match targets.len() {
@@ -101,14 +105,14 @@ fn pick_endpoint(
 }
 
 /// Returns a slice's ready endpoints for a named port.
-fn ready<'a>(
+fn ready_endpoints<'a>(
     slice: &'a Value,
     port: &'a str,
     is_eligible: impl Fn(&Value) -> bool + 'a,
 ) -> impl Iterator<Item = DialTarget> + 'a {
-    let ports = items(slice, "ports").iter().filter(move |it| str_field(it, "name") == port);
-    let port = ports.filter_map(|it| it["port"].as_u64().and_then(|port| u16::try_from(port).ok())).next();
-    let endpoints = items(slice, "endpoints").iter().filter(|it| it["conditions"]["ready"] != false);
+    let ports = items(slice, "ports").iter().filter(move |entry| str_field(entry, "name") == port);
+    let port = ports.filter_map(|entry| entry["port"].as_u64().and_then(|port| u16::try_from(port).ok())).next();
+    let endpoints = items(slice, "endpoints").iter().filter(|entry| entry["conditions"]["ready"] != false);
     endpoints.filter(move |endpoint| is_eligible(endpoint)).filter_map(move |endpoint| {
         let (address, port) = (items(endpoint, "addresses").first()?.as_str()?, port?);
         Some(match (str_field(endpoint, "nodeName"), address.parse()) {
@@ -150,9 +154,9 @@ mod tests {
             {"addresses": ["192.0.2.1"], "conditions": {}},
         ]});
         let node = DialTarget::Node { node: "n".into(), address: "10.244.0.2".parse().unwrap(), port: 443 };
-        let found: Vec<DialTarget> = ready(&slice, "b", |_| true).collect();
+        let found: Vec<DialTarget> = ready_endpoints(&slice, "b", |_| true).collect();
         assert_eq!(found, [node, DialTarget::Host("192.0.2.1".into(), 443)]);
-        assert_eq!(ready(&slice, "c", |_| true).count(), 0);
-        assert_eq!(ready(&slice, "b", |endpoint| endpoint["nodeName"].is_null()).count(), 1);
+        assert_eq!(ready_endpoints(&slice, "c", |_| true).count(), 0);
+        assert_eq!(ready_endpoints(&slice, "b", |endpoint| endpoint["nodeName"].is_null()).count(), 1);
     }
 }

@@ -97,42 +97,42 @@ struct Location {
     port: u16,
 }
 
-pub async fn log(mut call: RequestContext) -> Result<Response<Body>, Status> {
-    let pod = pod(&call)?;
+pub async fn log(mut context: RequestContext) -> Result<Response<Body>, Status> {
+    let pod = find_pod(&context)?;
     if pod["spec"]["nodeName"].as_str().unwrap_or_default().is_empty() {
         // An unscheduled pod has no logs.
         return Ok(response::text(""));
     }
-    let location = location(&call.app.egress, node_of(&pod)?)?;
-    let request = request(&call, &location, "containerLogs", &pod, LOG_PARAMETERS)?;
-    let response = send(&call.app.egress, &location, request).await?;
+    let location = location(&context.app.egress, node_of(&pod)?)?;
+    let request = pod_request(&context, &location, "containerLogs", &pod, LOG_PARAMETERS)?;
+    let response = send(&context.app.egress, &location, request).await?;
     if response.status() != StatusCode::OK {
         return Err(error_status(&location, response).await);
     }
     // Counts as open until the body is read or dropped; users page through logs slowly.
-    let usage = call.parts.extensions.remove::<Arc<RequestUsage>>();
+    let usage = context.parts.extensions.remove::<Arc<RequestUsage>>();
     let body = response.into_body().map_frame(move |frame| {
-        let _counted = &usage;
+        let _usage = &usage;
         frame
     });
     Ok(response::text(Body::new(body)))
 }
 
-pub async fn tunnel(mut call: RequestContext) -> Result<Response<Body>, Status> {
-    let pod = pod(&call)?;
-    let location = location(&call.app.egress, node_of(&pod)?)?;
-    let upgrade = header_text(&call.parts.headers, header::UPGRADE);
+pub async fn tunnel(mut context: RequestContext) -> Result<Response<Body>, Status> {
+    let pod = find_pod(&context)?;
+    let location = location(&context.app.egress, node_of(&pod)?)?;
+    let upgrade = header_text(&context.parts.headers, header::UPGRADE);
     if !UPGRADES.iter().any(|known| upgrade.eq_ignore_ascii_case(known)) {
         return Err(Status::bad_request(format!("this request requires an upgrade to one of {}", UPGRADES.join(", "))));
     }
-    let Some(client) = call.parts.extensions.remove::<OnUpgrade>() else {
+    let Some(client) = context.parts.extensions.remove::<OnUpgrade>() else {
         return Err(Status::bad_request("this connection cannot be upgraded: use HTTP/1.1"));
     };
     // Counted as open until the tunnel ends.
-    let usage = call.parts.extensions.remove::<Arc<RequestUsage>>();
-    let mut request = request(&call, &location, call.target.subresource(), &pod, EXEC_PARAMETERS)?;
-    copy_handshake(&call.parts.headers, request.headers_mut());
-    let mut response = send(&call.app.egress, &location, request).await?;
+    let usage = context.parts.extensions.remove::<Arc<RequestUsage>>();
+    let mut request = pod_request(&context, &location, context.target.subresource(), &pod, EXEC_PARAMETERS)?;
+    copy_handshake(&context.parts.headers, request.headers_mut());
+    let mut response = send(&context.app.egress, &location, request).await?;
     // Close both sides unless the upgrade succeeded: a half-open tunnel would give raw access to the kubelet.
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(error_status(&location, response).await);
@@ -149,10 +149,10 @@ pub async fn tunnel(mut call: RequestContext) -> Result<Response<Body>, Status> 
 pub fn splice(client: OnUpgrade, node: OnUpgrade, usage: Option<Arc<RequestUsage>>) {
     tokio::spawn(async move {
         let (Ok(client), Ok(node)) = tokio::join!(client, node) else { return };
-        let Some((mut client, early)) = write_coalescing::tunnel(client) else { return };
+        let Some((mut client, buffered)) = write_coalescing::tunnel(client) else { return };
         let mut node = TokioIo::new(node);
         let copy = async {
-            node.write_all(&early).await?;
+            node.write_all(&buffered).await?;
             tokio::io::copy_bidirectional(&mut client, &mut node).await
         };
         if let Err(error) = copy.await {
@@ -180,9 +180,9 @@ fn copy_handshake(from: &http::HeaderMap, to: &mut http::HeaderMap) {
     }
 }
 
-fn pod(call: &RequestContext) -> Result<Value, Status> {
-    let found = call.app.storage.find(&call.target.kind, &call.target.namespace, &call.target.name);
-    found?.ok_or_else(|| Status::not_found(&call.target.kind, &call.target.name))
+fn find_pod(context: &RequestContext) -> Result<Value, Status> {
+    let found = context.app.storage.find(&context.target.kind, &context.target.namespace, &context.target.name);
+    found?.ok_or_else(|| Status::not_found(&context.target.kind, &context.target.name))
 }
 
 fn node_of(pod: &Value) -> Result<&str, Status> {
@@ -195,7 +195,7 @@ fn location(egress: &Egress, name: &str) -> Result<Location, Status> {
     let node = egress.storage.find(nodes, "", name)?.ok_or_else(|| Status::not_found(nodes, name))?;
     let (address, port) = address(&node)
         .ok_or_else(|| Status::service_unavailable(format!("node {name} has not reported an InternalIP address")))?;
-    check(&egress.storage.store, &egress.network, name, address)?;
+    check_node_address(&egress.storage.store, &egress.network, name, address)?;
     Ok(Location { node: name.into(), address, port })
 }
 
@@ -220,7 +220,7 @@ pub async fn dial_through(
 }
 
 /// Rejects an invalid or uncertified address, since a node controls its own status.
-fn check(store: &EncryptedStore, network: &Network, name: &str, address: IpAddr) -> Result<(), Status> {
+fn check_node_address(store: &EncryptedStore, network: &Network, name: &str, address: IpAddr) -> Result<(), Status> {
     let reject = |detail: String| {
         Err(Status::service_unavailable(format!("node {name} reports the address {address}, {detail}")))
     };
@@ -242,20 +242,20 @@ fn address(node: &Value) -> Option<(IpAddr, u16)> {
 }
 
 /// Selects the named container, the annotated default, or the only one.
-fn container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
+fn select_container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
     let names = |field: &str| -> Vec<&str> {
         let list = pod["spec"][field].as_array().into_iter().flatten();
         list.filter_map(|c| c["name"].as_str()).collect()
     };
     let (containers, init) = (names("containers"), names("initContainers"));
     let ephemeral = names("ephemeralContainers");
-    let known = |name: &str| [&containers, &init, &ephemeral].iter().any(|list| list.contains(&name));
+    let has_container = |name: &str| [&containers, &init, &ephemeral].iter().any(|list| list.contains(&name));
     match (requested, meta::annotation(pod, "kubectl.kubernetes.io/default-container"), &containers[..]) {
-        (Some(name), _, _) if known(name) => Ok(name.to_owned()),
+        (Some(name), _, _) if has_container(name) => Ok(name.to_owned()),
         (Some(name), _, _) => {
             Err(Status::bad_request(format!("container {name} is not valid for pod {}", meta::name(pod))))
         }
-        (None, Some(name), _) if known(name) => Ok(name.to_owned()),
+        (None, Some(name), _) if has_container(name) => Ok(name.to_owned()),
         (None, _, [only]) => Ok((*only).to_owned()),
         (None, _, _) => {
             let mut detail = format!(
@@ -271,8 +271,8 @@ fn container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
     }
 }
 
-fn request(
-    call: &RequestContext,
+fn pod_request(
+    context: &RequestContext,
     location: &Location,
     action: &str,
     pod: &Value,
@@ -281,15 +281,15 @@ fn request(
     let encode = query::encode;
     let pairs = parameters.iter().flat_map(|name| {
         // Empty options are dropped, but an empty command argument is kept.
-        let values = call.query.all(name).filter(move |value| *name == "command" || !value.is_empty());
+        let values = context.query.all(name).filter(move |value| *name == "command" || !value.is_empty());
         values.map(move |value| format!("{name}={}", encode(value)))
     });
     // Port-forward targets the pod; everything else a container.
-    let container = match call.target.action() {
+    let container = match context.target.action() {
         Some(SubresourceAction::PortForward) => String::new(),
-        _ => format!("/{}", encode(&container(pod, call.query.get("container"))?)),
+        _ => format!("/{}", encode(&select_container(pod, context.query.get("container"))?)),
     };
-    let (namespace, name) = (encode(&call.target.namespace), encode(&call.target.name));
+    let (namespace, name) = (encode(&context.target.namespace), encode(&context.target.name));
     let path = format!("/{action}/{namespace}/{name}{container}?{}", pairs.collect::<Vec<_>>().join("&"));
     Ok(build_request(location, &path))
 }
@@ -311,7 +311,9 @@ fn authority(location: &Location) -> String {
 /// Probes whether a node responds at its status address. Does not use the reverse tunnel, which a moved agent opens
 /// from its new address.
 pub async fn is_reachable(egress: &Egress, name: &str, node: &Value) -> bool {
-    let Some((address, port)) = address(node).filter(|(at, _)| egress.network.node_address_error(*at).is_none()) else {
+    let Some((address, port)) =
+        address(node).filter(|(node_address, _)| egress.network.node_address_error(*node_address).is_none())
+    else {
         return false;
     };
     let connecting = async { handshake(egress, name, address, dial(address, port).await?).await };
@@ -322,7 +324,7 @@ pub async fn is_reachable(egress: &Egress, name: &str, node: &Value) -> bool {
 async fn connect(egress: &Egress, location: &Location) -> Result<KubeletStream, String> {
     let Location { node, address, port } = location;
     let is_accepted = AtomicBool::new(false);
-    let mut dialled = pin!(async {
+    let mut direct_dial = pin!(async {
         let stream = dial(*address, *port).await?;
         is_accepted.store(true, Ordering::Relaxed);
         handshake(egress, node, *address, stream).await
@@ -337,21 +339,21 @@ async fn connect(egress: &Egress, location: &Location) -> Result<KubeletStream, 
         }
     });
     let mut deadline = pin!(sleep(CONNECT_TIMEOUT));
-    let mut called = pin!(async { handshake(egress, node, *address, egress.tunnels.call(node).await?).await });
+    let mut callback = pin!(async { handshake(egress, node, *address, egress.tunnels.call(node).await?).await });
     let (mut dial_error, mut callback_error, mut is_calling) = (None, None, false);
     // Wait for a node without a control stream only while the dial may still succeed.
     while dial_error.is_none() || callback_error.is_none() && egress.tunnels.has_control_stream(node) {
-        let ended = tokio::select! {
+        let attempt = tokio::select! {
             biased;
-            ended = &mut dialled, if dial_error.is_none() => Some((DialMethod::Dialled, ended)),
-            ended = &mut called, if is_calling && callback_error.is_none() => Some((DialMethod::CalledBack, ended)),
+            attempt = &mut direct_dial, if dial_error.is_none() => Some((DialMethod::Dialled, attempt)),
+            attempt = &mut callback, if is_calling && callback_error.is_none() => Some((DialMethod::CalledBack, attempt)),
             () = &mut head_start, if !is_calling => None,
             () = &mut deadline => break,
         };
         is_calling = true;
-        match ended {
-            Some((way, Ok(stream))) => {
-                egress.tunnels.remember(node, way);
+        match attempt {
+            Some((method, Ok(stream))) => {
+                egress.tunnels.remember(node, method);
                 return Ok(stream);
             }
             Some((DialMethod::Dialled, Err(error))) => dial_error = Some(error),
@@ -380,8 +382,8 @@ async fn dial(address: IpAddr, port: u16) -> io::Result<Box<dyn Stream>> {
 async fn handshake(egress: &Egress, node: &str, address: IpAddr, stream: Box<dyn Stream>) -> io::Result<KubeletStream> {
     let config = egress.tls.borrow().kubelet_client.clone();
     let stream = TlsConnector::from(config).connect(ServerName::IpAddress(address.into()), stream).await?;
-    let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    match shown.is_some_and(|der| pki::is_node(der, node)) {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    match certificate.is_some_and(|der| pki::is_node(der, node)) {
         true => Ok(stream),
         false => Err(io::Error::new(io::ErrorKind::PermissionDenied, "the certificate does not belong to this node")),
     }
@@ -392,8 +394,8 @@ async fn send(
     location: &Location,
     request: Request<Empty<bytes::Bytes>>,
 ) -> Result<Response<Incoming>, Status> {
-    let fail = |what: &str, detail: &dyn std::fmt::Display| {
-        let message = format!("{what} node {} at {}: {detail}", location.node, authority(location));
+    let fail = |action: &str, detail: &dyn std::fmt::Display| {
+        let message = format!("{action} node {} at {}: {detail}", location.node, authority(location));
         Status::new(Reason::ServiceUnavailable, printable(&message))
     };
     // Boxed, because two handshakes would add kilobytes to every request's future.
@@ -463,28 +465,28 @@ mod tests {
     #[test]
     fn selects_container() {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]}});
-        assert_eq!(container(&pod, Some("b")).unwrap(), "b");
-        assert_eq!(container(&pod, Some("i")).unwrap(), "i");
-        assert!(container(&pod, Some("x")).unwrap_err().message.contains("container x is not valid"));
-        let message = container(&pod, None).unwrap_err().message;
+        assert_eq!(select_container(&pod, Some("b")).unwrap(), "b");
+        assert_eq!(select_container(&pod, Some("i")).unwrap(), "i");
+        assert!(select_container(&pod, Some("x")).unwrap_err().message.contains("container x is not valid"));
+        let message = select_container(&pod, None).unwrap_err().message;
         assert!(message.contains("choose one of: [a b]") && message.contains("[i]"), "{message}");
         let mut annotated = pod.clone();
         meta::set_annotation(&mut annotated, "kubectl.kubernetes.io/default-container", "b");
-        assert_eq!(container(&annotated, None).unwrap(), "b");
-        let one = json!({"metadata": {}, "spec": {"containers": [{"name": "a"}]}});
-        assert_eq!(container(&one, None).unwrap(), "a");
+        assert_eq!(select_container(&annotated, None).unwrap(), "b");
+        let single_container = json!({"metadata": {}, "spec": {"containers": [{"name": "a"}]}});
+        assert_eq!(select_container(&single_container, None).unwrap(), "a");
     }
 
     #[test]
     fn escapes_terminal_control_characters() {
-        for (raw, shown) in [
+        for (raw, expected) in [
             ("no such container: \"c\" é", "no such container: \"c\" é"),
             ("two\nlines\r\n", "two lines  "),
             ("\u{1b}[2J\u{1b}]0;owned\u{7}", "\\u{1b}[2J\\u{1b}]0;owned\\u{7}"),
             ("\u{9b}31m", "\\u{9b}31m"),
             ("a\u{202e}b\u{200b}", "a\\u{202e}b\\u{200b}"),
         ] {
-            assert_eq!(printable(raw), shown);
+            assert_eq!(printable(raw), expected);
         }
     }
 

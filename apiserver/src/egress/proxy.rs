@@ -37,20 +37,20 @@ const HOP_BY_HOP_HEADERS: &[&str] =
 /// A proxy target such as `https:web:443`.
 #[derive(Debug, PartialEq, Eq)]
 struct ProxyTarget<'a> {
-    is_secure: bool,
+    is_https: bool,
     name: &'a str,
     port: &'a str,
 }
 
 impl<'a> ProxyTarget<'a> {
     fn parse(text: &'a str) -> Option<ProxyTarget<'a>> {
-        let (is_secure, name, port) = match text.split(':').collect::<Vec<_>>()[..] {
+        let (is_https, name, port) = match text.split(':').collect::<Vec<_>>()[..] {
             [name] => (false, name, ""),
             [name, port] => (false, name, port),
             [scheme @ ("" | "http" | "https"), name, port] => (scheme == "https", name, port),
             _ => return None,
         };
-        (!name.is_empty()).then_some(ProxyTarget { is_secure, name, port })
+        (!name.is_empty()).then_some(ProxyTarget { is_https, name, port })
     }
 }
 
@@ -68,7 +68,7 @@ fn depth(target: &RequestInfo) -> usize {
 pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
     let (kind, name) = (call.target.kind.clone(), call.target.name.clone());
     let invalid = || Status::bad_request(format!("invalid {} request {name:?}", kind.singular));
-    let named = ProxyTarget::parse(&name).ok_or_else(invalid)?;
+    let proxy_target = ProxyTarget::parse(&name).ok_or_else(invalid)?;
     let uri = &call.parts.uri;
     let (prefix, path) = match split_path(uri, depth(&call.target)) {
         Some(found) => found,
@@ -78,17 +78,19 @@ pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
         None => (uri.path().to_owned(), format!("/{}", query_of(uri))),
     };
     if !kind.namespaced() {
-        return node::get(&call.app.egress, named.name, &path).await;
+        return node::get(&call.app.egress, proxy_target.name, &path).await;
     }
     let backend = match kind.group_resource() {
-        SERVICES => dialer::pod_of_service(&call.app.storage, &call.target.namespace, named.name, named.port)?,
-        _ => pod(&call.app.storage, &call, &named)?,
+        SERVICES => {
+            dialer::pod_of_service(&call.app.storage, &call.target.namespace, proxy_target.name, proxy_target.port)?
+        }
+        _ => pod_target(&call.app.storage, &call, &proxy_target)?,
     };
     let stream = dialer::connect(&call.app.egress, &backend).await?;
-    let stream: Box<dyn Stream> = match named.is_secure {
+    let stream: Box<dyn Stream> = match proxy_target.is_https {
         false => stream,
         true => {
-            let name = ServerName::try_from(named.name.to_owned()).map_err(|_| invalid())?;
+            let name = ServerName::try_from(proxy_target.name.to_owned()).map_err(|_| invalid())?;
             let handshake = TlsConnector::from(util::tls::insecure_config(None).map_err(Status::internal)?)
                 .connect(name, stream)
                 .await;
@@ -103,19 +105,23 @@ pub async fn proxy(call: RequestContext) -> Result<Response<Body>, Status> {
     Ok(rewrite::rewrite_response(forward(outgoing, stream, &backend).await?, &prefix, &backend).await)
 }
 
-fn pod(storage: &Storage, call: &RequestContext, named: &ProxyTarget<'_>) -> Result<DialTarget, Status> {
-    let found = storage.find(&call.target.kind, &call.target.namespace, named.name)?;
-    let pod = found.ok_or_else(|| Status::not_found(&call.target.kind, named.name))?;
+fn pod_target(storage: &Storage, call: &RequestContext, proxy_target: &ProxyTarget<'_>) -> Result<DialTarget, Status> {
+    let found = storage.find(&call.target.kind, &call.target.namespace, proxy_target.name)?;
+    let pod = found.ok_or_else(|| Status::not_found(&call.target.kind, proxy_target.name))?;
     let (spec, address) = (&pod["spec"], str_field(&pod["status"], "podIP").parse());
     let ports = || items(spec, "containers").iter().flat_map(|container| items(container, "ports"));
-    let port = match named.port {
+    let port = match proxy_target.port {
         "" => ports().next().map_or(Some(80), |port| port["containerPort"].as_u64()),
-        port => {
-            port.parse().ok().or_else(|| ports().find(|it| str_field(it, "name") == port)?["containerPort"].as_u64())
-        }
+        port => port
+            .parse()
+            .ok()
+            .or_else(|| ports().find(|entry| str_field(entry, "name") == port)?["containerPort"].as_u64()),
     };
     let (Ok(address), Some(port)) = (address, port.and_then(|port| u16::try_from(port).ok())) else {
-        return Err(Status::service_unavailable(format!("pod {:?} has no address, or no such port", named.name)));
+        return Err(Status::service_unavailable(format!(
+            "pod {:?} has no address, or no such port",
+            proxy_target.name
+        )));
     };
     Ok(DialTarget::Node { node: str_field(spec, "nodeName").to_owned(), address, port })
 }
@@ -168,7 +174,7 @@ impl ProxyRequest {
         let (upgrade, usage) = (parts.extensions.remove(), parts.extensions.remove());
         let mut request = http::Request::new(body);
         *request.method_mut() = parts.method;
-        *request.headers_mut() = headers(&parts.headers, upgrade.is_some());
+        *request.headers_mut() = forwarded_headers(&parts.headers, upgrade.is_some());
         // Backends expect origin-form URIs.
         let path = parts.uri.path_and_query().cloned();
         *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
@@ -192,29 +198,32 @@ pub async fn forward(outgoing: ProxyRequest, stream: Box<dyn Stream>, backend: &
     let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(client) = upgrade.filter(|_| is_upgraded) {
         node::splice(client, hyper::upgrade::on(&mut response), usage);
-        let headers = headers(response.headers(), true);
+        let headers = forwarded_headers(response.headers(), true);
         let mut switching = Response::new(Body::empty());
         (*switching.status_mut(), *switching.headers_mut()) = (StatusCode::SWITCHING_PROTOCOLS, headers);
         return Ok(switching);
     }
     let (mut parts, body) = response.into_parts();
-    parts.headers = headers(&parts.headers, false);
+    parts.headers = forwarded_headers(&parts.headers, false);
     let body = body.map_frame(move |frame| {
-        let _counted = &usage;
+        let _usage = &usage;
         frame
     });
     Ok(Response::from_parts(parts, Body::new(body)))
 }
 
 /// Selects the headers to forward; upgrade headers only if an upgrade is possible.
-fn headers(from: &HeaderMap, may_upgrade: bool) -> HeaderMap {
+fn forwarded_headers(from: &HeaderMap, may_upgrade: bool) -> HeaderMap {
     let upgrades = may_upgrade && from.contains_key(header::UPGRADE);
-    let is_kept = |name: &str| {
+    let is_forwarded = |name: &str| {
         !PRIVATE_HEADERS.contains(&name)
             && !name.starts_with("impersonate-extra-")
             && (!HOP_BY_HOP_HEADERS.contains(&name) || upgrades && ["connection", "upgrade"].contains(&name))
     };
-    from.iter().filter(|(name, _)| is_kept(name.as_str())).map(|(name, value)| (name.clone(), value.clone())).collect()
+    from.iter()
+        .filter(|(name, _)| is_forwarded(name.as_str()))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -223,13 +232,13 @@ mod tests {
 
     #[test]
     fn parses_scheme_name_and_port() {
-        let named = |is_secure, name, port| Some(ProxyTarget { is_secure, name, port });
+        let proxy_target = |is_https, name, port| Some(ProxyTarget { is_https, name, port });
         for (text, want) in [
-            ("web", named(false, "web", "")),
-            ("web:http", named(false, "web", "http")),
-            ("https:web:443", named(true, "web", "443")),
-            (":web:80", named(false, "web", "80")),
-            ("https:web:", named(true, "web", "")),
+            ("web", proxy_target(false, "web", "")),
+            ("web:http", proxy_target(false, "web", "http")),
+            ("https:web:443", proxy_target(true, "web", "443")),
+            (":web:80", proxy_target(false, "web", "80")),
+            ("https:web:", proxy_target(true, "web", "")),
             ("ftp:web:21", None),
             (":", None),
             ("a:b:c:d", None),
@@ -257,11 +266,12 @@ mod tests {
     #[test]
     fn credentials_are_not_forwarded() {
         let names = ["authorization", "impersonate-extra-a", "accept", "connection", "upgrade"];
-        let all = || names.map(|name| (name.parse().unwrap(), HeaderValue::from_static("x")));
-        let given: HeaderMap = all().into_iter().collect();
-        let kept = |may_upgrade| headers(&given, may_upgrade).keys().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(kept(false), ["accept"]);
-        assert_eq!(kept(true), ["accept", "connection", "upgrade"]);
+        let header_pairs = || names.map(|name| (name.parse().unwrap(), HeaderValue::from_static("x")));
+        let incoming: HeaderMap = header_pairs().into_iter().collect();
+        let forwarded =
+            |may_upgrade| forwarded_headers(&incoming, may_upgrade).keys().map(ToString::to_string).collect::<Vec<_>>();
+        assert_eq!(forwarded(false), ["accept"]);
+        assert_eq!(forwarded(true), ["accept", "connection", "upgrade"]);
     }
 
     #[test]

@@ -33,15 +33,15 @@ const MAX_PENDING_CALLS: usize = 1_024;
 
 /// Tunnel state by node name.
 #[derive(Default)]
-pub struct ReverseTunnels(Mutex<HashMap<String, Node>>);
+pub struct ReverseTunnels(Mutex<HashMap<String, NodeTunnels>>);
 
 #[derive(Default)]
-struct Node {
+struct NodeTunnels {
     streams: VecDeque<mpsc::Sender<u64>>,
     /// Pending calls by number.
     pending: Vec<(u64, oneshot::Sender<OnUpgrade>)>,
     /// The number of the last call.
-    last: u64,
+    last_call: u64,
     method: DialMethod,
 }
 
@@ -53,7 +53,7 @@ pub enum DialMethod {
     CalledBack,
 }
 
-impl Node {
+impl NodeTunnels {
     /// Drops closed streams and abandoned calls. Returns whether anything is left.
     fn prune(&mut self) -> bool {
         self.streams.retain(|control| !control.is_closed());
@@ -91,7 +91,7 @@ impl ReverseTunnels {
         let upgrade = self.request_callback(name)?.await.map_err(io::Error::other)?;
         match write_coalescing::tunnel(upgrade.await.map_err(io::Error::other)?) {
             // The TLS client speaks first. Tunnel traffic flushes like a socket, so it is not coalesced.
-            Some((stream, early)) if early.is_empty() => Ok(Box::new(stream.into_inner())),
+            Some((stream, buffered)) if buffered.is_empty() => Ok(Box::new(stream.into_inner())),
             _ => Err(io::Error::other("the agent sent data before the TLS handshake")),
         }
     }
@@ -103,11 +103,11 @@ impl ReverseTunnels {
             return Err(io::Error::other(format!("{MAX_PENDING_CALLS} callbacks are already pending")));
         }
         let (caller, receiver) = oneshot::channel();
-        node.last += 1;
-        node.pending.push((node.last, caller));
+        node.last_call += 1;
+        node.pending.push((node.last_call, caller));
         // Any stream may be dead, so send to all. A full one is not being read.
         for control in &node.streams {
-            let _ = control.try_send(node.last);
+            let _ = control.try_send(node.last_call);
         }
         Ok(receiver)
     }
@@ -124,8 +124,8 @@ impl ReverseTunnels {
             return Err(Status::bad_request("this request requires an HTTP/1.1 upgrade"));
         };
         let caller = self.nodes().get_mut(name).and_then(|node| {
-            let at = node.pending.iter().position(|(waiting, _)| *waiting == number)?;
-            Some(node.pending.remove(at).1)
+            let index = node.pending.iter().position(|(pending_number, _)| *pending_number == number)?;
+            Some(node.pending.remove(index).1)
         });
         if caller.is_none_or(|caller| caller.send(upgrade).is_err()) {
             return Err(Status::new(Reason::NotFound, format!("no call {number} is pending for node {name}")));
@@ -151,7 +151,7 @@ impl ReverseTunnels {
     }
 
     /// Nothing panics under the lock, so poisoning can be ignored.
-    fn nodes(&self) -> MutexGuard<'_, HashMap<String, Node>> {
+    fn nodes(&self) -> MutexGuard<'_, HashMap<String, NodeTunnels>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -163,7 +163,7 @@ pub fn upgrade_to_tcp(headers: &mut http::HeaderMap) {
 }
 
 /// Returns a node's pruned entry. Adding a node also drops departed ones.
-fn entry<'a>(nodes: &'a mut HashMap<String, Node>, name: &str) -> &'a mut Node {
+fn entry<'a>(nodes: &'a mut HashMap<String, NodeTunnels>, name: &str) -> &'a mut NodeTunnels {
     if !nodes.contains_key(name) {
         nodes.retain(|_, node| node.prune());
     }
@@ -182,7 +182,7 @@ mod tests {
         let mut calls: Vec<_> = (0..MAX_PENDING_CALLS).map(|_| tunnels.request_callback("a").unwrap()).collect();
         assert_eq!(tunnels.request_callback("a").unwrap_err().to_string(), "1024 callbacks are already pending");
         calls.pop();
-        assert!(tunnels.request_callback("a").is_ok(), "one that is given up makes room");
+        assert!(tunnels.request_callback("a").is_ok(), "an abandoned call frees its slot");
         drop(calls);
         let _call = tunnels.request_callback("b").unwrap();
         assert_eq!(tunnels.nodes().keys().collect::<Vec<_>>(), ["b"]);

@@ -48,8 +48,8 @@ impl Target {
                 (format!("https://{name}.{namespace}.svc:{port}/{path}"), Some((name, namespace)))
             }
         };
-        let more = if url.contains('?') { '&' } else { '?' };
-        let url = format!("{url}{more}timeout={}s", time_limit.as_secs());
+        let separator = if url.contains('?') { '&' } else { '?' };
+        let url = format!("{url}{separator}timeout={}s", time_limit.as_secs());
         Ok(Target { url: url.parse().map_err(|error| format!("{url:?}: {error}"))?, service })
     }
 
@@ -127,15 +127,15 @@ async fn post(egress: &Egress, target: &Target, client: &Value, review: &Value) 
         if sender.ready().await.is_ok()
             && let Ok(response) = sender.send_request(target.request(&review)).await
         {
-            return read(egress, pool_key, sender, response, review.len()).await;
+            return read_response(egress, pool_key, sender, response, review.len()).await;
         }
     }
     let mut sender = target.dial(egress, client).await?;
     let response = sender.send_request(target.request(&review)).await.map_err(|error| error.to_string())?;
-    read(egress, pool_key, sender, response, review.len()).await
+    read_response(egress, pool_key, sender, response, review.len()).await
 }
 
-async fn read(
+async fn read_response(
     egress: &Egress,
     pool_key: String,
     sender: Sender,
@@ -166,10 +166,10 @@ mod tests {
     #[test]
     fn builds_url_from_client_config() {
         let service = json!({"service": {"name": "s", "namespace": "n", "path": "/convert", "port": 9443}});
-        let usual = json!({"service": {"name": "s", "namespace": "n"}});
+        let default_port = json!({"service": {"name": "s", "namespace": "n"}});
         for (client, url, is_service) in [
             (service, "https://s.n.svc:9443/convert?timeout=10s", true),
-            (usual, "https://s.n.svc:443/?timeout=10s", true),
+            (default_port, "https://s.n.svc:443/?timeout=10s", true),
             (json!({"url": "https://10.0.0.1:8443/a?b=c"}), "https://10.0.0.1:8443/a?b=c&timeout=10s", false),
         ] {
             let target = Target::of(&client, Duration::from_secs(10)).unwrap();

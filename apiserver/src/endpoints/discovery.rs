@@ -44,11 +44,11 @@ impl DiscoveryForm {
     /// Picks the first supported form in an `Accept` header, defaulting to legacy JSON.
     fn accepted(accept: &str) -> Self {
         let form = |clause: &str| {
-            let has = |parameter: &str| clause.split(';').any(|p| p.trim() == parameter);
-            let aggregated = has("g=apidiscovery.k8s.io") && has("as=APIGroupDiscoveryList");
+            let has_parameter = |parameter: &str| clause.split(';').any(|p| p.trim() == parameter);
+            let aggregated = has_parameter("g=apidiscovery.k8s.io") && has_parameter("as=APIGroupDiscoveryList");
             match clause.split(';').next()?.trim() {
-                "application/json" if aggregated && has("v=v2") => Some(Self::V2),
-                "application/json" if aggregated && has("v=v2beta1") => Some(Self::V2beta1),
+                "application/json" if aggregated && has_parameter("v=v2") => Some(Self::V2),
+                "application/json" if aggregated && has_parameter("v=v2beta1") => Some(Self::V2beta1),
                 "application/json" | "*/*" | "application/*" if !clause.contains("as=") => Some(Self::Legacy),
                 _ => None,
             }
@@ -60,9 +60,9 @@ impl DiscoveryForm {
 /// Groups with their versions, in the order of the catalog.
 fn group_versions(catalog: &Catalog) -> Vec<(&str, Vec<&str>)> {
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
-    let own = catalog.served().map(|kind| (&*kind.group, &*kind.version));
-    let others = catalog.remotes().iter().map(|remote| (&*remote.group, &*remote.version));
-    for (group, version) in own.chain(others) {
+    let local = catalog.served().map(|kind| (&*kind.group, &*kind.version));
+    let aggregated_apis = catalog.aggregated_apis().iter().map(|remote| (&*remote.group, &*remote.version));
+    for (group, version) in local.chain(aggregated_apis) {
         match groups.iter_mut().find(|(name, _)| *name == group) {
             Some((_, versions)) if versions.contains(&version) => {}
             Some((_, versions)) => versions.push(version),
@@ -80,7 +80,7 @@ fn kinds<'a>(catalog: &'a Catalog, group: &'a str, version: &'a str) -> impl Ite
 pub fn core(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let catalog = app.kinds.catalog();
     let form = DiscoveryForm::accepted(header_text(headers, header::ACCEPT));
-    let make = || match form {
+    let build = || match form {
         DiscoveryForm::Legacy => json!({
             "kind": "APIVersions", "versions": ["v1"],
             "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0",
@@ -88,14 +88,14 @@ pub fn core(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> {
         }),
         form => aggregated(&catalog, form, |group| group.is_empty()),
     };
-    app.caches.documents.get(&catalog, &format!("/api {form:?}"), make).respond(form.content_type(), headers)
+    app.caches.documents.get(&catalog, &format!("/api {form:?}"), build).respond(form.content_type(), headers)
 }
 
 /// `/apis`
 pub fn groups(kinds: &ServedKinds, caches: &ResponseCaches, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let catalog = kinds.catalog();
     let form = DiscoveryForm::accepted(header_text(headers, header::ACCEPT));
-    let make = || match form {
+    let build = || match form {
         DiscoveryForm::Legacy => {
             let groups = group_versions(&catalog).into_iter().filter(|(group, _)| !group.is_empty());
             let groups: Vec<_> = groups.map(|(group, versions)| api_group(group, &versions)).collect();
@@ -103,23 +103,23 @@ pub fn groups(kinds: &ServedKinds, caches: &ResponseCaches, headers: &HeaderMap)
         }
         form => aggregated(&catalog, form, |group| !group.is_empty()),
     };
-    caches.documents.get(&catalog, &format!("/apis {form:?}"), make).respond(form.content_type(), headers)
+    caches.documents.get(&catalog, &format!("/apis {form:?}"), build).respond(form.content_type(), headers)
 }
 
 fn api_group(group: &str, versions: &[&str]) -> Value {
     let version = |v: &&str| json!({"groupVersion": format!("{group}/{v}"), "version": v});
-    let all: Vec<Value> = versions.iter().map(version).collect();
-    json!({"name": group, "versions": all, "preferredVersion": all.first()})
+    let entries: Vec<Value> = versions.iter().map(version).collect();
+    json!({"name": group, "versions": entries, "preferredVersion": entries.first()})
 }
 
 /// `/apis/apps`
 pub fn group(catalog: &Catalog, group: &str, form: Form) -> Result<Response<Body>, Status> {
     let found = group_versions(catalog).into_iter().find(|(name, _)| !name.is_empty() && *name == group);
     let (name, versions) = found.ok_or_else(Status::no_such_resource)?;
-    let mut shown = api_group(name, &versions);
-    shown["kind"] = "APIGroup".into();
-    shown["apiVersion"] = "v1".into();
-    Ok(response::value(StatusCode::OK, form, &shown))
+    let mut entry = api_group(name, &versions);
+    entry["kind"] = "APIGroup".into();
+    entry["apiVersion"] = "v1".into();
+    Ok(response::value(StatusCode::OK, form, &entry))
 }
 
 /// `/apis/apps/v1`
@@ -150,19 +150,19 @@ fn legacy_resources(kind: &Kind) -> Vec<Value> {
     if kind.verbs.contains(&"get") && !kind.is_computed {
         main["storageVersionHash"] = storage_version(kind).into();
     }
-    let sub = |subresource: &Arc<Subresource>| {
+    let subresource_entry = |subresource: &Arc<Subresource>| {
         let (group, version, kind_name) = subresource.body_gvk(kind);
-        let mut shown = json!({
+        let mut entry = json!({
             "name": format!("{}/{}", kind.plural, subresource.name), "singularName": "", "namespaced": kind.namespaced(),
             "kind": kind_name, "verbs": subresource.verbs,
         });
         if (group, version) != (&*kind.group, &*kind.version) {
-            shown["group"] = group.into();
-            shown["version"] = version.into();
+            entry["group"] = group.into();
+            entry["version"] = version.into();
         }
-        shown
+        entry
     };
-    std::iter::once(main).chain(subresources(kind).into_iter().map(sub)).collect()
+    std::iter::once(main).chain(subresources(kind).into_iter().map(subresource_entry)).collect()
 }
 
 /// Computes `storageVersionHash`. A change tells clients to migrate stored objects.
@@ -172,24 +172,24 @@ fn storage_version(kind: &Kind) -> String {
     BASE64_STANDARD.encode(&Sha256::digest(format!("{api_version}/{}", stored.kind))[..8])
 }
 
-fn add_names(kind: &Kind, shown: &mut Value) {
+fn add_names(kind: &Kind, entry: &mut Value) {
     for (field, names) in [("shortNames", &kind.short_names), ("categories", &kind.categories)] {
         if !names.is_empty() {
-            shown[field] = json!(names);
+            entry[field] = json!(names);
         }
     }
 }
 
-fn aggregated(catalog: &Catalog, form: DiscoveryForm, wanted: impl Fn(&str) -> bool) -> Value {
+fn aggregated(catalog: &Catalog, form: DiscoveryForm, includes_group: impl Fn(&str) -> bool) -> Value {
     let items: Vec<Value> = group_versions(catalog)
         .into_iter()
-        .filter(|(group, _)| wanted(group))
+        .filter(|(group, _)| includes_group(group))
         .map(|(group, versions)| {
             let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
             let versions: Vec<Value> = versions
                 .into_iter()
                 .map(|v| {
-                    let remote = catalog.remote(group, v);
+                    let remote = catalog.aggregated_api(group, v);
                     let resources: Vec<Value> = match remote {
                         Some(remote) => remote_resources(remote),
                         None => kinds(catalog, group, v).map(|kind| aggregated_resource(kind)).collect(),
@@ -213,59 +213,61 @@ fn aggregated(catalog: &Catalog, form: DiscoveryForm, wanted: impl Fn(&str) -> b
 fn aggregated_resource(kind: &Kind) -> Value {
     // A group and version that are those of the list are not repeated.
     let response_kind = |group: &str, version: &str, kind_name: &str| {
-        let other = (group, version) != (&*kind.group, &*kind.version);
-        let (group, version) = if other { (group, version) } else { ("", "") };
+        let differs = (group, version) != (&*kind.group, &*kind.version);
+        let (group, version) = if differs { (group, version) } else { ("", "") };
         json!({"group": group, "version": version, "kind": kind_name})
     };
-    let mut shown = json!({
+    let mut entry = json!({
         "resource": kind.plural,
         "responseKind": response_kind(&kind.group, &kind.version, &kind.kind),
         "scope": if kind.namespaced() { "Namespaced" } else { "Cluster" },
         "singularResource": kind.singular,
         "verbs": kind.verbs,
     });
-    add_names(kind, &mut shown);
-    let sub = |subresource: &Arc<Subresource>| {
+    add_names(kind, &mut entry);
+    let subresource_entry = |subresource: &Arc<Subresource>| {
         let (group, version, kind_name) = subresource.body_gvk(kind);
         json!({"subresource": subresource.name, "responseKind": response_kind(group, version, kind_name), "verbs": subresource.verbs})
     };
-    let subs: Vec<Value> = subresources(kind).into_iter().map(sub).collect();
-    if !subs.is_empty() {
-        shown["subresources"] = subs.into();
+    let subresource_entries: Vec<Value> = subresources(kind).into_iter().map(subresource_entry).collect();
+    if !subresource_entries.is_empty() {
+        entry["subresources"] = subresource_entries.into();
     }
-    shown
+    entry
 }
 
 /// Converts an extension server's legacy discovery list to the aggregated form.
 fn remote_resources(remote: &AggregatedApi) -> Vec<Value> {
     let kind = |resource: &Value| {
-        let other = |key| resource[key].as_str().filter(|text| !text.is_empty());
-        let (group, version) = (other("group").unwrap_or(&remote.group), other("version").unwrap_or(&remote.version));
+        let non_empty = |key| resource[key].as_str().filter(|text| !text.is_empty());
+        let (group, version) =
+            (non_empty("group").unwrap_or(&remote.group), non_empty("version").unwrap_or(&remote.version));
         json!({"group": group, "version": version, "kind": resource["kind"]})
     };
-    let shown = |resource: &Value| {
+    let convert = |resource: &Value| {
         let name = str_field(resource, "name");
-        let parts = remote
+        let subresources = remote
             .resources
             .iter()
-            .filter_map(|it| Some((str_field(it, "name").strip_prefix(name)?.strip_prefix('/')?, it)));
-        let parts =
-            parts.map(|(part, it)| json!({"subresource": part, "responseKind": kind(it), "verbs": it["verbs"]}));
-        let mut shown = json!({
+            .filter_map(|listed| Some((str_field(listed, "name").strip_prefix(name)?.strip_prefix('/')?, listed)));
+        let subresources = subresources.map(
+            |(subresource, it)| json!({"subresource": subresource, "responseKind": kind(it), "verbs": it["verbs"]}),
+        );
+        let mut entry = json!({
             "resource": name, "responseKind": kind(resource), "singularResource": resource["singularName"],
             "scope": if is_true(resource, "namespaced") { "Namespaced" } else { "Cluster" }, "verbs": resource["verbs"]});
         for key in ["shortNames", "categories"] {
             if let Some(names) = resource.get(key) {
-                shown[key] = names.clone();
+                entry[key] = names.clone();
             }
         }
-        let parts: Vec<Value> = parts.collect();
-        if !parts.is_empty() {
-            shown["subresources"] = parts.into();
+        let subresources: Vec<Value> = subresources.collect();
+        if !subresources.is_empty() {
+            entry["subresources"] = subresources.into();
         }
-        shown
+        entry
     };
-    remote.resources.iter().filter(|it| !str_field(it, "name").contains('/')).map(shown).collect()
+    remote.resources.iter().filter(|it| !str_field(it, "name").contains('/')).map(convert).collect()
 }
 
 const STATIC_PATHS: [&str; 11] = [
@@ -302,8 +304,8 @@ fn hash(kinds: &[&Arc<Kind>]) -> String {
     digest.update(api::VERSION);
     for kind in kinds {
         digest.update(format!("{} {};", kind.api_version(), kind.kind));
-        if let Some(defined) = &kind.schema.crd_schema {
-            digest.update(defined.source());
+        if let Some(crd_schema) = &kind.schema.crd_schema {
+            digest.update(crd_schema.source());
         }
     }
     hex::encode(&digest.finalize()[..16]).to_uppercase()
@@ -327,8 +329,8 @@ pub async fn openapi(
     headers: &HeaderMap,
 ) -> Result<Response<Body>, Status> {
     let name = format!("/openapi/v3/{path}");
-    let make = move |catalog: &Catalog| Some(openapi::document(catalog, &path)?.to_string().into_bytes());
-    build_large(kinds, caches, &name, make).await?.respond("application/json", headers)
+    let build = move |catalog: &Catalog| Some(openapi::document(catalog, &path)?.to_string().into_bytes());
+    build_large(kinds, caches, &name, build).await?.respond("application/json", headers)
 }
 
 /// Builds an expensive document on a blocking thread. Concurrent requests share the result.
@@ -336,23 +338,23 @@ async fn build_large(
     kinds: &ServedKinds,
     caches: &ResponseCaches,
     name: &str,
-    make: impl FnOnce(&Catalog) -> Option<Vec<u8>> + Send + 'static,
+    build: impl FnOnce(&Catalog) -> Option<Vec<u8>> + Send + 'static,
 ) -> Result<Document, Status> {
     let catalog = kinds.catalog();
-    let known = || caches.documents.cached(&catalog, name);
-    if let Some(document) = known() {
+    let cached = || caches.documents.cached(&catalog, name);
+    if let Some(document) = cached() {
         return Ok(document);
     }
     let _guard = caches.documents.build_lock.lock().await;
-    if let Some(document) = known() {
+    if let Some(document) = cached() {
         return Ok(document);
     }
-    let of = catalog.clone();
-    let made = tokio::task::spawn_blocking(move || make(&of).map(|made| openapi::pack(&made))).await;
-    let made = made
+    let build_catalog = catalog.clone();
+    let bytes = tokio::task::spawn_blocking(move || build(&build_catalog).map(|bytes| openapi::gzip(&bytes))).await;
+    let bytes = bytes
         .map_err(|_| Status::internal("failed to build the OpenAPI document"))?
         .ok_or_else(Status::no_such_resource)?;
-    let document = Document::gzipped(made.map_err(Status::internal)?);
+    let document = Document::gzipped(bytes.map_err(Status::internal)?);
     caches.documents.insert(&catalog, name, &document);
     Ok(document)
 }
@@ -388,7 +390,7 @@ impl SwaggerForm {
         accept.split(',').find_map(form).ok_or_else(|| Status::not_acceptable(&SWAGGER_FORMS.map(|(name, _)| name)))
     }
 
-    fn make(self, catalog: &Catalog) -> Vec<u8> {
+    fn build(self, catalog: &Catalog) -> Vec<u8> {
         let document = openapi::swagger::document(catalog);
         match self {
             Self::Json => document.to_string().into_bytes(),
@@ -404,7 +406,7 @@ pub async fn swagger(
     headers: &HeaderMap,
 ) -> Result<Response<Body>, Status> {
     let form = SwaggerForm::accepted(header_text(headers, header::ACCEPT))?;
-    let document = build_large(kinds, caches, form.content_type(), move |catalog| Some(form.make(catalog))).await?;
+    let document = build_large(kinds, caches, form.content_type(), move |catalog| Some(form.build(catalog))).await?;
     document.respond(form.content_type(), headers)
 }
 
@@ -451,14 +453,14 @@ mod tests {
 
     #[test]
     fn negotiates_swagger_form() {
-        let (at, dot) = (SWAGGER_FORMS[1].0, SWAGGER_FORMS[2].0);
+        let (with_at_sign, with_dot) = (SWAGGER_FORMS[1].0, SWAGGER_FORMS[2].0);
         for (accept, want) in [
             ("", Some(SwaggerForm::Json)),
             ("*/*", Some(SwaggerForm::Json)),
             ("application/json; charset=utf-8", Some(SwaggerForm::Json)),
-            (at, Some(SwaggerForm::Protobuf)),
-            (&format!("{dot}, application/json"), Some(SwaggerForm::Protobuf)),
-            (&format!("text/html, {at}"), Some(SwaggerForm::Protobuf)),
+            (with_at_sign, Some(SwaggerForm::Protobuf)),
+            (&format!("{with_dot}, application/json"), Some(SwaggerForm::Protobuf)),
+            (&format!("text/html, {with_at_sign}"), Some(SwaggerForm::Protobuf)),
             ("text/html", None),
         ] {
             assert_eq!(SwaggerForm::accepted(accept).ok(), want, "{accept}");

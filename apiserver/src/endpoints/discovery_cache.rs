@@ -18,12 +18,12 @@ use crate::{request::negotiation::header_text, response, util::hex};
 #[derive(Clone)]
 pub struct Document {
     body: Bytes,
-    form: Form,
+    encoding: BodyEncoding,
     etag: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum BodyEncoding {
     Plain,
     /// Gzipped, to a seventh of the size: it is rarely requested, and nearly all clients accept gzip.
     Gzipped,
@@ -31,26 +31,27 @@ enum Form {
 
 impl Document {
     pub fn new(value: &Value) -> Self {
-        Self::of(value.to_string().into(), Form::Plain)
+        Self::with_etag(value.to_string().into(), BodyEncoding::Plain)
     }
 
     /// Wraps a gzipped body.
     pub fn gzipped(body: Vec<u8>) -> Self {
-        Self::of(body.into(), Form::Gzipped)
+        Self::with_etag(body.into(), BodyEncoding::Gzipped)
     }
 
-    fn of(body: Bytes, form: Form) -> Self {
+    fn with_etag(body: Bytes, encoding: BodyEncoding) -> Self {
         let etag = format!("\"{}\"", hex::encode(&Sha256::digest(&body)[..16]).to_uppercase());
-        Self { body, form, etag }
+        Self { body, encoding, etag }
     }
 
     pub fn respond(&self, content_type: &'static str, headers: &HeaderMap) -> Result<Response<Body>, Status> {
-        let has = |name, wanted: &str| header_text(headers, name).split(',').any(|value| value.trim() == wanted);
-        let is_gzipped = self.form == Form::Gzipped && has(header::ACCEPT_ENCODING, "gzip");
-        let (code, body) = match self.form {
-            _ if has(header::IF_NONE_MATCH, &self.etag) => (StatusCode::NOT_MODIFIED, Bytes::new()),
-            Form::Gzipped if !is_gzipped => {
-                let unpacked = openapi::unpack(&self.body).map_err(Status::internal)?;
+        let header_contains =
+            |name, expected: &str| header_text(headers, name).split(',').any(|value| value.trim() == expected);
+        let is_gzipped = self.encoding == BodyEncoding::Gzipped && header_contains(header::ACCEPT_ENCODING, "gzip");
+        let (code, body) = match self.encoding {
+            _ if header_contains(header::IF_NONE_MATCH, &self.etag) => (StatusCode::NOT_MODIFIED, Bytes::new()),
+            BodyEncoding::Gzipped if !is_gzipped => {
+                let unpacked = openapi::gunzip(&self.body).map_err(Status::internal)?;
                 (StatusCode::OK, unpacked.into())
             }
             _ => (StatusCode::OK, self.body.clone()),
@@ -84,7 +85,7 @@ struct Cache {
 
 impl Documents {
     /// Locks the cache, clearing it if the catalog is newer.
-    fn of(&self, catalog: &Catalog) -> MutexGuard<'_, Cache> {
+    fn lock_for(&self, catalog: &Catalog) -> MutexGuard<'_, Cache> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.generation < catalog.generation {
             *cache = Cache { generation: catalog.generation, ..Cache::default() };
@@ -93,20 +94,20 @@ impl Documents {
     }
 
     pub fn cached(&self, catalog: &Catalog, name: &str) -> Option<Document> {
-        self.of(catalog).documents.get(name).cloned()
+        self.lock_for(catalog).documents.get(name).cloned()
     }
 
     /// Caches a document unless its catalog is outdated.
     pub fn insert(&self, catalog: &Catalog, name: &str, document: &Document) {
-        let mut cache = self.of(catalog);
+        let mut cache = self.lock_for(catalog);
         if cache.generation == catalog.generation {
             cache.documents.insert(name.to_owned(), document.clone());
         }
     }
 
-    pub fn get(&self, catalog: &Catalog, name: &str, make: impl FnOnce() -> Value) -> Document {
+    pub fn get(&self, catalog: &Catalog, name: &str, build: impl FnOnce() -> Value) -> Document {
         self.cached(catalog, name).unwrap_or_else(|| {
-            let document = Document::new(&make());
+            let document = Document::new(&build());
             self.insert(catalog, name, &document);
             document
         })
@@ -131,7 +132,7 @@ mod tests {
     #[test]
     fn gzipped_document_is_decompressed_on_demand() {
         let text = "some text ".repeat(1000);
-        let document = Document::gzipped(openapi::pack(text.as_bytes()).unwrap());
+        let document = Document::gzipped(openapi::gzip(text.as_bytes()).unwrap());
         let size = |accepted: &str| {
             let headers = HeaderMap::from_iter([(header::ACCEPT_ENCODING, accepted.parse().unwrap())]);
             let response = document.respond("text/plain", &headers).unwrap();

@@ -10,7 +10,7 @@ use tracing::Instrument;
 
 use crate::{
     app::App,
-    audit::{Id, Record, annotated},
+    audit::{AuditId, Record, annotated},
     authn::Peer,
     endpoints::{handlers, websocket::Socket},
     flowcontrol::Permit,
@@ -27,7 +27,7 @@ mod request_info;
 
 /// What the filters have recorded about a request, however far it got.
 struct RequestState<'a> {
-    id: Id,
+    id: AuditId,
     series: Option<RequestSeries>,
     audit_record: Option<Record>,
     permit: Permit<'a>,
@@ -36,14 +36,14 @@ struct RequestState<'a> {
 /// Handles one request, and logs, counts and audits its outcome. A handler panic fails only that request.
 pub async fn handle(app: Arc<App>, peer: Peer, request: Request<Body>) -> Response<Body> {
     let permit = app.flow_control.permit(&peer, request.extensions());
-    let mut state = RequestState { id: Id::of(request.headers()), series: None, audit_record: None, permit };
+    let mut state = RequestState { id: AuditId::of(request.headers()), series: None, audit_record: None, permit };
     let (started, verb, uri) = (clock::instant(), request.method().clone(), request.uri().clone());
     let span =
         tracing::debug_span!("request", id = state.id.get(), %verb, path = uri.path(), user = tracing::field::Empty);
 
     // Boxed, so that this large future is not moved and is freed as soon as there is a response.
     let chain = Box::pin(run_chain(&app, peer, request, &mut state));
-    let (result, notes) = annotated(AssertUnwindSafe(chain.instrument(span.clone())).catch_unwind()).await;
+    let (result, annotations) = annotated(AssertUnwindSafe(chain.instrument(span.clone())).catch_unwind()).await;
     state.permit.release();
     let result = result.unwrap_or_else(|_| Err(Status::internal("the request handler panicked; see the server log")));
     let (mut response, rejection) = match result {
@@ -51,19 +51,19 @@ pub async fn handle(app: Arc<App>, peer: Peer, request: Request<Body>) -> Respon
         Err(status) => (response::failure(&status), Some(status)),
     };
 
-    let (code, took) = (response.status().as_u16(), clock::instant() - started);
+    let (code, latency) = (response.status().as_u16(), clock::instant() - started);
     match &rejection {
         Some(Status { code: 500, message, .. }) if app.metrics.should_log_failure() => {
             tracing::warn!(id = state.id.get(), %verb, path = uri.path(), error = message, "request failed");
         }
-        _ => tracing::debug!(parent: &span, code, ?took, "request completed"),
+        _ => tracing::debug!(parent: &span, code, ?latency, "request completed"),
     }
     state.id.set_header(response.headers_mut());
     if let Some(series) = state.series {
-        series.count(code, took);
+        series.count(code, latency);
     }
     if let Some(record) = state.audit_record {
-        record.add(notes);
+        record.add(annotations);
         response = audit::end(record, response, rejection.as_ref(), &state.permit).await;
     }
     state.permit.finish(response)

@@ -77,13 +77,13 @@ pub async fn handle(
         Route::Settings => Ok(response::value(StatusCode::OK, form, &settings(&app))),
         Route::Status => Ok(members::status(&app, headers).await),
         Route::Servers => members::join(&app, &identity, request).await,
-        Route::Server { which } if request.method() == http::Method::POST => {
+        Route::Server { member: which } if request.method() == http::Method::POST => {
             members::promote(&app.cluster, &which).await
         }
-        Route::Server { which } if request.method() == http::Method::PUT => {
+        Route::Server { member: which } if request.method() == http::Method::PUT => {
             members::update_address(&app.cluster, &which, request).await
         }
-        Route::Server { which } => members::remove(&app.cluster, &which).await,
+        Route::Server { member: which } => members::remove(&app.cluster, &which).await,
         Route::Tokens if request.method() == http::Method::POST => join_tokens::create(&app, request).await,
         Route::Tokens => join_tokens::list(&app.storage).await,
         Route::RotateToken => join_tokens::rotate(&app).await,
@@ -105,13 +105,13 @@ pub async fn handle(
         Route::OpenApi { document } => discovery::openapi(&app.kinds, &app.caches, document, headers).await,
         Route::Resource(target) => {
             let accept = header_text(headers, header::ACCEPT);
-            let streams = target.is_proxied();
-            let binary = if target.kind.schema.crd_schema.is_some() {
+            let is_proxied = target.is_proxied();
+            let protobuf = if target.kind.schema.crd_schema.is_some() {
                 ProtobufSupport::Missing
             } else {
                 ProtobufSupport::Available
             };
-            let form = if streams { form } else { negotiation::response(accept, indent, binary)? };
+            let form = if is_proxied { form } else { negotiation::response(accept, indent, protobuf)? };
             let (parts, body) = request.into_parts();
             Box::pin(resource(RequestContext { app, identity, target, query, form, parts, body })).await
         }
@@ -170,8 +170,8 @@ fn settings(app: &App) -> serde_json::Value {
     json!({
         "knowsPeople": has_user_authenticator,
         "audit": app.audit.describe(),
-        "limitsEvents": !plugins.events.is_empty(),
-        "podSecurity": plugins.pods.defaults.enforce.to_string(),
+        "limitsEvents": !plugins.event_rate_limits.is_empty(),
+        "podSecurity": plugins.pod_security.defaults.enforce.to_string(),
         "etcd": app.cluster.etcd_urls,
     })
 }

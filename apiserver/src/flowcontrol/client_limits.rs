@@ -60,13 +60,13 @@ impl Access {
 pub struct ClientLimiter {
     limits: ClientLimits,
     clients: Mutex<Clients>,
-    all: Mutex<Usage>,
+    total_usage: Mutex<Usage>,
 }
 
 /// Clients by user name, including idle ones not yet pruned.
 #[derive(Default)]
 struct Clients {
-    known: HashMap<Arc<str>, Arc<Client>>,
+    by_user: HashMap<Arc<str>, Arc<Client>>,
     /// Idle clients are pruned at this size.
     prune_at: usize,
 }
@@ -74,7 +74,7 @@ struct Clients {
 /// The reference count tracks the client's requests in flight.
 struct Client {
     user: Arc<str>,
-    held: Mutex<Usage>,
+    usage: Mutex<Usage>,
     /// Reference counts of large chunks in flight, by address, since identical watches share them.
     chunks: Mutex<HashMap<Span, usize>>,
     throttle: ClientThrottle,
@@ -87,40 +87,40 @@ struct Usage {
 }
 
 /// Locks a mutex, ignoring poisoning: nothing panics under these locks.
-pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Clients {
     const MIN_PRUNE_SIZE: usize = 64;
 
     fn get(&mut self, user: &str) -> Arc<Client> {
-        if let Some(client) = self.known.get(user) {
+        if let Some(client) = self.by_user.get(user) {
             return client.clone();
         }
-        if self.known.len() >= self.prune_at {
-            self.known.retain(|_, client| Arc::strong_count(client) > 1);
-            self.prune_at = (2 * self.known.len()).max(Self::MIN_PRUNE_SIZE);
+        if self.by_user.len() >= self.prune_at {
+            self.by_user.retain(|_, client| Arc::strong_count(client) > 1);
+            self.prune_at = (2 * self.by_user.len()).max(Self::MIN_PRUNE_SIZE);
         }
         let user: Arc<str> = user.into();
         let client = Client {
             user: user.clone(),
-            held: Mutex::default(),
+            usage: Mutex::default(),
             chunks: Mutex::default(),
             throttle: ClientThrottle::default(),
         };
-        self.known.entry(user).or_insert(Arc::new(client)).clone()
+        self.by_user.entry(user).or_insert(Arc::new(client)).clone()
     }
 }
 
 impl ClientLimiter {
     pub fn new(limits: ClientLimits) -> Arc<ClientLimiter> {
-        Arc::new(ClientLimiter { limits, clients: Mutex::default(), all: Mutex::default() })
+        Arc::new(ClientLimiter { limits, clients: Mutex::default(), total_usage: Mutex::default() })
     }
 
     #[cfg(test)]
     pub fn long_running(&self, user: &str) -> usize {
-        lock(&lock(&self.clients).get(user).held).long_running
+        lock(&lock(&self.clients).get(user).usage).long_running
     }
 
     #[cfg(test)]
@@ -137,17 +137,17 @@ impl ClientLimiter {
             return Err(too_many(user, requests, "requests under way"));
         }
         let slot = Arc::new(RequestSlot { limiter: self.clone(), client });
-        Ok(RequestUsage { slot, is_long_running: false, bytes: 0, seat: None, kept: OnceLock::new() })
+        Ok(RequestUsage { slot, is_long_running: false, bytes: 0, seat: None, attachment: OnceLock::new() })
     }
 }
 
-fn too_many(user: &str, count: usize, of_what: &str) -> Status {
-    let message = format!("too many requests: {user} has {count} {of_what}, please try again later");
+fn too_many(user: &str, count: usize, unit: &str) -> Status {
+    let message = format!("too many requests: {user} has {count} {unit}, please try again later");
     Status::too_many_requests(message, RETRY_AFTER_SECONDS)
 }
 
-pub(super) fn overloaded(what: &str) -> Status {
-    Status::too_many_requests(format!("too many requests: {what}, please try again later"), RETRY_AFTER_SECONDS)
+pub(super) fn overloaded(reason: &str) -> Status {
+    Status::too_many_requests(format!("too many requests: {reason}, please try again later"), RETRY_AFTER_SECONDS)
 }
 
 /// One of a client's request slots, held until the request and its response are gone.
@@ -176,29 +176,29 @@ impl RequestSlot {
     }
 
     /// Locks the client's usage and the total.
-    fn held(&self) -> [MutexGuard<'_, Usage>; 2] {
-        [lock(&self.client.held), lock(&self.limiter.all)]
+    fn lock_usage(&self) -> [MutexGuard<'_, Usage>; 2] {
+        [lock(&self.client.usage), lock(&self.limiter.total_usage)]
     }
 
     /// Charges bytes if they fit. Always succeeds if the request's `already_held` bytes are the only ones held.
     fn hold(&self, bytes: usize, already_held: usize) -> Result<(), Status> {
         let (per_client, total) = self.limiter.limits.bytes;
-        let [mut client, mut all] = self.held();
+        let [mut client, mut total_used] = self.lock_usage();
         if client.bytes > already_held && client.bytes + bytes > per_client {
             return Err(too_many(&self.client.user, client.bytes, "bytes of requests and responses buffered"));
         }
-        if all.bytes > already_held && all.bytes + bytes > total {
+        if total_used.bytes > already_held && total_used.bytes + bytes > total {
             return Err(overloaded("the server's request and response buffers are full"));
         }
         client.bytes += bytes;
-        all.bytes += bytes;
+        total_used.bytes += bytes;
         Ok(())
     }
 
     fn release(&self, long_running: usize, bytes: usize) {
-        for mut held in self.held() {
-            held.long_running -= long_running;
-            held.bytes -= bytes;
+        for mut usage in self.lock_usage() {
+            usage.long_running -= long_running;
+            usage.bytes -= bytes;
         }
     }
 }
@@ -222,10 +222,10 @@ impl AsRef<[u8]> for Chunk {
 impl Drop for Chunk {
     fn drop(&mut self) {
         let Some(key) = self.span else { return };
-        if let Entry::Occupied(mut sharers) = lock(&self.slot.client.chunks).entry(key) {
-            *sharers.get_mut() -= 1;
-            if *sharers.get() == 0 {
-                sharers.remove();
+        if let Entry::Occupied(mut ref_count) = lock(&self.slot.client.chunks).entry(key) {
+            *ref_count.get_mut() -= 1;
+            if *ref_count.get() == 0 {
+                ref_count.remove();
                 self.slot.release(0, self.bytes.len());
             }
         }
@@ -238,14 +238,14 @@ pub struct RequestUsage {
     is_long_running: bool,
     bytes: usize,
     seat: Option<SeatPermit>,
-    kept: OnceLock<Box<dyn Any + Send + Sync>>,
+    attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl RequestUsage {
     /// Ties a value's lifetime to the request.
-    pub fn keep(&self, what: impl Any + Send + Sync) {
+    pub fn keep(&self, value: impl Any + Send + Sync) {
         // There is at most one.
-        let _ = self.kept.set(Box::new(what));
+        let _ = self.attachment.set(Box::new(value));
     }
 
     pub fn slot(&self) -> Arc<RequestSlot> {
@@ -255,15 +255,15 @@ impl RequestUsage {
     /// Counts the request as long-running: a watch, followed log or exec.
     pub fn mark_long_running(&mut self) -> Result<(), Status> {
         let (per_client, total) = self.slot.limiter.limits.long_running;
-        let [mut client, mut all] = self.slot.held();
+        let [mut client, mut total_used] = self.slot.lock_usage();
         if client.long_running >= per_client {
             return Err(too_many(&self.slot.client.user, client.long_running, "watches and other streams open"));
         }
-        if all.long_running >= total {
+        if total_used.long_running >= total {
             return Err(overloaded("the server has reached its limit of open watches and other streams"));
         }
         client.long_running += 1;
-        all.long_running += 1;
+        total_used.long_running += 1;
         self.is_long_running = true;
         Ok(())
     }
@@ -277,8 +277,8 @@ impl RequestUsage {
 
     /// Charges bytes even beyond the limit.
     pub fn add(&mut self, bytes: usize) {
-        for mut held in self.slot.held() {
-            held.bytes += bytes;
+        for mut usage in self.slot.lock_usage() {
+            usage.bytes += bytes;
         }
         self.bytes += bytes;
     }
@@ -316,18 +316,18 @@ mod tests {
         let limiter = ClientLimiter::new(SMALL);
         let enter = |user| limiter.enter(user).unwrap();
         let (mut a, mut b, mut c) = (enter("a"), enter("a"), enter("a"));
-        let refused = limiter.enter("a").err().unwrap();
-        assert_eq!((refused.code, refused.details.retry_after_seconds), (429, Some(1)));
+        let rejection = limiter.enter("a").err().unwrap();
+        assert_eq!((rejection.code, rejection.details.retry_after_seconds), (429, Some(1)));
         assert_eq!(
             [code(a.mark_long_running()), code(b.mark_long_running()), code(c.mark_long_running())],
             [200, 200, 429]
         );
         let (mut x, mut y) = (enter("x"), enter("x"));
-        assert_eq!([code(x.mark_long_running()), code(y.mark_long_running())], [200, 429], "three in all");
+        assert_eq!([code(x.mark_long_running()), code(y.mark_long_running())], [200, 429], "the total limit is 3");
         drop(a);
         assert_eq!(code(y.mark_long_running()), 200);
         drop((b, c, x, y));
-        assert_eq!((limiter.requests("a"), *lock(&limiter.all)), (0, Usage::default()));
+        assert_eq!((limiter.requests("a"), *lock(&limiter.total_usage)), (0, Usage::default()));
     }
 
     #[test]
@@ -337,7 +337,7 @@ mod tests {
         let (mut a, mut b, mut x) = (enter("a"), enter("a"), enter("x"));
         assert_eq!(code(a.hold(120)), 200, "a single large response is allowed");
         assert_eq!(code(b.hold(1)), 429);
-        assert_eq!([code(x.hold(30)), code(x.hold(10))], [200, 429], "150 in all");
+        assert_eq!([code(x.hold(30)), code(x.hold(10))], [200, 429], "the total limit is 150 bytes");
         drop(a);
         assert_eq!([code(b.hold(60)), code(b.hold(30))], [200, 200]);
     }
@@ -351,25 +351,29 @@ mod tests {
         let mut sent: Vec<Bytes> = (0..3).map(|_| slot().charge_chunk(shared.clone()).unwrap()).collect();
         assert!(sent.iter().all(|chunk| *chunk == shared));
         sent.push(slot().charge_chunk(Bytes::from(vec![b'y'; large])).unwrap());
-        assert_eq!((limiter.requests("a"), lock(&limiter.all).bytes), (4, 2 * large), "what they share counts once");
+        assert_eq!(
+            (limiter.requests("a"), lock(&limiter.total_usage).bytes),
+            (4, 2 * large),
+            "a shared chunk is charged once"
+        );
         assert_eq!(code(slot().charge_chunk(Bytes::from(vec![b'z'; large]))), 429);
         assert!(slot().charge_chunk(Bytes::from_static(b"small")).is_ok());
-        assert_eq!(slot().wrap_chunk(shared.clone()), shared, "what is counted already is not refused");
+        assert_eq!(slot().wrap_chunk(shared.clone()), shared, "an already charged chunk is not rejected");
         sent.truncate(1);
-        assert_eq!((limiter.requests("a"), lock(&limiter.all).bytes), (1, large));
+        assert_eq!((limiter.requests("a"), lock(&limiter.total_usage).bytes), (1, large));
         drop(sent);
-        assert_eq!((limiter.requests("a"), *lock(&limiter.all)), (0, Usage::default()));
+        assert_eq!((limiter.requests("a"), *lock(&limiter.total_usage)), (0, Usage::default()));
     }
 
     #[test]
     fn idle_clients_are_pruned() {
         let limiter = ClientLimiter::new(SMALL);
-        let stays = limiter.enter("stays").unwrap();
+        let active = limiter.enter("stays").unwrap();
         for i in 0..10 * Clients::MIN_PRUNE_SIZE {
             drop(limiter.enter(&format!("passes {i}")).unwrap());
         }
-        assert!(lock(&limiter.clients).known.len() <= Clients::MIN_PRUNE_SIZE);
+        assert!(lock(&limiter.clients).by_user.len() <= Clients::MIN_PRUNE_SIZE);
         assert_eq!(limiter.requests("stays"), 1);
-        drop(stays);
+        drop(active);
     }
 }

@@ -30,7 +30,7 @@ pub struct ClientAddress(pub IpAddr);
 
 #[derive(Clone, Copy)]
 pub struct ConnectionLimits {
-    pub all: usize,
+    pub total: usize,
     pub per_source: usize,
     pub unauthenticated: usize,
     pub unauthenticated_per_source: usize,
@@ -42,7 +42,7 @@ pub struct ConnectionLimits {
 
 pub const DEFAULT_LIMITS: ConnectionLimits = ConnectionLimits {
     // Three times a thousand nodes and two thousand watchers; a connection costs about 50 KiB.
-    all: 10_000,
+    total: 10_000,
     // High, because a proxy makes all clients share its address, but never the whole total.
     per_source: 5_000,
     // Joining nodes, health checks, and token clients before their first request.
@@ -59,20 +59,20 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Tracks and limits all connections.
 pub struct ConnectionLimiter {
     table: Mutex<Table>,
-    reminder: Mutex<LogThrottle>,
+    log_throttle: Mutex<LogThrottle>,
 }
 
 impl ConnectionLimiter {
     pub fn new(limits: ConnectionLimits) -> Arc<ConnectionLimiter> {
         let table = Table {
             limits,
-            next: 0,
+            next_id: 0,
             connections: HashMap::new(),
             sources: HashMap::new(),
             unauthenticated: 0,
             evictable: BTreeSet::new(),
         };
-        Arc::new(ConnectionLimiter { table: Mutex::new(table), reminder: Mutex::default() })
+        Arc::new(ConnectionLimiter { table: Mutex::new(table), log_throttle: Mutex::default() })
     }
 
     /// Nothing panics under the lock, so poisoning can be ignored.
@@ -91,8 +91,8 @@ impl ConnectionLimiter {
             evicted.notify_one();
         }
         let close = self.table().connections.get(&id)?.close.clone();
-        let (known, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
-        Some(Arc::new(ConnectionSlot { limiter: self.clone(), id, close, authenticated: known, requests }))
+        let (authenticated, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
+        Some(Arc::new(ConnectionSlot { limiter: self.clone(), id, close, authenticated: authenticated, requests }))
     }
 
     /// Evicts one idle or handshaking unauthenticated connection, if any.
@@ -104,8 +104,8 @@ impl ConnectionLimiter {
     }
 
     fn warn_full(&self, address: IpAddr) {
-        let mut reminder = self.reminder.lock().unwrap_or_else(PoisonError::into_inner);
-        if reminder.is_due(LOG_INTERVAL) {
+        let mut log_throttle = self.log_throttle.lock().unwrap_or_else(PoisonError::into_inner);
+        if log_throttle.is_due(LOG_INTERVAL) {
             tracing::warn!(
                 %address,
                 "connection limit reached (in total or for this address); closing idle unauthenticated connections first"
@@ -158,13 +158,13 @@ impl ConnectionSlot {
     /// Records the end of a handshake or request.
     pub fn end_activity(&self) {
         if !self.authenticated.load(Ordering::Relaxed) {
-            self.limiter.table().step(self.id, -1);
+            self.limiter.table().adjust_requests(self.id, -1);
         }
     }
 
     fn begin_activity(&self) {
         if !self.authenticated.load(Ordering::Relaxed) {
-            self.limiter.table().step(self.id, 1);
+            self.limiter.table().adjust_requests(self.id, 1);
         }
     }
 
@@ -256,14 +256,14 @@ struct Entry {
 
 #[derive(Default)]
 struct Source {
-    all: usize,
+    total: usize,
     unauthenticated: usize,
     evictable: EvictionQueue,
 }
 
 struct Table {
     limits: ConnectionLimits,
-    next: u64,
+    next_id: u64,
     connections: HashMap<u64, Entry>,
     sources: HashMap<IpAddr, Source>,
     /// Across all sources.
@@ -275,18 +275,18 @@ struct Table {
 impl Table {
     /// Returns the new connection's ID, and the evicted connection's signal.
     fn admit(&mut self, address: IpAddr) -> Option<(u64, Option<Arc<Notify>>)> {
-        let ConnectionLimits { all, per_source, unauthenticated, unauthenticated_per_source, .. } = self.limits;
+        let ConnectionLimits { total, per_source, unauthenticated, unauthenticated_per_source, .. } = self.limits;
         let now = clock::instant();
-        let too_many = match self.sources.get(&address) {
-            Some(source) if source.all >= per_source || source.unauthenticated >= unauthenticated_per_source => {
-                Some((source.all >= per_source, &source.evictable))
+        let exceeded = match self.sources.get(&address) {
+            Some(source) if source.total >= per_source || source.unauthenticated >= unauthenticated_per_source => {
+                Some((source.total >= per_source, &source.evictable))
             }
-            _ if self.connections.len() >= all || self.unauthenticated >= unauthenticated => {
-                Some((self.connections.len() >= all, &self.evictable))
+            _ if self.connections.len() >= total || self.unauthenticated >= unauthenticated => {
+                Some((self.connections.len() >= total, &self.evictable))
             }
             _ => None,
         };
-        let leaving = match too_many {
+        let victim = match exceeded {
             None => None,
             // With nothing to evict, reject the new connection.
             Some((is_full, evictable)) => {
@@ -294,9 +294,9 @@ impl Table {
                 if is_full { Some(first) } else { self.overdue(evictable, now) }
             }
         };
-        let evicted = leaving.and_then(|id| self.evict(id));
-        let id = self.next;
-        self.next += 1;
+        let evicted = victim.and_then(|id| self.evict(id));
+        let id = self.next_id;
+        self.next_id += 1;
         let entry = Entry { source: address, opened: now, state: State::Handshaking, close: Arc::default() };
         self.count(id, &entry);
         self.connections.insert(id, entry);
@@ -323,7 +323,7 @@ impl Table {
     fn remove(&mut self, id: u64) -> Option<Entry> {
         let entry = self.connections.remove(&id)?;
         self.discount(id, &entry);
-        if self.sources.get(&entry.source).is_some_and(|source| source.all == 0) {
+        if self.sources.get(&entry.source).is_some_and(|source| source.total == 0) {
             self.sources.remove(&entry.source);
         }
         Some(entry)
@@ -338,7 +338,7 @@ impl Table {
     }
 
     /// Adjusts the number of requests in flight.
-    fn step(&mut self, id: u64, by: isize) {
+    fn adjust_requests(&mut self, id: u64, delta: isize) {
         let Some(state) = self.connections.get(&id).map(|entry| entry.state) else { return };
         let requests = match state {
             State::Authenticated => return,
@@ -347,7 +347,7 @@ impl Table {
         };
         self.set(
             id,
-            match requests.saturating_add_signed(by) {
+            match requests.saturating_add_signed(delta) {
                 0 => State::Idle { since: clock::instant() },
                 requests => State::Busy(requests),
             },
@@ -356,7 +356,7 @@ impl Table {
 
     fn count(&mut self, id: u64, entry: &Entry) {
         let source = self.sources.entry(entry.source).or_default();
-        source.all += 1;
+        source.total += 1;
         source.unauthenticated += usize::from(entry.state != State::Authenticated);
         self.unauthenticated += usize::from(entry.state != State::Authenticated);
         if let Some(rank) = entry.state.rank() {
@@ -367,7 +367,7 @@ impl Table {
 
     fn discount(&mut self, id: u64, entry: &Entry) {
         let source = self.sources.entry(entry.source).or_default();
-        source.all -= 1;
+        source.total -= 1;
         source.unauthenticated -= usize::from(entry.state != State::Authenticated);
         self.unauthenticated -= usize::from(entry.state != State::Authenticated);
         if let Some(rank) = entry.state.rank() {
@@ -382,7 +382,7 @@ mod tests {
     use super::*;
 
     const SMALL: ConnectionLimits = ConnectionLimits {
-        all: 6,
+        total: 6,
         per_source: 4,
         unauthenticated: 5,
         unauthenticated_per_source: 3,
@@ -424,29 +424,29 @@ mod tests {
     fn burst_is_admitted_during_grace_period() {
         let limiter =
             ConnectionLimiter::new(ConnectionLimits { per_source: 5, grace: Duration::from_secs(3600), ..SMALL });
-        let crowd: Vec<_> = (0..5).map(|_| limiter.admit(address("10.0.0.1")).unwrap()).collect();
-        assert!(crowd.iter().all(|slot| is_open(&limiter, slot)), "all are within the grace period");
+        let burst: Vec<_> = (0..5).map(|_| limiter.admit(address("10.0.0.1")).unwrap()).collect();
+        assert!(burst.iter().all(|slot| is_open(&limiter, slot)), "all are within the grace period");
         let next = limiter.admit(address("10.0.0.1")).unwrap();
-        assert!(!is_open(&limiter, &crowd[0]) && is_open(&limiter, &next), "the per-source limit still applies");
+        assert!(!is_open(&limiter, &burst[0]) && is_open(&limiter, &next), "the per-source limit still applies");
     }
 
     #[test]
     fn authenticated_connections_stay_and_sources_are_limited() {
         let limiter = ConnectionLimiter::new(SMALL);
-        let known = |text: &str| {
+        let admit_authenticated = |text: &str| {
             let slot = limiter.admit(address(text))?;
             slot.mark_authenticated();
             Some(slot)
         };
-        let mut all: Vec<_> = (0..4).map(|_| known("2001:db8::1").unwrap()).collect();
-        assert!(known("2001:db8::2").is_none(), "the same /64 is the same source");
+        let mut slots: Vec<_> = (0..4).map(|_| admit_authenticated("2001:db8::1").unwrap()).collect();
+        assert!(admit_authenticated("2001:db8::2").is_none(), "the same /64 is the same source");
         let idle = limiter.admit(address("10.0.0.1")).unwrap();
         idle.end_activity();
-        all.push(known("10.0.0.2").unwrap());
-        all.push(known("10.0.0.3").unwrap());
+        slots.push(admit_authenticated("10.0.0.2").unwrap());
+        slots.push(admit_authenticated("10.0.0.3").unwrap());
         assert!(!is_open(&limiter, &idle), "an idle unauthenticated connection is evicted for any source");
-        assert!(known("10.0.0.4").is_none());
-        drop((all, idle));
+        assert!(admit_authenticated("10.0.0.4").is_none());
+        drop((slots, idle));
         let table = limiter.table();
         assert!(table.connections.is_empty() && table.sources.is_empty() && table.evictable.is_empty());
     }
@@ -454,14 +454,14 @@ mod tests {
     #[tokio::test]
     async fn only_unauthenticated_connections_time_out() {
         let limiter = ConnectionLimiter::new(SMALL);
-        let stranger = limiter.admit(address("10.0.0.1")).unwrap();
-        stranger.end_activity();
-        stranger.disconnected().await;
+        let anonymous = limiter.admit(address("10.0.0.1")).unwrap();
+        anonymous.end_activity();
+        anonymous.disconnected().await;
         let busy = limiter.admit(address("10.0.0.1")).unwrap();
         busy.begin_activity();
         busy.mark_authenticated();
         assert!(futures_util::FutureExt::now_or_never(busy.disconnected()).is_none());
         limiter.evict_one();
-        assert!(!is_open(&limiter, &stranger) && is_open(&limiter, &busy));
+        assert!(!is_open(&limiter, &anonymous) && is_open(&limiter, &busy));
     }
 }

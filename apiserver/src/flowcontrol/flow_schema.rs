@@ -18,7 +18,7 @@ use crate::{
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const ALL: &str = "*";
-const ACCOUNT: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 const CATCH_ALL: &str = "catch-all";
 
 /// An index of FlowSchemas and PriorityLevelConfigurations.
@@ -64,7 +64,7 @@ struct Named {
 #[derive(Deserialize)]
 struct Method {
     #[serde(rename = "type")]
-    by: Distinguisher,
+    distinguisher: Distinguisher,
 }
 
 #[derive(Default, Deserialize)]
@@ -135,9 +135,10 @@ impl Subject {
             Subject::User { user } => user.name == ALL || user.name == identity.user,
             Subject::Group { group } => group.name == ALL || identity.in_group(&group.name),
             Subject::ServiceAccount { service_account: Account { namespace, name } } => {
-                let account = identity.user.strip_prefix(ACCOUNT).and_then(|account| account.split_once(':'));
-                account.is_some_and(|(account_namespace, own)| {
-                    account_namespace == namespace && (name == ALL || name == own)
+                let account =
+                    identity.user.strip_prefix(SERVICE_ACCOUNT_PREFIX).and_then(|account| account.split_once(':'));
+                account.is_some_and(|(account_namespace, account_name)| {
+                    account_namespace == namespace && (name == ALL || name == account_name)
                 })
             }
         }
@@ -148,7 +149,9 @@ impl ResourceRule {
     fn matches(&self, attributes: &Attributes<'_>) -> bool {
         let in_scope = match attributes {
             Attributes::Resource { namespace: "", .. } => self.cluster_scope,
-            Attributes::Resource { namespace, .. } => self.namespaces.iter().any(|it| it == ALL || it == namespace),
+            Attributes::Resource { namespace, .. } => {
+                self.namespaces.iter().any(|entry| entry == ALL || entry == namespace)
+            }
             Attributes::NonResource { .. } => false,
         };
         in_scope && self.rule.allows(attributes)
@@ -158,7 +161,7 @@ impl ResourceRule {
 impl PolicyRules {
     fn matches(&self, identity: &Identity, attributes: &Attributes<'_>) -> bool {
         self.subjects.iter().any(|subject| subject.matches(identity))
-            && (self.resource_rules.iter().any(|about| about.matches(attributes))
+            && (self.resource_rules.iter().any(|resource_rule| resource_rule.matches(attributes))
                 || self.non_resource_rules.iter().any(|rule| rule.allows(attributes)))
     }
 }
@@ -189,7 +192,7 @@ impl Index for FlowSchemas {
             revision,
             uid,
             level: spec.priority_level_configuration.name,
-            distinguisher: spec.distinguisher_method.map(|method| method.by),
+            distinguisher: spec.distinguisher_method.map(|method| method.distinguisher),
             rules: spec.rules,
         };
         self.schemas.insert((spec.matching_precedence, name), schema);
@@ -222,14 +225,14 @@ impl FlowSchemas {
     pub fn classify(&self, identity: &Identity, attributes: &Attributes<'_>) -> Flow {
         let level = |name: &str| self.levels.get(name).map(|(_, level)| Arc::clone(level));
         let matching = self.schemas.iter().find_map(|((_, name), schema)| {
-            let fits = schema.rules.iter().any(|rule| rule.matches(identity, attributes));
-            Some((name, schema, fits.then(|| level(&schema.level))??))
+            let is_match = schema.rules.iter().any(|rule| rule.matches(identity, attributes));
+            Some((name, schema, is_match.then(|| level(&schema.level))??))
         });
         let plan = Arc::clone(&self.plan);
         let Some((name, schema, level)) = matching else {
             return Flow { plan, level: level(CATCH_ALL).unwrap_or_default(), key: None, schema: None };
         };
-        let key = schema.distinguisher.map(|by| match (by, attributes) {
+        let key = schema.distinguisher.map(|distinguisher| match (distinguisher, attributes) {
             (Distinguisher::User, _) => format!("{name}/{}", identity.user).into(),
             (Distinguisher::Namespace, Attributes::Resource { namespace, .. }) => format!("{name}/{namespace}").into(),
             (Distinguisher::Namespace, Attributes::NonResource { .. }) => format!("{name}/").into(),
@@ -279,10 +282,10 @@ mod tests {
         };
         let (node, admin) = (user("system:node:a", &[NODES, AUTHENTICATED]), user("admin", &[MASTERS]));
         let account = |namespace: &str| {
-            let all = ["system:serviceaccounts", AUTHENTICATED];
-            user(&format!("system:serviceaccount:{namespace}:x"), &all)
+            let account_groups = ["system:serviceaccounts", AUTHENTICATED];
+            user(&format!("system:serviceaccount:{namespace}:x"), &account_groups)
         };
-        let (part, app, anonymous) = (account("kube-system"), account("n"), user("who", &[UNAUTHENTICATED]));
+        let (system_account, app, anonymous) = (account("kube-system"), account("n"), user("who", &[UNAUTHENTICATED]));
         let lease = |namespace| resource("update", "coordination.k8s.io", "leases", namespace);
         let pods = resource("list", "", "pods", "n");
         for (identity, attributes, level, key) in [
@@ -298,12 +301,12 @@ mod tests {
             (&node, resource("patch", "", "nodes/status", ""), "node-high", Some("system-node-high/system:node:a")),
             (&node, pods, "system", Some("system-nodes/system:node:a")),
             (
-                &part,
+                &system_account,
                 lease("kube-system"),
                 "leader-election",
                 Some("system-leader-election/system:serviceaccount:kube-system:x"),
             ),
-            (&part, pods, "workload-high", Some("kube-system-service-accounts/n")),
+            (&system_account, pods, "workload-high", Some("kube-system-service-accounts/n")),
             (&app, lease("n"), "workload-low", Some("service-accounts/system:serviceaccount:n:x")),
             (&user("nobody", &[]), pods, "catch-all", None),
         ] {
@@ -324,14 +327,14 @@ mod tests {
         let level = |flows: &FlowSchemas, namespace| {
             flows.classify(&eve, &resource("list", "", "pods", namespace)).level.name.to_string()
         };
-        let (missing, own) = (schema("missing", 7), schema("workload-high", 7));
+        let (missing, valid) = (schema("missing", 7), schema("workload-high", 7));
         flows.add(&stored("FlowSchema", missing.clone(), 2));
         assert_eq!(level(&flows, "n"), "global-default");
-        flows.add(&stored("FlowSchema", own.clone(), 3));
+        flows.add(&stored("FlowSchema", valid.clone(), 3));
         flows.remove(&stored("FlowSchema", missing, 2));
         assert_eq!([level(&flows, "n"), level(&flows, "m")], ["workload-high", "global-default"]);
         flows.add(&stored("FlowSchema", schema("system", 8), 4));
-        flows.remove(&stored("FlowSchema", own, 3));
-        assert_eq!(level(&flows, "n"), "system", "it has another place in the order");
+        flows.remove(&stored("FlowSchema", valid, 3));
+        assert_eq!(level(&flows, "n"), "system", "the schema is reindexed under its new precedence");
     }
 }

@@ -34,25 +34,25 @@ pub struct Level {
 #[derive(Debug, Default)]
 struct Limits {
     shares: usize,
-    lent_percent: usize,
+    lendable_percent: usize,
     /// `borrowingLimitPercent`; `None` is unlimited.
-    borrowed_percent: Option<usize>,
+    borrowing_limit_percent: Option<usize>,
     /// `None` if excess requests are rejected.
-    queue: Option<Queue>,
+    queue: Option<QueueLimits>,
 }
 
 /// Queue length limits.
 #[derive(Clone, Copy, Debug, Default)]
-struct Queue {
-    all: usize,
+struct QueueLimits {
+    per_level: usize,
     /// Per flow.
-    one: usize,
+    per_flow: usize,
 }
 
 impl Default for Level {
     /// The level for unmatched requests until the default levels exist.
     fn default() -> Self {
-        let queue = Some(Queue { all: SEATS, one: SEATS });
+        let queue = Some(QueueLimits { per_level: SEATS, per_flow: SEATS });
         let limits = Limits { shares: 1, queue, ..Limits::default() };
         Level { name: "".into(), uid: HeaderValue::from_static(""), limits: Some(limits) }
     }
@@ -64,14 +64,14 @@ impl Level {
         let limits = (str_field(spec, "type") == "Limited").then(|| {
             let (limited, response) = (&spec["limited"], &spec["limited"]["limitResponse"]);
             let queue = (str_field(response, "type") == "Queue").then(|| {
-                let [queues, hand, length] = ["queues", "handSize", "queueLengthLimit"]
+                let [queues, hand_size, length] = ["queues", "handSize", "queueLengthLimit"]
                     .map(|key| count(&response["queuing"], key).unwrap_or_default().max(1));
-                Queue { all: queues.saturating_mul(length), one: hand.saturating_mul(length) }
+                QueueLimits { per_level: queues.saturating_mul(length), per_flow: hand_size.saturating_mul(length) }
             });
             Limits {
                 shares: count(limited, "nominalConcurrencyShares").unwrap_or_default(),
-                lent_percent: count(limited, "lendablePercent").unwrap_or_default(),
-                borrowed_percent: count(limited, "borrowingLimitPercent"),
+                lendable_percent: count(limited, "lendablePercent").unwrap_or_default(),
+                borrowing_limit_percent: count(limited, "borrowingLimitPercent"),
                 queue,
             }
         });
@@ -84,7 +84,7 @@ impl Level {
 pub struct Plan {
     quotas: BTreeMap<Arc<str>, SeatQuota>,
     /// Lendable seats.
-    shared: usize,
+    lendable: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,18 +102,18 @@ impl Plan {
         let quotas = levels.filter_map(|level| {
             let limits = level.limits.as_ref()?;
             let nominal = (seats * limits.shares).div_ceil(shares.max(1));
-            let lent = (nominal * limits.lent_percent + 50) / 100;
-            let max = limits.borrowed_percent.map_or(seats, |percent| nominal + nominal * percent / 100);
+            let lent = (nominal * limits.lendable_percent + 50) / 100;
+            let max = limits.borrowing_limit_percent.map_or(seats, |percent| nominal + nominal * percent / 100);
             let quota = SeatQuota { reserved: nominal - lent.min(nominal), nominal, max: max.min(seats) };
             Some((level.name.clone(), quota))
         });
         let quotas: BTreeMap<_, _> = quotas.collect();
-        Plan { shared: quotas.values().map(|quota| quota.nominal - quota.reserved).sum(), quotas }
+        Plan { lendable: quotas.values().map(|quota| quota.nominal - quota.reserved).sum(), quotas }
     }
 
     fn quota(&self, level: &str) -> SeatQuota {
-        let everything = SeatQuota { reserved: SEATS, nominal: SEATS, max: SEATS };
-        self.quotas.get(level).copied().unwrap_or(everything)
+        let unlimited = SeatQuota { reserved: SEATS, nominal: SEATS, max: SEATS };
+        self.quotas.get(level).copied().unwrap_or(unlimited)
     }
 }
 
@@ -121,13 +121,13 @@ impl Plan {
 pub struct SeatDispatcher {
     state: Mutex<State>,
     /// How long a request may queue before it is rejected.
-    wait: Duration,
+    max_wait: Duration,
 }
 
 #[derive(Default)]
 struct State {
     plan: Arc<Plan>,
-    lines: HashMap<Arc<str>, LevelState>,
+    level_states: HashMap<Arc<str>, LevelState>,
     waiting: usize,
 }
 
@@ -137,7 +137,7 @@ struct LevelState {
     running: usize,
     waiting: usize,
     /// Flows with running or queued requests.
-    flows: HashMap<Arc<str>, Requests>,
+    flows: HashMap<Arc<str>, FlowQueue>,
     /// Flows with queued requests, in round-robin order.
     order: VecDeque<Arc<str>>,
     rejected: u64,
@@ -145,7 +145,7 @@ struct LevelState {
 }
 
 #[derive(Default)]
-struct Requests {
+struct FlowQueue {
     running: usize,
     waiting: VecDeque<oneshot::Sender<()>>,
 }
@@ -174,17 +174,25 @@ impl LevelState {
 }
 
 impl State {
-    fn has_capacity(&self, line: &LevelState) -> bool {
-        let lent = || self.lines.values().map(|line| line.running.saturating_sub(line.quota.reserved)).sum::<usize>();
-        line.running < line.quota.reserved || (line.running < line.quota.max && lent() < self.plan.shared)
+    fn has_capacity(&self, level_state: &LevelState) -> bool {
+        let lent = || {
+            self.level_states
+                .values()
+                .map(|level_state| level_state.running.saturating_sub(level_state.quota.reserved))
+                .sum::<usize>()
+        };
+        level_state.running < level_state.quota.reserved
+            || (level_state.running < level_state.quota.max && lent() < self.plan.lendable)
     }
 
     fn update_plan(&mut self, plan: &Arc<Plan>) {
         if !Arc::ptr_eq(&self.plan, plan) {
             self.plan = Arc::clone(plan);
             // A deleted level is dropped after its last request.
-            self.lines.retain(|name, line| plan.quotas.contains_key(name) || line.running + line.waiting > 0);
-            self.lines.iter_mut().for_each(|(name, line)| line.quota = plan.quota(name));
+            self.level_states.retain(|name, level_state| {
+                plan.quotas.contains_key(name) || level_state.running + level_state.waiting > 0
+            });
+            self.level_states.iter_mut().for_each(|(name, level_state)| level_state.quota = plan.quota(name));
             self.dispatch();
         }
     }
@@ -192,23 +200,26 @@ impl State {
     /// Dispatches queued requests, starting with the least utilized level.
     fn dispatch(&mut self) {
         while self.waiting > 0 {
-            let next = self.lines.iter().filter(|(_, line)| line.waiting > 0 && self.has_capacity(line));
-            let next = next.filter_map(|(name, line)| {
-                let at = line.order.iter().position(|flow| line.is_under_flow_cap(flow))?;
-                Some((line.running * SEATS / line.quota.nominal.max(1), name.clone(), at))
+            let next = self
+                .level_states
+                .iter()
+                .filter(|(_, level_state)| level_state.waiting > 0 && self.has_capacity(level_state));
+            let next = next.filter_map(|(name, level_state)| {
+                let index = level_state.order.iter().position(|flow| level_state.is_under_flow_cap(flow))?;
+                Some((level_state.running * SEATS / level_state.quota.nominal.max(1), name.clone(), index))
             });
-            let Some((_, name, at)) = next.min() else { return };
-            let Some(line) = self.lines.get_mut(&name) else { return };
-            let Some(flow) = line.order.remove(at) else { return };
-            let Some(requests) = line.flows.get_mut(&flow) else { continue };
+            let Some((_, name, index)) = next.min() else { return };
+            let Some(level_state) = self.level_states.get_mut(&name) else { return };
+            let Some(flow) = level_state.order.remove(index) else { return };
+            let Some(requests) = level_state.flows.get_mut(&flow) else { continue };
             let waiter = requests.waiting.pop_front();
             if !requests.waiting.is_empty() {
-                line.order.push_back(flow.clone());
+                level_state.order.push_back(flow.clone());
             }
             if let Some(waiter) = waiter {
                 self.waiting -= 1;
-                line.waiting -= 1;
-                line.begin(&flow);
+                level_state.waiting -= 1;
+                level_state.begin(&flow);
                 // Cannot fail: a cancelled waiter removes itself from the queue.
                 let _ = waiter.send(());
             }
@@ -230,7 +241,7 @@ pub struct SeatPermit {
 }
 
 struct Seat {
-    levels: Arc<SeatDispatcher>,
+    dispatcher: Arc<SeatDispatcher>,
     level: Arc<str>,
     flow: Arc<str>,
     /// Signals dispatch, if the request had to queue.
@@ -239,37 +250,37 @@ struct Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        let mut state = self.levels.lock();
+        let mut state = self.dispatcher.lock();
         let was_dispatched = self.dispatched.as_mut().is_none_or(|dispatched| {
             dispatched.close();
             dispatched.try_recv().is_ok()
         });
-        let Some(line) = state.lines.get_mut(&self.level) else { return };
-        let Some(requests) = line.flows.get_mut(&self.flow) else { return };
+        let Some(level_state) = state.level_states.get_mut(&self.level) else { return };
+        let Some(requests) = level_state.flows.get_mut(&self.flow) else { return };
         if was_dispatched {
             requests.running -= 1;
-            line.running -= 1;
+            level_state.running -= 1;
         } else {
             let before = requests.waiting.len();
             requests.waiting.retain(|waiter| !waiter.is_closed());
-            let gone = before - requests.waiting.len();
+            let removed = before - requests.waiting.len();
             if requests.waiting.is_empty() {
-                line.order.retain(|flow| *flow != self.flow);
+                level_state.order.retain(|flow| *flow != self.flow);
             }
-            line.waiting -= gone;
-            line.rejected += 1;
-            state.waiting -= gone;
+            level_state.waiting -= removed;
+            level_state.rejected += 1;
+            state.waiting -= removed;
         }
-        if let Some(line) = state.lines.get_mut(&self.level) {
-            line.prune(&self.flow);
+        if let Some(level_state) = state.level_states.get_mut(&self.level) {
+            level_state.prune(&self.flow);
         }
         state.dispatch();
     }
 }
 
 impl SeatDispatcher {
-    pub fn new(wait: Duration) -> Arc<SeatDispatcher> {
-        Arc::new(SeatDispatcher { state: Mutex::default(), wait })
+    pub fn new(max_wait: Duration) -> Arc<SeatDispatcher> {
+        Arc::new(SeatDispatcher { state: Mutex::default(), max_wait })
     }
 
     /// Nothing panics under the lock.
@@ -282,7 +293,7 @@ impl SeatDispatcher {
         let Some(limits) = &flow.level.limits else { return Ok(SeatPermit { _seat: None }) };
         let mut seat = self.enqueue(flow, limits)?;
         if let Some(dispatched) = &mut seat.dispatched {
-            let got_seat = matches!(timeout(self.wait, &mut *dispatched).await, Ok(Ok(())));
+            let got_seat = matches!(timeout(self.max_wait, &mut *dispatched).await, Ok(Ok(())));
             if !got_seat {
                 return Err(QueueRejection::TimedOut);
             }
@@ -296,8 +307,8 @@ impl SeatDispatcher {
         let mut state = self.lock();
         state.update_plan(&flow.plan);
         let (level, key) = (flow.level.name.clone(), flow.key.clone().unwrap_or_else(|| SINGLE_FLOW.into()));
-        if !state.lines.contains_key(&level) {
-            let line = LevelState {
+        if !state.level_states.contains_key(&level) {
+            let level_state = LevelState {
                 quota: flow.plan.quota(&level),
                 running: 0,
                 waiting: 0,
@@ -306,32 +317,36 @@ impl SeatDispatcher {
                 rejected: 0,
                 served: 0,
             };
-            state.lines.insert(level.clone(), line);
+            state.level_states.insert(level.clone(), level_state);
         }
-        let has_capacity =
-            state.lines.get(&level).is_some_and(|line| line.is_under_flow_cap(&key) && state.has_capacity(line));
-        let seat = |dispatched| Seat { levels: self.clone(), level: level.clone(), flow: key.clone(), dispatched };
-        let State { lines, waiting, .. } = &mut *state;
-        let Some(line) = lines.get_mut(&level) else { return Err(QueueRejection::ConcurrencyLimit) };
+        let has_capacity = state
+            .level_states
+            .get(&level)
+            .is_some_and(|level_state| level_state.is_under_flow_cap(&key) && state.has_capacity(level_state));
+        let seat = |dispatched| Seat { dispatcher: self.clone(), level: level.clone(), flow: key.clone(), dispatched };
+        let State { level_states, waiting, .. } = &mut *state;
+        let Some(level_state) = level_states.get_mut(&level) else { return Err(QueueRejection::ConcurrencyLimit) };
         if has_capacity {
-            line.begin(&key);
+            level_state.begin(&key);
             return Ok(seat(None));
         }
-        let own = line.flows.get(&key).map_or(0, |requests| requests.waiting.len());
+        let flow_queue_len = level_state.flows.get(&key).map_or(0, |requests| requests.waiting.len());
         let rejection = match limits.queue {
             None => Some(QueueRejection::ConcurrencyLimit),
-            Some(Queue { all, one }) => (line.waiting >= all || own >= one).then_some(QueueRejection::QueueFull),
+            Some(QueueLimits { per_level, per_flow }) => {
+                (level_state.waiting >= per_level || flow_queue_len >= per_flow).then_some(QueueRejection::QueueFull)
+            }
         };
         if let Some(rejection) = rejection {
-            line.rejected += 1;
+            level_state.rejected += 1;
             return Err(rejection);
         }
         let (caller, dispatched) = oneshot::channel();
-        if own == 0 {
-            line.order.push_back(key.clone());
+        if flow_queue_len == 0 {
+            level_state.order.push_back(key.clone());
         }
-        line.flows.entry(key.clone()).or_default().waiting.push_back(caller);
-        line.waiting += 1;
+        level_state.flows.entry(key.clone()).or_default().waiting.push_back(caller);
+        level_state.waiting += 1;
         *waiting += 1;
         Ok(seat(Some(dispatched)))
     }
@@ -339,30 +354,33 @@ impl SeatDispatcher {
     pub fn write(&self, page: &mut MetricsPage) {
         type Value = fn(&LevelState) -> f64;
         let state = self.lock();
-        let mut lines: Vec<_> = state.lines.iter().collect();
-        lines.sort_by_key(|(name, _)| *name);
+        let mut level_states: Vec<_> = state.level_states.iter().collect();
+        level_states.sort_by_key(|(name, _)| *name);
         let families: [(&str, MetricType, &str, Value); 5] = [
-            ("current_executing_seats", MetricType::Gauge, "Number of requests currently executing.", |line| {
-                line.running as f64
+            ("current_executing_seats", MetricType::Gauge, "Number of requests currently executing.", |level_state| {
+                level_state.running as f64
             }),
-            ("current_inqueue_requests", MetricType::Gauge, "Number of requests currently queued.", |line| {
-                line.waiting as f64
+            ("current_inqueue_requests", MetricType::Gauge, "Number of requests currently queued.", |level_state| {
+                level_state.waiting as f64
             }),
-            ("nominal_limit_seats", MetricType::Gauge, "Nominal number of seats of the priority level.", |line| {
-                line.quota.nominal as f64
+            (
+                "nominal_limit_seats",
+                MetricType::Gauge,
+                "Nominal number of seats of the priority level.",
+                |level_state| level_state.quota.nominal as f64,
+            ),
+            ("dispatched_requests_total", MetricType::Counter, "Number of requests dispatched.", |level_state| {
+                level_state.served as f64
             }),
-            ("dispatched_requests_total", MetricType::Counter, "Number of requests dispatched.", |line| {
-                line.served as f64
-            }),
-            ("rejected_requests_total", MetricType::Counter, "Number of requests rejected.", |line| {
-                line.rejected as f64
+            ("rejected_requests_total", MetricType::Counter, "Number of requests rejected.", |level_state| {
+                level_state.rejected as f64
             }),
         ];
-        for (name, measure, help, value) in families {
+        for (name, metric_type, help, value) in families {
             let name = format!("apiserver_flowcontrol_{name}");
-            page.family(&name, measure, help);
-            for (level, line) in &lines {
-                page.sample(&name, &[("priority_level", level)], value(line));
+            page.family(&name, metric_type, help);
+            for (level, level_state) in &level_states {
+                page.sample(&name, &[("priority_level", level)], value(level_state));
             }
         }
     }
@@ -384,49 +402,52 @@ mod tests {
         Arc::new(Level::read(name.to_owned(), HeaderValue::from_static("u"), &spec))
     }
 
-    struct Test {
-        levels: Arc<SeatDispatcher>,
+    struct Fixture {
+        dispatcher: Arc<SeatDispatcher>,
         plan: Arc<Plan>,
-        all: Vec<Arc<Level>>,
+        priority_levels: Vec<Arc<Level>>,
     }
 
-    impl Test {
-        fn new(all: Vec<Arc<Level>>, seats: usize) -> Test {
-            let plan = Arc::new(Plan::new(all.iter().cloned(), seats));
-            Test { levels: SeatDispatcher::new(Duration::from_millis(10)), plan, all }
+    impl Fixture {
+        fn new(priority_levels: Vec<Arc<Level>>, seats: usize) -> Fixture {
+            let plan = Arc::new(Plan::new(priority_levels.iter().cloned(), seats));
+            Fixture { dispatcher: SeatDispatcher::new(Duration::from_millis(10)), plan, priority_levels }
         }
 
         async fn take(&self, level: usize, flow: &str) -> Result<SeatPermit, QueueRejection> {
-            let (plan, level) = (self.plan.clone(), self.all[level].clone());
-            self.levels.acquire(&Flow { plan, level, key: Some(flow.into()), schema: None }).await
+            let (plan, level) = (self.plan.clone(), self.priority_levels[level].clone());
+            self.dispatcher.acquire(&Flow { plan, level, key: Some(flow.into()), schema: None }).await
         }
 
         fn is_idle(&self) -> bool {
-            let state = self.levels.lock();
+            let state = self.dispatcher.lock();
             state.waiting == 0
-                && state.lines.values().all(|line| (line.running, line.waiting, line.flows.len()) == (0, 0, 0))
+                && state
+                    .level_states
+                    .values()
+                    .all(|level_state| (level_state.running, level_state.waiting, level_state.flows.len()) == (0, 0, 0))
         }
     }
 
     #[test]
     fn seats_are_divided_by_shares() {
         let plan = Plan::new([level("a", 30, 33, 1), level("b", 10, 0, 1)].into_iter(), 100);
-        let quota = |own, nominal| SeatQuota { reserved: own, nominal, max: 100 };
-        assert_eq!((plan.quota("a"), plan.quota("b"), plan.shared), (quota(50, 75), quota(25, 25), 25));
+        let quota = |reserved, nominal| SeatQuota { reserved: reserved, nominal, max: 100 };
+        assert_eq!((plan.quota("a"), plan.quota("b"), plan.lendable), (quota(50, 75), quota(25, 25), 25));
     }
 
     #[tokio::test]
     async fn flooding_flow_queues_behind_itself() {
-        let test = Test::new(vec![level("a", 1, 0, 1), level("b", 1, 0, 0)], 8);
+        let test = Fixture::new(vec![level("a", 1, 0, 1), level("b", 1, 0, 0)], 8);
         let first = [test.take(0, "flood").await.unwrap(), test.take(0, "flood").await.unwrap()];
         assert_eq!(
             test.take(0, "flood").await.err(),
             Some(QueueRejection::TimedOut),
-            "half of the seats are for others"
+            "one flow gets at most half of the seats"
         );
         let others = [test.take(0, "x").await.unwrap(), test.take(0, "y").await.unwrap()];
-        let (next, more) = tokio::join!(test.take(0, "flood"), test.take(0, "flood"));
-        assert_eq!([next.err(), more.err()], [Some(QueueRejection::TimedOut), Some(QueueRejection::QueueFull)]);
+        let (next, overflow) = tokio::join!(test.take(0, "flood"), test.take(0, "flood"));
+        assert_eq!([next.err(), overflow.err()], [Some(QueueRejection::TimedOut), Some(QueueRejection::QueueFull)]);
         let freed = async {
             tokio::task::yield_now().await;
             drop(first);
@@ -438,7 +459,7 @@ mod tests {
 
     #[tokio::test]
     async fn levels_lend_unused_seats() {
-        let test = Test::new(vec![level("a", 1, 50, 0), level("b", 1, 0, 0)], 8);
+        let test = Fixture::new(vec![level("a", 1, 50, 0), level("b", 1, 0, 0)], 8);
         let mut taken = Vec::new();
         for flow in ["1", "2", "3", "4", "5", "6"] {
             taken.push(test.take(1, flow).await.unwrap());
@@ -446,14 +467,14 @@ mod tests {
         assert_eq!(
             test.take(1, "7").await.err(),
             Some(QueueRejection::ConcurrencyLimit),
-            "the others have two seats for good"
+            "two seats stay reserved for the other level"
         );
         taken.push(test.take(0, "1").await.unwrap());
         taken.push(test.take(0, "2").await.unwrap());
         assert_eq!(
             test.take(0, "3").await.err(),
             Some(QueueRejection::ConcurrencyLimit),
-            "they come back as they are freed"
+            "lent seats return only when they are freed"
         );
         taken.remove(0);
         taken.push(test.take(0, "3").await.unwrap());
@@ -463,7 +484,7 @@ mod tests {
 
     #[tokio::test]
     async fn cancelled_waiters_leave_the_queue() {
-        let test = Test::new(vec![level("a", 1, 0, 4)], 1);
+        let test = Fixture::new(vec![level("a", 1, 0, 4)], 1);
         let first = test.take(0, "a").await.unwrap();
         for _ in 0..20 {
             assert_eq!(test.take(0, "b").await.err(), Some(QueueRejection::TimedOut));

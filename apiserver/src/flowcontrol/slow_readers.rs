@@ -55,9 +55,9 @@ impl SlowReaders {
         let sender = response.extensions().get::<StreamSender>().cloned();
         let reader = Arc::new(Reader {
             connection: connection.cloned(),
-            unread: Mutex::new(None),
+            unread_since: Mutex::new(None),
             sender,
-            stuck: Mutex::new(None),
+            blocked: Mutex::new(None),
         });
         self.readers().push(Arc::downgrade(&reader));
         Ok(response.map(|body| Body::new(TrackedBody { body, rest: Bytes::new(), reader, _request: request })))
@@ -77,8 +77,8 @@ impl SlowReaders {
     pub fn disconnect_stalled(&self, now: Instant) -> usize {
         let mut readers = self.readers();
         readers.retain(|reader| reader.strong_count() > 0);
-        let unread = readers.iter().filter_map(Weak::upgrade).filter(|reader| reader.is_stalled(now));
-        unread.filter_map(|reader| reader.connection.as_ref().map(|connection| connection.disconnect())).count()
+        let stalled = readers.iter().filter_map(Weak::upgrade).filter(|reader| reader.is_stalled(now));
+        stalled.filter_map(|reader| reader.connection.as_ref().map(|connection| connection.disconnect())).count()
     }
 
     /// Nothing panics under the lock, so poisoning can be ignored.
@@ -92,22 +92,26 @@ struct Reader {
     /// `None` for in-process clients.
     connection: Option<Arc<ConnectionSlot>>,
     /// When the connection took its last chunk, if it has not polled since.
-    unread: Mutex<Option<Instant>>,
+    unread_since: Mutex<Option<Instant>>,
     sender: Option<StreamSender>,
     /// The position at which the stream sender was first seen blocked, and when.
-    stuck: Mutex<Option<(usize, Instant)>>,
+    blocked: Mutex<Option<(usize, Instant)>>,
 }
 
 impl Reader {
-    fn unread(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
+    fn unread_since(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.unread_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_stalled(&self, now: Instant) -> bool {
-        let mut stuck = lock(&self.stuck);
-        let waits_at = self.sender.as_ref().and_then(StreamSender::blocked_at);
-        *stuck = waits_at.map(|at| stuck.filter(|(before, _)| *before == at).unwrap_or((at, now)));
-        [*self.unread(), stuck.map(|(_, since)| since)].into_iter().flatten().any(|since| since + READ_TIMEOUT <= now)
+        let mut blocked = lock(&self.blocked);
+        let blocked_at = self.sender.as_ref().and_then(StreamSender::blocked_at);
+        *blocked =
+            blocked_at.map(|position| blocked.filter(|(previous, _)| *previous == position).unwrap_or((position, now)));
+        [*self.unread_since(), blocked.map(|(_, since)| since)]
+            .into_iter()
+            .flatten()
+            .any(|since| since + READ_TIMEOUT <= now)
     }
 }
 
@@ -146,7 +150,7 @@ impl http_body::Body for TrackedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let next = self.next(cx);
-        *self.reader.unread() = matches!(next, Poll::Ready(Some(Ok(_)))).then(clock::instant);
+        *self.reader.unread_since() = matches!(next, Poll::Ready(Some(Ok(_)))).then(clock::instant);
         next
     }
 
@@ -183,7 +187,9 @@ impl http_body::Body for SlotBody {
         };
         Poll::Ready(Some(match frame.into_data() {
             Ok(chunk) if is_whole => Ok(Frame::data(self.slot.wrap_chunk(chunk))),
-            Ok(chunk) => self.slot.charge_chunk(chunk).map(Frame::data).map_err(|full| axum::Error::new(full.message)),
+            Ok(chunk) => {
+                self.slot.charge_chunk(chunk).map(Frame::data).map_err(|status| axum::Error::new(status.message))
+            }
             Err(trailers) => Ok(trailers),
         }))
     }
@@ -230,22 +236,22 @@ mod tests {
             let response = Response::new(Body::from_stream(stream));
             readers.track(response, request, Access::Read, Some(connection)).unwrap()
         };
-        let (one, other) = (connection(), connection());
-        let read = streaming(&[b"a", b"b"], &one);
+        let (first, second) = (connection(), connection());
+        let read = streaming(&[b"a", b"b"], &first);
         assert_eq!(limiter.long_running("a"), 1);
         assert_eq!(read.into_body().collect().await.unwrap().to_bytes(), "ab");
         assert_eq!(limiter.long_running("a"), 0);
 
-        let (mut unread, mut fresh) = (streaming(&[b"a", b"b"], &one), streaming(&[b"a"], &other));
-        assert_eq!(readers.disconnect_stalled(clock::instant() + READ_TIMEOUT), 0, "nothing has come of them yet");
-        unread.frame().await.unwrap().unwrap();
+        let (mut stalled, mut fresh) = (streaming(&[b"a", b"b"], &first), streaming(&[b"a"], &second));
+        assert_eq!(readers.disconnect_stalled(clock::instant() + READ_TIMEOUT), 0, "no chunk has been sent yet");
+        stalled.frame().await.unwrap().unwrap();
         assert_eq!(readers.disconnect_stalled(clock::instant()), 0);
         let later = clock::instant() + READ_TIMEOUT;
         fresh.frame().await.unwrap().unwrap();
         assert_eq!(readers.disconnect_stalled(later), 1);
-        assert!(one.disconnected().now_or_never().is_some());
-        assert!(other.disconnected().now_or_never().is_none());
-        assert!(fresh.frame().await.is_none(), "the other one goes on to its end");
+        assert!(first.disconnected().now_or_never().is_some());
+        assert!(second.disconnected().now_or_never().is_none());
+        assert!(fresh.frame().await.is_none(), "the other response completes");
     }
 
     #[tokio::test]
@@ -260,8 +266,8 @@ mod tests {
         let mut large = respond(DEFAULT_LIMITS.bytes.0, Access::Read).unwrap().into_body();
         assert_eq!(large.size_hint().exact(), Some(DEFAULT_LIMITS.bytes.0 as u64));
         let chunk = large.frame().await.unwrap().unwrap().into_data().unwrap();
-        assert_eq!(chunk.len(), SMALL_BODY_BYTES, "the connection has no more of it than that");
-        assert!(!large.is_end_stream(), "or it would let go of the rest");
+        assert_eq!(chunk.len(), SMALL_BODY_BYTES, "the connection buffers one small chunk");
+        assert!(!large.is_end_stream(), "the body must stay open to keep the rest charged");
         assert_eq!(respond(100 << 10, Access::Read).unwrap_err().code, 429);
         let written = respond(100 << 10, Access::Write).unwrap();
         assert_eq!(written.into_body().collect().await.unwrap().to_bytes(), vec![b'x'; 100 << 10]);

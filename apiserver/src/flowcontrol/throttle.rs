@@ -30,8 +30,8 @@ type ThrottleId = usize;
 
 impl RecentClients {
     fn record(&self, client: ThrottleId, now: Instant) {
-        let [last, before] = &mut *lock(&self.0);
-        *before = last.replace((client, now)).filter(|(other, _)| *other != client).or(*before);
+        let [last, previous] = &mut *lock(&self.0);
+        *previous = last.replace((client, now)).filter(|(other, _)| *other != client).or(*previous);
     }
 
     /// Returns the pause due if the time slice is used up. Starts a slice if there is none.
@@ -41,7 +41,8 @@ impl RecentClients {
             return None;
         }
         *slice = None;
-        let is_active = |&(other, when): &(ThrottleId, Instant)| other != client && now - when < ACTIVE_WINDOW;
+        let is_active =
+            |&(other, last_seen): &(ThrottleId, Instant)| other != client && now - last_seen < ACTIVE_WINDOW;
         lock(&self.0).iter().flatten().any(is_active).then_some(busy.min(MAX_PAUSE))
     }
 }
@@ -91,7 +92,7 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any time will do")]
     fn pauses_after_time_slice_if_others_are_active() {
-        let (began, long) = (Instant::now(), 5 * TIME_SLICE);
+        let (started, long) = (Instant::now(), 5 * TIME_SLICE);
         // (recently active clients, time since then and since the slice began, expected pause)
         let rows: [(&[ThrottleId], _, _); 7] = [
             (&[], long, None),
@@ -102,10 +103,10 @@ mod tests {
             (&[2], 2 * MAX_PAUSE, Some(MAX_PAUSE)),
             (&[2], ACTIVE_WINDOW, None),
         ];
-        for (last, busy, wanted) in rows {
-            let (recent, mut slice) = (RecentClients::default(), Some(began));
-            last.iter().for_each(|client| recent.record(*client, began));
-            assert_eq!(recent.pause(1, &mut slice, began + busy), wanted, "{last:?} {busy:?}");
+        for (last, busy, expected) in rows {
+            let (recent, mut slice) = (RecentClients::default(), Some(started));
+            last.iter().for_each(|client| recent.record(*client, started));
+            assert_eq!(recent.pause(1, &mut slice, started + busy), expected, "{last:?} {busy:?}");
             assert_eq!(slice.is_some(), busy <= TIME_SLICE, "the slice ends with or without a pause");
         }
     }

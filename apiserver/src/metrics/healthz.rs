@@ -32,7 +32,7 @@ fn checks(app: &App, endpoint: &str) -> Vec<Check> {
     if endpoint == "livez" {
         return checks;
     }
-    checks.push(Check::new("etcd", (!app.storage.has_leader()).then_some("no server leads the cluster")));
+    checks.push(Check::new("etcd", (!app.storage.has_leader()).then_some("the cluster has no leader")));
     checks.push(Check::new("disk", app.storage.store.raw().is_disk_full().then_some("the server's disk is full")));
     checks.push(Check::new("bootstrap", (!app.lifecycle.is_ready()).then_some("the server is starting")));
     checks.push(Check::new("shutdown", (*app.lifecycle.stop.borrow()).then_some("the server is shutting down")));
@@ -97,11 +97,11 @@ fn process(page: &mut MetricsPage) {
     // The second field is the program's name, which may have spaces.
     let field = |nth: usize| stat.rsplit_once(") ")?.1.split(' ').nth(nth - 3)?.parse::<f64>().ok();
     let (Some(user), Some(system), Some(resident)) = (field(14), field(15), field(24)) else { return };
-    for (name, measure, help, value) in [
+    for (name, metric_type, help, value) in [
         ("process_cpu_seconds_total", MetricType::Counter, "CPU time used.", (user + system) * TICK),
         ("process_resident_memory_bytes", MetricType::Gauge, "Resident memory.", resident * PAGE),
     ] {
-        page.family(name, measure, help);
+        page.family(name, metric_type, help);
         page.sample(name, &[], value);
     }
 }

@@ -58,7 +58,7 @@ type ResourceMetrics = Arc<[VerbMetrics; Verb::ALL.len()]>;
 /// A handle to one resource and verb's metrics.
 #[derive(Clone)]
 pub struct RequestSeries {
-    counted: ResourceMetrics,
+    by_verb: ResourceMetrics,
     verb: usize,
 }
 
@@ -69,24 +69,24 @@ impl RequestMetrics {
         let verb = Verb::ALL.iter().position(|verb| *verb == target.verb)?;
         let kind = &target.kind;
         let name = (kind.plural.clone(), kind.group.clone(), kind.version.clone());
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
-        let counted = known.unwrap_or_else(|| {
-            let mut counted = self.0.write().unwrap_or_else(PoisonError::into_inner);
-            counted.entry(name).or_default().clone()
+        let existing = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
+        let by_verb = existing.unwrap_or_else(|| {
+            let mut by_verb = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            by_verb.entry(name).or_default().clone()
         });
-        Some(RequestSeries { counted, verb })
+        Some(RequestSeries { by_verb, verb })
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
         let name = "apiserver_request_total";
         page.family(name, MetricType::Counter, "Number of resource requests by verb, resource and status code.");
         let kinds = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let all = kinds.iter().flat_map(|((plural, group, version), counted)| {
+        let series = kinds.iter().flat_map(|((plural, group, version), by_verb)| {
             let labels = |verb| [("verb", label(verb)), ("group", group), ("version", version), ("resource", plural)];
-            Verb::ALL.into_iter().map(labels).zip(counted.iter())
+            Verb::ALL.into_iter().map(labels).zip(by_verb.iter())
         });
-        for (labels, numbers) in all.clone() {
-            let counts = numbers.counts.iter().map(|count| count.load(Ordering::Relaxed));
+        for (labels, metrics) in series.clone() {
+            let counts = metrics.counts.iter().map(|count| count.load(Ordering::Relaxed));
             for (i, count) in counts.enumerate().filter(|(_, count)| *count > 0) {
                 let code = CODES.get(i).map_or("other".to_owned(), u16::to_string);
                 page.sample(name, &[&labels[..], &[("code", &code)]].concat(), count as f64);
@@ -94,8 +94,8 @@ impl RequestMetrics {
         }
         let name = "apiserver_request_duration_seconds";
         page.family(name, MetricType::Histogram, "Time to the response headers of resource requests, in seconds.");
-        for (labels, numbers) in all {
-            if let Some(latency) = numbers.latency.get() {
+        for (labels, metrics) in series {
+            if let Some(latency) = metrics.latency.get() {
                 latency.write_samples(page, name, &labels);
             }
         }
@@ -104,10 +104,10 @@ impl RequestMetrics {
 
 impl RequestSeries {
     pub fn count(&self, code: u16, latency: Duration) {
-        let at = CODES.iter().position(|known| *known == code).unwrap_or(CODES.len());
-        let numbers = &self.counted[self.verb];
-        numbers.counts[at].fetch_add(1, Ordering::Relaxed);
-        numbers.latency.get_or_init(|| Histogram::new(LATENCY_BUCKETS)).observe(latency);
+        let index = CODES.iter().position(|known| *known == code).unwrap_or(CODES.len());
+        let metrics = &self.by_verb[self.verb];
+        metrics.counts[index].fetch_add(1, Ordering::Relaxed);
+        metrics.latency.get_or_init(|| Histogram::new(LATENCY_BUCKETS)).observe(latency);
     }
 }
 
@@ -129,11 +129,11 @@ pub struct WebhookMetrics(Mutex<BTreeMap<WebhookLabels, Histogram>>);
 
 impl WebhookMetrics {
     pub fn count(&self, call: WebhookLabels, latency: Duration) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() > MAX_WEBHOOK_SERIES {
-            all.clear();
+        let mut series = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if series.len() > MAX_WEBHOOK_SERIES {
+            series.clear();
         }
-        all.entry(call).or_insert_with(|| Histogram::new(LATENCY_BUCKETS)).observe(latency);
+        series.entry(call).or_insert_with(|| Histogram::new(LATENCY_BUCKETS)).observe(latency);
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
@@ -174,9 +174,9 @@ mod tests {
         let mut page = MetricsPage::default();
         requests.write(&mut page);
         let text = page.into_text();
-        let numbers: Vec<&str> = text.lines().filter(|l| l.contains("_total{") || l.contains("_sum{")).collect();
+        let samples: Vec<&str> = text.lines().filter(|l| l.contains("_total{") || l.contains("_sum{")).collect();
         assert_eq!(
-            numbers,
+            samples,
             [
                 "apiserver_request_total{verb=\"DELETE\",group=\"apps\",version=\"v1\",resource=\"deployments\",code=\"other\"} 1",
                 "apiserver_request_total{verb=\"LIST\",group=\"\",version=\"v1\",resource=\"pods\",code=\"200\"} 2",

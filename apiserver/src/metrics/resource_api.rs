@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     app::App,
     egress::{self, Egress},
-    metrics::resource_usage::{ContainerKey, MIN_WINDOW, NodeUsage, Reading},
+    metrics::resource_usage::{ContainerKey, MIN_WINDOW, NodeUsage, UsageSample},
     request::{
         info::{RemoteInfo, Verb},
         negotiation::Form,
@@ -81,13 +81,13 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
     let nodes: BTreeSet<String> =
         selected.iter().map(|object| node_of(object)).filter(|node| !node.is_empty()).collect();
     let fetch = stream::iter(nodes).map(|node| async move {
-        let used = node_usage(app, &node).await;
-        (node, used)
+        let readings = node_usage(app, &node).await;
+        (node, readings)
     });
-    let used: HashMap<String, Option<NodeUsage>> = fetch.buffer_unordered(SCRAPE_CONCURRENCY).collect().await;
+    let usage_by_node: HashMap<String, Option<NodeUsage>> = fetch.buffer_unordered(SCRAPE_CONCURRENCY).collect().await;
     let now = time::rfc3339(clock::seconds());
     let metrics = selected.iter().filter_map(|object| {
-        let used = used.get(&node_of(object))?.as_ref()?;
+        let usage_of_node = usage_by_node.get(&node_of(object))?.as_ref()?;
         let mut metrics = json!({"kind": name, "apiVersion": api_version, "timestamp": now,
             "metadata": {"name": meta::name(object), "creationTimestamp": now}});
         let window = |span: Duration| Value::from(format!("{:.3}s", span.as_secs_f64()));
@@ -95,7 +95,7 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
             metrics["metadata"]["labels"] = labels.clone().into();
         }
         if !is_pod {
-            let (usage, span) = used.of(&ContainerKey::default())?;
+            let (usage, span) = usage_of_node.usage_of(&ContainerKey::default())?;
             (metrics["usage"], metrics["window"]) = (usage, window(span));
             return Some(metrics);
         }
@@ -105,7 +105,7 @@ pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Resp
         let mut longest = Duration::ZERO;
         let containers = containers.filter_map(|container| {
             let name = str_field(container, "name");
-            let (usage, span) = used.of(&(namespace.to_owned(), pod.to_owned(), name.to_owned()))?;
+            let (usage, span) = usage_of_node.usage_of(&(namespace.to_owned(), pod.to_owned(), name.to_owned()))?;
             longest = longest.max(span);
             Some(json!({"name": name, "usage": usage}))
         });
@@ -134,45 +134,46 @@ fn selected(storage: &Storage, kind: &Arc<Kind>, info: &RemoteInfo, query: &Quer
     if !info.name.is_empty() {
         return Ok(storage.find(kind, &info.namespace, &info.name)?.map(Arc::new).into_iter().collect());
     }
-    let bad = |error: &dyn std::fmt::Display| Status::bad_request(format!("unable to parse the selector: {error}"));
-    let labels = Selector::parse(query.get("labelSelector").unwrap_or_default()).map_err(|error| bad(&error))?;
-    let fields = FieldSelector::parse(query.get("fieldSelector").unwrap_or_default()).map_err(|error| bad(&error))?;
+    let invalid = |error: &dyn std::fmt::Display| Status::bad_request(format!("unable to parse the selector: {error}"));
+    let labels = Selector::parse(query.get("labelSelector").unwrap_or_default()).map_err(|error| invalid(&error))?;
+    let fields =
+        FieldSelector::parse(query.get("fieldSelector").unwrap_or_default()).map_err(|error| invalid(&error))?;
     let name = fields.exact("metadata.name");
-    let (range, state) = (keys::collection(kind, &info.namespace), storage.store.snapshot());
-    let all = state.range(&range.start, &range.end).map(|kv| {
+    let (range, snapshot) = (keys::collection(kind, &info.namespace), storage.store.snapshot());
+    let objects = snapshot.range(&range.start, &range.end).map(|kv| {
         let kv = kv?;
         Ok::<_, Status>(storage.parse_cache.of(&kv))
     });
     let matches =
         |object: &Arc<Value>| labels.matches_object(object) && name.is_none_or(|name| name == meta::name(object));
-    all.filter(|object| object.as_ref().map_or(true, matches)).collect()
+    objects.filter(|object| object.as_ref().map_or(true, matches)).collect()
 }
 
 /// Returns a node's usage, or `None` if it does not respond in time.
 async fn node_usage(app: &App, node: &str) -> Option<NodeUsage> {
-    if let Some(known) = app.metrics.node_usage.current(node, clock::instant()) {
-        return Some(known);
+    if let Some(cached) = app.metrics.node_usage.current(node, clock::instant()) {
+        return Some(cached);
     }
-    if let Some(used) = app.metrics.node_usage.add(node, scrape(&app.egress, node).await?) {
-        return Some(used);
+    if let Some(usage) = app.metrics.node_usage.add(node, scrape(&app.egress, node).await?) {
+        return Some(usage);
     }
     // A CPU rate needs a second sample.
     sleep(MIN_WINDOW).await;
     app.metrics.node_usage.add(node, scrape(&app.egress, node).await?)
 }
 
-async fn scrape(egress: &Egress, node: &str) -> Option<Reading> {
+async fn scrape(egress: &Egress, node: &str) -> Option<UsageSample> {
     let fetch = async {
         let page = egress::node::get(egress, node, "/metrics/resource").await.map_err(|status| status.message)?;
-        let at = clock::instant();
+        let scraped_at = clock::instant();
         let body =
             Limited::new(page.into_body(), MAX_SCRAPE_BYTES).collect().await.map_err(|error| error.to_string())?;
-        Ok::<_, String>(Reading::parse(at, &String::from_utf8_lossy(&body.to_bytes())))
+        Ok::<_, String>(UsageSample::parse(scraped_at, &String::from_utf8_lossy(&body.to_bytes())))
     };
     match timeout(SCRAPE_TIMEOUT, fetch).await.unwrap_or_else(|_| Err("request timed out".to_owned())) {
         Ok(reading) => Some(reading),
-        Err(why) => {
-            tracing::debug!(node, why, "failed to scrape node metrics");
+        Err(reason) => {
+            tracing::debug!(node, reason, "failed to scrape node metrics");
             None
         }
     }

@@ -20,16 +20,16 @@ pub type ContainerKey = (String, String, String);
 
 /// One scrape of a node.
 #[derive(Debug)]
-pub struct Reading {
-    pub at: Instant,
+pub struct UsageSample {
+    pub time: Instant,
     /// Cumulative CPU seconds, and current memory in bytes.
-    pub used: HashMap<ContainerKey, (f64, f64)>,
+    pub usage: HashMap<ContainerKey, (f64, f64)>,
 }
 
-impl Reading {
+impl UsageSample {
     /// Parses the Prometheus text format.
-    pub fn parse(at: Instant, page: &str) -> Reading {
-        let mut used: HashMap<ContainerKey, (f64, f64)> = HashMap::new();
+    pub fn parse(time: Instant, page: &str) -> UsageSample {
+        let mut usage: HashMap<ContainerKey, (f64, f64)> = HashMap::new();
         for line in page.lines() {
             let Some((series, number)) = line.rsplit_once(' ') else { continue };
             let (name, labels) = series.split_once('{').unwrap_or((series, ""));
@@ -47,35 +47,38 @@ impl Reading {
             };
             let (Some(owner), Ok(number)) = (owner, number.parse::<f64>()) else { continue };
             match name {
-                _ if name.ends_with("_cpu_usage_seconds_total") => used.entry(owner).or_default().0 = number,
-                _ if name.ends_with("_memory_working_set_bytes") => used.entry(owner).or_default().1 = number,
+                _ if name.ends_with("_cpu_usage_seconds_total") => usage.entry(owner).or_default().0 = number,
+                _ if name.ends_with("_memory_working_set_bytes") => usage.entry(owner).or_default().1 = number,
                 _ => {}
             }
         }
-        Reading { at, used }
+        UsageSample { time, usage }
     }
 }
 
 /// The latest sample with its predecessors.
 pub struct NodeUsage {
-    before: Vec<Arc<Reading>>,
-    now: Arc<Reading>,
+    earlier: Vec<Arc<UsageSample>>,
+    latest: Arc<UsageSample>,
 }
 
 impl NodeUsage {
     /// Returns usage as API quantities, with its window. `None` without an earlier sample.
-    pub fn of(&self, owner: &ContainerKey) -> Option<(Value, Duration)> {
-        let (cpu, memory) = self.now.used.get(owner)?;
-        let since = |min: Duration| {
-            move |reading: &&Arc<Reading>| {
-                (min..MAX_AGE).contains(&(self.now.at - reading.at)) && reading.used.contains_key(owner)
+    pub fn usage_of(&self, key: &ContainerKey) -> Option<(Value, Duration)> {
+        let (cpu, memory) = self.latest.usage.get(key)?;
+        let older_than = |min: Duration| {
+            move |sample: &&Arc<UsageSample>| {
+                (min..MAX_AGE).contains(&(self.latest.time - sample.time)) && sample.usage.contains_key(key)
             }
         };
         // Prefer the newest sample with a good window, else the oldest usable one.
-        let before =
-            self.before.iter().rfind(since(PREFERRED_WINDOW)).or_else(|| self.before.iter().find(since(MIN_WINDOW)))?;
-        let span = self.now.at - before.at;
-        let cores = (cpu - before.used.get(owner)?.0).max(0.0) / span.as_secs_f64();
+        let previous = self
+            .earlier
+            .iter()
+            .rfind(older_than(PREFERRED_WINDOW))
+            .or_else(|| self.earlier.iter().find(older_than(MIN_WINDOW)))?;
+        let span = self.latest.time - previous.time;
+        let cores = (cpu - previous.usage.get(key)?.0).max(0.0) / span.as_secs_f64();
         let usage = json!({"cpu": format!("{:.0}n", cores * 1e9), "memory": format!("{:.0}Ki", memory / 1024.0)});
         Some((usage, span))
     }
@@ -86,29 +89,33 @@ const MAX_SAMPLES: usize = 12;
 
 /// The recent samples of each node.
 #[derive(Default)]
-pub struct Readings(Mutex<HashMap<String, Vec<Arc<Reading>>>>);
+pub struct UsageSamples(Mutex<HashMap<String, Vec<Arc<UsageSample>>>>);
 
-impl Readings {
+impl UsageSamples {
     /// Returns cached usage if it is fresh.
-    pub fn current(&self, node: &str, at: Instant) -> Option<NodeUsage> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (now, before) = all.get(node)?.split_last()?;
-        let is_new = at - now.at < MIN_WINDOW && before.iter().any(|reading| now.at - reading.at >= MIN_WINDOW);
-        is_new.then(|| NodeUsage { before: before.to_vec(), now: now.clone() })
+    pub fn current(&self, node: &str, time: Instant) -> Option<NodeUsage> {
+        let by_node = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (latest, previous) = by_node.get(node)?.split_last()?;
+        let is_fresh =
+            time - latest.time < MIN_WINDOW && previous.iter().any(|sample| latest.time - sample.time >= MIN_WINDOW);
+        is_fresh.then(|| NodeUsage { earlier: previous.to_vec(), latest: latest.clone() })
     }
 
     /// Adds a sample. Returns the usage if there is an earlier one to compare with.
-    pub fn add(&self, node: &str, reading: Reading) -> Option<NodeUsage> {
-        let (mut all, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Arc::new(reading));
-        all.retain(|_, known| known.last().is_some_and(|last| now.at - last.at < MAX_AGE));
-        let known = all.entry(node.to_owned()).or_default();
-        known.retain(|old| now.at - old.at < MAX_AGE);
-        let before = known.clone();
-        if known.len() == MAX_SAMPLES {
-            known.remove(0);
+    pub fn add(&self, node: &str, sample: UsageSample) -> Option<NodeUsage> {
+        let (mut by_node, latest) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Arc::new(sample));
+        by_node.retain(|_, history| history.last().is_some_and(|last| latest.time - last.time < MAX_AGE));
+        let history = by_node.entry(node.to_owned()).or_default();
+        history.retain(|old| latest.time - old.time < MAX_AGE);
+        let previous = history.clone();
+        if history.len() == MAX_SAMPLES {
+            history.remove(0);
         }
-        known.push(now.clone());
-        before.iter().any(|reading| now.at - reading.at >= MIN_WINDOW).then_some(NodeUsage { before, now })
+        history.push(latest.clone());
+        previous
+            .iter()
+            .any(|sample| latest.time - sample.time >= MIN_WINDOW)
+            .then_some(NodeUsage { earlier: previous, latest })
     }
 }
 
@@ -127,20 +134,23 @@ mod tests {
 
     #[tokio::test]
     async fn two_samples_yield_usage() {
-        let (readings, start) = (Readings::default(), crate::util::clock::instant());
+        let (samples, start) = (UsageSamples::default(), crate::util::clock::instant());
         let sample = |seconds: u64, cpu: f64| {
-            readings.add("a", Reading::parse(start + Duration::from_secs(seconds), &page(cpu)))
+            samples.add("a", UsageSample::parse(start + Duration::from_secs(seconds), &page(cpu)))
         };
-        let owner = ("n".to_owned(), "p".to_owned(), "c".to_owned());
+        let key = ("n".to_owned(), "p".to_owned(), "c".to_owned());
         assert!(sample(0, 100.0).is_none());
-        let used = sample(2, 101.0).unwrap();
+        let usage = sample(2, 101.0).unwrap();
         let span = Duration::from_secs(2);
-        assert_eq!(used.of(&ContainerKey::default()), Some((json!({"cpu": "500000000n", "memory": "2Ki"}), span)));
-        assert_eq!(used.of(&owner), Some((json!({"cpu": "250000000n", "memory": "1Ki"}), span)));
-        assert_eq!(used.of(&("n".to_owned(), "q".to_owned(), "c".to_owned())), None);
-        assert!(readings.current("a", start + Duration::from_millis(2500)).is_some());
-        assert!(readings.current("a", start + Duration::from_secs(4)).is_none());
-        let long = sample(14, 113.0).unwrap().of(&ContainerKey::default());
+        assert_eq!(
+            usage.usage_of(&ContainerKey::default()),
+            Some((json!({"cpu": "500000000n", "memory": "2Ki"}), span))
+        );
+        assert_eq!(usage.usage_of(&key), Some((json!({"cpu": "250000000n", "memory": "1Ki"}), span)));
+        assert_eq!(usage.usage_of(&("n".to_owned(), "q".to_owned(), "c".to_owned())), None);
+        assert!(samples.current("a", start + Duration::from_millis(2500)).is_some());
+        assert!(samples.current("a", start + Duration::from_secs(4)).is_none());
+        let long = sample(14, 113.0).unwrap().usage_of(&ContainerKey::default());
         assert_eq!(long, Some((json!({"cpu": "1000000000n", "memory": "2Ki"}), Duration::from_secs(12))));
         assert!(sample(200, 114.0).is_none(), "old samples are ignored");
     }

@@ -130,7 +130,7 @@ impl ParsedCsr {
     }
 
     pub fn in_organization(&self, name: &str) -> bool {
-        self.organizations.iter().any(|it| it == name)
+        self.organizations.iter().any(|organization| organization == name)
     }
 }
 
@@ -143,8 +143,8 @@ impl Pki {
         let mut params = CertificateParams::default();
         params.subject_alt_names = csr.names;
         let usages = [(SIGNATURE, KeyUsagePurpose::DigitalSignature), (ENCIPHERMENT, KeyUsagePurpose::KeyEncipherment)];
-        let wanted = usages.into_iter().filter(|(name, _)| options.usages.contains(name));
-        params.key_usages = wanted.map(|(_, usage)| usage).collect();
+        let requested = usages.into_iter().filter(|(name, _)| options.usages.contains(name));
+        params.key_usages = requested.map(|(_, usage)| usage).collect();
         params.extended_key_usages = vec![options.signer.purpose().1];
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
@@ -180,27 +180,27 @@ fn convert_san(name: &GeneralName<'_>) -> Option<SanType> {
 fn with_subject(draft: &[u8], subject: &[u8], key: &KeyPair) -> Option<Vec<u8>> {
     const SEQUENCE: u8 = 0x30;
     const BIT_STRING: u8 = 0x03;
-    let [unsigned, algorithm, _] = members(draft)?[..] else { return None };
-    let mut fields = members(unsigned)?;
+    let [unsigned, algorithm, _] = der_elements(draft)?[..] else { return None };
+    let mut fields = der_elements(unsigned)?;
     // After version, serial number, algorithm, issuer and validity.
     *fields.get_mut(5)? = subject;
-    let unsigned = tagged(SEQUENCE, &fields.concat());
-    let signature = tagged(BIT_STRING, &[&[0], &key.sign(&unsigned).ok()?[..]].concat());
-    Some(tagged(SEQUENCE, &[&unsigned[..], algorithm, &signature].concat()))
+    let unsigned = der_encode(SEQUENCE, &fields.concat());
+    let signature = der_encode(BIT_STRING, &[&[0], &key.sign(&unsigned).ok()?[..]].concat());
+    Some(der_encode(SEQUENCE, &[&unsigned[..], algorithm, &signature].concat()))
 }
 
 /// Splits a DER sequence into its encoded elements.
-fn members(sequence: &[u8]) -> Option<Vec<&[u8]>> {
-    let (mut rest, mut all) = (Any::from_der(sequence).ok()?.1.data, Vec::new());
+fn der_elements(sequence: &[u8]) -> Option<Vec<&[u8]>> {
+    let (mut rest, mut elements) = (Any::from_der(sequence).ok()?.1.data, Vec::new());
     while !rest.is_empty() {
         let (member, next) = rest.split_at(rest.len() - Any::from_der(rest).ok()?.0.len());
-        all.push(member);
+        elements.push(member);
         rest = next;
     }
-    Some(all)
+    Some(elements)
 }
 
-fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
+fn der_encode(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len().to_be_bytes();
     let length = &length[length.iter().take_while(|byte| **byte == 0).count()..];
     match length {

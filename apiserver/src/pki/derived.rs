@@ -13,9 +13,9 @@ use crate::util::hex;
 
 /// HKDF salt and labels. Changing them changes every derived secret.
 const SALT: &[u8] = b"minik8s, of the key of the cluster's CA";
-const NODES: &[u8] = b"the authority of nodes' servers";
-const FRONT: &[u8] = b"the authority of requests that are passed on";
-const TOKEN: &[u8] = b"the secret of the join token of ";
+const KUBELET_CA_LABEL: &[u8] = b"the authority of nodes' servers";
+const FRONT_PROXY_CA_LABEL: &[u8] = b"the authority of requests that are passed on";
+const JOIN_TOKEN_LABEL: &[u8] = b"the secret of the join token of ";
 
 /// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410).
 const PKCS8_HEAD: [u8; 16] =
@@ -44,20 +44,20 @@ impl Derived {
 
     /// Derives the join token secret of a rotation.
     pub fn token_secret(&self, rotation: &str) -> String {
-        hex::encode(&self.expand(&[TOKEN, rotation.as_bytes()])[..16])
+        hex::encode(&self.expand(&[JOIN_TOKEN_LABEL, rotation.as_bytes()])[..16])
     }
 
     pub fn kubelet_serving_ca(&self) -> Result<DerivedCa, rcgen::Error> {
-        self.derive_ca(NODES, "minik8s-nodes-ca")
+        self.derive_ca(KUBELET_CA_LABEL, "minik8s-nodes-ca")
     }
 
     /// The CA by which extension servers authenticate proxied requests.
     pub fn front_proxy_ca(&self) -> Result<DerivedCa, rcgen::Error> {
-        self.derive_ca(FRONT, "minik8s-front-proxy-ca")
+        self.derive_ca(FRONT_PROXY_CA_LABEL, "minik8s-front-proxy-ca")
     }
 
-    fn derive_ca(&self, of: &[u8], name: &str) -> Result<DerivedCa, rcgen::Error> {
-        let pkcs8 = [&PKCS8_HEAD[..], &self.expand(&[of])].concat();
+    fn derive_ca(&self, label: &[u8], name: &str) -> Result<DerivedCa, rcgen::Error> {
+        let pkcs8 = [&PKCS8_HEAD[..], &self.expand(&[label])].concat();
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -86,13 +86,13 @@ mod tests {
     fn derivation_depends_only_on_ca_key() {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
         let other = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
-        let of = |key: &str| Derived::of(key).unwrap();
-        let public = |key: &str| of(key).kubelet_serving_ca().unwrap().issuer.key().public_key_raw().to_vec();
+        let derive = |key: &str| Derived::of(key).unwrap();
+        let public = |key: &str| derive(key).kubelet_serving_ca().unwrap().issuer.key().public_key_raw().to_vec();
         assert_eq!(public(&key), public(&key));
         assert_ne!(public(&key), public(&other));
-        assert_eq!(of(&key).token_secret("a"), of(&key).token_secret("a"));
-        assert_ne!(of(&key).token_secret("a"), of(&key).token_secret("b"));
-        assert_ne!(of(&key).token_secret("a"), of(&other).token_secret("a"));
+        assert_eq!(derive(&key).token_secret("a"), derive(&key).token_secret("a"));
+        assert_ne!(derive(&key).token_secret("a"), derive(&key).token_secret("b"));
+        assert_ne!(derive(&key).token_secret("a"), derive(&other).token_secret("a"));
         assert!(Derived::of("nonsense").is_err());
     }
 }

@@ -35,8 +35,8 @@ fn pool(network: &Network, change: &Change<'_>) -> Result<Pool, Status> {
     let kind =
         built_in().by_plural("networking.k8s.io", "v1", "servicecidrs").expect("ranges of services are built in");
     for range in change.list_related(kind)?.iter().filter(|range| meta::deletion_timestamp(range).is_none()) {
-        let more = items(&range["spec"], "cidrs").iter().filter_map(|network| network.as_str()?.parse().ok());
-        networks.extend(more.filter(|network| !services.iter().any(|own| own == *network)));
+        let cidrs = items(&range["spec"], "cidrs").iter().filter_map(|network| network.as_str()?.parse().ok());
+        networks.extend(cidrs.filter(|network| !services.iter().any(|configured| configured == *network)));
     }
     Ok(Pool { networks, dns })
 }
@@ -44,7 +44,7 @@ fn pool(network: &Network, change: &Change<'_>) -> Result<Pool, Status> {
 pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let Some(claim) = change.kind.claim else { return Ok(()) };
     let old = (!change.is_new()).then_some(&change.old);
-    let gone = change.outcome == WriteOutcome::Deleted;
+    let is_deleted = change.outcome == WriteOutcome::Deleted;
     let claims = match claim {
         Claim::Addresses => {
             let (state, pool) = (change.state, pool(&app.cluster.network, change)?);
@@ -56,10 +56,10 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
                 }
             }
             let taken = |key: &[u8]| state.contains(key);
-            let new = (!gone).then_some(&mut change.new);
+            let new = (!is_deleted).then_some(&mut change.new);
             service_allocator::allocate(change.kind, &pool, old, new, &taken, util::random::number())?
         }
-        Claim::NodeName if gone => release_node_name(change.state, &change.old)?,
+        Claim::NodeName if is_deleted => release_node_name(change.state, &change.old)?,
         Claim::NodeName => Claims::default(),
     };
     change.claims.compare.extend(claims.compare);

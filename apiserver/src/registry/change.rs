@@ -203,8 +203,9 @@ impl<'a> Change<'a> {
     pub fn list_related(&self, kind: &Arc<Kind>) -> Result<Vec<Value>, Status> {
         let namespace = if kind.namespaced() { &self.write.target.namespace } else { "" };
         let range = keys::collection(kind, namespace);
-        let all = self.state.range(&range.start, &range.end);
-        all.map(|kv| kv.and_then(|kv| storage::codec::decode(&kv.value, kv.mod_revision).map_err(Status::internal)))
+        let entries = self.state.range(&range.start, &range.end);
+        entries
+            .map(|kv| kv.and_then(|kv| storage::codec::decode(&kv.value, kv.mod_revision).map_err(Status::internal)))
             .collect()
     }
 

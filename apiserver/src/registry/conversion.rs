@@ -35,8 +35,8 @@ pub fn read<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Resul
 /// Converts the new object to the storage version, and back for the response, since the round trip may be lossy.
 pub fn write<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        let is_kept = change.outcome == WriteOutcome::Present && (change.new != change.old || change.is_stale);
-        if let Some(version) = change.kind.stored_as.as_deref().filter(|_| is_kept) {
+        let needs_write = change.outcome == WriteOutcome::Present && (change.new != change.old || change.is_stale);
+        if let Some(version) = change.kind.stored_as.as_deref().filter(|_| needs_write) {
             let stored = in_version(&app.egress, change.kind, version, change.new.take()).await?;
             change.new = in_version(&app.egress, change.kind, &change.kind.api_version(), stored.clone()).await?;
             change.stored = Some(stored);

@@ -21,7 +21,7 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let (target, validation) = (&change.write.target, change.write.validation);
     let missing = || Status::not_found(change.kind, &target.name);
     let expected = match &target.subresource_spec {
-        Some(face) => BodyType::subresource(&target.kind, face)?,
+        Some(subresource_spec) => BodyType::subresource(&target.kind, subresource_spec)?,
         None => BodyType::object(&target.kind),
     };
     let (mut new, duplicates) = match &change.write.op {

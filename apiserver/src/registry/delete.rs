@@ -39,8 +39,8 @@ pub struct Preconditions {
 
 impl DeleteOptions {
     /// Dry run may be requested in the query or in the options.
-    pub fn dry_run(&self, by_query: DryRun) -> DryRun {
-        if self.dry_run.iter().any(|d| d == "All") { DryRun::All } else { by_query }
+    pub fn dry_run(&self, from_query: DryRun) -> DryRun {
+        if self.dry_run.iter().any(|d| d == "All") { DryRun::All } else { from_query }
     }
 
     /// The propagation policy, if specified.
@@ -65,11 +65,12 @@ impl DeleteOptions {
 pub fn is_immediate(kind: &Kind, old: &Value, options: &DeleteOptions) -> Result<bool, Status> {
     check_preconditions(kind, old, options.preconditions.as_ref())?;
     // Some kinds add a finalizer on deletion.
-    let mut nothing = Value::Null;
-    kind.strategy.prepare_delete(&mut nothing);
-    let is_held = |object: &Value| meta::finalizers(object).next().is_some() || kind.strategy.blocks_deletion(object);
+    let mut empty_object = Value::Null;
+    kind.strategy.prepare_delete(&mut empty_object);
+    let is_blocked =
+        |object: &Value| meta::finalizers(object).next().is_some() || kind.strategy.blocks_deletion(object);
     let is_marked = meta::deletion_timestamp(old).is_some();
-    let waits = is_marked || is_held(&nothing) || is_held(old) || grace_period(kind, old, options) != 0;
+    let waits = is_marked || is_blocked(&empty_object) || is_blocked(old) || grace_period(kind, old, options) != 0;
     Ok(!waits && finalizers(kind, old, options).is_empty())
 }
 
@@ -87,18 +88,18 @@ pub fn mark(kind: &Kind, old: &Value, options: &DeleteOptions, now: i64) -> Resu
     meta::set_finalizers(&mut new, finalizers(kind, old, options));
     let grace = grace_period(kind, old, options);
 
-    let marked = meta::deletion_timestamp(old).and_then(time::parse);
-    let running = meta::deletion_grace_period(old).unwrap_or(0);
-    match marked {
+    let deletion_time = meta::deletion_timestamp(old).and_then(time::parse);
+    let current_grace = meta::deletion_grace_period(old).unwrap_or(0);
+    match deletion_time {
         // A later request can only shorten the grace period.
-        Some(_) if grace >= running => {}
-        before => {
+        Some(_) if grace >= current_grace => {}
+        previous => {
             // The client may send any value.
             let end = now.saturating_add(grace);
-            meta::set(&mut new, "deletionTimestamp", time::rfc3339(before.map_or(end, |granted| granted.min(end))));
+            meta::set(&mut new, "deletionTimestamp", time::rfc3339(previous.map_or(end, |deadline| deadline.min(end))));
             meta::set(&mut new, "deletionGracePeriodSeconds", grace);
             let generation = meta::generation(old);
-            if before.is_none() && generation > 0 {
+            if previous.is_none() && generation > 0 {
                 meta::set_generation(&mut new, generation.saturating_add(1));
             }
         }
@@ -107,17 +108,18 @@ pub fn mark(kind: &Kind, old: &Value, options: &DeleteOptions, now: i64) -> Resu
     Ok(new)
 }
 
-fn check_preconditions(kind: &Kind, old: &Value, wanted: Option<&Preconditions>) -> Result<(), Status> {
-    let Some(wanted) = wanted else { return Ok(()) };
-    let fail = |what: &str, wanted: &str, found: &str| {
-        let message = format!("Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {found}");
+fn check_preconditions(kind: &Kind, old: &Value, preconditions: Option<&Preconditions>) -> Result<(), Status> {
+    let Some(preconditions) = preconditions else { return Ok(()) };
+    let fail = |field: &str, expected: &str, found: &str| {
+        let message =
+            format!("Precondition failed: {field} in precondition: {expected}, {field} in object meta: {found}");
         Status::conflict_because(kind, meta::name(old), &message)
     };
-    match &wanted.uid {
+    match &preconditions.uid {
         Some(uid) if uid != meta::uid(old) => return Err(fail("UID", uid, meta::uid(old))),
         _ => {}
     }
-    match &wanted.resource_version {
+    match &preconditions.resource_version {
         Some(version) if version != meta::resource_version(old) => {
             Err(fail("ResourceVersion", version, meta::resource_version(old)))
         }
@@ -182,34 +184,38 @@ mod tests {
     #[test]
     fn only_finalizers_delay_deletion() {
         let plain = stored(json!({"metadata": {}}));
-        let held = stored(json!({"metadata": {"finalizers": ["x"]}}));
+        let with_finalizer = stored(json!({"metadata": {"finalizers": ["x"]}}));
         assert_eq!(run("configmaps", &plain, DeleteOptions::default()), None);
-        let marked = run("configmaps", &held, DeleteOptions::default()).expect("a finalizer holds it");
+        let marked = run("configmaps", &with_finalizer, DeleteOptions::default()).expect("a finalizer holds it");
         assert_eq!(meta::deletion_timestamp(&marked), Some("2023-11-14T22:13:20Z"));
         assert_eq!(run("configmaps", &marked, DeleteOptions::default()), Some(marked), "a second one changes nothing");
         for (policy, want) in [(Propagation::Foreground, FOREGROUND), (Propagation::Orphan, ORPHAN)] {
             let options = DeleteOptions { propagation_policy: Some(policy), ..DeleteOptions::default() };
-            let marked = run("configmaps", &plain, options).expect("the collector has to work first");
+            let marked = run("configmaps", &plain, options).expect("the garbage collector's finalizer delays deletion");
             assert!(meta::has_finalizer(&marked, want));
         }
     }
 
     #[test]
     fn immediate_deletion_agrees_with_marking() {
-        let definitions = built_in().by_plural("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+        let crd_kind = built_in().by_plural("apiextensions.k8s.io", "v1", "customresourcedefinitions");
         let on_a_node = json!({"metadata": {}, "spec": {"nodeName": "a", "terminationGracePeriodSeconds": 30}});
-        for (kind, object, propagation_policy, ends) in [
+        for (kind, object, propagation_policy, is_removed) in [
             (core("configmaps"), json!({"metadata": {}}), None, true),
             (core("configmaps"), json!({"metadata": {"finalizers": ["x"]}}), None, false),
             (core("configmaps"), json!({"metadata": {}}), Some(Propagation::Foreground), false),
             (core("pods"), json!({"metadata": {}}), None, true),
             (core("pods"), on_a_node, None, false),
             (core("namespaces"), json!({"metadata": {}, "spec": {"finalizers": ["kubernetes"]}}), None, false),
-            (definitions.expect("definitions are served"), json!({"metadata": {}}), None, false),
+            (crd_kind.expect("definitions are served"), json!({"metadata": {}}), None, false),
         ] {
             let (object, options) = (stored(object), DeleteOptions { propagation_policy, ..DeleteOptions::default() });
-            let stands = !is_finished(kind, &mark(kind, &object, &options, NOW).unwrap());
-            assert_eq!((is_immediate(kind, &object, &options).unwrap(), stands), (ends, !ends), "{object}");
+            let remains = !is_finished(kind, &mark(kind, &object, &options, NOW).unwrap());
+            assert_eq!(
+                (is_immediate(kind, &object, &options).unwrap(), remains),
+                (is_removed, !is_removed),
+                "{object}"
+            );
         }
     }
 
@@ -217,10 +223,13 @@ mod tests {
     fn job_pods_are_orphaned_by_default() {
         let jobs = built_in().by_plural("batch", "v1", "jobs").expect("jobs are served");
         let object = stored(json!({"metadata": {}}));
-        for (propagation_policy, stay) in [(None, true), (Some(Propagation::Background), false)] {
+        for (propagation_policy, is_orphaned) in [(None, true), (Some(Propagation::Background), false)] {
             let options = DeleteOptions { propagation_policy, ..DeleteOptions::default() };
             let marked = mark(jobs, &object, &options, NOW).unwrap();
-            assert_eq!((meta::has_finalizer(&marked, ORPHAN), options.warning(jobs).is_some()), (stay, stay));
+            assert_eq!(
+                (meta::has_finalizer(&marked, ORPHAN), options.warning(jobs).is_some()),
+                (is_orphaned, is_orphaned)
+            );
         }
     }
 
@@ -246,7 +255,7 @@ mod tests {
         };
         assert_eq!(run(&pod(""), None), None);
         assert_eq!(run(&pod("a"), Some(0)), None);
-        let marked = run(&pod("a"), None).expect("a node has to stop it");
+        let marked = run(&pod("a"), None).expect("a scheduled pod terminates gracefully");
         assert_eq!(meta::deletion_timestamp(&marked), Some("2023-11-14T22:13:50Z"));
         assert_eq!((meta::deletion_grace_period(&marked), meta::generation(&marked)), (Some(30), 2));
         assert_eq!(run(&marked, None).as_ref(), Some(&marked));
@@ -255,7 +264,7 @@ mod tests {
         assert_eq!(meta::deletion_grace_period(&shorter), Some(5));
         assert_eq!(run(&marked, Some(0)), None);
         for endless in [999_999_999_999, i64::MAX] {
-            let marked = run(&pod("a"), Some(endless)).expect("a node has to stop it");
+            let marked = run(&pod("a"), Some(endless)).expect("a scheduled pod terminates gracefully");
             assert!(meta::deletion_timestamp(&marked).and_then(time::parse).is_some_and(|end| end > NOW), "{marked}");
         }
     }

@@ -47,7 +47,7 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
         }
     };
     match consume_budget(budget, &change.old, now)? {
-        Some(taken) => change.update_related(budgets, &taken),
+        Some(updated) => change.update_related(budgets, &updated),
         None => Ok(()),
     }
 }
@@ -67,9 +67,11 @@ fn selects(budget: &Value, pod: &Value) -> bool {
 pub fn consume_budget(budget: &Value, pod: &Value, now: i64) -> Result<Option<Value>, Status> {
     let (spec, status, name) = (&budget["spec"], &budget["status"], meta::name(budget));
     let count = |key: &str| int(status, key).unwrap_or_default();
-    let is_ready = items(&pod["status"], "conditions").iter().any(|it| it["type"] == "Ready" && it["status"] == "True");
-    let (healthy, wanted) = (count("currentHealthy"), count("desiredHealthy"));
-    if !is_ready && (str_field(spec, "unhealthyPodEvictionPolicy") == "AlwaysAllow" || healthy >= wanted && wanted > 0)
+    let is_ready =
+        items(&pod["status"], "conditions").iter().any(|entry| entry["type"] == "Ready" && entry["status"] == "True");
+    let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
+    if !is_ready
+        && (str_field(spec, "unhealthyPodEvictionPolicy") == "AlwaysAllow" || healthy >= desired && desired > 0)
     {
         return Ok(None);
     }
@@ -97,8 +99,8 @@ pub fn consume_budget(budget: &Value, pod: &Value, now: i64) -> Result<Option<Va
         let detail = match condition_detail.filter(|(_, message)| !message.is_empty()) {
             // The desired count is unknown then.
             Some(("SyncFailed", message)) => format!("{blocked} because it failed sync: {message}"),
-            _ if healthy <= wanted => {
-                format!("The disruption budget {name} needs {wanted} healthy pods and has {healthy} currently")
+            _ if healthy <= desired => {
+                format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently")
             }
             Some((reason, message)) => format!("{blocked} ({reason}): {message}"),
             None => blocked,
@@ -128,22 +130,26 @@ mod tests {
             json!({"metadata": {"name": "p", "labels": {"a": "b"}},
                 "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]}})
         };
-        let left = consume_budget(&budget(1, 1), &pod("True"), 0).unwrap().unwrap();
-        assert_eq!(left["status"]["disruptionsAllowed"], 0);
-        assert_eq!(left["status"]["disruptedPods"], json!({"p": "1970-01-01T00:00:00Z"}));
-        let mut lost = budget(1, 0);
-        lost["status"]["conditions"] =
+        let updated = consume_budget(&budget(1, 1), &pod("True"), 0).unwrap().unwrap();
+        assert_eq!(updated["status"]["disruptionsAllowed"], 0);
+        assert_eq!(updated["status"]["disruptedPods"], json!({"p": "1970-01-01T00:00:00Z"}));
+        let mut sync_failed = budget(1, 0);
+        sync_failed["status"]["conditions"] =
             json!([{"type": "DisruptionAllowed", "status": "False", "reason": "SyncFailed", "message": "no scale"}]);
         for (budget, cause) in [
             (budget(1, 0), "needs 2 healthy pods and has 2 currently"),
             (budget(2, 1), "still being"),
-            (lost, "because it failed sync: no scale"),
+            (sync_failed, "because it failed sync: no scale"),
         ] {
-            let refused = consume_budget(&budget, &pod("True"), 0).unwrap_err();
-            assert_eq!(refused.code, 429);
-            assert!(refused.details.causes[0].message.contains(cause), "{refused}");
+            let rejection = consume_budget(&budget, &pod("True"), 0).unwrap_err();
+            assert_eq!(rejection.code, 429);
+            assert!(rejection.details.causes[0].message.contains(cause), "{rejection}");
         }
-        assert_eq!(consume_budget(&budget(1, 0), &pod("False"), 0).unwrap(), None, "those that are ready suffice");
+        assert_eq!(
+            consume_budget(&budget(1, 0), &pod("False"), 0).unwrap(),
+            None,
+            "an unready pod is evictable while enough pods are healthy"
+        );
         assert!(selects(&budget(1, 0), &pod("True")));
         assert!(!selects(&json!({"spec": {}}), &pod("True")));
         assert!(ignores_budget(&json!({"status": {"phase": "Pending"}})) && !ignores_budget(&pod("True")));

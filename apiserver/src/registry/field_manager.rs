@@ -135,10 +135,10 @@ pub fn finish_apply(
     let is_kubectl = change.write.manager.name == "kubectl" && target.subresource_spec.is_none();
     let applied = apply(force).or_else(|conflicts| {
         let last = last_applied(live).filter(|_| is_kubectl);
-        let others = last
+        let remaining = last
             .map(|last| managed_fields::without_last_applied(&kind.schema, live, &last, conflicts.clone()))
             .unwrap_or(conflicts);
-        if others.is_empty() { apply(Force::Yes) } else { Err(others) }
+        if remaining.is_empty() { apply(Force::Yes) } else { Err(remaining) }
     });
     change.new = applied.map_err(|conflicts| conflict_status(&conflicts))?;
     kind.to_stored(&mut change.new);
@@ -181,15 +181,15 @@ fn mistyped(kind: &Kind, namespace: &str, config: &Value, errors: &[(String, Str
     let describe = |(path, detail): &(String, String)| {
         format!("{}: {detail}", managed_fields::managed_path(&kind.schema, config, path))
     };
-    let all: Vec<String> = errors.iter().map(describe).collect();
-    let all = if let [one] = &*all { one.clone() } else { format!("errors:\n  {}", all.join("\n  ")) };
-    let about = format!("{namespace}/{}; {}, Kind={}", meta::name(config), kind.api_version(), kind.kind);
-    Status::bad_request(format!("failed to create typed patch object ({about}): {all}"))
+    let messages: Vec<String> = errors.iter().map(describe).collect();
+    let messages = if let [only] = &*messages { only.clone() } else { format!("errors:\n  {}", messages.join("\n  ")) };
+    let object_ref = format!("{namespace}/{}; {}, Kind={}", meta::name(config), kind.api_version(), kind.kind);
+    Status::bad_request(format!("failed to create typed patch object ({object_ref}): {messages}"))
 }
 
 fn conflict_status(conflicts: &[Conflict]) -> Status {
     let (mut summary, mut causes) = (String::new(), Vec::new());
-    for Conflict { with, fields } in conflicts {
+    for Conflict { manager: with, fields } in conflicts {
         summary += &format!("\nconflicts with {with}:");
         for field in fields.paths() {
             summary += &format!("\n- {field}");

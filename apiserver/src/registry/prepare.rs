@@ -41,7 +41,7 @@ pub fn create(
             // A non-pointer status is always present in Kubernetes, and patches rely on that.
             let status = kind.schema.field("status").filter(|field| field.presence != Presence::Optional);
             if let Some(status) = status.and_then(|field| field.ty.message()) {
-                fields.insert("status".to_owned(), schema::blank(status));
+                fields.insert("status".to_owned(), schema::zero_object(status));
             }
         }
         let is_present = |field: &&str| fields.contains_key(*field) || kind.schema.field(field).is_some();
@@ -86,21 +86,21 @@ pub fn update(
     kind: &Kind,
     mut new: Value,
     old: &Value,
-    part: UpdateScope,
+    scope: UpdateScope,
     context: &Context<'_>,
 ) -> Result<Value, Status> {
     set_namespace(kind, meta::namespace(old), &mut new)?;
     meta::set_name(&mut new, meta::name(old));
     meta::carry_over(&mut new, old);
-    let mut new = match part {
+    let mut new = match scope {
         UpdateScope::Main => keep_status(kind, new, old),
         UpdateScope::Status | UpdateScope::Approval => only_status(kind, new, old),
         UpdateScope::Ephemeral => only_ephemeral(new, old),
         UpdateScope::Resources => only_spec(new, old),
     };
-    kind.strategy.prepare_update(&mut new, old, part, context);
+    kind.strategy.prepare_update(&mut new, old, scope, context);
     let generation = meta::generation(old);
-    let is_status = matches!(part, UpdateScope::Status | UpdateScope::Approval);
+    let is_status = matches!(scope, UpdateScope::Status | UpdateScope::Approval);
     if generation > 0 && !is_status && kind.bumps_generation(&new, old) {
         meta::set_generation(&mut new, generation.saturating_add(1));
     }
@@ -247,18 +247,18 @@ mod tests {
 
     #[test]
     fn create_sets_server_owned_fields() {
-        let made =
+        let created =
             new("configmaps", "n", json!({"metadata": {"name": "a", "uid": "mine"}, "data": {"x": "y"}})).unwrap();
         let want = json!({"metadata": {"name": "a", "namespace": "n", "uid": "u", "creationTimestamp": "2023-11-14T22:13:20Z"}, "data": {"x": "y"}});
-        assert_eq!((&made["metadata"], &made["data"]), (&want["metadata"], &want["data"]));
+        assert_eq!((&created["metadata"], &created["data"]), (&want["metadata"], &want["data"]));
         let namespace = new("namespaces", "", json!({"metadata": {"name": "a"}})).unwrap();
         assert_eq!(namespace["spec"]["finalizers"], json!(["kubernetes"]));
         assert_eq!(namespace["status"]["phase"], "Active");
         // A Node is created with its status.
         for (plural, status) in [("nodes", json!({"phase": "x"})), ("pods", Value::Null)] {
-            let made = new(plural, "n", json!({"metadata": {"name": "a"}, "status": {"phase": "x"}})).unwrap();
-            assert!(plural == "pods" || made["status"] == status, "{made}");
-            assert!(plural == "nodes" || made["status"]["phase"] != "x", "{made}");
+            let created = new(plural, "n", json!({"metadata": {"name": "a"}, "status": {"phase": "x"}})).unwrap();
+            assert!(plural == "pods" || created["status"] == status, "{created}");
+            assert!(plural == "nodes" || created["status"]["phase"] != "x", "{created}");
         }
         assert_eq!(new("configmaps", "n", json!({"metadata": {"name": "a", "namespace": "m"}})).unwrap_err().code, 400);
         assert_eq!(
@@ -286,11 +286,15 @@ mod tests {
         ] {
             assert_eq!(apply(json!({"metadata": metadata})).unwrap_err().code, code, "{metadata}");
         }
-        let others = json!({"metadata": {"name": "a", "uid": "other"}});
-        let of_others =
-            |body_kind| check_identity(core("configmaps"), &others, &old, body_kind).map_err(|status| status.code);
-        assert_eq!((of_others(BodyKind::Whole), of_others(BodyKind::Patched)), (Err(409), Ok(())));
-        assert_eq!(of_others(BodyKind::Action), Err(409), "a binding may be for a pod that had this name before");
+        let other_uid = json!({"metadata": {"name": "a", "uid": "other"}});
+        let check_other_uid =
+            |body_kind| check_identity(core("configmaps"), &other_uid, &old, body_kind).map_err(|status| status.code);
+        assert_eq!((check_other_uid(BodyKind::Whole), check_other_uid(BodyKind::Patched)), (Err(409), Ok(())));
+        assert_eq!(
+            check_other_uid(BodyKind::Action),
+            Err(409),
+            "a binding for an earlier pod of the same name conflicts"
+        );
         let bundles = built_in().by_plural("certificates.k8s.io", "v1", "clustertrustbundles").expect("it is built in");
         for (version, code) in [("7", None), ("", Some(422)), ("0", Some(422))] {
             let checked = check_identity(
@@ -312,22 +316,25 @@ mod tests {
         let old = stored(
             json!({"metadata": {"namespace": "n", "generation": 2}, "spec": {"replicas": 1}, "status": {"replicas": 1}}),
         );
-        let only = only_status(
+        let status_update = only_status(
             core("replicationcontrollers"),
             json!({"metadata": {"labels": {"a": "b"}}, "spec": {}, "status": {"replicas": 5}}),
             &old,
         );
-        assert_eq!((&only["spec"]["replicas"], &only["status"]["replicas"]), (&json!(1), &json!(5)));
-        assert_eq!(meta::label(&only, "a"), Some("b"));
-        let held = json!({"metadata": {"finalizers": ["a.io/x"], "ownerReferences": [{"uid": "o"}]}, "status": {}});
-        let free = |kind: &Kind| only_status(kind, json!({"metadata": {}, "status": {}}), &held)["metadata"].clone();
-        assert_eq!(free(core("replicationcontrollers")), json!({}));
+        assert_eq!((&status_update["spec"]["replicas"], &status_update["status"]["replicas"]), (&json!(1), &json!(5)));
+        assert_eq!(meta::label(&status_update, "a"), Some("b"));
+        let with_finalizers =
+            json!({"metadata": {"finalizers": ["a.io/x"], "ownerReferences": [{"uid": "o"}]}, "status": {}});
+        let updated_metadata = |kind: &Kind| {
+            only_status(kind, json!({"metadata": {}, "status": {}}), &with_finalizers)["metadata"].clone()
+        };
+        assert_eq!(updated_metadata(core("replicationcontrollers")), json!({}));
         let schema =
             Message::for_crd("example.org/v1", "org.example.v1.Widget", CrdSchema::new(Default::default(), "v1"));
         let widgets = Kind::new("example.org", "Widget", "widgets", schema);
-        assert_eq!(free(&widgets), held["metadata"]);
-        let kept = keep_status(core("replicationcontrollers"), json!({"spec": {"replicas": 9}}), &old);
-        assert_eq!((&kept["spec"]["replicas"], &kept["status"]["replicas"]), (&json!(9), &json!(1)));
+        assert_eq!(updated_metadata(&widgets), with_finalizers["metadata"]);
+        let spec_update = keep_status(core("replicationcontrollers"), json!({"spec": {"replicas": 9}}), &old);
+        assert_eq!((&spec_update["spec"]["replicas"], &spec_update["status"]["replicas"]), (&json!(9), &json!(1)));
     }
 
     #[test]
@@ -336,16 +343,16 @@ mod tests {
             json!({"metadata": {"namespace": "n", "finalizers": ["a.io/x", "a.io/y"], "deletionTimestamp": "2023-01-01T00:00:00Z"}}),
         );
         let kind = core("configmaps");
-        let ends = |finalizers: Value, old: &Value| {
+        let set_finalizers = |finalizers: Value, old: &Value| {
             let new = update(kind, json!({"metadata": {"finalizers": finalizers}}), old, UpdateScope::Main, &CONTEXT)
                 .unwrap();
             (is_finished(kind, &new), kind.validate_update(&new, old, UpdateScope::Main).len())
         };
-        assert_eq!(ends(json!(["a.io/x"]), &old), (false, 0));
-        assert_eq!(ends(json!([]), &old), (true, 0));
-        assert_eq!(ends(json!(["a.io/x", "a.io/z"]), &old), (false, 1), "finalizers cannot be added");
+        assert_eq!(set_finalizers(json!(["a.io/x"]), &old), (false, 0));
+        assert_eq!(set_finalizers(json!([]), &old), (true, 0));
+        assert_eq!(set_finalizers(json!(["a.io/x", "a.io/z"]), &old), (false, 1), "finalizers cannot be added");
         meta::set(&mut old, "deletionGracePeriodSeconds", 30);
-        assert_eq!(ends(json!([]), &old), (false, 0), "the grace period is still running");
+        assert_eq!(set_finalizers(json!([]), &old), (false, 0), "the grace period is still running");
     }
 
     #[test]

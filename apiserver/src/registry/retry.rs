@@ -39,7 +39,7 @@ pub struct Attempts<'a> {
     namespace: &'a str,
     guard: Option<ConflictGuard<'a>>,
     freshness: Freshness,
-    left: usize,
+    remaining: usize,
 }
 
 /// The freshness of the state that was read.
@@ -53,22 +53,22 @@ enum Freshness {
 impl<'a> Attempts<'a> {
     pub fn new(storage: &'a Storage, namespace: &'a str) -> Attempts<'a> {
         let freshness = if storage.store.raw().is_sole_leader() { Freshness::Current } else { Freshness::MaybeStale };
-        Attempts { storage, namespace, guard: None, freshness, left: MAX_ATTEMPTS }
+        Attempts { storage, namespace, guard: None, freshness, remaining: MAX_ATTEMPTS }
     }
 
     pub async fn next(&mut self) -> bool {
         if self.guard.is_none() && self.storage.conflict_queue.is_contended(self.namespace) {
             self.guard = self.storage.conflict_queue.acquire(self.namespace).await;
         }
-        let left = self.left.checked_sub(1);
-        self.left = left.unwrap_or(0);
-        left.is_some()
+        let remaining_after = self.remaining.checked_sub(1);
+        self.remaining = remaining_after.unwrap_or(0);
+        remaining_after.is_some()
     }
 
     /// Returns the final result, or `None` to retry.
     pub async fn evaluate<T>(&mut self, attempt: Result<Step<T>, AttemptError>) -> Option<Result<T, Status>> {
         match (attempt, self.freshness) {
-            (Ok(Step::Written(done)), _) | (Ok(Step::Unchanged(done)), Freshness::Current) => Some(Ok(done)),
+            (Ok(Step::Written(result)), _) | (Ok(Step::Unchanged(result)), Freshness::Current) => Some(Ok(result)),
             (Err(AttemptError::Final(status)), _) | (Err(AttemptError::ByState(status)), Freshness::Current) => {
                 Some(Err(status))
             }
@@ -76,7 +76,7 @@ impl<'a> Attempts<'a> {
             (Ok(Step::Conflict), _) => {
                 match &self.guard {
                     None => self.guard = self.storage.conflict_queue.acquire(self.namespace).await,
-                    Some(guard) if self.left < CONTENDED_BELOW => guard.mark_contended(),
+                    Some(guard) if self.remaining < CONTENDED_BELOW => guard.mark_contended(),
                     Some(_) => {}
                 }
                 None

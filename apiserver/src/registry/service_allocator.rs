@@ -12,7 +12,7 @@ use api::{
     },
     net::{
         cidr::Cidr,
-        ip_family::{Family, OfFamily},
+        ip_family::{Family, HasIpFamily},
     },
     validation::field::{int, items, str_field},
 };
@@ -37,7 +37,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    fn of(&self, family: Family) -> impl Iterator<Item = Cidr> {
+    fn cidrs_of(&self, family: Family) -> impl Iterator<Item = Cidr> {
         self.networks.iter().copied().filter(move |network| network.family() == family)
     }
 }
@@ -66,30 +66,30 @@ pub fn allocate(
     taken: &dyn Fn(&[u8]) -> bool,
     random: u64,
 ) -> Result<Claims, Status> {
-    let had = old.map(allocated).unwrap_or_default();
-    let Some(new) = new else { return Ok(claims(&had, &Allocated::default(), "")) };
+    let previous = old.map(allocated).unwrap_or_default();
+    let Some(new) = new else { return Ok(claims(&previous, &Allocated::default(), "")) };
     // Validation rejects changes to existing addresses.
-    let kept = old.map_or(0, |old| items(&old["spec"], "clusterIPs").len());
-    let requested = cluster_ips(pool, kept, new, taken, random)
-        .and_then(|()| node_ports(&had, new, taken, random))
-        .and_then(|()| health_check_port(&had, new, taken, random));
+    let existing_count = old.map_or(0, |old| items(&old["spec"], "clusterIPs").len());
+    let requested = cluster_ips(pool, existing_count, new, taken, random)
+        .and_then(|()| node_ports(&previous, new, taken, random))
+        .and_then(|()| health_check_port(&previous, new, taken, random));
     requested.map_err(|cause| Status::invalid(kind, meta::name(new), vec![cause]))?;
     let owner = format!("{}/{}", meta::namespace(new), meta::name(new));
-    Ok(claims(&had, &allocated(new), &owner))
+    Ok(claims(&previous, &allocated(new), &owner))
 }
 
-fn claims(had: &Allocated, has: &Allocated, owner: &str) -> Claims {
+fn claims(previous: &Allocated, current: &Allocated, owner: &str) -> Claims {
     let keys = |allocated: &Allocated| -> BTreeSet<Bytes> {
         let ips = allocated.ips.iter().map(|ip| keys::cluster_ip(*ip));
         ips.chain(allocated.ports.iter().map(|port| keys::node_port(*port))).collect()
     };
-    let (had, has) = (keys(had), keys(has));
+    let (previous, current) = (keys(previous), keys(current));
     let mut out = Claims::default();
-    for key in has.difference(&had) {
+    for key in current.difference(&previous) {
         out.compare.push(Compare::ModRevision { key: key.clone(), equals: 0 });
         out.ops.push(Op::Put { key: key.clone(), value: Bytes::copy_from_slice(owner.as_bytes()), lease: None });
     }
-    for key in had.difference(&has) {
+    for key in previous.difference(&current) {
         out.ops.push(Op::Delete { start: key.clone(), end: None });
     }
     out
@@ -104,7 +104,7 @@ fn allocated(service: &Value) -> Allocated {
     Allocated { ips, ports: ports.filter(|_| may_have_node_ports(service)).collect() }
 }
 
-fn kind_of(service: &Value) -> &str {
+fn service_type(service: &Value) -> &str {
     service["spec"]["type"].as_str().unwrap_or("ClusterIP")
 }
 
@@ -114,12 +114,12 @@ fn has_addresses(kind: Option<&Value>) -> bool {
 }
 
 fn may_have_node_ports(service: &Value) -> bool {
-    matches!(kind_of(service), "NodePort" | "LoadBalancer")
+    matches!(service_type(service), "NodePort" | "LoadBalancer")
 }
 
 /// Whether unset node ports are allocated.
 fn gets_node_ports(service: &Value) -> bool {
-    match kind_of(service) {
+    match service_type(service) {
         "NodePort" => true,
         "LoadBalancer" => service["spec"]["allocateLoadBalancerNodePorts"] != false,
         _ => false,
@@ -129,13 +129,13 @@ fn gets_node_ports(service: &Value) -> bool {
 const HEALTH_CHECK: &str = "healthCheckNodePort";
 
 fn needs_health_check(service: &Value) -> bool {
-    kind_of(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
+    service_type(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
 }
 
 /// Allocates an address for each IP family that lacks one.
 fn cluster_ips(
     pool: &Pool,
-    kept: usize,
+    existing_count: usize,
     new: &mut Value,
     taken: &dyn Fn(&[u8]) -> bool,
     random: u64,
@@ -145,8 +145,8 @@ fn cluster_ips(
         return Ok(());
     }
     let strings = |key: &str| -> Vec<String> {
-        let all = spec.get(key).and_then(Value::as_array).into_iter().flatten();
-        all.filter_map(|text| Some(text.as_str()?.to_owned())).collect()
+        let values = spec.get(key).and_then(Value::as_array).into_iter().flatten();
+        values.filter_map(|text| Some(text.as_str()?.to_owned())).collect()
     };
     let single = spec.get("clusterIP").and_then(Value::as_str).filter(|ip| !ip.is_empty()).map(str::to_owned);
     let mut requested = strings("clusterIPs");
@@ -162,12 +162,12 @@ fn cluster_ips(
         let message = format!("Invalid value: [\"{ip}\"]: failed to allocate IP {ip}: {reason}");
         Err(Cause { reason: CauseReason::FieldValueInvalid, message, field: "spec.clusterIPs".into() })
     };
-    for text in requested.iter().skip(kept) {
+    for text in requested.iter().skip(existing_count) {
         // Validation rejects malformed addresses.
         let Ok(ip) = text.parse::<IpAddr>() else { continue };
-        let mut networks = pool.of(Family::of(ip)).peekable();
+        let mut networks = pool.cidrs_of(Family::of(ip)).peekable();
         if let Some(first) = networks.peek().copied()
-            && !networks.any(|network| has(network, ip))
+            && !networks.any(|network| is_allocatable(network, ip))
         {
             return reject(text, format!("the provided IP is not in the valid range {first}"));
         }
@@ -190,14 +190,14 @@ fn cluster_ips(
 }
 
 /// Whether an address is in the range and is neither its network nor its broadcast address.
-fn has(network: Cidr, ip: IpAddr) -> bool {
+fn is_allocatable(network: Cidr, ip: IpAddr) -> bool {
     network.contains(ip) && ip != network.base() && (ip.is_ipv6() || ip != network.last())
 }
 
 /// Finds a free address from a random start, so that concurrent allocations rarely collide.
 fn pick_ip(pool: &Pool, family: Family, taken: &dyn Fn(&[u8]) -> bool, random: u64) -> Option<IpAddr> {
     let is_free = |ip: &IpAddr| *ip != pool.dns && !taken(&keys::cluster_ip(*ip));
-    pool.of(family).find_map(|network| {
+    pool.cidrs_of(family).find_map(|network| {
         let size = network.len();
         let band = (size / 16).clamp(MIN_STATIC_BAND.min(size / 2), MAX_STATIC_BAND);
         // Neither the network's own address nor the broadcast address; the static band last.
@@ -209,12 +209,12 @@ fn pick_ip(pool: &Pool, family: Family, taken: &dyn Fn(&[u8]) -> bool, random: u
     })
 }
 
-fn node_ports(had: &Allocated, new: &mut Value, taken: &dyn Fn(&[u8]) -> bool, random: u64) -> Result<(), Cause> {
+fn node_ports(previous: &Allocated, new: &mut Value, taken: &dyn Fn(&[u8]) -> bool, random: u64) -> Result<(), Cause> {
     let gets_ports = gets_node_ports(new);
     if !may_have_node_ports(new) {
         return Ok(());
     }
-    let mut mine: BTreeSet<u16> = allocated(new).ports;
+    let mut own_ports: BTreeSet<u16> = allocated(new).ports;
     let mut seen_ports = BTreeSet::new();
     let Some(ports) = new.pointer_mut("/spec/ports").and_then(Value::as_array_mut) else { return Ok(()) };
     for (i, port) in ports.iter_mut().enumerate() {
@@ -223,17 +223,18 @@ fn node_ports(had: &Allocated, new: &mut Value, taken: &dyn Fn(&[u8]) -> bool, r
             continue;
         }
         let is_duplicate = requested != 0 && !seen_ports.insert((requested, str_field(port, "protocol").to_owned()));
-        let found = node_port(requested, had, &mine, taken, random.wrapping_add(i as u64));
-        let found = if is_duplicate { Err(ALREADY_ALLOCATED) } else { found };
-        let found = found.map_err(|reason| invalid_port(requested, reason, format!("spec.ports[{i}].nodePort")))?;
-        mine.insert(found);
-        port["nodePort"] = found.into();
+        let allocated_port = node_port(requested, previous, &own_ports, taken, random.wrapping_add(i as u64));
+        let allocated_port = if is_duplicate { Err(ALREADY_ALLOCATED) } else { allocated_port };
+        let allocated_port =
+            allocated_port.map_err(|reason| invalid_port(requested, reason, format!("spec.ports[{i}].nodePort")))?;
+        own_ports.insert(allocated_port);
+        port["nodePort"] = allocated_port.into();
     }
     Ok(())
 }
 
 fn health_check_port(
-    had: &Allocated,
+    previous: &Allocated,
     new: &mut Value,
     taken: &dyn Fn(&[u8]) -> bool,
     random: u64,
@@ -241,11 +242,11 @@ fn health_check_port(
     if !needs_health_check(new) {
         return Ok(());
     }
-    let (requested, mine) = (int(&new["spec"], HEALTH_CHECK).unwrap_or_default(), allocated(new).ports);
+    let (requested, own_ports) = (int(&new["spec"], HEALTH_CHECK).unwrap_or_default(), allocated(new).ports);
     // Offset the search past the Service's own node ports.
-    let found = node_port(requested, had, &mine, taken, random.wrapping_add(mine.len() as u64));
+    let allocated_port = node_port(requested, previous, &own_ports, taken, random.wrapping_add(own_ports.len() as u64));
     new["spec"][HEALTH_CHECK] =
-        found.map_err(|reason| invalid_port(requested, reason, format!("spec.{HEALTH_CHECK}")))?.into();
+        allocated_port.map_err(|reason| invalid_port(requested, reason, format!("spec.{HEALTH_CHECK}")))?.into();
     Ok(())
 }
 
@@ -258,8 +259,8 @@ const ALREADY_ALLOCATED: &str = "provided port is already allocated";
 /// Returns the requested port, or a free one for 0.
 fn node_port(
     requested: i64,
-    had: &Allocated,
-    mine: &BTreeSet<u16>,
+    previous: &Allocated,
+    own_ports: &BTreeSet<u16>,
     taken: &dyn Fn(&[u8]) -> bool,
     random: u64,
 ) -> Result<u16, &'static str> {
@@ -268,10 +269,10 @@ fn node_port(
         Ok(0) => {
             let (first, count) = (*NODE_PORTS.start(), NODE_PORTS.end() - NODE_PORTS.start() + 1);
             let start = (random % u64::from(count)) as u16;
-            let mut all = (0..count).map(|n| first + (start + n) % count);
-            all.find(|port| !mine.contains(port) && is_free(port)).ok_or("every node port is taken")
+            let mut candidates = (0..count).map(|n| first + (start + n) % count);
+            candidates.find(|port| !own_ports.contains(port) && is_free(port)).ok_or("every node port is taken")
         }
-        Ok(requested) if had.ports.contains(&requested) => Ok(requested),
+        Ok(requested) if previous.ports.contains(&requested) => Ok(requested),
         Ok(requested) if NODE_PORTS.contains(&requested) => Some(requested).filter(is_free).ok_or(ALREADY_ALLOCATED),
         _ => Err("provided port is not in the valid range. The range of valid ports is 30000-32767"),
     }
@@ -324,17 +325,17 @@ mod tests {
         assert_eq!(new["spec"][HEALTH_CHECK], 30007);
         assert!(written(&claims).contains(&"+/allocations/nodeport/30007".to_owned()), "{claims:?}");
         // An update keeps it; changing the policy releases it.
-        let mut kept = local(json!(0));
-        assert_eq!(run(Some(&new), Some(&mut kept), &["/allocations/nodeport/30007"]).unwrap(), Claims::default());
-        assert_eq!(kept["spec"][HEALTH_CHECK], 30007);
+        let mut unchanged = local(json!(0));
+        assert_eq!(run(Some(&new), Some(&mut unchanged), &["/allocations/nodeport/30007"]).unwrap(), Claims::default());
+        assert_eq!(unchanged["spec"][HEALTH_CHECK], 30007);
         let mut cluster = new.clone();
         cluster["spec"]["externalTrafficPolicy"] = "Cluster".into();
         assert_eq!(written(&run(Some(&new), Some(&mut cluster), &[]).unwrap()), ["-/allocations/nodeport/30007"]);
         assert_eq!(cluster["spec"].get(HEALTH_CHECK), None);
-        for (port, taken) in [(80, ""), (-1, ""), (30009, "/allocations/nodeport/30009")] {
-            let mut wrong = local(json!(port));
-            let status = run(None, Some(&mut wrong), &[taken]).unwrap_err();
-            assert_eq!(status.details.causes[0].field, "spec.healthCheckNodePort", "{wrong}");
+        for (port, taken_key) in [(80, ""), (-1, ""), (30009, "/allocations/nodeport/30009")] {
+            let mut invalid = local(json!(port));
+            let status = run(None, Some(&mut invalid), &[taken_key]).unwrap_err();
+            assert_eq!(status.details.causes[0].field, "spec.healthCheckNodePort", "{invalid}");
         }
     }
 
@@ -356,10 +357,10 @@ mod tests {
             let fields: Vec<&str> = status.details.causes.iter().map(|cause| &*cause.field).collect();
             assert_eq!((status.code, fields), (422, vec![field]), "{ip} {port}");
         }
-        for (protocol, is_good) in [("UDP", true), ("TCP", false)] {
+        for (protocol, is_valid) in [("UDP", true), ("TCP", false)] {
             let port = |protocol: &str| json!({"port": 80, "nodePort": 30080, "protocol": protocol});
             let mut s = service("NodePort", "", json!([port("TCP"), port(protocol)]));
-            assert_eq!(run(None, Some(&mut s), &[]).is_ok(), is_good, "one port, twice: {protocol}");
+            assert_eq!(run(None, Some(&mut s), &[]).is_ok(), is_valid, "duplicate node port: {protocol}");
         }
     }
 
@@ -387,41 +388,41 @@ mod tests {
             s["spec"]["allocateLoadBalancerNodePorts"] = false.into();
             s
         };
-        let (named, none) = (json!([{"port": 80, "nodePort": 30080}]), json!([{"port": 80}]));
+        let (explicit, unset) = (json!([{"port": 80, "nodePort": 30080}]), json!([{"port": 80}]));
         assert_eq!(
-            run(None, Some(&mut balancer(named.clone())), &["/allocations/nodeport/30080"]).unwrap_err().code,
+            run(None, Some(&mut balancer(explicit.clone())), &["/allocations/nodeport/30080"]).unwrap_err().code,
             422
         );
-        let old = service("NodePort", "10.96.0.30", named.clone());
-        for (ports, gives_back) in [(named, false), (none, true)] {
+        let old = service("NodePort", "10.96.0.30", explicit.clone());
+        for (ports, is_released) in [(explicit, false), (unset, true)] {
             let mut new = balancer(ports.clone());
-            let given_back = written(&run(Some(&old), Some(&mut new), &[]).unwrap());
-            assert_eq!((&new["spec"]["ports"], given_back.len()), (&ports, usize::from(gives_back)));
+            let released = written(&run(Some(&old), Some(&mut new), &[]).unwrap());
+            assert_eq!((&new["spec"]["ports"], released.len()), (&ports, usize::from(is_released)));
         }
     }
 
     #[test]
     fn each_family_has_an_address() {
-        let mut both = service("ClusterIP", "", json!([]));
-        (both["spec"]["ipFamilies"], both["spec"]["ipFamilyPolicy"]) =
+        let mut dual_stack = service("ClusterIP", "", json!([]));
+        (dual_stack["spec"]["ipFamilies"], dual_stack["spec"]["ipFamilyPolicy"]) =
             (json!(["IPv6", "IPv4"]), "RequireDualStack".into());
-        let claims = run(None, Some(&mut both), &[]).unwrap();
-        assert_eq!(both["spec"]["clusterIPs"], json!(["fd00:96::15", "10.96.0.21"]));
-        assert_eq!(both["spec"]["clusterIP"], "fd00:96::15");
-        let all = ["+/allocations/clusterip/10.96.0.21", "+/allocations/clusterip/fd00:96::15"];
-        assert_eq!(written(&claims), all);
+        let claims = run(None, Some(&mut dual_stack), &[]).unwrap();
+        assert_eq!(dual_stack["spec"]["clusterIPs"], json!(["fd00:96::15", "10.96.0.21"]));
+        assert_eq!(dual_stack["spec"]["clusterIP"], "fd00:96::15");
+        let expected = ["+/allocations/clusterip/10.96.0.21", "+/allocations/clusterip/fd00:96::15"];
+        assert_eq!(written(&claims), expected);
         // Removing the second family releases its address, adding it allocates one, and the first stays.
-        let mut single = both.clone();
+        let mut single = dual_stack.clone();
         (single["spec"]["ipFamilies"], single["spec"]["clusterIPs"]) = (json!(["IPv6"]), json!(["fd00:96::15"]));
         single["spec"]["ipFamilyPolicy"] = "SingleStack".into();
-        assert_eq!(written(&run(Some(&both), Some(&mut single), &[]).unwrap()), [all[0].replace('+', "-")]);
-        let mut again = single.clone();
+        assert_eq!(written(&run(Some(&dual_stack), Some(&mut single), &[]).unwrap()), [expected[0].replace('+', "-")]);
+        let mut dual_again = single.clone();
         for key in ["ipFamilies", "ipFamilyPolicy"] {
-            again["spec"][key] = both["spec"][key].clone();
+            dual_again["spec"][key] = dual_stack["spec"][key].clone();
         }
-        assert_eq!(written(&run(Some(&single), Some(&mut again), &[]).unwrap()), [all[0]]);
-        assert_eq!(again, both);
-        assert_eq!(written(&run(Some(&both), None, &[]).unwrap()).len(), 2);
+        assert_eq!(written(&run(Some(&single), Some(&mut dual_again), &[]).unwrap()), [expected[0]]);
+        assert_eq!(dual_again, dual_stack);
+        assert_eq!(written(&run(Some(&dual_stack), None, &[]).unwrap()).len(), 2);
     }
 
     #[test]
@@ -438,21 +439,21 @@ mod tests {
         for (small, random) in [("10.98.0.0/31", 5), ("10.98.0.0/32", 0), ("fd00:98::/127", 7), ("fd00:98::/128", 5)] {
             let mut pool = pool();
             pool.networks.insert(0, small.parse().unwrap());
-            let mut both = service("ClusterIP", "", json!([]));
-            both["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
-            allocate(api::catalog::core("services"), &pool, None, Some(&mut both), &|_| false, random).unwrap();
-            let requested = both["spec"]["clusterIPs"].to_string();
+            let mut dual_stack = service("ClusterIP", "", json!([]));
+            dual_stack["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
+            allocate(api::catalog::core("services"), &pool, None, Some(&mut dual_stack), &|_| false, random).unwrap();
+            let requested = dual_stack["spec"]["clusterIPs"].to_string();
             assert!(requested.contains("10.96.0.") && requested.contains("fd00:96::"), "{small} {requested}");
         }
     }
 
     #[test]
     fn dns_address_is_allocated_only_on_request() {
-        let all = |key: &[u8]| key != b"/allocations/clusterip/10.96.0.10";
+        let all_but_dns = |key: &[u8]| key != b"/allocations/clusterip/10.96.0.10";
         let kind = api::catalog::core("services");
         let mut s = service("ClusterIP", "", json!([]));
-        assert_eq!(allocate(kind, &pool(), None, Some(&mut s), &all, 0).unwrap_err().code, 422);
+        assert_eq!(allocate(kind, &pool(), None, Some(&mut s), &all_but_dns, 0).unwrap_err().code, 422);
         let mut dns = service("ClusterIP", "10.96.0.10", json!([]));
-        assert!(allocate(kind, &pool(), None, Some(&mut dns), &all, 0).is_ok());
+        assert!(allocate(kind, &pool(), None, Some(&mut dns), &all_but_dns, 0).is_ok());
     }
 }

@@ -26,7 +26,7 @@ pub fn of(change: &Change<'_>, bytes: usize) -> Priority {
     let is_status = change.write.update_scope() == UpdateScope::Status;
     // Other updates of a terminating object must not grow it, or repeating them would fill the store.
     let reports_termination =
-        is_status && [PODS, PERSISTENT_VOLUME_CLAIMS, NAMESPACES].into_iter().any(|it| change.kind.is(it));
+        is_status && [PODS, PERSISTENT_VOLUME_CLAIMS, NAMESPACES].into_iter().any(|resource| change.kind.is(resource));
     let advances_deletion = matches!(change.write.op, WriteOp::Delete(_))
         || meta::deletion_timestamp(&change.old).is_some() && (reports_termination || bytes <= stored.value.len());
     // A volume is released, and loses its finalizer, before it is deleted.

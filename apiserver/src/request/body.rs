@@ -42,12 +42,12 @@ pub async fn receive(body: Body, allow: impl FnMut(usize) -> Result<(), Status>)
 }
 
 async fn receive_within(
-    time: Duration,
+    time_limit: Duration,
     body: Body,
     mut allow: impl FnMut(usize) -> Result<(), Status>,
 ) -> Result<Bytes, Status> {
     let mut body = body;
-    let mut all: Vec<Bytes> = Vec::new();
+    let mut buffered: Vec<Bytes> = Vec::new();
     let mut size = 0;
     let mut allow = |chunk: usize| {
         size += chunk;
@@ -55,19 +55,19 @@ async fn receive_within(
     };
     let chunks = async {
         while let Some(frame) = body.frame().await {
-            let broken = |error| Status::bad_request(format!("failed to read the request body: {error}"));
-            let Ok(chunk) = frame.map_err(broken)?.into_data() else { continue };
+            let read_error = |error| Status::bad_request(format!("failed to read the request body: {error}"));
+            let Ok(chunk) = frame.map_err(read_error)?.into_data() else { continue };
             if let Err(rejection) = allow(chunk.len()) {
-                all.clear();
+                buffered.clear();
                 drain(&mut body, MAX_DRAIN_BYTES).await;
                 return Err(rejection);
             }
-            all.push(chunk);
+            buffered.push(chunk);
         }
-        Ok(if all.len() == 1 { all.swap_remove(0) } else { all.concat().into() })
+        Ok(if buffered.len() == 1 { buffered.swap_remove(0) } else { buffered.concat().into() })
     };
     let timed_out = || Err(Status::timeout("the request's body did not arrive in time", 1));
-    timeout(time, chunks).await.unwrap_or_else(|_| timed_out())
+    timeout(time_limit, chunks).await.unwrap_or_else(|_| timed_out())
 }
 
 /// Briefly drains a rejected request's body, so that the client reads the response.
@@ -76,11 +76,11 @@ pub async fn discard(mut body: Body) {
     let _ = timeout(EARLY_DRAIN_TIMEOUT, drain(&mut body, MAX_EARLY_DRAIN_BYTES)).await;
 }
 
-async fn drain(body: &mut Body, mut left: usize) {
+async fn drain(body: &mut Body, mut remaining: usize) {
     while let Some(Ok(frame)) = body.frame().await {
         let size = frame.data_ref().map_or(0, Bytes::len);
-        match left.checked_sub(size) {
-            Some(less) => left = less,
+        match remaining.checked_sub(size) {
+            Some(rest) => remaining = rest,
             None => return,
         }
     }
@@ -183,9 +183,9 @@ impl<'a> BodyType<'a> {
                 Value::String(supplied) if supplied.is_empty() => value[field] = want.into(),
                 Value::String(supplied) if *supplied == want => {}
                 supplied => {
-                    let what = if field == "kind" { "kind" } else { "API version" };
+                    let label = if field == "kind" { "kind" } else { "API version" };
                     let message =
-                        format!("the {what} in the data ({supplied}) does not match the expected {what} ({want})");
+                        format!("the {label} in the data ({supplied}) does not match the expected {label} ({want})");
                     return Err(Status::bad_request(message));
                 }
             }
@@ -351,17 +351,17 @@ mod tests {
         let timed_out = receive_within(Duration::from_millis(10), Body::from_stream(endless), |_| Ok(())).await;
         assert_eq!(timed_out.unwrap_err().code, 504);
         assert_eq!(read(Body::from(vec![0; MAX_BODY + 1])).await.unwrap_err().code, 413);
-        let refused = receive(Body::from("x"), |_| Err(Status::too_many_requests("full", 1))).await;
-        assert_eq!(refused.unwrap_err().code, 429);
-        let taken = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
-        let counter = taken.clone();
+        let rejected = receive(Body::from("x"), |_| Err(Status::too_many_requests("full", 1))).await;
+        assert_eq!(rejected.unwrap_err().code, 429);
+        let chunks_read = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
+        let counter = chunks_read.clone();
         let chunks = futures_util::stream::iter((0..100).map(move |_| {
             counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             Ok::<_, std::io::Error>(Bytes::from(vec![0; 1 << 20]))
         }));
         assert_eq!(read(Body::from_stream(chunks)).await.unwrap_err().code, 413);
-        let taken = taken.load(std::sync::atomic::Ordering::Relaxed);
-        assert!((32..40).contains(&taken), "{taken} MiB are taken of a body that is refused");
+        let chunks_read = chunks_read.load(std::sync::atomic::Ordering::Relaxed);
+        assert!((32..40).contains(&chunks_read), "{chunks_read} MiB were drained from a rejected body");
     }
 
     #[test]
@@ -382,8 +382,8 @@ mod tests {
         let parse = |text: &str, validation| parse(BodyFormat::Yaml, text.as_bytes(), validation);
         let (value, _) = parse("a: 1\nb: [x, \"1\", 0644, 0o644, yes, \"0644\"]\n", FieldValidation::Warn).unwrap();
         assert_eq!(value, json!({"a": 1, "b": ["x", "1", 420, 420, true, "0644"]}));
-        let twice = "yaml: unmarshal errors:\n  line 2: key \"a\" already set in map".to_owned();
-        assert_eq!(parse("a: 1\na: 2\n", FieldValidation::Strict).unwrap(), (json!({"a": 2}), vec![twice]));
+        let duplicate_warning = "yaml: unmarshal errors:\n  line 2: key \"a\" already set in map".to_owned();
+        assert_eq!(parse("a: 1\na: 2\n", FieldValidation::Strict).unwrap(), (json!({"a": 2}), vec![duplicate_warning]));
         assert_eq!(parse("a: 1\na: 2\n", FieldValidation::Ignore).unwrap(), (json!({"a": 2}), vec![]));
         // Each line is ten times the previous one: 10 GB from a few hundred bytes.
         let lines = (1..10).map(|n| format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 10].join(", ")));

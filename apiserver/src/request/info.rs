@@ -52,7 +52,7 @@ pub enum Route {
     Servers,
     /// Removes, promotes or updates a server.
     Server {
-        which: String,
+        member: String,
     },
     /// Lists or creates join tokens.
     Tokens,
@@ -240,8 +240,8 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         ["apis"] => Route::GroupsDiscovery,
         ["apis", group] => Route::GroupDiscovery { group: group.into() },
         ["api", version] => Route::VersionDiscovery { group: String::new(), version: version.into() },
-        ["apis", group, version, ref rest @ ..] if catalog.remote(group, version).is_some() => {
-            let Some(remote) = catalog.remote(group, version) else { return Err(Status::no_such_resource()) };
+        ["apis", group, version, ref rest @ ..] if catalog.aggregated_api(group, version).is_some() => {
+            let Some(remote) = catalog.aggregated_api(group, version) else { return Err(Status::no_such_resource()) };
             Route::Remote(remote_info(remote, method, rest, query)?)
         }
         ["apis", group, version] => Route::VersionDiscovery { group: group.into(), version: version.into() },
@@ -278,7 +278,7 @@ fn remote_info(
         ["namespaces", namespace, rest @ ..] if !rest.is_empty() => (*namespace, rest),
         rest => ("", rest),
     };
-    let part = |place: usize| rest.get(place).copied().unwrap_or_default().to_owned();
+    let part = |index: usize| rest.get(index).copied().unwrap_or_default().to_owned();
     let (resource, name, subresource) = (part(0), part(1), part(2));
     let verb = verb(method, Prefix::Plain, &name, &subresource, query)?;
     Ok(RemoteInfo { remote: remote.clone(), verb, namespace: namespace.to_owned(), resource, subresource, name })
@@ -307,14 +307,14 @@ fn minik8s_route(path: &str) -> Option<Route> {
         paths::RAFT => Route::Raft,
         paths::RAFT_SNAPSHOT => Route::RaftSnapshot,
         _ => {
-            let below = |place: &str| Some(decode(path.strip_prefix(place)?.strip_prefix('/')?).into_owned());
-            if let Some(number) = below(paths::CALLBACKS) {
+            let suffix_after = |prefix: &str| Some(decode(path.strip_prefix(prefix)?.strip_prefix('/')?).into_owned());
+            if let Some(number) = suffix_after(paths::CALLBACKS) {
                 return Some(Route::Callback { number: number.parse().ok()? });
             }
-            match (below(paths::TOKENS), below(paths::SIGNING)) {
+            match (suffix_after(paths::TOKENS), suffix_after(paths::SIGNING)) {
                 (Some(id), _) => Route::Token { id },
                 (None, Some(id)) => Route::SigningKey { id },
-                (None, None) => Route::Server { which: below(paths::SERVERS)? },
+                (None, None) => Route::Server { member: suffix_after(paths::SERVERS)? },
             }
         }
     })
@@ -352,17 +352,17 @@ fn resource(
         ["namespaces", name, sub @ ("status" | "finalize")] if group.is_empty() => {
             (kind_of("namespaces")?, "", name, sub)
         }
-        ["namespaces", namespace, plural, ref below @ ..] => {
+        ["namespaces", namespace, plural, ref segments @ ..] => {
             let kind = kind_of(plural)?;
             if !kind.namespaced() {
                 return Err(Status::no_such_resource());
             }
-            let (name, subresource) = below_kind(below)?;
+            let (name, subresource) = name_and_subresource(segments)?;
             (kind, namespace, name, subresource)
         }
-        [plural, ref below @ ..] => {
+        [plural, ref segments @ ..] => {
             let kind = kind_of(plural)?;
-            let (name, subresource) = below_kind(below)?;
+            let (name, subresource) = name_and_subresource(segments)?;
             if kind.namespaced() && !name.is_empty() {
                 return Err(Status::no_such_resource());
             }
@@ -383,8 +383,8 @@ fn resource(
     Ok(if kind.review.is_some() { Route::Review(target) } else { Route::Resource(target) })
 }
 
-fn below_kind<'a>(below: &[&'a str]) -> Result<(&'a str, &'a str), Status> {
-    match *below {
+fn name_and_subresource<'a>(segments: &[&'a str]) -> Result<(&'a str, &'a str), Status> {
+    match *segments {
         [] => Ok(("", "")),
         [name] => Ok((name, "")),
         [name, subresource] | [name, subresource @ "proxy", ..] => Ok((name, subresource)),
@@ -413,7 +413,7 @@ fn verb(method: &Method, prefix: Prefix, name: &str, subresource: &str, query: &
 mod tests {
     use super::*;
 
-    fn shown(method: &str, uri: &str) -> String {
+    fn describe_route(method: &str, uri: &str) -> String {
         let uri: http::Uri = uri.parse().unwrap();
         match parse(api::catalog::built_in(), &method.parse().unwrap(), uri.path(), &Query::parse(uri.query())) {
             Ok(Route::Resource(target)) => format!("{target:?}"),
@@ -450,8 +450,8 @@ mod tests {
             ("GET", "/minik8s/v1/settings", "Settings"),
             ("GET", "/minik8s/v1/status", "Status"),
             ("POST", "/minik8s/v1/servers", "Servers"),
-            ("DELETE", "/minik8s/v1/servers/10.0.0.3", "Server { which: \"10.0.0.3\" }"),
-            ("PUT", "/minik8s/v1/servers/https%3A%2F%2F[::1]:6443", "Server { which: \"https://[::1]:6443\" }"),
+            ("DELETE", "/minik8s/v1/servers/10.0.0.3", "Server { member: \"10.0.0.3\" }"),
+            ("PUT", "/minik8s/v1/servers/https%3A%2F%2F[::1]:6443", "Server { member: \"https://[::1]:6443\" }"),
             ("GET", "/minik8s/v1/servers/a", "405"),
             ("GET", "/minik8s/v1/tokens", "Tokens"),
             ("POST", "/minik8s/v1/tokens", "Tokens"),
@@ -526,7 +526,7 @@ mod tests {
             ("GET", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", "405"),
             ("GET", "/nonsense", "404"),
         ] {
-            assert_eq!(shown(method, uri), want, "{method} {uri}");
+            assert_eq!(describe_route(method, uri), want, "{method} {uri}");
         }
     }
 }

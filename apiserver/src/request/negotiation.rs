@@ -32,7 +32,7 @@ pub enum Shape {
     /// Metadata only.
     Partial(MetaVersion),
     /// Metadata only, for a list.
-    Partials(MetaVersion),
+    PartialList(MetaVersion),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +128,7 @@ fn parse_clause(clause: &str, indent: Indent) -> Option<Form> {
             "Table" if matches!(format, Format::Protobuf { .. }) => return None,
             "Table" => Shape::Table(version),
             "PartialObjectMetadata" => Shape::Partial(version),
-            "PartialObjectMetadataList" => Shape::Partials(version),
+            "PartialObjectMetadataList" => Shape::PartialList(version),
             _ => return None,
         }
     };
@@ -181,7 +181,7 @@ mod tests {
             ("application/yaml", Some((Shape::Object, Format::Yaml))),
             (
                 "application/json; as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
-                Some((Shape::Partials(MetaVersion::V1), Format::Json)),
+                Some((Shape::PartialList(MetaVersion::V1), Format::Json)),
             ),
             ("application/json;as=Table;g=meta.k8s.io;v=v9", None),
             ("application/json;as=Table;g=meta.k8s.io;v=v9,*/*;q=0.1", Some((Shape::Object, Format::Json))),
@@ -195,9 +195,9 @@ mod tests {
         }
         assert!(Form::JSON.is_plain());
         assert!(!response("", Indent::Pretty, ProtobufSupport::Available).unwrap().is_plain());
-        let defined =
+        let custom_resource =
             response("application/vnd.kubernetes.protobuf,application/json", Indent::Compact, ProtobufSupport::Missing);
-        assert!(defined.unwrap().is_plain());
+        assert!(custom_resource.unwrap().is_plain());
         assert!(response("application/vnd.kubernetes.protobuf", Indent::Compact, ProtobufSupport::Missing).is_err());
     }
 

@@ -25,7 +25,7 @@ pub enum ReadConsistency {
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct ListOptions {
-    pub at: ReadConsistency,
+    pub consistency: ReadConsistency,
     /// The page size; zero for no limit.
     pub limit: usize,
     /// The first key of the page, relative to the collection; empty at the beginning.
@@ -36,7 +36,7 @@ pub struct ListOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchStart {
     /// Initial `ADDED` events, then changes. `end` says whether a bookmark separates them.
-    State { at: ReadConsistency, end: StateEnd },
+    State { consistency: ReadConsistency, end: StateEnd },
     /// Changes after a revision.
     After(u64),
     /// Changes from now on.
@@ -101,12 +101,12 @@ fn parse_token(text: &str) -> Option<(Option<u64>, String)> {
     is_valid.then_some((u64::try_from(token.rv).ok(), token.start))
 }
 
-fn invalid(field: &str, what: &str) -> Status {
-    let message = format!("ListOptions.meta.k8s.io \"\" is invalid: {field}: Forbidden: {what}");
+fn invalid(field: &str, detail: &str) -> Status {
+    let message = format!("ListOptions.meta.k8s.io \"\" is invalid: {field}: Forbidden: {detail}");
     let mut status = Status::new(Reason::Invalid, message);
     status.details.group = "meta.k8s.io".into();
     status.details.kind = "ListOptions".into();
-    let message = format!("Forbidden: {what}");
+    let message = format!("Forbidden: {detail}");
     status.details.causes = vec![Cause { reason: CauseReason::FieldValueForbidden, message, field: field.into() }];
     status
 }
@@ -143,11 +143,11 @@ fn number<T: std::str::FromStr>(query: &Query, name: &str) -> Result<Option<T>, 
 
 /// `resourceVersion` of a get.
 pub fn get(query: &Query) -> Result<ReadConsistency, Status> {
-    revision(query).map(since)
+    revision(query).map(default_consistency)
 }
 
 /// The consistency of a `resourceVersion` without `resourceVersionMatch`.
-fn since(revision: Option<u64>) -> ReadConsistency {
+fn default_consistency(revision: Option<u64>) -> ReadConsistency {
     match revision {
         None => ReadConsistency::Latest,
         Some(0) => ReadConsistency::Any,
@@ -157,13 +157,13 @@ fn since(revision: Option<u64>) -> ReadConsistency {
 
 pub fn list(query: &Query) -> Result<ListOptions, Status> {
     let revision = revision(query)?;
-    let wanted = revision_match(query)?;
+    let version_match = revision_match(query)?;
     if query.get("sendInitialEvents").is_some() {
         return Err(invalid("sendInitialEvents", "sendInitialEvents is forbidden for list"));
     }
     let limit = number::<i64>(query, "limit")?.map_or(0, |n| usize::try_from(n).unwrap_or(0));
     if let Some(text) = query.get("continue") {
-        if wanted.is_some() {
+        if version_match.is_some() {
             return Err(invalid("resourceVersionMatch", "resourceVersionMatch is forbidden when continue is provided"));
         }
         if revision.is_some_and(|r| r != 0) {
@@ -171,16 +171,20 @@ pub fn list(query: &Query) -> Result<ListOptions, Status> {
         }
         let (revision, start) = parse_token(text)
             .ok_or_else(|| Status::bad_request("continue key is not valid: it was not issued by this API server"))?;
-        return Ok(ListOptions { at: revision.map_or(ReadConsistency::Latest, ReadConsistency::Exact), limit, start });
+        return Ok(ListOptions {
+            consistency: revision.map_or(ReadConsistency::Latest, ReadConsistency::Exact),
+            limit,
+            start,
+        });
     }
-    let at = match (revision, wanted) {
+    let consistency = match (revision, version_match) {
         (None, Some(_)) => {
-            let what = "resourceVersionMatch is forbidden unless resourceVersion is provided";
-            return Err(invalid("resourceVersionMatch", what));
+            let detail = "resourceVersionMatch is forbidden unless resourceVersion is provided";
+            return Err(invalid("resourceVersionMatch", detail));
         }
         (Some(0), Some(Match::Exact)) => {
-            let what = "resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"";
-            return Err(invalid("resourceVersionMatch", what));
+            let detail = "resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"";
+            return Err(invalid("resourceVersionMatch", detail));
         }
         (None, None) => ReadConsistency::Latest,
         (Some(0), _) => ReadConsistency::Any,
@@ -189,35 +193,35 @@ pub fn list(query: &Query) -> Result<ListOptions, Status> {
         (Some(revision), None) if limit > 0 => ReadConsistency::Exact(revision),
         (Some(revision), _) => ReadConsistency::NotOlderThan(revision),
     };
-    Ok(ListOptions { at, limit, start: String::new() })
+    Ok(ListOptions { consistency, limit, start: String::new() })
 }
 
 pub fn watch(query: &Query) -> Result<WatchOptions, Status> {
     let revision = revision(query)?;
-    let wanted = revision_match(query)?;
+    let version_match = revision_match(query)?;
     let bookmarks = if query.flag("allowWatchBookmarks") { Bookmarks::Send } else { Bookmarks::Omit };
     if query.get("continue").is_some() {
         return Err(Status::bad_request("a watch cannot be continued: use resourceVersion"));
     }
-    let start = match (query.get("sendInitialEvents"), wanted) {
+    let start = match (query.get("sendInitialEvents"), version_match) {
         (Some(_), None | Some(Match::Exact)) => {
-            let what = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
-            return Err(invalid("resourceVersionMatch", what));
+            let detail = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
+            return Err(invalid("resourceVersionMatch", detail));
         }
         (None, Some(_)) => {
-            let what = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
-            return Err(invalid("resourceVersionMatch", what));
+            let detail = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
+            return Err(invalid("resourceVersionMatch", detail));
         }
         (Some(_), Some(Match::NotOlderThan)) if query.flag("sendInitialEvents") => {
             let end = if bookmarks == Bookmarks::Send { StateEnd::Bookmark } else { StateEnd::Silent };
-            WatchStart::State { at: since(revision), end }
+            WatchStart::State { consistency: default_consistency(revision), end }
         }
         (Some(_), Some(Match::NotOlderThan)) => match revision {
             None | Some(0) => WatchStart::Now,
             Some(revision) => WatchStart::After(revision),
         },
         (None, None) => match revision {
-            None | Some(0) => WatchStart::State { at: since(revision), end: StateEnd::Silent },
+            None | Some(0) => WatchStart::State { consistency: default_consistency(revision), end: StateEnd::Silent },
             Some(revision) => WatchStart::After(revision),
         },
     };
@@ -233,8 +237,8 @@ pub fn dry_run(query: &Query) -> Result<DryRun, Status> {
     }
 }
 
-pub fn unsupported(field: &str, value: &str, known: &[&str]) -> Status {
-    let message = format!("Unsupported value: {value:?}: supported values: {}", known.join(", "));
+pub fn unsupported(field: &str, value: &str, supported: &[&str]) -> Status {
+    let message = format!("Unsupported value: {value:?}: supported values: {}", supported.join(", "));
     invalid_option(field, CauseReason::FieldValueNotSupported, &message)
 }
 
@@ -260,10 +264,10 @@ pub fn field_manager(query: &Query, agent: &str, operation: Operation) -> Result
         let message = "Required value: is required for apply patch";
         return Err(invalid_option("fieldManager", CauseReason::FieldValueRequired, message));
     }
-    let program = || agent.split('/').next().unwrap_or_default().chars().filter(|c| c.is_ascii_graphic() || *c == ' ');
-    Ok(match (name, program().next()) {
+    let product = || agent.split('/').next().unwrap_or_default().chars().filter(|c| c.is_ascii_graphic() || *c == ' ');
+    Ok(match (name, product().next()) {
         ("", None) => "unknown".to_owned(),
-        ("", Some(_)) => program().take(MAX_MANAGER_BYTES).collect(),
+        ("", Some(_)) => product().take(MAX_MANAGER_BYTES).collect(),
         (name, _) => name.to_owned(),
     })
 }
@@ -288,8 +292,9 @@ mod tests {
     fn lists() {
         let page = token(Some(9), "a/b\0");
         let rest = token(None, "a/b\0");
-        let exact = |limit, start: &str| Ok(ListOptions { at: ReadConsistency::Exact(9), limit, start: start.into() });
-        let plain = |at, limit| Ok(ListOptions { at, limit, start: String::new() });
+        let exact =
+            |limit, start: &str| Ok(ListOptions { consistency: ReadConsistency::Exact(9), limit, start: start.into() });
+        let plain = |consistency, limit| Ok(ListOptions { consistency, limit, start: String::new() });
         for (query, want) in [
             (String::new(), plain(ReadConsistency::Latest, 0)),
             ("limit=500".into(), plain(ReadConsistency::Latest, 500)),
@@ -304,7 +309,7 @@ mod tests {
             (format!("limit=2&continue={page}"), exact(2, "a/b\0")),
             (
                 format!("continue={rest}"),
-                Ok(ListOptions { at: ReadConsistency::Latest, limit: 0, start: "a/b\0".into() }),
+                Ok(ListOptions { consistency: ReadConsistency::Latest, limit: 0, start: "a/b\0".into() }),
             ),
             ("resourceVersionMatch=Exact".into(), Err(422)),
             ("resourceVersion=0&resourceVersionMatch=Exact".into(), Err(422)),
@@ -324,16 +329,16 @@ mod tests {
     fn watches() {
         use WatchStart::{After, Now, State};
         for (query, want) in [
-            ("", Ok(State { at: ReadConsistency::Latest, end: StateEnd::Silent })),
-            ("resourceVersion=0", Ok(State { at: ReadConsistency::Any, end: StateEnd::Silent })),
+            ("", Ok(State { consistency: ReadConsistency::Latest, end: StateEnd::Silent })),
+            ("resourceVersion=0", Ok(State { consistency: ReadConsistency::Any, end: StateEnd::Silent })),
             ("resourceVersion=7", Ok(After(7))),
             (
                 "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true",
-                Ok(State { at: ReadConsistency::Latest, end: StateEnd::Bookmark }),
+                Ok(State { consistency: ReadConsistency::Latest, end: StateEnd::Bookmark }),
             ),
             (
                 "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&resourceVersion=7",
-                Ok(State { at: ReadConsistency::NotOlderThan(7), end: StateEnd::Silent }),
+                Ok(State { consistency: ReadConsistency::NotOlderThan(7), end: StateEnd::Silent }),
             ),
             ("sendInitialEvents=false&resourceVersionMatch=NotOlderThan", Ok(Now)),
             ("sendInitialEvents=true", Err(422)),

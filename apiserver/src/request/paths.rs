@@ -18,8 +18,8 @@ pub const RAFT: &str = "/minik8s/v1/raft";
 pub const RAFT_SNAPSHOT: &str = "/minik8s/v1/raft/snapshot";
 
 /// The path of a server, by name, address or member ID.
-pub fn server(which: &str) -> String {
-    format!("{SERVERS}/{}", encode(which))
+pub fn server(member: &str) -> String {
+    format!("{SERVERS}/{}", encode(member))
 }
 
 pub fn signing_key(id: &str) -> String {

@@ -57,7 +57,7 @@ impl FrameCache {
 /// exactly.
 #[derive(Default)]
 pub struct ListCache {
-    sent: Mutex<Vec<Weak<Items>>>,
+    in_flight: Mutex<Vec<Weak<Items>>>,
     /// Keeps the latest list for [`LINGER`].
     latest: Mutex<Option<JoinHandle<()>>>,
 }
@@ -66,8 +66,8 @@ const LINGER: Duration = Duration::from_secs(2);
 
 struct Items {
     /// Held so that their addresses stay unique identities.
-    of: Vec<Arc<KeyValue>>,
-    written: OnceLock<Vec<u8>>,
+    items: Vec<Arc<KeyValue>>,
+    encoded: OnceLock<Vec<u8>>,
 }
 
 impl Items {
@@ -76,7 +76,7 @@ impl Items {
         let same = |(a, b): (&Arc<KeyValue>, &Arc<KeyValue>)| {
             Arc::ptr_eq(a, b) || a.key.as_ptr() == b.key.as_ptr() && a.mod_revision == b.mod_revision
         };
-        self.of.len() == items.len() && self.of.iter().zip(items).all(same)
+        self.items.len() == items.len() && self.items.iter().zip(items).all(same)
     }
 }
 
@@ -84,39 +84,39 @@ struct SharedItems(Arc<Items>);
 
 impl AsRef<[u8]> for SharedItems {
     fn as_ref(&self) -> &[u8] {
-        self.0.written.get().map(Vec::as_slice).unwrap_or_default()
+        self.0.encoded.get().map(Vec::as_slice).unwrap_or_default()
     }
 }
 
 impl ListCache {
     /// Returns the cached encoding of these items, or creates it with `write`.
     pub fn get(&self, items: Vec<Arc<KeyValue>>, write: impl FnOnce(&[Arc<KeyValue>]) -> Vec<u8>) -> Bytes {
-        let sent = {
-            let mut all = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
-            all.retain(|sent| sent.strong_count() > 0);
-            let known = all.iter().filter_map(Weak::upgrade).find(|sent| sent.matches(&items));
-            known.unwrap_or_else(|| {
-                let new = Arc::new(Items { of: items, written: OnceLock::new() });
-                all.push(Arc::downgrade(&new));
+        let entry = {
+            let mut entries = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+            entries.retain(|entry| entry.strong_count() > 0);
+            let existing = entries.iter().filter_map(Weak::upgrade).find(|entry| entry.matches(&items));
+            existing.unwrap_or_else(|| {
+                let new = Arc::new(Items { items: items, encoded: OnceLock::new() });
+                entries.push(Arc::downgrade(&new));
                 new
             })
         };
         // Concurrent callers block, which is no slower than encoding it themselves.
-        sent.written.get_or_init(|| {
-            self.keep(sent.clone());
-            write(&sent.of)
+        entry.encoded.get_or_init(|| {
+            self.keep(entry.clone());
+            write(&entry.items)
         });
-        Bytes::from_owner(SharedItems(sent))
+        Bytes::from_owner(SharedItems(entry))
     }
 
     /// Keeps a list briefly, replacing the previous one.
     fn keep(&self, list: Arc<Items>) {
-        let held = tokio::spawn(async move {
+        let linger_task = tokio::spawn(async move {
             sleep(LINGER).await;
             drop(list);
         });
-        if let Some(before) = self.latest.lock().unwrap_or_else(PoisonError::into_inner).replace(held) {
-            before.abort();
+        if let Some(previous) = self.latest.lock().unwrap_or_else(PoisonError::into_inner).replace(linger_task) {
+            previous.abort();
         }
     }
 }
@@ -136,13 +136,13 @@ mod tests {
         let get = |items: &[Arc<KeyValue>], text: &str| lists.get(items.to_vec(), |_| text.as_bytes().to_vec());
         let first = get(&[kv("a", 1), kv("b", 2)], "one");
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "not asked for"), "one");
-        assert_eq!(get(&[kv("a", 1), kv("b", 3)], "two"), "two", "something has changed");
+        assert_eq!(get(&[kv("a", 1), kv("b", 3)], "two"), "two", "an item has changed");
         drop(first);
         tokio::task::yield_now().await;
-        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "three"), "three", "it has been sent, and is not the latest");
+        assert_eq!(get(&[kv("a", 1), kv("b", 2)], "three"), "three", "a sent list is dropped unless it is the latest");
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "not asked for"), "three", "the latest list lingers");
-        let held = lists.latest.lock().unwrap().take().unwrap();
-        held.await.unwrap();
+        let linger_task = lists.latest.lock().unwrap().take().unwrap();
+        linger_task.await.unwrap();
         assert_eq!(get(&[kv("a", 1), kv("b", 2)], "four"), "four", "it has expired");
     }
 
@@ -150,16 +150,16 @@ mod tests {
     fn identical_watches_share_frames() {
         let frames = FrameCache::default();
         let batch = |revision| Arc::new(Batch { revision, events: Vec::new() });
-        let (first, namesake, later) = (batch(3), batch(3), batch(3 + FRAME_SLOTS as u64));
+        let (first, same_revision, later) = (batch(3), batch(3), batch(3 + FRAME_SLOTS as u64));
         let get = |batch, selectors: &str, lines: &'static str| {
-            let shown = frames.get(batch, &selectors.into(), || Ok(Bytes::from_static(lines.as_bytes())));
-            String::from_utf8(shown.unwrap().to_vec()).unwrap()
+            let frame = frames.get(batch, &selectors.into(), || Ok(Bytes::from_static(lines.as_bytes())));
+            String::from_utf8(frame.unwrap().to_vec()).unwrap()
         };
         assert_eq!(get(&first, "a=b", "one"), "one");
         assert_eq!(get(&first, "a=b", "not asked for"), "one");
         assert_eq!(get(&first, "a=c", "two"), "two", "another selector");
         assert_eq!(get(&first, "a=b", "one again"), "one again", "another selector evicted it");
-        assert_eq!(get(&namesake, "a=b", "three"), "three", "a part of a batch has its revision too");
+        assert_eq!(get(&same_revision, "a=b", "three"), "three", "another batch with the same revision");
         assert_eq!(get(&later, "a=b", "four"), "four");
     }
 }

@@ -19,10 +19,10 @@ const HUGE_PAGE: usize = 2 << 20;
 
 /// Encodes a stored object with its envelope.
 pub fn object(kind: &Kind, value: &[u8], revision: u64) -> Result<Vec<u8>, codec::Error> {
-    let (mut out, at) = protobuf::begin(&kind.api_version(), &kind.kind);
+    let (mut out, start) = protobuf::begin(&kind.api_version(), &kind.kind);
     protobuf::fields(&kind.schema, value, &mut out)?;
     put_revision(&mut out, revision);
-    encode::end(&mut out, at);
+    encode::end(&mut out, start);
     Ok(out)
 }
 
@@ -37,18 +37,18 @@ fn put_revision(out: &mut Vec<u8>, revision: u64) {
 pub fn items(kind: &Kind, items: &[Arc<KeyValue>]) -> Vec<u8> {
     let mut out = Vec::with_capacity(items.iter().map(|kv| kv.value.len()).sum());
     advise_huge_pages(&mut out);
-    let mut repeats = FieldCache::default();
+    let mut field_cache = FieldCache::default();
     for kv in items {
-        let at = encode::begin(&mut out, ITEMS);
-        match protobuf::fields_cached(&kind.schema, &kv.value, &mut out, &mut repeats) {
+        let start = encode::begin(&mut out, ITEMS);
+        match protobuf::fields_cached(&kind.schema, &kv.value, &mut out, &mut field_cache) {
             Ok(()) => put_revision(&mut out, kv.mod_revision),
             // Skip the object rather than fail the list.
             Err(error) => {
                 tracing::error!(key = %String::from_utf8_lossy(&kv.key), %error, "failed to encode a stored object as protobuf");
-                out.truncate(at);
+                out.truncate(start);
             }
         }
-        encode::end(&mut out, at);
+        encode::end(&mut out, start);
     }
     out
 }
@@ -77,7 +77,7 @@ pub fn list_head(kind: &Kind, list_meta: &ListMeta, items: usize) -> Vec<u8> {
         }
     });
     let mut out = protobuf::envelope_header(&kind.api_version(), &kind.list_kind());
-    encode::head(&mut out, protobuf::OBJECT, metadata.len() + items);
+    encode::length_prefix(&mut out, protobuf::OBJECT, metadata.len() + items);
     out.extend_from_slice(&metadata);
     out
 }

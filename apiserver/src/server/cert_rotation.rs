@@ -53,21 +53,21 @@ pub fn load(config: &Config, network: &Network) -> Result<(Pki, TlsConfigs), Err
     }
     sans.extend(hostname());
     sans.extend(config.tls_sans.iter().cloned());
-    let reached_at = match config.advertise_address {
+    let kubeconfig_ip = match config.advertise_address {
         Some(address) => address,
         None if config.bind.ip().is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         None => config.bind.ip(),
     };
-    let subject = pki::PkiInputs {
+    let inputs = pki::PkiInputs {
         cluster_name: &config.cluster_name,
         data_dir: &config.data_dir,
         sans: sans.into_iter().collect(),
-        url: format!("https://{}", SocketAddr::new(reached_at, network.advertised.port)),
+        url: format!("https://{}", SocketAddr::new(kubeconfig_ip, network.advertised.port)),
         token: config.token.as_deref(),
         now: clock::seconds(),
     };
-    let pki = Pki::load(&subject)?;
-    let etcd = store::etcd::Tls { config: pki.etcd_config()?, authorize: pki::admits_to_etcd };
+    let pki = Pki::load(&inputs)?;
+    let etcd = store::etcd::Tls { config: pki.etcd_config()?, authorize: pki::is_allowed_on_etcd };
     let tls = TlsConfigs {
         serving: pki.server_config()?,
         peer_client: pki.peer_client_config()?,
@@ -80,8 +80,8 @@ pub fn load(config: &Config, network: &Network) -> Result<(Pki, TlsConfigs), Err
 /// Returns this machine's IPv4 addresses, since clients may reach it on any network. IPv6 addresses are often
 /// temporary; `--tls-san` adds stable ones.
 fn local_addresses(network: &Network) -> Vec<String> {
-    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let v4 = all.filter_map(|one| Some(IpAddr::V4(one.address?.as_sockaddr_in()?.ip())));
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let v4 = interfaces.filter_map(|interface| Some(IpAddr::V4(interface.address?.as_sockaddr_in()?.ip())));
     v4.filter(|ip| network.node_address_error(*ip).is_none())
         .take(MAX_LOCAL_ADDRESSES)
         .map(|ip| ip.to_string())
@@ -130,33 +130,33 @@ mod tests {
 
     #[test]
     fn local_addresses_exclude_loopback_and_pods() {
-        let of = |pods: &str, advertised: Ipv4Addr| Network {
+        let network = |pods: &str, advertised: Ipv4Addr| Network {
             ranges: Ranges { services: "203.0.113.0/24".parse().unwrap(), dns: Ipv4Addr::new(203, 0, 113, 10).into() },
             pods: pods.parse().unwrap(),
             advertised: Advertised { address: advertised.into(), port: 6443 },
         };
-        let known = local_addresses(&of("198.51.100.0/24", Ipv4Addr::new(192, 0, 2, 1)));
-        assert!(known.iter().all(|ip| !ip.starts_with("127.")), "{known:?}");
+        let addresses = local_addresses(&network("198.51.100.0/24", Ipv4Addr::new(192, 0, 2, 1)));
+        assert!(addresses.iter().all(|ip| !ip.starts_with("127.")), "{addresses:?}");
         // A machine may have no network.
-        let Some(IpAddr::V4(own)) = outgoing_address(Family::V4) else { return };
-        assert!(known.contains(&own.to_string()), "{known:?}");
-        let [a, b, ..] = own.octets();
-        assert!(!local_addresses(&of(&format!("{a}.{b}.0.0/16"), own)).contains(&own.to_string()));
+        let Some(IpAddr::V4(local_ip)) = outgoing_address(Family::V4) else { return };
+        assert!(addresses.contains(&local_ip.to_string()), "{addresses:?}");
+        let [a, b, ..] = local_ip.octets();
+        assert!(!local_addresses(&network(&format!("{a}.{b}.0.0/16"), local_ip)).contains(&local_ip.to_string()));
     }
 
     #[test]
     fn check_is_due_after_interval_or_new_address() {
-        let at = |time, addresses: &[&str]| Observation {
+        let observation = |time, addresses: &[&str]| Observation {
             time,
             addresses: addresses.iter().map(|ip| (*ip).to_owned()).collect(),
         };
-        let last_check = at(1000, &["10.0.0.1", "10.0.0.2"]);
+        let last_check = observation(1000, &["10.0.0.1", "10.0.0.2"]);
         for (now, due) in [
-            (at(1060, &["10.0.0.1", "10.0.0.2"]), false),
-            (at(1060, &["10.0.0.2"]), false),
-            (at(1060, &["10.0.0.1", "10.0.0.2", "10.0.0.3"]), true),
-            (at(1000 + RENEWAL_CHECK, &[]), true),
-            (at(999, &[]), true),
+            (observation(1060, &["10.0.0.1", "10.0.0.2"]), false),
+            (observation(1060, &["10.0.0.2"]), false),
+            (observation(1060, &["10.0.0.1", "10.0.0.2", "10.0.0.3"]), true),
+            (observation(1000 + RENEWAL_CHECK, &[]), true),
+            (observation(999, &[]), true),
         ] {
             assert_eq!(is_due(&last_check, &now), due, "{now:?}");
         }

@@ -70,7 +70,7 @@ where
     let Ok(handshake) = timeout(pings.timeout, builder.handshake::<_, Bytes>(io)).await else { return Ok(()) };
     let mut connection = handshake?;
     let is_active = AtomicBool::new(false);
-    let (mut dead, mut stop) = (pin!(ping_timeout(connection.ping_pong(), pings, &is_active)), pin!(stop));
+    let (mut ping_timed_out, mut stop) = (pin!(ping_timeout(connection.ping_pong(), pings, &is_active)), pin!(stop));
     let (id, mut has_stopped) = (util::random::number(), false);
     loop {
         tokio::select! {
@@ -80,10 +80,10 @@ where
                 is_active.store(true, Ordering::Relaxed);
                 let reply = Reply { respond, connection: id, method: request.method().clone() };
                 let length = request.headers().get(header::CONTENT_LENGTH);
-                let left = length.and_then(|length| length.to_str().ok()?.parse().ok());
+                let remaining = length.and_then(|length| length.to_str().ok()?.parse().ok());
                 let request = request.map(|stream| match stream.is_end_stream() {
                     true => Body::empty(),
-                    false => Body::new(RequestBody { stream, left }),
+                    false => Body::new(RequestBody { stream, remaining }),
                 });
                 tokio::spawn(reply.respond_with(Box::pin(handler(request))));
             }
@@ -91,7 +91,7 @@ where
                 has_stopped = true;
                 connection.graceful_shutdown();
             }
-            () = &mut dead => return Ok(()),
+            () = &mut ping_timed_out => return Ok(()),
         }
     }
 }
@@ -113,7 +113,7 @@ async fn ping_timeout(ping: Option<PingPong>, pings: Pings, is_active: &AtomicBo
 struct RequestBody {
     stream: RecvStream,
     /// The remaining `Content-Length`, if given; `h2` enforces it.
-    left: Option<u64>,
+    remaining: Option<u64>,
 }
 
 impl http_body::Body for RequestBody {
@@ -123,7 +123,7 @@ impl http_body::Body for RequestBody {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         let Some(chunk) = ready!(self.stream.poll_data(cx)).transpose()? else { return Poll::Ready(None) };
         self.stream.flow_control().release_capacity(chunk.len())?;
-        self.left = self.left.map(|left| left.saturating_sub(chunk.len() as u64));
+        self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(chunk.len() as u64));
         Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
@@ -132,7 +132,7 @@ impl http_body::Body for RequestBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.left.map(SizeHint::with_exact).unwrap_or_default()
+        self.remaining.map(SizeHint::with_exact).unwrap_or_default()
     }
 }
 
@@ -171,9 +171,9 @@ impl Reply {
         let (mut head, body) = response.into_parts();
         let sender = head.extensions.remove::<StreamSender>();
         prepare_headers(&mut head.headers, &body);
-        let is_all = body.is_end_stream() || self.method == Method::HEAD;
-        let stream = self.respond.send_response(Response::from_parts(head, ()), is_all)?;
-        Ok((!is_all).then_some(PendingBody { stream, body, sender }))
+        let end_of_stream = body.is_end_stream() || self.method == Method::HEAD;
+        let stream = self.respond.send_response(Response::from_parts(head, ()), end_of_stream)?;
+        Ok((!end_of_stream).then_some(PendingBody { stream, body, sender }))
     }
 }
 
@@ -186,9 +186,9 @@ struct PendingBody {
 /// Removes connection-specific headers, and adds `Date` and `Content-Length`.
 fn prepare_headers(headers: &mut HeaderMap, body: &Body) {
     if headers.keys().any(|name| CONNECTION_HEADERS.contains(&name.as_str())) {
-        let named =
+        let hop_by_hop =
             headers.get(header::CONNECTION).and_then(|names| names.to_str().ok()).unwrap_or_default().to_owned();
-        for name in named.split(',').map(str::trim).chain(CONNECTION_HEADERS) {
+        for name in hop_by_hop.split(',').map(str::trim).chain(CONNECTION_HEADERS) {
             headers.remove(name);
         }
     }
@@ -243,14 +243,14 @@ mod tests {
     #[tokio::test]
     async fn closes_connection_when_ping_times_out() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
-        const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
         const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0";
         let pings = Pings { interval: Duration::from_millis(10), timeout: Duration::from_millis(50) };
-        for (sent, is_pinged) in [(&GREETING[..5], false), (GREETING, true)] {
+        for (sent, is_pinged) in [(&PREFACE[..5], false), (PREFACE, true)] {
             let (mut client, server) = tokio::io::duplex(1 << 10);
             client.write_all(sent).await.unwrap();
             let served = serve(server, pings, pending(), |_| pending());
-            timeout(Duration::from_secs(20), served).await.expect("it ends").unwrap();
+            timeout(Duration::from_secs(20), served).await.expect("the connection closes").unwrap();
             let mut received = Vec::new();
             client.read_to_end(&mut received).await.unwrap();
             assert_eq!(received.windows(PING.len()).any(|frame| frame == PING), is_pinged);
@@ -264,7 +264,8 @@ mod tests {
         let mut headers =
             original.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).into_iter().collect();
         prepare_headers(&mut headers, &Body::from("abc"));
-        let left: Vec<_> = headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
-        assert_eq!(left, [("date", "then"), ("content-length", "3")]);
+        let kept_headers: Vec<_> =
+            headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
+        assert_eq!(kept_headers, [("date", "then"), ("content-length", "3")]);
     }
 }

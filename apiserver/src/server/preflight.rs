@@ -21,7 +21,7 @@ impl Config {
         encryption::resources(&self.encrypt)?;
         if let Some(name) = self.tls_sans.iter().find(|name| !name.is_ascii()) {
             let what = "must be an IP address or a DNS name in ASCII";
-            return Err(Error::Flag { flag: "tls-san", value: name.clone(), what });
+            return Err(Error::Flag { flag: "tls-san", value: name.clone(), problem: what });
         }
         if let Some(token) = &self.token {
             pki::check_token(&self.data_dir, token)?;

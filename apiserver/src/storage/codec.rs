@@ -22,10 +22,10 @@ use serde_json::{Map, Value, value::RawValue};
 use store::KeyValue;
 
 /// The prefix of every stored value.
-const HEAD: &[u8] = b"{\"metadata\":{";
+const PREFIX: &[u8] = b"{\"metadata\":{";
 
 /// The maximum size of the spliced field: name, quotes, 20 digits and a comma.
-pub const SPLICE: usize = 42;
+pub const MAX_SPLICE_BYTES: usize = 42;
 
 /// Enough for most objects.
 const INITIAL_CAPACITY: usize = 4 << 10;
@@ -42,7 +42,7 @@ pub fn encode(object: &Value) -> Bytes {
     let fields = object.as_object().unwrap_or(&empty);
     let metadata = object.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
     let mut out = Vec::with_capacity(INITIAL_CAPACITY);
-    out.extend_from_slice(HEAD);
+    out.extend_from_slice(PREFIX);
     json::members(&mut out, &mut metadata.iter().filter(|(name, _)| *name != "resourceVersion"));
     out.push(b'}');
     let mut rest = fields.iter().filter(|(name, _)| *name != "metadata").peekable();
@@ -57,9 +57,9 @@ pub fn encode(object: &Value) -> Bytes {
 /// Appends a stored value with its `resourceVersion`. Revision 0 (not stored yet) is omitted.
 pub fn splice(out: &mut Vec<u8>, value: &[u8], revision: u64) {
     use std::io::Write;
-    debug_assert!(value.starts_with(HEAD), "a stored object begins with its metadata");
-    let rest = &value[HEAD.len().min(value.len())..];
-    out.extend_from_slice(HEAD);
+    debug_assert!(value.starts_with(PREFIX), "a stored object begins with its metadata");
+    let rest = &value[PREFIX.len().min(value.len())..];
+    out.extend_from_slice(PREFIX);
     if revision != 0 {
         let _ = write!(out, "\"resourceVersion\":\"{revision}\"");
         if rest.first() != Some(&b'}') {
@@ -158,14 +158,14 @@ pub fn is_terminating(value: &[u8]) -> bool {
         deletion_timestamp: Option<IgnoredAny>,
     }
     // Fast path: most objects do not contain the word.
-    let may_have_it = std::str::from_utf8(value).is_ok_and(|text| text.contains("deletionTimestamp"));
-    may_have_it && metadata::<Metadata>(value).deletion_timestamp.is_some()
+    let contains_key = std::str::from_utf8(value).is_ok_and(|text| text.contains("deletionTimestamp"));
+    contains_key && metadata::<Metadata>(value).deletion_timestamp.is_some()
 }
 
 /// Deserializes only the metadata.
 fn metadata<'a, T: Deserialize<'a> + Default>(value: &'a [u8]) -> T {
     // The metadata object starts at the second brace; a deserializer stops where it ends.
-    let metadata = value.get(HEAD.len() - 1..).unwrap_or_default();
+    let metadata = value.get(PREFIX.len() - 1..).unwrap_or_default();
     T::deserialize(&mut serde_json::Deserializer::from_slice(metadata)).unwrap_or_default()
 }
 
@@ -195,7 +195,7 @@ pub struct ParseCache {
 struct Slots {
     slots: Vec<Mutex<Option<Entry>>>,
     /// The total size of the cached values.
-    kept: AtomicUsize,
+    cached_bytes: AtomicUsize,
 }
 
 struct Entry {
@@ -212,7 +212,7 @@ const MAX_CACHED_BYTES: usize = 4 << 20;
 
 impl Default for Slots {
     fn default() -> Self {
-        Self { slots: (0..PARSED_SLOTS).map(|_| Mutex::new(None)).collect(), kept: AtomicUsize::new(0) }
+        Self { slots: (0..PARSED_SLOTS).map(|_| Mutex::new(None)).collect(), cached_bytes: AtomicUsize::new(0) }
     }
 }
 
@@ -230,7 +230,7 @@ impl Slots {
         if value.len() <= MAX_CACHED_BYTES {
             self.put(slot, Some(Entry { revision, value: value.clone(), object: object.clone() }));
         }
-        if self.kept.load(Ordering::Relaxed) > MAX_CACHED_BYTES {
+        if self.cached_bytes.load(Ordering::Relaxed) > MAX_CACHED_BYTES {
             self.slots.iter().for_each(|slot| self.put(slot, None));
         }
         object
@@ -239,8 +239,8 @@ impl Slots {
     fn put(&self, slot: &Mutex<Option<Entry>>, entry: Option<Entry>) {
         let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         if let Ok(mut guard) = slot.lock() {
-            self.kept.fetch_add(length(&entry), Ordering::Relaxed);
-            self.kept.fetch_sub(length(&guard), Ordering::Relaxed);
+            self.cached_bytes.fetch_add(length(&entry), Ordering::Relaxed);
+            self.cached_bytes.fetch_sub(length(&guard), Ordering::Relaxed);
             *guard = entry;
         }
     }
@@ -277,11 +277,11 @@ mod tests {
             let mut sent = object.clone();
             sent["metadata"]["resourceVersion"] = "5".into();
             let bytes = encode(&sent);
-            assert!(bytes.starts_with(HEAD));
+            assert!(bytes.starts_with(PREFIX));
             assert_eq!(serde_json::from_slice::<Value>(&bytes).unwrap(), object, "stored without its revision");
             let mut out = Vec::new();
             splice(&mut out, &bytes, 77);
-            assert!(out.len() <= bytes.len() + SPLICE);
+            assert!(out.len() <= bytes.len() + MAX_SPLICE_BYTES);
             let mut want = object;
             want["metadata"]["resourceVersion"] = "77".into();
             assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), want);
@@ -327,25 +327,25 @@ mod tests {
 
     #[test]
     fn cache_distinguishes_objects_of_one_revision() {
-        let parsed = ParseCache::default();
+        let cache = ParseCache::default();
         let (a, b) = (encode(&json!({"metadata": {"name": "a"}})), encode(&json!({"metadata": {"name": "b"}})));
-        assert_eq!(api::meta::name(&parsed.get(&a, 3)), "a");
-        assert_eq!(api::meta::name(&parsed.get(&b, 3)), "b");
-        assert_eq!(api::meta::name(&parsed.get(&a, 3)), "a");
-        assert_eq!(api::meta::name(&parsed.outline(&b, 3)), "b");
-        assert_eq!(api::meta::name(&parsed.outline(&a, 3)), "a");
+        assert_eq!(api::meta::name(&cache.get(&a, 3)), "a");
+        assert_eq!(api::meta::name(&cache.get(&b, 3)), "b");
+        assert_eq!(api::meta::name(&cache.get(&a, 3)), "a");
+        assert_eq!(api::meta::name(&cache.outline(&b, 3)), "b");
+        assert_eq!(api::meta::name(&cache.outline(&a, 3)), "a");
     }
 
     #[test]
     fn large_objects_are_not_kept_parsed() {
-        let parsed = ParseCache::default();
+        let cache = ParseCache::default();
         let large = |bytes: usize| encode(&json!({"metadata": {"name": "a".repeat(bytes)}}));
-        let is_kept = |value: &Bytes, revision| Arc::strong_count(&parsed.get(value, revision)) > 1;
-        assert!(!is_kept(&large(MAX_CACHED_BYTES), 1));
-        let all: Vec<Bytes> = (0..20).map(|_| large(MAX_CACHED_BYTES / 4)).collect();
-        let kept = all.iter().zip(1..).filter(|&(value, revision)| is_kept(value, revision)).count();
-        assert!(kept > 10, "{kept}");
-        assert!(parsed.whole.kept.load(Ordering::Relaxed) <= MAX_CACHED_BYTES);
+        let is_cached = |value: &Bytes, revision| Arc::strong_count(&cache.get(value, revision)) > 1;
+        assert!(!is_cached(&large(MAX_CACHED_BYTES), 1));
+        let values: Vec<Bytes> = (0..20).map(|_| large(MAX_CACHED_BYTES / 4)).collect();
+        let cached_count = values.iter().zip(1..).filter(|&(value, revision)| is_cached(value, revision)).count();
+        assert!(cached_count > 10, "{cached_count}");
+        assert!(cache.whole.cached_bytes.load(Ordering::Relaxed) <= MAX_CACHED_BYTES);
     }
 
     #[test]

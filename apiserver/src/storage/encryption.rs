@@ -122,10 +122,10 @@ impl EncryptedStore {
         let kv = snapshot
             .get(record)
             .ok_or_else(|| retryable("the record has not been replicated to this server yet".into()))?;
-        let record = read(kv).map_err(|what| Error::Encryption { what })?;
+        let record = parse_record(kv).map_err(|detail| Error::Encryption { what: detail })?;
         if record.unwrap(kek).is_none() {
-            let what = "is not the key that encrypted the keys in the store";
-            return Err(Error::EncryptionKey { path: self.key_file.clone(), what });
+            let detail = "is not the key that encrypted the keys in the store";
+            return Err(Error::EncryptionKey { path: self.key_file.clone(), what: detail });
         }
         Ok(())
     }
@@ -203,24 +203,24 @@ impl EncryptedStore {
 
     /// Returns the keys as of a snapshot or later.
     fn keyring(&self, snapshot: &Snapshot) -> Result<Arc<Keyring>, Status> {
-        let known = self.cached_keyring();
-        let gone = || match known.revision {
+        let cached = self.cached_keyring();
+        let missing = || match cached.revision {
             0 => starting(),
             _ => Status::internal(format!("the store has lost {}: restore a snapshot", keys::ENCRYPTION)),
         };
-        let kv = snapshot.get(keys::ENCRYPTION.as_bytes()).ok_or_else(gone)?;
-        if known.revision >= kv.mod_revision {
-            return Ok(known);
+        let kv = snapshot.get(keys::ENCRYPTION.as_bytes()).ok_or_else(missing)?;
+        if cached.revision >= kv.mod_revision {
+            return Ok(cached);
         }
-        let record = read(kv).map_err(Status::internal)?;
-        let foreign = || Status::internal(format!("{} cannot decrypt {}", self.key_file.display(), keys::ENCRYPTION));
-        let unwrapped = record.unwrap(self.kek()?).ok_or_else(foreign)?;
-        let mut keys = known.keys.clone();
+        let record = parse_record(kv).map_err(Status::internal)?;
+        let wrong_kek = || Status::internal(format!("{} cannot decrypt {}", self.key_file.display(), keys::ENCRYPTION));
+        let unwrapped = record.unwrap(self.kek()?).ok_or_else(wrong_kek)?;
+        let mut keys = cached.keys.clone();
         keys.extend(unwrapped.into_iter().map(|(id, key)| (id, Arc::new(key))));
-        let read = Arc::new(Keyring { revision: kv.mod_revision, record, keys });
+        let loaded = Arc::new(Keyring { revision: kv.mod_revision, record, keys });
         let mut current = self.keyring.write().unwrap_or_else(PoisonError::into_inner);
-        if current.revision < read.revision {
-            *current = read;
+        if current.revision < loaded.revision {
+            *current = loaded;
         }
         Ok(current.clone())
     }
@@ -260,7 +260,7 @@ impl Keyring {
     }
 }
 
-fn read(kv: &KeyValue) -> Result<Record, String> {
+fn parse_record(kv: &KeyValue) -> Result<Record, String> {
     serde_json::from_slice(&kv.value).map_err(|error| format!("{}: {error}", keys::ENCRYPTION))
 }
 
@@ -282,8 +282,8 @@ async fn create_first_key(store: &Store, snapshot: &Snapshot, kek: &Key) -> Resu
     let mut values = snapshot.range(&registry.start..&registry.end);
     if let Some(kv) = values.find(|kv| envelope::form(&kv.value) != Form::Plain) {
         let key = String::from_utf8_lossy(&kv.key);
-        let what = format!("{} is gone, and {key} is encrypted; restore a snapshot", keys::ENCRYPTION);
-        return Err(Error::Encryption { what });
+        let detail = format!("{} is gone, and {key} is encrypted; restore a snapshot", keys::ENCRYPTION);
+        return Err(Error::Encryption { what: detail });
     }
     let key = util::random::bytes();
     let record = Record::first(kek, &key_material(&key, snapshot.revision()));
@@ -292,8 +292,8 @@ async fn create_first_key(store: &Store, snapshot: &Snapshot, kek: &Key) -> Resu
 }
 
 /// An error that bootstrap retries in a multi-server cluster.
-fn retryable(what: String) -> Error {
-    Error::Bootstrap { object: keys::ENCRYPTION.into(), what }
+fn retryable(detail: String) -> Error {
+    Error::Bootstrap { object: keys::ENCRYPTION.into(), what: detail }
 }
 
 fn key_material(key: &[u8; KEY_LEN], since: Revision) -> KeyMaterial<'_> {
@@ -302,27 +302,27 @@ fn key_material(key: &[u8; KEY_LEN], since: Revision) -> KeyMaterial<'_> {
 
 /// Validates the `--encrypt` resources, ignoring empty names.
 pub fn resources(encrypt: &[String]) -> Result<BTreeSet<String>, Error> {
-    let known = |name: &String| {
+    let resolve = |name: &String| {
         let kind = built_in().iter().find(|kind| kind.resource() == *name);
-        let what = "there is no such resource: name it as in secrets, configmaps or deployments.apps";
+        let detail = "there is no such resource: name it as in secrets, configmaps or deployments.apps";
         kind.map(|kind| kind.stored().resource()).ok_or_else(|| Error::Flag {
             flag: "encrypt",
             value: name.clone(),
-            what,
+            problem: detail,
         })
     };
-    encrypt.iter().filter(|name| !name.is_empty()).map(known).collect()
+    encrypt.iter().filter(|name| !name.is_empty()).map(resolve).collect()
 }
 
 fn starting() -> Status {
     Status::service_unavailable("the server is starting").retry_after(1)
 }
 
-fn unreadable(key: &[u8], what: &str) -> Status {
-    let shown = String::from_utf8_lossy(key);
-    let shown = shown.strip_prefix(keys::REGISTRY).unwrap_or(&shown);
-    let (resource, name) = shown.split_once('/').unwrap_or(("object", shown));
-    Status::internal(format!("{resource} {name:?} cannot be decrypted: {what}; delete it by name to discard it"))
+fn unreadable(key: &[u8], detail: &str) -> Status {
+    let path = String::from_utf8_lossy(key);
+    let path = path.strip_prefix(keys::REGISTRY).unwrap_or(&path);
+    let (resource, name) = path.split_once('/').unwrap_or(("object", path));
+    Status::internal(format!("{resource} {name:?} cannot be decrypted: {detail}; delete it by name to discard it"))
 }
 
 /// Recently decrypted values, direct-mapped by revision.

@@ -67,8 +67,8 @@ impl<I: Index> WatchedIndex<I> {
         if found || as_of >= newest {
             return Ok(found);
         }
-        let mut everything = store.watch(Bytes::new(), Bytes::new(), newest).map_err(store_failure)?;
-        let _ = timeout(CATCH_UP_TIMEOUT, everything.next()).await;
+        let mut watcher = store.watch(Bytes::new(), Bytes::new(), newest).map_err(store_failure)?;
+        let _ = timeout(CATCH_UP_TIMEOUT, watcher.next()).await;
         match self.query(store, &lookup).await? {
             (found, as_of) if found || as_of >= newest => Ok(found),
             _ => Err(Status::service_unavailable("this server lags behind").retry_after(1)),

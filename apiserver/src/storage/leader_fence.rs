@@ -22,7 +22,7 @@ const KEY: Bytes = Bytes::from_static(keys::TERM.as_bytes());
 pub struct Term {
     /// The revision at which the key was written.
     pub(crate) number: Revision,
-    later: Watcher,
+    next_term: Watcher,
 }
 
 impl Term {
@@ -47,19 +47,19 @@ impl Term {
             return Ok(None);
         }
         let key = keys::Range::key(KEY);
-        Ok(Some(Term { number: result.revision, later: store.watch(key.start, key.end, result.revision + 1)? }))
+        Ok(Some(Term { number: result.revision, next_term: store.watch(key.start, key.end, result.revision + 1)? }))
     }
 
     /// Resolves when another term has begun, or may have.
     pub async fn ended(&mut self) {
-        let _ = self.later.next().await;
+        let _ = self.next_term.next().await;
     }
 }
 
 /// Returns the guard for this user's writes. Fails if its term is over.
 pub(crate) fn fence(store: &EncryptedStore, identity: &Identity) -> Result<Option<Compare>, Status> {
     match identity.term {
-        Some(term) if term != current(store) => Err(Status::service_unavailable("another server leads by now")),
+        Some(term) if term != current(store) => Err(Status::service_unavailable("this server is no longer the leader")),
         term => Ok(term.map(|equals| Compare::ModRevision { key: KEY, equals })),
     }
 }

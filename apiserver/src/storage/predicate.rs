@@ -73,24 +73,24 @@ impl Filter {
     /// Filters values, passing errors through.
     pub fn select<'a>(
         &self,
-        parsed: &ParseCache,
+        parse_cache: &ParseCache,
         values: impl Iterator<Item = Result<Cow<'a, Arc<KeyValue>>, Status>>,
     ) -> impl Iterator<Item = Result<Arc<KeyValue>, Status>> {
-        let everything = self.is_everything();
+        let matches_all = self.is_everything();
         values.filter_map(move |kv| match kv {
-            Ok(kv) if everything || self.matches(parsed, &kv.value, kv.mod_revision) => Some(Ok(kv.into_owned())),
+            Ok(kv) if matches_all || self.matches(parse_cache, &kv.value, kv.mod_revision) => Some(Ok(kv.into_owned())),
             Ok(_) => None,
             Err(status) => Some(Err(status)),
         })
     }
 
-    pub fn matches(&self, parsed: &ParseCache, value: &Bytes, revision: u64) -> bool {
+    pub fn matches(&self, parse_cache: &ParseCache, value: &Bytes, revision: u64) -> bool {
         if !self.labels.is_everything() && !self.labels.matches_json(Some(&codec::labels(value))) {
             return false;
         }
         // Custom resources can have deeper selectable fields.
         let is_deep = self.kind.schema.crd_schema.is_some();
-        let object = || if is_deep { parsed.get(value, revision) } else { parsed.outline(value, revision) };
+        let object = || if is_deep { parse_cache.get(value, revision) } else { parse_cache.outline(value, revision) };
         self.fields.as_ref().is_none_or(|fields| fields.matches(&self.kind, &object()))
     }
 }
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn ranges_are_as_narrow_as_the_selector_says() {
-        for (uri, start, everything) in [
+        for (uri, start, matches_all) in [
             ("/api/v1/pods", "/registry/pods/", true),
             ("/api/v1/namespaces/n/pods", "/registry/pods/n/", true),
             ("/api/v1/namespaces/n/pods?fieldSelector=metadata.name%3Dp", "/registry/pods/n/p", true),
@@ -131,7 +131,7 @@ mod tests {
             ("/api/v1/nodes?fieldSelector=metadata.name%3Da/b", "/registry/nodes/", false),
         ] {
             let filter = filter(uri).unwrap();
-            assert_eq!((&filter.range.start[..], filter.is_everything()), (start.as_bytes(), everything), "{uri}");
+            assert_eq!((&filter.range.start[..], filter.is_everything()), (start.as_bytes(), matches_all), "{uri}");
         }
         assert_eq!(filter("/api/v1/pods?fieldSelector=spec.nonsense%3Da").err().unwrap().code, 400);
         assert_eq!(filter("/api/v1/pods?labelSelector=%3D%3D").err().unwrap().code, 400);
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn values_are_matched_by_labels_and_fields() {
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "labels": {"a": "b"}}, "spec": {"nodeName": "x"}});
-        let (value, parsed) = (codec::encode(&pod), ParseCache::default());
+        let (value, parse_cache) = (codec::encode(&pod), ParseCache::default());
         for (selectors, want) in [
             ("labelSelector=a%3Db", true),
             ("labelSelector=a!%3Db", false),
@@ -157,7 +157,7 @@ mod tests {
             ("fieldSelector=spec.nodeName%3Dx&labelSelector=c", false),
         ] {
             let filter = filter(&format!("/api/v1/pods?{selectors}")).unwrap();
-            assert_eq!(filter.matches(&parsed, &value, 5), want, "{selectors}");
+            assert_eq!(filter.matches(&parse_cache, &value, 5), want, "{selectors}");
         }
     }
 }

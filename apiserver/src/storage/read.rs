@@ -32,21 +32,21 @@ enum Leader {
 /// Converts a store error. After a full timeout without a leader it omits `Retry-After`, or clients would keep retrying
 /// for a minute.
 fn failure(error: store::Error, leader: Leader, servers: usize) -> Status {
-    let missing = || {
+    let no_leader = || {
         Status::service_unavailable(format!(
-            "no server leads the cluster: more than half of its {servers} servers have to run and reach each other; start those \
+            "the cluster has no leader: more than half of its {servers} servers have to run and reach each other; start those \
              that are down, or see `minik8s status` on a server"
         ))
     };
     match (error, leader) {
-        (store::Error::Timeout { operation: "read", .. }, Leader::Missing) => missing(),
+        (store::Error::Timeout { operation: "read", .. }, Leader::Missing) => no_leader(),
         // The next leader may still commit it.
         (store::Error::Timeout { .. }, Leader::Missing) => {
-            let status = missing();
+            let status = no_leader();
             Status { message: format!("{}; the outcome of this write is unknown until then", status.message), ..status }
         }
         // It failed at once, and an election takes a second or two.
-        (store::Error::Unavailable, Leader::Missing) => missing().retry_after(1),
+        (store::Error::Unavailable, Leader::Missing) => no_leader().retry_after(1),
         (store::Error::Timeout { operation: "read", waited }, Leader::Present) => {
             let message = format!("the servers did not agree on the newest state within {} s", waited.as_secs());
             Status::timeout(message, 1)
@@ -75,8 +75,8 @@ impl Storage {
     }
 
     /// Returns a snapshot with the requested consistency.
-    pub async fn snapshot(&self, at: ReadConsistency) -> Result<PlainSnapshot<'_>, Status> {
-        match at {
+    pub async fn snapshot(&self, consistency: ReadConsistency) -> Result<PlainSnapshot<'_>, Status> {
+        match consistency {
             ReadConsistency::Any => Ok(self.store.snapshot()),
             ReadConsistency::Latest => {
                 self.read_barrier().await?;
@@ -98,7 +98,7 @@ impl Storage {
         if snapshot.revision() >= revision {
             return Ok(snapshot);
         }
-        let arrives = async {
+        let wait_for_revision = async {
             let mut watcher = self.store.watch(Bytes::new(), Bytes::new(), revision).map_err(store_failure)?;
             loop {
                 let snapshot = self.store.snapshot();
@@ -110,8 +110,8 @@ impl Storage {
                 }
             }
         };
-        match timeout(REVISION_WAIT, arrives).await {
-            Ok(arrived) => arrived,
+        match timeout(REVISION_WAIT, wait_for_revision).await {
+            Ok(result) => result,
             Err(_) => Err(Status::revision_too_large(revision, self.store.snapshot().revision(), 1)),
         }
     }
@@ -144,13 +144,19 @@ mod tests {
 
     #[test]
     fn leaderless_errors_explain_and_omit_retry_after() {
-        let late = |operation| store::Error::Timeout { operation, waited: Duration::from_secs(5) };
+        let timed_out = |operation| store::Error::Timeout { operation, waited: Duration::from_secs(5) };
         for (error, leader, code, retry, expected) in [
-            (late("read"), Leader::Missing, 503, None, "no server leads the cluster: more than half of its 3 servers"),
-            (late("txn"), Leader::Missing, 503, None, "the outcome of this write is unknown until then"),
-            (late("read"), Leader::Present, 504, Some(1), "did not agree on the newest state within 5 s"),
-            (late("txn"), Leader::Present, 504, Some(1), "its outcome is unknown"),
-            (store::Error::Unavailable, Leader::Missing, 503, Some(1), "no server leads the cluster"),
+            (
+                timed_out("read"),
+                Leader::Missing,
+                503,
+                None,
+                "the cluster has no leader: more than half of its 3 servers",
+            ),
+            (timed_out("txn"), Leader::Missing, 503, None, "the outcome of this write is unknown until then"),
+            (timed_out("read"), Leader::Present, 504, Some(1), "did not agree on the newest state within 5 s"),
+            (timed_out("txn"), Leader::Present, 504, Some(1), "its outcome is unknown"),
+            (store::Error::Unavailable, Leader::Missing, 503, Some(1), "the cluster has no leader"),
             (store::Error::Unavailable, Leader::Present, 503, Some(1), "nothing was written"),
         ] {
             let status = failure(error, leader, 3);

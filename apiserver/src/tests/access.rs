@@ -5,7 +5,7 @@ use std::fs;
 
 use http::HeaderValue;
 
-use super::{crd::define, external_auth::kubeconfig, webhooks::serve, *};
+use super::{crd::create_crd, external_auth::kubeconfig, webhooks::serve, *};
 use crate::{
     authn::Peer,
     endpoints::filters,
@@ -43,7 +43,7 @@ async fn custom_resource(cluster: &Cluster, group: &str, plural: &str, kind: &st
         json!({"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}});
     let spec = json!({"group": group, "scope": "Namespaced", "names": {"plural": plural, "kind": kind},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]});
-    define(cluster, json!({"metadata": metadata, "spec": spec})).await;
+    create_crd(cluster, json!({"metadata": metadata, "spec": spec})).await;
     format!("/apis/{group}/v1/namespaces/default/{plural}")
 }
 
@@ -140,7 +140,7 @@ async fn no_user_name_skips_admission() {
     bind_policy(&cluster, "serviceaccounts/token", "false").await;
     let token = ("/api/v1/namespaces/default/serviceaccounts/default/token", json!({"spec": {}}));
     let mut codes = Vec::new();
-    for (uri, body) in [(MAPS, config_map("a", "1")), token] {
+    for (uri, body) in [(CONFIG_MAPS, config_map("a", "1")), token] {
         let identity = Identity::master(request::user::LOOPBACK_USER);
         codes.push(cluster.call_as(identity, "POST", uri, "application/json", body.to_string()).await.code);
     }
@@ -162,8 +162,8 @@ async fn manifests_pass_admission_and_bootstrap_objects_do_not() {
         })
         .await;
     // Objects are applied in the order of the file.
-    cluster.wait_for_field(MAPS, "allowed", "/data/x", json!("1")).await;
-    assert_eq!(cluster.get(&format!("{MAPS}/denied"), "").await.code, 404);
+    cluster.wait_for_field(CONFIG_MAPS, "allowed", "/data/x", json!("1")).await;
+    assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/denied"), "").await.code, 404);
     assert_eq!(cluster.get(BOOTSTRAP, "").await.code, 200);
 }
 
@@ -181,8 +181,8 @@ async fn cluster_routes_reject_impersonation() {
 }
 
 /// Starts a cluster whose token webhook accepts any token, and reads it as the JSON of the user's attributes.
-async fn with_token_webhook(running: &mut JoinSet<()>, files: &TempDir) -> Cluster {
-    let (client, _) = serve(running, |_, review| {
+async fn with_token_webhook(tasks: &mut JoinSet<()>, files: &TempDir) -> Cluster {
+    let (client, _) = serve(tasks, |_, review| {
         let user: Value = serde_json::from_str(review["spec"]["token"].as_str().unwrap()).unwrap();
         json!({"status": {"authenticated": true, "user": user}})
     })
@@ -199,8 +199,8 @@ async fn code_for_token(cluster: &Cluster, method: &str, uri: &str, user: Value)
 
 #[tokio::test]
 async fn cluster_routes_reject_tokens() {
-    let (mut running, files) = (JoinSet::new(), tempfile::tempdir().unwrap());
-    let cluster = with_token_webhook(&mut running, &files).await;
+    let (mut tasks, files) = (JoinSet::new(), tempfile::tempdir().unwrap());
+    let cluster = with_token_webhook(&mut tasks, &files).await;
     let server = json!({"username": pki::SERVER_CLIENT_USER, "groups": [MASTERS]});
     assert_eq!(code_for_token(&cluster, "GET", PODS, server.clone()).await, 200);
     assert_eq!(code_for_token(&cluster, "POST", "/minik8s/v1/raft", server).await, 401);
@@ -208,8 +208,8 @@ async fn cluster_routes_reject_tokens() {
 
 #[tokio::test]
 async fn malformed_token_reviews_authenticate_no_user() {
-    let (mut running, files) = (JoinSet::new(), tempfile::tempdir().unwrap());
-    let cluster = with_token_webhook(&mut running, &files).await;
+    let (mut tasks, files) = (JoinSet::new(), tempfile::tempdir().unwrap());
+    let cluster = with_token_webhook(&mut tasks, &files).await;
     let mut codes = Vec::new();
     for user in [
         json!({"username": "eve", "groups": null, "extra": {"scopes": null}}),
@@ -223,8 +223,8 @@ async fn malformed_token_reviews_authenticate_no_user() {
 
 #[tokio::test]
 async fn access_reviews_pass_extra_attributes_to_the_authorizer() {
-    let (mut running, files) = (JoinSet::new(), tempfile::tempdir().unwrap());
-    let (client, _) = serve(&mut running, |_, review| {
+    let (mut tasks, files) = (JoinSet::new(), tempfile::tempdir().unwrap());
+    let (client, _) = serve(&mut tasks, |_, review| {
         let is_scoped = review["spec"]["extra"]["scopes"] == json!(["read"]);
         json!({"status": {"allowed": !is_scoped, "denied": is_scoped}})
     })

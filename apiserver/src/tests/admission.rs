@@ -7,7 +7,7 @@ use crate::request;
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 pub fn patched(review: &Value, patch: Value) -> Value {
     json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": review["request"]["uid"], "allowed": true, "patchType": "JSONPatch",
@@ -22,34 +22,34 @@ fn add_a_container(review: &Value) -> Value {
 /// Denies deleting `keep` and creating `bad`.
 fn validate_names(review: &Value) -> Value {
     let request = &review["request"];
-    let is_fine = match request["operation"].as_str() {
+    let allowed = match request["operation"].as_str() {
         Some("DELETE") => request["object"].is_null() && request["oldObject"]["metadata"]["name"] != "keep",
         _ => request["object"]["metadata"]["name"] != "bad",
     };
-    json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": request["uid"], "allowed": is_fine, "status": {"message": "not that one", "code": 403}}})
+    json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": request["uid"], "allowed": allowed, "status": {"message": "not that one", "code": 403}}})
 }
 
-fn configuration(kind: &str, client: &Value, more: Value) -> Value {
+fn configuration(kind: &str, client: &Value, overrides: Value) -> Value {
     let rules = json!([{"operations": ["CREATE", "DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods", "configmaps"]}]);
     let mut hook = json!({"name": "a.example.org", "clientConfig": client, "rules": rules, "sideEffects": "None",
         "admissionReviewVersions": ["v1"], "timeoutSeconds": 5});
-    hook.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    hook.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
     json!({"metadata": {"name": kind}, "webhooks": [hook]})
 }
 
-fn map(name: &str) -> Value {
+fn named_config_map(name: &str) -> Value {
     json!({"metadata": {"name": name}})
 }
 
 #[tokio::test]
 async fn webhooks_mutate_and_deny() {
-    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
-    let (adder, _) = webhook(&mut running, add_a_container).await;
-    let (validator, _) = webhook(&mut running, validate_names).await;
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
+    let (injector, _) = webhook(&mut tasks, add_a_container).await;
+    let (validator, _) = webhook(&mut tasks, validate_names).await;
     let pods_only =
         json!({"rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["pods"]}]});
     for (plural, object) in [
-        ("mutatingwebhookconfigurations", configuration("adder", &adder, pods_only)),
+        ("mutatingwebhookconfigurations", configuration("adder", &injector, pods_only)),
         ("validatingwebhookconfigurations", configuration("looker", &validator, json!({}))),
     ] {
         let created = cluster.call("POST", &format!("{GROUP}/{plural}"), object).await;
@@ -63,13 +63,14 @@ async fn webhooks_mutate_and_deny() {
         containers[1]["volumeMounts"], containers[0]["volumeMounts"],
         "the injected container gets the token mount"
     );
-    assert_eq!(containers[1]["terminationMessagePath"], "/dev/termination-log", "and the defaults");
+    assert_eq!(containers[1]["terminationMessagePath"], "/dev/termination-log", "the injected container is defaulted");
     assert!(created.headers["warning"].to_str().unwrap().contains("you have company"));
 
-    assert_eq!(cluster.call("POST", MAPS, map("keep")).await.code, 201);
-    for denied in
-        [cluster.call("POST", MAPS, map("bad")).await, cluster.call("DELETE", &format!("{MAPS}/keep"), json!({})).await]
-    {
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, named_config_map("keep")).await.code, 201);
+    for denied in [
+        cluster.call("POST", CONFIG_MAPS, named_config_map("bad")).await,
+        cluster.call("DELETE", &format!("{CONFIG_MAPS}/keep"), json!({})).await,
+    ] {
         let message = "admission webhook \"a.example.org\" denied the request: not that one";
         assert_eq!((denied.code, &denied.body["message"]), (403, &json!(message)));
     }
@@ -77,13 +78,13 @@ async fn webhooks_mutate_and_deny() {
     // An unreachable webhook blocks the write unless its failure policy is `Ignore`.
     let dead = json!({"url": "https://127.0.0.1:1/"});
     for (policy, code) in [("Fail", 500), ("Ignore", 201)] {
-        let more = json!({"failurePolicy": policy});
-        let one = format!("{GROUP}/validatingwebhookconfigurations/looker");
-        let mut changed = configuration("looker", &dead, more);
+        let overrides = json!({"failurePolicy": policy});
+        let uri = format!("{GROUP}/validatingwebhookconfigurations/looker");
+        let mut changed = configuration("looker", &dead, overrides);
         changed["metadata"]["resourceVersion"] =
-            cluster.get(&one, "").await.body["metadata"]["resourceVersion"].clone();
-        assert_eq!(cluster.call("PUT", &one, changed).await.code, 200);
-        let response = cluster.call("POST", MAPS, map("new")).await;
+            cluster.get(&uri, "").await.body["metadata"]["resourceVersion"].clone();
+        assert_eq!(cluster.call("PUT", &uri, changed).await.code, 200);
+        let response = cluster.call("POST", CONFIG_MAPS, named_config_map("new")).await;
         assert_eq!(response.code, code, "{}", response.body);
         assert!(
             code == 201
@@ -99,20 +100,20 @@ async fn webhooks_mutate_and_deny() {
 fn validate_subresources(review: &Value) -> Value {
     let request = &review["request"];
     let object = &request["object"];
-    let is_fine = match request["subResource"].as_str() {
+    let allowed = match request["subResource"].as_str() {
         Some("eviction") => object["kind"] != "Eviction" || object["metadata"]["name"] != "p",
         _ => object["kind"] == "TokenRequest" && object["spec"]["audiences"] == json!(["vault"]),
     };
-    json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": request["uid"], "allowed": is_fine, "warnings": ["seen"], "status": {"message": "wait", "code": 429}}})
+    json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": request["uid"], "allowed": allowed, "warnings": ["seen"], "status": {"message": "wait", "code": 429}}})
 }
 
 #[tokio::test]
 async fn webhooks_deny_evictions_and_token_requests() {
-    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
     for name in ["p", "q"] {
         assert_eq!(cluster.call("POST", PODS, pod(name)).await.code, 201);
     }
-    let (validator, _) = webhook(&mut running, validate_subresources).await;
+    let (validator, _) = webhook(&mut tasks, validate_subresources).await;
     let subresources = json!({"rules": [{"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"],
         "resources": ["pods/eviction", "serviceaccounts/token"]}]});
     let object = configuration("looker", &validator, subresources);
@@ -158,11 +159,11 @@ fn mutate_by_kind(review: &Value) -> Value {
 
 #[tokio::test]
 async fn webhooks_see_defaults_and_mutate_subresource_bodies() {
-    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
-    let (changer, _) = webhook(&mut running, mutate_by_kind).await;
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
+    let (mutator, _) = webhook(&mut tasks, mutate_by_kind).await;
     let rules = json!({"rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"],
         "resources": ["pods", "pods/eviction", "serviceaccounts/token", "events"]}]});
-    let hook = configuration("changer", &changer, rules);
+    let hook = configuration("changer", &mutator, rules);
     assert_eq!(cluster.call("POST", &format!("{GROUP}/mutatingwebhookconfigurations"), hook).await.code, 201);
     let event = json!({"metadata": {"name": "e"}, "eventTime": "2020-01-01T00:00:00.000000Z", "note": "new", "type": "Normal",
         "reason": "R", "action": "A", "reportingController": "a.org/c", "reportingInstance": "i", "regarding": {"namespace": "default"}});
@@ -222,20 +223,20 @@ async fn validating_policy_denies_where_bound() {
         let created = cluster.call("POST", &format!("{GROUP}/{plural}"), object).await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
-    let map = |name: &str, data: Value| json!({"metadata": {"name": name}, "data": data});
-    let denied = cluster.call("POST", MAPS, map("a", json!({}))).await;
+    let config_map = |name: &str, data: Value| json!({"metadata": {"name": name}, "data": data});
+    let denied = cluster.call("POST", CONFIG_MAPS, config_map("a", json!({}))).await;
     assert!(denied.body["message"].as_str().unwrap().contains("no params found"), "{}", denied.body);
-    let elsewhere = "/api/v1/namespaces/kube-system/configmaps";
-    assert_eq!(cluster.call("POST", elsewhere, map("a", json!({"x": "", "y": ""}))).await.code, 201);
-    let exempt = cluster.call("POST", elsewhere, map("limit", json!({}))).await;
+    let other_namespace = "/api/v1/namespaces/kube-system/configmaps";
+    assert_eq!(cluster.call("POST", other_namespace, config_map("a", json!({"x": "", "y": ""}))).await.code, 201);
+    let exempt = cluster.call("POST", other_namespace, config_map("limit", json!({}))).await;
     assert_eq!(exempt.code, 201);
     // Let the params object itself be created.
-    let unbound = format!("{GROUP}/validatingadmissionpolicybindings/here");
+    let binding_uri = format!("{GROUP}/validatingadmissionpolicybindings/here");
     let allow = json!({"spec": {"paramRef": {"parameterNotFoundAction": "Allow"}}});
-    assert_eq!(cluster.patch(&unbound, "merge-patch", allow).await.code, 200);
-    assert_eq!(cluster.call("POST", MAPS, map("limit", json!({"most": "1"}))).await.code, 201);
-    assert_eq!(cluster.call("POST", MAPS, map("a", json!({"x": ""}))).await.code, 201);
-    let denied = cluster.patch(&format!("{MAPS}/a"), "merge-patch", json!({"data": {"y": ""}})).await;
+    assert_eq!(cluster.patch(&binding_uri, "merge-patch", allow).await.code, 200);
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("limit", json!({"most": "1"}))).await.code, 201);
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", json!({"x": ""}))).await.code, 201);
+    let denied = cluster.patch(&format!("{CONFIG_MAPS}/a"), "merge-patch", json!({"data": {"y": ""}})).await;
     let message = "configmaps \"a\" is forbidden: ValidatingAdmissionPolicy 'short' with binding 'here' denied request: at most 1";
     assert_eq!(
         (denied.code, &denied.body["message"], &denied.body["reason"]),
@@ -248,7 +249,7 @@ async fn errors_name_runaway_or_identity_changing_policy() {
     let cluster = Cluster::start().await;
     let rules = |resource: &str| json!({"resourceRules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": [resource]}]});
     let endless = (0..9).fold("true".to_owned(), |inner, i| format!("[0,1,2,3,4,5,6,7,8,9].all(x{i}, {inner})"));
-    let moved = json!({"patchType": "JSONPatch",
+    let change_namespace = json!({"patchType": "JSONPatch",
         "jsonPatch": {"expression": "[JSONPatch{op: 'replace', path: '/metadata/namespace', value: 'kube-system'}]"}});
     for (plural, spec) in [
         (
@@ -258,7 +259,7 @@ async fn errors_name_runaway_or_identity_changing_policy() {
         ("validatingadmissionpolicybindings", json!({"policyName": "bad", "validationActions": ["Deny"]})),
         (
             "mutatingadmissionpolicies",
-            json!({"matchConstraints": rules("pods"), "reinvocationPolicy": "Never", "mutations": [moved]}),
+            json!({"matchConstraints": rules("pods"), "reinvocationPolicy": "Never", "mutations": [change_namespace]}),
         ),
         ("mutatingadmissionpolicybindings", json!({"policyName": "bad"})),
     ] {
@@ -267,7 +268,8 @@ async fn errors_name_runaway_or_identity_changing_policy() {
             .await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
-    for (uri, object, expected) in [(MAPS, config_map("a", "1"), "cost limit"), (PODS, pod("p"), "metadata.namespace")]
+    for (uri, object, expected) in
+        [(CONFIG_MAPS, config_map("a", "1"), "cost limit"), (PODS, pod("p"), "metadata.namespace")]
     {
         let denied = cluster.call("POST", uri, object).await;
         let message = denied.body["message"].as_str().unwrap();
@@ -293,7 +295,7 @@ async fn mutating_policy_changes_objects() {
     let scale = "Object{spec: Object.spec{replicas: variables.many, template: Object.spec.template{spec: \
                  Object.spec.template.spec{containers: object.spec.template.spec.containers.map(c, \
                  Object.spec.template.spec.containers{name: c.name, imagePullPolicy: 'Never'})}}}}";
-    let mark =
+    let annotate =
         "[JSONPatch{op: 'add', path: '/metadata/annotations', value: {'replicas': string(object.spec.replicas)}}]";
     let policy = json!({"metadata": {"name": "more"}, "spec": {
         "matchConstraints": {"resourceRules": rules}, "reinvocationPolicy": "Never",
@@ -301,7 +303,7 @@ async fn mutating_policy_changes_objects() {
         "variables": [{"name": "many", "expression": "object.spec.replicas + 2"}],
         "mutations": [
             {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": scale}},
-            {"patchType": "JSONPatch", "jsonPatch": {"expression": mark}}]}});
+            {"patchType": "JSONPatch", "jsonPatch": {"expression": annotate}}]}});
     let binding = json!({"metadata": {"name": "here"}, "spec": {"policyName": "more"}});
     for (plural, object) in [("mutatingadmissionpolicies", policy), ("mutatingadmissionpolicybindings", binding)] {
         let created = cluster.call("POST", &format!("{GROUP}/{plural}"), object).await;

@@ -12,16 +12,17 @@ fn extension_server(parts: http::request::Parts, _: Value) -> Value {
         let thing = json!({"name": "things", "singularName": "thing", "namespaced": true, "kind": "Thing", "verbs": ["get", "list"]});
         return json!({"kind": "APIResourceList", "groupVersion": "things.example.org/v1", "resources": [thing]});
     }
-    let received =
-        |name: &str| parts.headers.get_all(name).iter().map(|it| it.to_str().unwrap()).collect::<Vec<_>>().join(" ");
+    let received = |name: &str| {
+        parts.headers.get_all(name).iter().map(|value| value.to_str().unwrap()).collect::<Vec<_>>().join(" ")
+    };
     json!({"path": parts.uri.path(), "user": received("x-remote-user"), "groups": received("x-remote-group"), "token": received("authorization")})
 }
 
 #[tokio::test]
 async fn proxies_to_extension_api_server() {
-    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
-    let (at, _) =
-        respond(&mut running, async |parts: http::request::Parts, body| match parts.uri.path().rsplit('/').next() {
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
+    let (client_config, _) =
+        respond(&mut tasks, async |parts: http::request::Parts, body| match parts.uri.path().rsplit('/').next() {
             Some("elsewhere") => {
                 Response::builder().status(302).header("location", "https://a.org/").body(Body::empty()).unwrap()
             }
@@ -30,25 +31,28 @@ async fn proxies_to_extension_api_server() {
             _ => Response::new(Body::from(extension_server(parts, body).to_string())),
         })
         .await;
-    let port: u16 = at["url"].as_str().unwrap().split([':', '/']).nth(4).unwrap().parse().unwrap();
+    let port: u16 = client_config["url"].as_str().unwrap().split([':', '/']).nth(4).unwrap().parse().unwrap();
     let service = json!({"metadata": {"name": "s"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
     assert_eq!(cluster.call("POST", SERVICES, service).await.code, 201);
-    let version = json!({"metadata": {"name": "v1.things.example.org"}, "spec": {"group": "things.example.org", "version": "v1",
+    let api_service = json!({"metadata": {"name": "v1.things.example.org"}, "spec": {"group": "things.example.org", "version": "v1",
         "groupPriorityMinimum": 100, "versionPriority": 100, "insecureSkipTLSVerify": true,
         "service": {"name": "s", "namespace": "default", "port": port}}});
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
-    assert_eq!(cluster.call("POST", services, version).await.code, 201);
+    assert_eq!(cluster.call("POST", services, api_service).await.code, 201);
     cluster.wait_for_field(services, "v1.things.example.org", "/status/conditions/0/reason", json!("Passed")).await;
     let mut catalog = cluster.server.app.kinds.catalog.subscribe();
-    let is_available =
-        |catalog: &Arc<Catalog>| catalog.remote("things.example.org", "v1").is_some_and(|it| it.available);
+    let is_available = |catalog: &Arc<Catalog>| {
+        catalog.aggregated_api("things.example.org", "v1").is_some_and(|value| value.available)
+    };
     tokio::time::timeout(TIMEOUT, catalog.wait_for(is_available)).await.unwrap().unwrap();
 
     let groups =
         cluster.get("/apis", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList").await.body;
-    let all = groups["items"].as_array().unwrap();
-    let group =
-        all.iter().find(|group| group["metadata"]["name"] == "things.example.org").expect("the group is in discovery");
+    let items = groups["items"].as_array().unwrap();
+    let group = items
+        .iter()
+        .find(|group| group["metadata"]["name"] == "things.example.org")
+        .expect("the group is in discovery");
     assert_eq!(group["versions"][0]["resources"][0]["responseKind"]["kind"], "Thing");
     assert_eq!(cluster.get("/apis/things.example.org/v1", "").await.body["resources"][0]["name"], "things");
 
@@ -92,20 +96,23 @@ async fn proxies_to_extension_api_server() {
 
     // A failing backend's errors pass through, and a hanging one blocks no other request.
     let (silent, garbage) = (format!("{THINGS}/silent"), format!("{THINGS}/garbage"));
-    let others = async { (cluster.get(&garbage, "").await, cluster.get(MAPS, "").await) };
+    let other_requests = async { (cluster.get(&garbage, "").await, cluster.get(CONFIG_MAPS, "").await) };
     let (garbage, maps) = tokio::select! {
         biased;
         response = cluster.get(&silent, "") => panic!("expected no response: {}", response.body),
-        others = others => others,
+        other_requests = other_requests => other_requests,
     };
     assert_eq!((garbage.code, &garbage.bytes[..], maps.code), (500, &b"<html>"[..], 200));
 
-    running.shutdown().await;
-    let gone = cluster.call("DELETE", &format!("{services}/v1.things.example.org"), json!({})).await;
-    assert_eq!(gone.code, 200);
-    tokio::time::timeout(TIMEOUT, catalog.wait_for(|catalog| catalog.remote("things.example.org", "v1").is_none()))
-        .await
-        .unwrap()
-        .unwrap();
+    tasks.shutdown().await;
+    let deleted = cluster.call("DELETE", &format!("{services}/v1.things.example.org"), json!({})).await;
+    assert_eq!(deleted.code, 200);
+    tokio::time::timeout(
+        TIMEOUT,
+        catalog.wait_for(|catalog| catalog.aggregated_api("things.example.org", "v1").is_none()),
+    )
+    .await
+    .unwrap()
+    .unwrap();
     assert_eq!(get_as(Identity::master("root")).await.code, 404);
 }

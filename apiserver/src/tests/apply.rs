@@ -18,7 +18,7 @@ fn deployment(spec: Value) -> Value {
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": spec})
 }
 
-fn whole(replicas: u32) -> Value {
+fn full_deployment(replicas: u32) -> Value {
     deployment(json!({"replicas": replicas, "selector": {"matchLabels": {"a": "b"}}, "template": {
         "metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}}))
 }
@@ -34,18 +34,18 @@ pub fn managers(object: &Value) -> Vec<String> {
 async fn apply_creates_updates_and_detects_conflicts() {
     let cluster = Cluster::start().await;
     let uri = |query: &str| format!("{DEPLOYMENTS}/d?{query}");
-    let created = cluster.apply(&uri("fieldManager=ap"), whole(1)).await;
+    let created = cluster.apply(&uri("fieldManager=ap"), full_deployment(1)).await;
     assert_eq!((created.code, managers(&created.body)), (201, vec!["ap Apply ".to_owned()]), "{}", created.body);
-    let same = cluster.apply(&uri("fieldManager=ap"), whole(1)).await;
-    assert_eq!((same.code, &same.body), (200, &created.body), "the same again is no change");
+    let same = cluster.apply(&uri("fieldManager=ap"), full_deployment(1)).await;
+    assert_eq!((same.code, &same.body), (200, &created.body), "reapplying is a no-op");
 
     let patched = cluster.patch(&uri("fieldManager=hand"), "merge-patch", json!({"spec": {"replicas": 2}})).await;
     assert_eq!(managers(&patched.body), ["ap Apply ", "hand Update "]);
-    let rejected = cluster.apply(&uri("fieldManager=ap"), whole(3)).await;
+    let rejected = cluster.apply(&uri("fieldManager=ap"), full_deployment(3)).await;
     let message = "Apply failed with 1 conflict: conflict with \"hand\" using apps/v1: .spec.replicas";
     assert_eq!((rejected.code, rejected.body["message"].as_str()), (409, Some(message)));
     assert_eq!(rejected.body["details"]["causes"][0]["reason"], "FieldManagerConflict");
-    let forced = cluster.apply(&uri("fieldManager=ap&force=true"), whole(3)).await;
+    let forced = cluster.apply(&uri("fieldManager=ap&force=true"), full_deployment(3)).await;
     assert_eq!((forced.body["spec"]["replicas"].as_i64(), managers(&forced.body).len()), (Some(3), 1));
 
     let scale =
@@ -74,18 +74,18 @@ async fn derived_service_fields_have_no_manager() {
     let uri = format!("{SERVICES}/s?fieldManager=hand");
     let external = json!({"type": "ExternalName", "externalName": "a.b"});
     assert_eq!(cluster.patch(&uri, "merge-patch", json!({"spec": external})).await.code, 200);
-    let back = cluster.patch(&uri, "merge-patch", json!({"spec": {"type": "ClusterIP"}})).await.body;
-    assert!(back["spec"]["ipFamilies"].is_array(), "{back}");
-    assert!(!back["metadata"]["managedFields"].to_string().contains("ipFamil"), "{back}");
+    let restored = cluster.patch(&uri, "merge-patch", json!({"spec": {"type": "ClusterIP"}})).await.body;
+    assert!(restored["spec"]["ipFamilies"].is_array(), "{restored}");
+    assert!(!restored["metadata"]["managedFields"].to_string().contains("ipFamil"), "{restored}");
 }
 
 #[tokio::test]
 async fn apply_validates_manager_and_configuration() {
     let cluster = Cluster::start().await;
     let long = format!("fieldManager={}", "x".repeat(129));
-    for (query, config, code, named) in [
-        ("", whole(1), 422, "fieldManager: Required value"),
-        (&long, whole(1), 422, "fieldManager: Too long"),
+    for (query, config, code, expected_message) in [
+        ("", full_deployment(1), 422, "fieldManager: Required value"),
+        (&long, full_deployment(1), 422, "fieldManager: Too long"),
         ("fieldManager=a", json!({"metadata": {"name": "d"}}), 400, "apiVersion"),
         ("fieldManager=a", deployment(json!({"replicaz": 1})), 400, "spec.replicaz"),
         ("fieldManager=a", deployment(json!({"replicas": "many"})), 400, "typed patch object (default/d; apps/v1"),
@@ -94,7 +94,7 @@ async fn apply_validates_manager_and_configuration() {
     ] {
         let response = cluster.apply(&format!("{DEPLOYMENTS}/d?{query}"), config).await;
         assert_eq!(response.code, code, "{}", response.body);
-        assert!(response.body["message"].as_str().unwrap().contains(named), "{}", response.body);
+        assert!(response.body["message"].as_str().unwrap().contains(expected_message), "{}", response.body);
     }
     let forced = cluster.patch(&format!("{DEPLOYMENTS}/d?force=true"), "merge-patch", json!({})).await;
     assert_eq!(forced.code, 422, "force is only valid for apply");
@@ -107,7 +107,7 @@ async fn generate_name_validation_depends_on_kind() {
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
     for (uri, api_version, kind, code) in [
-        (MAPS, "v1", "ConfigMap", 422),
+        (CONFIG_MAPS, "v1", "ConfigMap", 422),
         (leases, "coordination.k8s.io/v1", "Lease", 200),
         (classes, "scheduling.k8s.io/v1", "PriorityClass", 200),
     ] {
@@ -125,13 +125,13 @@ async fn generate_name_validation_depends_on_kind() {
 #[tokio::test]
 async fn concurrent_applies_keep_all_fields() {
     let cluster = Cluster::start().await;
-    let one = |index: usize| {
+    let apply_field = |index: usize| {
         let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {format!("k{index}"): "v"}});
         let uri = format!("/api/v1/namespaces/default/configmaps/m?fieldManager=w{index}");
         let cluster = &cluster;
         async move { cluster.apply(&uri, config).await.code }
     };
-    let codes = join_all((0..20).map(one)).await;
+    let codes = join_all((0..20).map(apply_field)).await;
     assert_eq!(codes.iter().filter(|code| **code == 201).count(), 1, "{codes:?}");
     assert!(codes.iter().all(|code| *code == 200 || *code == 201), "{codes:?}");
     let map = cluster.get("/api/v1/namespaces/default/configmaps/m", "application/json").await.body;
@@ -150,15 +150,15 @@ async fn kubectl_upgrades_from_client_side_apply() {
     let last = map(json!({"a": "1", "b": "1"}), json!({})).to_string();
     let applied = map(json!({"a": "1", "b": "1"}), json!({"kubectl.kubernetes.io/last-applied-configuration": last}));
     cluster.call("POST", "/api/v1/namespaces/default/configmaps?fieldManager=kubectl-replace", applied).await;
-    let wanted = map(json!({"a": "2", "b": "2"}), json!({}));
+    let desired = map(json!({"a": "2", "b": "2"}), json!({}));
     // A field changed since the last apply still conflicts.
     cluster.patch(&uri.replace("kubectl", "hand"), "merge-patch", json!({"data": {"b": "3"}})).await;
-    let rejected = cluster.apply(uri, wanted.clone()).await;
+    let rejected = cluster.apply(uri, desired.clone()).await;
     let message = "Apply failed with 1 conflict: conflict with \"hand\" using v1: .data.b";
     assert_eq!((rejected.code, rejected.body["message"].as_str()), (409, Some(message)));
     cluster.patch(&uri.replace("kubectl", "hand"), "merge-patch", json!({"data": {"b": "1"}})).await;
-    let taken = cluster.apply(uri, wanted).await;
-    assert_eq!((taken.code, &taken.body["data"]), (200, &json!({"a": "2", "b": "2"})), "{}", taken.body);
+    let upgraded = cluster.apply(uri, desired).await;
+    assert_eq!((upgraded.code, &upgraded.body["data"]), (200, &json!({"a": "2", "b": "2"})), "{}", upgraded.body);
 }
 
 /// Each client applies its own field, and every other round a contested one too.
@@ -187,20 +187,20 @@ async fn contended_applies_lose_no_update() {
         }
         (last, rejected)
     };
-    let done = join_all((0..CLIENTS).map(client)).await;
+    let results = join_all((0..CLIENTS).map(client)).await;
     let object = cluster.get("/api/v1/namespaces/default/configmaps/c", "").await.body;
-    for (client, (last, _)) in done.iter().enumerate() {
+    for (client, (last, _)) in results.iter().enumerate() {
         assert_eq!(object["data"][format!("own-{client}")], last.to_string(), "{object}");
     }
     assert_eq!(managers(&object).len(), CLIENTS);
-    assert!(done.iter().any(|(_, rejected)| *rejected > 0), "some wanted the same at once");
+    assert!(results.iter().any(|(_, rejected)| *rejected > 0), "the contested field caused conflicts");
 }
 
 /// Operators apply on every event, so a write would make them loop.
 #[tokio::test]
 async fn no_op_apply_writes_nothing() {
-    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
-    let (client, _) = webhook(&mut running, |review| {
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
+    let (client, _) = webhook(&mut tasks, |review| {
         patched(review, json!([{"op": "add", "path": "/spec/holderIdentity", "value": "hook"}]))
     })
     .await;
@@ -210,11 +210,11 @@ async fn no_op_apply_writes_nothing() {
     let created =
         cluster.call("POST", "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", hook).await;
     assert_eq!(created.code, 201, "{}", created.body);
-    let mut limited = whole(1);
+    let mut limited = full_deployment(1);
     limited["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "0.5"}});
     for (collection, config) in [
         (DEPLOYMENTS, limited),
-        (MAPS, json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "d", "annotations": {}}})),
+        (CONFIG_MAPS, json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "d", "annotations": {}}})),
         (
             "/api/v1/namespaces/default/secrets",
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "d"}, "stringData": {"a": "b"}}),
@@ -231,18 +231,22 @@ async fn no_op_apply_writes_nothing() {
             "metadata": {"name": "d", "finalizers": ["a.io/b"]}});
         assert_eq!(cluster.apply(&uri("b"), other).await.code, 200);
         // Backdate both entries; a new timestamp would reorder them.
-        let long_ago = json!([
+        let backdate = json!([
             {"op": "add", "path": "/metadata/managedFields/0/time", "value": "2020-01-01T00:00:00Z"},
             {"op": "add", "path": "/metadata/managedFields/1/time", "value": "2020-01-02T00:00:00Z"},
             {"op": "add", "path": "/metadata/labels", "value": {"long": "ago"}}]);
-        let stored = cluster.patch(&uri("c"), "json-patch", long_ago).await.body;
+        let stored = cluster.patch(&uri("c"), "json-patch", backdate).await.body;
         assert_eq!(stored["metadata"]["managedFields"][0]["time"], "2020-01-01T00:00:00Z", "{stored}");
         assert_eq!(cluster.apply(&uri("a"), config.clone()).await.body, stored);
 
-        let mut more = config;
-        more["metadata"]["labels"] = json!({"long": "ago"});
-        let shared = cluster.apply(&uri("a"), more).await.body;
-        assert_ne!(meta::resource_version(&shared), meta::resource_version(&stored), "to own more is a change");
+        let mut with_labels = config;
+        with_labels["metadata"]["labels"] = json!({"long": "ago"});
+        let shared = cluster.apply(&uri("a"), with_labels).await.body;
+        assert_ne!(
+            meta::resource_version(&shared),
+            meta::resource_version(&stored),
+            "owning another field is a change"
+        );
     }
 }
 
@@ -251,28 +255,29 @@ async fn status_apply_takes_only_allowed_metadata() {
     let cluster = Cluster::start().await;
     let cidr = json!({"metadata": {"name": "d"}, "spec": {"cidrs": ["10.1.0.0/24"]}});
     let (labels, annotations) = (json!({"f:labels": {"f:y": {}}}), json!({"f:annotations": {"f:y": {}}}));
-    let both = json!({"f:labels": labels["f:labels"], "f:annotations": annotations["f:annotations"]});
+    let labels_and_annotations = json!({"f:labels": labels["f:labels"], "f:annotations": annotations["f:annotations"]});
     for (collection, object, owned) in [
-        (PODS, pod("d"), both),
-        (DEPLOYMENTS, whole(1), annotations),
+        (PODS, pod("d"), labels_and_annotations),
+        (DEPLOYMENTS, full_deployment(1), annotations),
         ("/apis/networking.k8s.io/v1/servicecidrs", cidr, Value::Null),
     ] {
         let created = cluster.call("POST", collection, object).await.body;
         let uri = format!("{collection}/d/status?fieldManager=st");
         let config = |metadata: Value| json!({"apiVersion": created["apiVersion"], "kind": created["kind"], "metadata": metadata});
-        let has = |object: &Value| [meta::label(object, "y").is_some(), meta::annotation(object, "y").is_some()];
+        let has_metadata =
+            |object: &Value| [meta::label(object, "y").is_some(), meta::annotation(object, "y").is_some()];
         let applied =
             cluster.apply(&uri, config(json!({"name": "d", "labels": {"y": "1"}, "annotations": {"y": "1"}}))).await;
         assert_eq!(applied.code, 200, "{}", applied.body);
-        assert_eq!(has(&applied.body), ["f:labels", "f:annotations"].map(|key| owned.get(key).is_some()));
+        assert_eq!(has_metadata(&applied.body), ["f:labels", "f:annotations"].map(|key| owned.get(key).is_some()));
         assert_eq!(applied.body["status"], created["status"]);
         let entries = applied.body["metadata"]["managedFields"].as_array().unwrap();
-        let own = entries.iter().find(|entry| entry["manager"] == "st");
-        assert_eq!(own.map_or(&Value::Null, |entry| &entry["fieldsV1"]["f:metadata"]), &owned);
+        let status_entry = entries.iter().find(|entry| entry["manager"] == "st");
+        assert_eq!(status_entry.map_or(&Value::Null, |entry| &entry["fieldsV1"]["f:metadata"]), &owned);
 
         assert_eq!(cluster.apply(&uri, config(json!({"name": "d", "resourceVersion": "1"}))).await.code, 409);
-        let silent = cluster.apply(&uri, config(json!({"name": "d"}))).await;
-        assert_eq!((silent.code, has(&silent.body)), (200, [false, false]), "{}", silent.body);
+        let cleared = cluster.apply(&uri, config(json!({"name": "d"}))).await;
+        assert_eq!((cleared.code, has_metadata(&cleared.body)), (200, [false, false]), "{}", cleared.body);
     }
 }
 

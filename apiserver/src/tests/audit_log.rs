@@ -10,16 +10,16 @@ const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 
 #[tokio::test]
 async fn admission_annotates_audit_events() {
-    let (files, mut running) = (tempfile::tempdir().unwrap(), JoinSet::new());
+    let (files, mut tasks) = (tempfile::tempdir().unwrap(), JoinSet::new());
     let (policy, log) = (files.path().join("policy.yaml"), files.path().join("audit.log"));
     let rules = json!([{"level": "Metadata", "verbs": ["create"], "resources": [{"resources": ["pods"]}]}]);
     let audit_policy =
         json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"], "rules": rules});
     fs::write(&policy, audit_policy.to_string()).unwrap();
-    let options = audit::AuditOptions { policy, log: log.clone(), max_bytes: 1 << 20, keep: 1, webhook: None };
+    let options = audit::AuditOptions { policy, log: log.clone(), max_bytes: 1 << 20, max_backups: 1, webhook: None };
     let cluster = Cluster::start_with(|config| config.access.audit = Some(options)).await;
 
-    let (client, _) = serve(&mut running, |_, review| {
+    let (client, _) = serve(&mut tasks, |_, review| {
         let patch = json!([{"op": "add", "path": "/spec/hostPID", "value": true}]).to_string();
         json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": {"uid": review["request"]["uid"],
             "allowed": true, "patchType": "JSONPatch", "patch": BASE64_STANDARD.encode(patch),
@@ -64,9 +64,9 @@ async fn admission_annotates_audit_events() {
     assert_eq!(entry["annotations"], expected);
 
     let metrics = String::from_utf8(cluster.get("/metrics", "").await.bytes.into()).unwrap();
-    let counted = "apiserver_admission_webhook_admission_duration_seconds_count{name=\"authorization.k8s.io\",\
+    let expected_sample = "apiserver_admission_webhook_admission_duration_seconds_count{name=\"authorization.k8s.io\",\
                    operation=\"CREATE\",rejected=\"false\",type=\"admit\"} 1";
-    assert!(metrics.lines().any(|line| line == counted), "{metrics}");
+    assert!(metrics.lines().any(|line| line == expected_sample), "{metrics}");
 }
 
 #[tokio::test]

@@ -4,28 +4,29 @@ use std::sync::atomic::Ordering;
 
 use super::{apply::managers, webhooks::webhook, *};
 
-pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// v1 has `host` and `port`; v2 joins them as `address`.
-fn convert(object: &Value, wanted: &Value) -> Value {
+fn convert(object: &Value, api_version: &Value) -> Value {
     let mut object = object.clone();
     let spec = match object["spec"]["address"].as_str().and_then(|address| address.split_once(':')) {
-        Some((host, port)) if wanted == "example.org/v1" => json!({"host": host, "port": port}),
-        None if wanted == "example.org/v2" => {
+        Some((host, port)) if api_version == "example.org/v1" => json!({"host": host, "port": port}),
+        None if api_version == "example.org/v2" => {
             let part = |key: &str| object["spec"][key].as_str().unwrap_or_default().to_owned();
             json!({"address": format!("{}:{}", part("host"), part("port"))})
         }
         _ => object["spec"].clone(),
     };
-    (object["spec"], object["apiVersion"]) = (spec, wanted.clone());
-    object["metadata"]["labels"]["version"] = wanted.as_str().and_then(|wanted| wanted.rsplit('/').next()).into();
-    object["metadata"]["annotations"]["version"] = wanted.clone();
+    (object["spec"], object["apiVersion"]) = (spec, api_version.clone());
+    object["metadata"]["labels"]["version"] =
+        api_version.as_str().and_then(|api_version| api_version.rsplit('/').next()).into();
+    object["metadata"]["annotations"]["version"] = api_version.clone();
     object
 }
 
 fn conversion_response(review: &Value, convert: fn(&Value, &Value) -> Value) -> Value {
-    let (request, wanted) = (&review["request"], &review["request"]["desiredAPIVersion"]);
-    let objects = request["objects"].as_array().unwrap().iter().map(|object| convert(object, wanted));
+    let (request, api_version) = (&review["request"], &review["request"]["desiredAPIVersion"]);
+    let objects = request["objects"].as_array().unwrap().iter().map(|object| convert(object, api_version));
     let converted: Vec<Value> = objects.collect();
     json!({"response": {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted}})
 }
@@ -53,20 +54,20 @@ pub fn places(version: &str) -> String {
 
 /// Creates and establishes the CRD. Returns its URI.
 async fn establish(cluster: &Cluster, definition: Value) -> String {
-    let defined = cluster.call("POST", DEFINITIONS, definition).await;
-    assert_eq!(defined.code, 201, "{}", defined.body);
+    let created = cluster.call("POST", CRDS, definition).await;
+    assert_eq!(created.code, 201, "{}", created.body);
     let status = json!({"status": {"acceptedNames": {"plural": "places", "kind": "Place"},
         "conditions": [{"type": "Established", "status": "True"}]}});
-    let one = format!("{DEFINITIONS}/places.example.org");
-    assert_eq!(cluster.patch(&format!("{one}/status"), "merge-patch", status).await.code, 200);
-    one
+    let crd_uri = format!("{CRDS}/places.example.org");
+    assert_eq!(cluster.patch(&format!("{crd_uri}/status"), "merge-patch", status).await.code, 200);
+    crd_uri
 }
 
 #[tokio::test]
 async fn clients_see_their_own_version() {
-    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
-    let (client, connections) = webhook(&mut running, |review| conversion_response(review, convert)).await;
-    let one = establish(&cluster, definition(&client)).await;
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
+    let (client, connections) = webhook(&mut tasks, |review| conversion_response(review, convert)).await;
+    let crd_uri = establish(&cluster, definition(&client)).await;
 
     let object = json!({"metadata": {"name": "a"}, "spec": {"host": "h", "port": "1"}});
     assert_eq!(cluster.call("POST", &places("v1"), object).await.code, 201);
@@ -76,9 +77,9 @@ async fn clients_see_their_own_version() {
     assert_eq!((created.code, &created.body["spec"]), (201, &json!({"address": "i:2"})), "{}", created.body);
     assert_eq!(created.body["metadata"]["annotations"], json!({"version": "example.org/v2"}));
     assert_eq!(cluster.get(&format!("{}/b", places("v2")), "").await.body, created.body);
-    for (label, wanted) in [("v1", &[][..]), ("v2", &["h:1", "i:2"][..])] {
+    for (label, expected) in [("v1", &[][..]), ("v2", &["h:1", "i:2"][..])] {
         let selected = cluster.get(&format!("{}?labelSelector=version%3D{label}", places("v2")), "").await.body;
-        assert_eq!(specs(&selected, "address"), wanted, "labels are selected as they are shown");
+        assert_eq!(specs(&selected, "address"), expected, "selectors match the converted labels");
     }
     assert_eq!(cluster.get(&format!("{}/b", places("v1")), "").await.body["spec"], json!({"host": "i", "port": "2"}));
 
@@ -95,14 +96,14 @@ async fn clients_see_their_own_version() {
     assert_eq!((changed.code, &changed.body["spec"]["address"]), (200, &json!("j:3")), "{}", changed.body);
     assert_eq!(watch.next().await.unwrap()["object"]["spec"]["address"], "j:3");
     assert_eq!(cluster.get(&format!("{}/a", places("v1")), "").await.body["spec"], json!({"host": "j", "port": "3"}));
-    assert!(connections.load(Ordering::Relaxed) < 4, "connections are used again");
+    assert!(connections.load(Ordering::Relaxed) < 4, "connections are reused");
 
     // Switch the storage version to v2; existing objects stay readable in both.
-    let mut switched = cluster.get(&one, "").await.body;
+    let mut switched = cluster.get(&crd_uri, "").await.body;
     for (version, is_stored) in switched["spec"]["versions"].as_array_mut().unwrap().iter_mut().zip([false, true]) {
         version["storage"] = is_stored.into();
     }
-    let switched = cluster.call("PUT", &one, switched).await;
+    let switched = cluster.call("PUT", &crd_uri, switched).await;
     assert_eq!(switched.code, 200, "{}", switched.body);
     assert_eq!(
         cluster.call("POST", &places("v2"), json!({"metadata": {"name": "c"}, "spec": {"address": "k:4"}})).await.code,
@@ -112,9 +113,9 @@ async fn clients_see_their_own_version() {
     assert_eq!(specs(&first, "host"), ["j", "i", "k"]);
 
     // An unreachable webhook does not block deletes.
-    running.shutdown().await;
-    let nowhere = json!({"clientConfig": {"url": "https://127.0.0.1:1/"}});
-    let moved = cluster.patch(&one, "merge-patch", json!({"spec": {"conversion": {"webhook": nowhere}}})).await;
+    tasks.shutdown().await;
+    let unreachable = json!({"clientConfig": {"url": "https://127.0.0.1:1/"}});
+    let moved = cluster.patch(&crd_uri, "merge-patch", json!({"spec": {"conversion": {"webhook": unreachable}}})).await;
     assert_eq!(moved.code, 200, "{}", moved.body);
     let mut catalog = cluster.server.app.kinds.catalog.subscribe();
     let has_moved = |catalog: &Arc<Catalog>| {
@@ -122,10 +123,10 @@ async fn clients_see_their_own_version() {
         converter.is_some_and(|converter| converter.client["url"] == "https://127.0.0.1:1/")
     };
     tokio::time::timeout(TIMEOUT, catalog.wait_for(has_moved)).await.unwrap().unwrap();
-    let refused = cluster.get(&places("v2"), "").await;
-    let message = refused.body["message"].as_str().unwrap();
+    let failed = cluster.get(&places("v2"), "").await;
+    let message = failed.body["message"].as_str().unwrap();
     assert!(
-        refused.code == 500 && message.starts_with("conversion webhook for example.org/v2, Kind=Place failed: Post"),
+        failed.code == 500 && message.starts_with("conversion webhook for example.org/v2, Kind=Place failed: Post"),
         "{message}"
     );
     let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
@@ -134,23 +135,23 @@ async fn clients_see_their_own_version() {
 }
 
 /// Renames v1's `host` to v2's `address`. Fails for the value `down`.
-fn rename(object: &Value, wanted: &Value) -> Value {
+fn rename(object: &Value, api_version: &Value) -> Value {
     let mut object = object.clone();
-    let (from, to) = if wanted == "example.org/v2" { ("host", "address") } else { ("address", "host") };
+    let (from, to) = if api_version == "example.org/v2" { ("host", "address") } else { ("address", "host") };
     if let Some(value) = object.get_mut("spec").and_then(|spec| spec.as_object_mut()?.remove(from)) {
         if value == "down" {
             return Value::Null;
         }
         object["spec"][to] = value;
     }
-    object["apiVersion"] = wanted.clone();
+    object["apiVersion"] = api_version.clone();
     object
 }
 
 #[tokio::test]
 async fn managers_own_fields_in_their_own_version() {
-    let (cluster, mut running) = (Cluster::start().await, JoinSet::new());
-    let (client, _) = webhook(&mut running, |review| conversion_response(review, rename)).await;
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
+    let (client, _) = webhook(&mut tasks, |review| conversion_response(review, rename)).await;
     let mut definition = definition(&client);
     for version in definition["spec"]["versions"].as_array_mut().unwrap() {
         let spec = &mut version["schema"]["openAPIV3Schema"]["properties"]["spec"];
@@ -176,9 +177,9 @@ async fn managers_own_fields_in_their_own_version() {
         ("defaulted", vec![("a", "v2", address("h"))], 200, json!({"host": "h", "port": "80"}), "a"),
     ];
     let owners = |object: &Value| {
-        let mut all: Vec<String> = managers(object).iter().map(|manager| manager[..1].to_owned()).collect();
-        all.sort();
-        all.join(" ")
+        let mut names: Vec<String> = managers(object).iter().map(|manager| manager[..1].to_owned()).collect();
+        names.sort();
+        names.join(" ")
     };
     for (name, applies, code, expected_spec, expected_managers) in table {
         let mut codes = Vec::new();

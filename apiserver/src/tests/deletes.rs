@@ -7,9 +7,9 @@ async fn delete_honors_grace_period_and_finalizers() {
     let cluster = Cluster::start().await;
     cluster.call("POST", PODS, pod("p")).await;
     let uri = format!("{PODS}/p");
-    let former = json!({"metadata": {"uid": "former"}, "target": {"kind": "Node", "name": "m"}});
+    let stale_binding = json!({"metadata": {"uid": "former"}, "target": {"kind": "Node", "name": "m"}});
     assert_eq!(
-        cluster.call("POST", &format!("{uri}/binding"), former).await.code,
+        cluster.call("POST", &format!("{uri}/binding"), stale_binding).await.code,
         409,
         "the UID is that of an earlier pod"
     );
@@ -30,50 +30,53 @@ async fn delete_honors_grace_period_and_finalizers() {
         "{}",
         marked.body
     );
-    let gone = cluster.call("DELETE", &uri, json!({"gracePeriodSeconds": 0})).await;
+    let removed = cluster.call("DELETE", &uri, json!({"gracePeriodSeconds": 0})).await;
     assert_eq!(
-        (gone.body["kind"].as_str(), &gone.body["metadata"]["uid"]),
+        (removed.body["kind"].as_str(), &removed.body["metadata"]["uid"]),
         (Some("Pod"), &marked.body["metadata"]["uid"]),
         "typed clients read a pod"
     );
     let revision = |object: &Value| api::meta::resource_version(object).parse::<u64>().unwrap();
-    assert!(revision(&gone.body) > revision(&marked.body), "it has the deletion's revision");
+    assert!(revision(&removed.body) > revision(&marked.body), "it has the deletion's revision");
     assert_eq!(cluster.get(&uri, "").await.code, 404);
-    let created = cluster.call("POST", MAPS, config_map("word", "1")).await;
-    let gone = cluster.call("DELETE", &format!("{MAPS}/word"), json!({})).await;
+    let created = cluster.call("POST", CONFIG_MAPS, config_map("word", "1")).await;
+    let removed = cluster.call("DELETE", &format!("{CONFIG_MAPS}/word"), json!({})).await;
     assert_eq!(
-        (&gone.body["status"], &gone.body["details"]["uid"]),
+        (&removed.body["status"], &removed.body["details"]["uid"]),
         (&json!("Success"), &created.body["metadata"]["uid"]),
-        "and a status here"
+        "deleting a ConfigMap returns a Status"
     );
 
-    let mut held = config_map("h", "1");
-    held["metadata"]["finalizers"] = json!(["example.com/x"]);
-    cluster.call("POST", MAPS, held).await;
-    let uri = format!("{MAPS}/h");
+    let mut with_finalizer = config_map("h", "1");
+    with_finalizer["metadata"]["finalizers"] = json!(["example.com/x"]);
+    cluster.call("POST", CONFIG_MAPS, with_finalizer).await;
+    let uri = format!("{CONFIG_MAPS}/h");
     assert!(api::meta::deletion_timestamp(&cluster.call("DELETE", &uri, json!({})).await.body).is_some());
     cluster.patch(&uri, "merge-patch", json!({"metadata": {"finalizers": null}})).await;
     assert_eq!(cluster.get(&uri, "").await.code, 404);
 
     for name in ["a", "b", "c"] {
-        cluster.call("POST", MAPS, config_map(name, if name == "c" { "keep" } else { "go" })).await;
+        cluster.call("POST", CONFIG_MAPS, config_map(name, if name == "c" { "keep" } else { "go" })).await;
     }
-    let deleted = cluster.call("DELETE", &format!("{MAPS}?labelSelector=app%3Dgo"), json!({})).await;
+    let deleted = cluster.call("DELETE", &format!("{CONFIG_MAPS}?labelSelector=app%3Dgo"), json!({})).await;
     assert_eq!(deleted.body["items"].as_array().unwrap().len(), 2);
-    assert_eq!(cluster.get(MAPS, "").await.body["items"].as_array().unwrap().len(), 1);
+    assert_eq!(cluster.get(CONFIG_MAPS, "").await.body["items"].as_array().unwrap().len(), 1);
 }
 
 #[tokio::test]
 async fn namespace_terminates_before_removal() {
     let cluster = Cluster::start().await;
-    let lost = cluster.call("POST", "/api/v1/namespaces/none/configmaps", config_map("a", "1")).await;
-    assert_eq!((lost.code, lost.body["message"].as_str()), (404, Some("namespaces \"none\" not found")));
+    let missing = cluster.call("POST", "/api/v1/namespaces/none/configmaps", config_map("a", "1")).await;
+    assert_eq!((missing.code, missing.body["message"].as_str()), (404, Some("namespaces \"none\" not found")));
     cluster.call("POST", "/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await;
     assert_eq!(cluster.call("POST", "/api/v1/namespaces/n/configmaps", config_map("a", "1")).await.code, 201);
-    let ending = cluster.call("DELETE", "/api/v1/namespaces/n", json!({})).await;
-    assert_eq!(ending.body["status"]["phase"], "Terminating");
-    let late = cluster.call("POST", "/api/v1/namespaces/n/configmaps", config_map("b", "1")).await;
-    assert_eq!((late.code, &late.body["details"]["causes"][0]["reason"]), (403, &json!("NamespaceTerminating")));
+    let terminating = cluster.call("DELETE", "/api/v1/namespaces/n", json!({})).await;
+    assert_eq!(terminating.body["status"]["phase"], "Terminating");
+    let rejected = cluster.call("POST", "/api/v1/namespaces/n/configmaps", config_map("b", "1")).await;
+    assert_eq!(
+        (rejected.code, &rejected.body["details"]["causes"][0]["reason"]),
+        (403, &json!("NamespaceTerminating"))
+    );
     cluster.call("DELETE", "/api/v1/namespaces/n/configmaps/a", json!({})).await;
     let mut finalized = cluster.get("/api/v1/namespaces/n", "").await.body;
     finalized["spec"]["finalizers"] = json!([]);
@@ -88,11 +91,11 @@ async fn delete_collection_honors_selector() {
     for i in 0..100 {
         let mut map = config_map(&format!("c{i}"), "1");
         map["metadata"]["labels"] = json!({"keep": if i % 10 == 0 { "yes" } else { "no" }});
-        assert_eq!(cluster.call("POST", MAPS, map).await.code, 201);
+        assert_eq!(cluster.call("POST", CONFIG_MAPS, map).await.code, 201);
     }
-    assert_eq!(cluster.call("DELETE", &format!("{MAPS}?labelSelector=keep%3Dno"), json!({})).await.code, 200);
-    let left = cluster.get(MAPS, "").await.body;
-    assert_eq!(left["items"].as_array().map(Vec::len), Some(10));
+    assert_eq!(cluster.call("DELETE", &format!("{CONFIG_MAPS}?labelSelector=keep%3Dno"), json!({})).await.code, 200);
+    let remaining = cluster.get(CONFIG_MAPS, "").await.body;
+    assert_eq!(remaining["items"].as_array().map(Vec::len), Some(10));
 }
 
 #[tokio::test]

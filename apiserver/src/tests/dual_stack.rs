@@ -2,9 +2,9 @@
 
 use super::*;
 
-const RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
+const SERVICE_CIDRS: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 
-fn both(config: &mut Config) {
+fn enable_dual_stack(config: &mut Config) {
     config.cluster_cidr = "10.244.0.0/16,fd00:10:244::/56".to_owned();
     config.service_cidr = "10.96.0.0/16,fd00:10:96::/112".to_owned();
 }
@@ -20,44 +20,48 @@ async fn services_get_requested_ip_families() {
     let preferred = cluster.call("POST", SERVICES, service("a", json!({"ipFamilyPolicy": "PreferDualStack"}))).await;
     assert_eq!(preferred.body["spec"]["ipFamilies"], json!(["IPv4"]), "{}", preferred.body);
     let required = service("b", json!({"ipFamilyPolicy": "RequireDualStack"}));
-    let refused = cluster.call("POST", SERVICES, required.clone()).await;
-    assert_eq!((refused.code, &refused.body["details"]["causes"][0]["field"]), (422, &json!("spec.ipFamilyPolicy")));
+    let rejected = cluster.call("POST", SERVICES, required.clone()).await;
+    assert_eq!((rejected.code, &rejected.body["details"]["causes"][0]["field"]), (422, &json!("spec.ipFamilyPolicy")));
 
     // Restart with a second IP family.
-    let cluster = cluster.restart(|config, _| both(config)).await;
-    let range = cluster.get(&format!("{RANGES}/kubernetes"), "").await.body;
+    let cluster = cluster.restart(|config, _| enable_dual_stack(config)).await;
+    let range = cluster.get(&format!("{SERVICE_CIDRS}/kubernetes"), "").await.body;
     assert_eq!(range["spec"]["cidrs"], json!(["10.96.0.0/16", "fd00:10:96::/112"]));
     let uri = format!("{SERVICES}/a");
     let set = async |spec: Value| cluster.patch(&uri, "merge-patch", json!({"spec": spec})).await.body["spec"].take();
     let labelled = cluster.patch(&uri, "merge-patch", json!({"metadata": {"labels": {"a": "b"}}})).await.body;
     assert_eq!(labelled["spec"], preferred.body["spec"], "an unrelated update adds no address");
-    let both = set(json!({"ipFamilyPolicy": "RequireDualStack"})).await;
-    let addresses = both["clusterIPs"].as_array().expect("addresses").clone();
-    assert_eq!((addresses.len(), &addresses[0]), (2, &preferred.body["spec"]["clusterIP"]), "{both}");
+    let dual_stack = set(json!({"ipFamilyPolicy": "RequireDualStack"})).await;
+    let addresses = dual_stack["clusterIPs"].as_array().expect("addresses").clone();
+    assert_eq!((addresses.len(), &addresses[0]), (2, &preferred.body["spec"]["clusterIP"]), "{dual_stack}");
 
     // Its second address is unavailable to others until it is released.
-    let same = service("c", json!({"clusterIP": addresses[1]}));
-    assert_eq!(cluster.call("POST", SERVICES, same.clone()).await.code, 422);
+    let same_ip = service("c", json!({"clusterIP": addresses[1]}));
+    assert_eq!(cluster.call("POST", SERVICES, same_ip.clone()).await.code, 422);
     let single = set(json!({"ipFamilyPolicy": "SingleStack"})).await;
     assert_eq!((&single["clusterIPs"], &single["ipFamilies"]), (&json!([addresses[0]]), &json!(["IPv4"])));
-    let other = cluster.call("POST", SERVICES, same).await;
+    let other = cluster.call("POST", SERVICES, same_ip).await;
     assert_eq!((other.code, &other.body["spec"]["ipFamilies"]), (201, &json!(["IPv6"])), "{}", other.body);
 
     let created = cluster.call("POST", SERVICES, required).await.body;
     assert_eq!(created["spec"]["clusterIPs"].as_array().map(Vec::len), Some(2), "{created}");
-    let first =
+    let change_primary =
         json!({"spec": {"clusterIP": "10.96.9.9", "clusterIPs": ["10.96.9.9", created["spec"]["clusterIPs"][1]]}});
-    assert_eq!(cluster.patch(&format!("{SERVICES}/b"), "merge-patch", first).await.code, 422, "the first one stays");
+    assert_eq!(
+        cluster.patch(&format!("{SERVICES}/b"), "merge-patch", change_primary).await.code,
+        422,
+        "the primary cluster IP is immutable"
+    );
 }
 
 #[tokio::test]
 async fn additional_service_cidr_provides_addresses() {
     let cluster = Cluster::start().await;
-    let wanted = service("a", json!({"clusterIP": "10.97.0.5"}));
-    assert_eq!(cluster.call("POST", SERVICES, wanted.clone()).await.code, 422);
+    let static_service = service("a", json!({"clusterIP": "10.97.0.5"}));
+    assert_eq!(cluster.call("POST", SERVICES, static_service.clone()).await.code, 422);
     let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.97.0.0/28"]}});
-    assert_eq!(cluster.call("POST", RANGES, range).await.code, 201);
-    assert_eq!(cluster.call("POST", SERVICES, wanted).await.code, 201);
+    assert_eq!(cluster.call("POST", SERVICE_CIDRS, range).await.code, 201);
+    assert_eq!(cluster.call("POST", SERVICES, static_service).await.code, 201);
 }
 
 #[test]
@@ -79,8 +83,8 @@ fn invalid_cidrs_name_their_flag() {
     ] {
         let dns = dns.parse().unwrap();
         let config = Config { cluster_cidr: pods, service_cidr: services, cluster_dns: dns, ..config(&dir) };
-        let found = config::ranges(&config).and_then(|ranges| config::pods(&config, &ranges));
-        let invalid_flag = found.err().map(|error| match error {
+        let result = config::ranges(&config).and_then(|ranges| config::pods(&config, &ranges));
+        let invalid_flag = result.err().map(|error| match error {
             Error::Flag { flag, .. } => flag,
             other => panic!("{other}"),
         });
@@ -108,8 +112,8 @@ fn advertised_address_must_be_in_primary_family() {
             bind: (bound.parse::<std::net::IpAddr>().unwrap(), 0).into(),
             ..config(&dir)
         };
-        let found = config::ranges(&config).and_then(|ranges| config::advertised(&config, &ranges));
-        let invalid_flag = found.err().map(|error| match error {
+        let result = config::ranges(&config).and_then(|ranges| config::advertised(&config, &ranges));
+        let invalid_flag = result.err().map(|error| match error {
             Error::Flag { flag, .. } => flag,
             other => panic!("{other}"),
         });

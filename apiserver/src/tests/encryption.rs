@@ -32,7 +32,7 @@ async fn store() -> Store {
 }
 
 /// Creates a second server's data directory with the shared keys.
-pub(super) fn joined(cluster: &Cluster) -> TempDir {
+pub(super) fn peer_data_dir(cluster: &Cluster) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("tls")).unwrap();
     for file in ["ca.crt", "ca.key", "service-account.key", "encryption.key"] {
@@ -81,7 +81,7 @@ impl Cluster {
     async fn wait_for_encryption(&self, condition: impl Fn(&Value) -> bool) -> Value {
         let key = Bytes::from_static(keys::ENCRYPTION.as_bytes());
         let range = keys::Range::key(key);
-        let until = async {
+        let wait = async {
             loop {
                 let mut changes = self.raw().watch(range.start.clone(), range.end.clone(), 0).unwrap();
                 let status = self.encryption().await;
@@ -91,14 +91,14 @@ impl Cluster {
                 changes.next().await.unwrap();
             }
         };
-        match tokio::time::timeout(TIMEOUT, until).await {
+        match tokio::time::timeout(TIMEOUT, wait).await {
             Ok(status) => status,
-            Err(_) => panic!("it stays {}", self.encryption().await),
+            Err(_) => panic!("timed out; encryption status: {}", self.encryption().await),
         }
     }
 
     /// Waits for re-encryption, then compacts so that the old keys are retired at once.
-    async fn retired(&self) -> Value {
+    async fn wait_until_settled(&self) -> Value {
         self.wait_for_encryption(|status| status["phase"] == "Retiring").await;
         self.raw().compact(self.raw().snapshot().revision()).await.unwrap();
         self.server.app.storage.store.wake_rotation();
@@ -115,61 +115,62 @@ async fn secrets_are_encrypted_transparently() {
     let cluster = Cluster::start().await;
     let since = cluster.raw().snapshot().revision();
     let mut watch = cluster.watch(&format!("{SECRETS}?watch=1&resourceVersion={since}")).await;
-    let mut ones = cluster.watch(&format!("{SECRETS}?watch=1&labelSelector=l%3Done&resourceVersion={since}")).await;
+    let mut filtered_watch =
+        cluster.watch(&format!("{SECRETS}?watch=1&labelSelector=l%3Done&resourceVersion={since}")).await;
     let created = cluster.call("POST", SECRETS, secret("a", "one")).await;
     assert_eq!(created.code, 201, "{}", created.body);
     let uri = format!("{SECRETS}/a");
-    let secret_is = |object: &Value, text: &str| {
+    let assert_secret = |object: &Value, text: &str| {
         use base64::{Engine, prelude::BASE64_STANDARD};
         assert_eq!(object["data"]["k"], BASE64_STANDARD.encode(text), "{object}");
     };
-    secret_is(&cluster.get(&uri, "").await.body, "one");
+    assert_secret(&cluster.get(&uri, "").await.body, "one");
     assert!(cluster.is_encrypted("secrets", "a"));
     let bytes = cluster.stored("secrets", "a").value.clone();
     assert!(!bytes.windows(4).any(|w| w == b"b25l") && !bytes.windows(6).any(|w| w == b"labels"));
 
     // A dry run returns the result without storing it; a duplicate create fails.
     let dry = cluster.patch(&format!("{uri}?dryRun=All"), "merge-patch", json!({"stringData": {"k": "dry"}})).await;
-    secret_is(&dry.body, "dry");
+    assert_secret(&dry.body, "dry");
     assert_eq!(cluster.call("POST", SECRETS, secret("a", "x")).await.code, 409);
     let version = &created.body["metadata"]["resourceVersion"];
     let same = cluster.patch(&uri, "merge-patch", json!({"metadata": {"labels": {"l": "one"}}})).await;
-    assert_eq!(&same.body["metadata"]["resourceVersion"], version, "what changes nothing writes nothing");
-    let two = json!({"metadata": {"labels": {"l": "two"}}, "stringData": {"k": "two"}});
-    secret_is(&cluster.patch(&uri, "strategic-merge-patch", two).await.body, "two");
+    assert_eq!(&same.body["metadata"]["resourceVersion"], version, "a no-op patch writes nothing");
+    let second_patch = json!({"metadata": {"labels": {"l": "two"}}, "stringData": {"k": "two"}});
+    assert_secret(&cluster.patch(&uri, "strategic-merge-patch", second_patch).await.body, "two");
     let mut stale = created.body.clone();
     stale["stringData"] = json!({"k": "stale"});
     assert_eq!(cluster.call("PUT", &uri, stale).await.code, 409);
     assert_eq!(cluster.call("PUT", &uri, secret("a", "three")).await.code, 200);
 
     let list = cluster.get(&format!("{SECRETS}?labelSelector=l%3Dthree&limit=5"), "").await.body;
-    secret_is(&list["items"][0], "three");
+    assert_secret(&list["items"][0], "three");
     let table = cluster.get(SECRETS, "application/json;as=Table;v=v1;g=meta.k8s.io").await.body;
     assert_eq!(table["rows"][0]["cells"][0], "a");
-    let at = format!("{SECRETS}?resourceVersionMatch=Exact&resourceVersion={}", version.as_str().unwrap());
-    secret_is(&cluster.get(&at, "").await.body["items"][0], "one");
+    let exact_uri = format!("{SECRETS}?resourceVersionMatch=Exact&resourceVersion={}", version.as_str().unwrap());
+    assert_secret(&cluster.get(&exact_uri, "").await.body["items"][0], "one");
     assert_eq!(cluster.call("DELETE", &uri, json!({})).await.code, 200);
 
     for (kind, text) in [("ADDED", "one"), ("MODIFIED", "two"), ("MODIFIED", "three"), ("DELETED", "three")] {
         let event = watch.next().await.unwrap();
         assert_eq!(event["type"], kind);
-        secret_is(&event["object"], text);
+        assert_secret(&event["object"], text);
     }
     for (kind, text) in [("ADDED", "one"), ("DELETED", "one")] {
-        let event = ones.next().await.unwrap();
+        let event = filtered_watch.next().await.unwrap();
         assert_eq!(event["type"], kind);
-        secret_is(&event["object"], text);
+        assert_secret(&event["object"], text);
     }
-    cluster.call("POST", MAPS, config_map("plain", "1")).await;
+    cluster.call("POST", CONFIG_MAPS, config_map("plain", "1")).await;
     assert!(!cluster.is_encrypted("configmaps", "plain"));
 }
 
 /// Internal reads by authentication and admission decrypt too.
 #[tokio::test]
 async fn anything_can_be_encrypted() {
-    let all: Vec<String> = api::catalog::built_in().iter().map(|kind| kind.resource()).collect();
-    let all: Vec<&str> = all.iter().map(String::as_str).collect();
-    let cluster = start(tempfile::tempdir().unwrap(), store().await, &all).await;
+    let resources: Vec<String> = api::catalog::built_in().iter().map(|kind| kind.resource()).collect();
+    let resources: Vec<&str> = resources.iter().map(String::as_str).collect();
+    let cluster = start(tempfile::tempdir().unwrap(), store().await, &resources).await;
     let registry = keys::Range::prefix(keys::REGISTRY.into());
     let snapshot = cluster.raw().snapshot();
     assert!(snapshot.range(&registry.start..&registry.end).count() > 4);
@@ -208,12 +209,12 @@ async fn anything_can_be_encrypted() {
 async fn watchers_share_decrypted_values() {
     let cluster = Cluster::start().await;
     cluster.call("POST", SECRETS, secret("a", "one")).await;
-    let (kv, encrypted) = (cluster.stored("secrets", "a"), &cluster.server.app.storage.store);
-    let (first, second) = (encrypted.decrypt_cached(&kv).unwrap(), encrypted.decrypt_cached(&kv).unwrap());
+    let (kv, encrypted_store) = (cluster.stored("secrets", "a"), &cluster.server.app.storage.store);
+    let (first, second) = (encrypted_store.decrypt_cached(&kv).unwrap(), encrypted_store.decrypt_cached(&kv).unwrap());
     assert!(Arc::ptr_eq(&first, &second) && first.value.starts_with(b"{"));
-    cluster.call("POST", MAPS, config_map("a", "1")).await;
+    cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
     let kv = cluster.stored("configmaps", "a");
-    assert!(Arc::ptr_eq(&kv, &encrypted.decrypt_cached(&kv).unwrap()), "a plain value is no copy");
+    assert!(Arc::ptr_eq(&kv, &encrypted_store.decrypt_cached(&kv).unwrap()), "a plaintext value is not copied");
 }
 
 #[tokio::test]
@@ -222,11 +223,11 @@ async fn rotation_during_writes_loses_nothing() {
     for i in 0..40 {
         assert_eq!(cluster.call("POST", SECRETS, secret(&format!("s{i}"), "old")).await.code, 201);
     }
-    let other = start(joined(&cluster), cluster.raw().clone(), &["secrets"]).await;
+    let other = start(peer_data_dir(&cluster), cluster.raw().clone(), &["secrets"]).await;
     assert_eq!(
         cluster.raw().snapshot().count(b"/minik8s/encryption/", b"/minik8s/encryption0"),
         1,
-        "it took the first one's keys"
+        "the second server reuses the existing key record"
     );
     let rounds = AtomicUsize::new(0);
     let stopped = AtomicBool::new(false);
@@ -255,18 +256,18 @@ async fn rotation_during_writes_loses_nothing() {
     let rotate = async {
         for want in [2, 3] {
             [&cluster, &other][want % 2].rotate().await;
-            let status = cluster.retired().await;
+            let status = cluster.wait_until_settled().await;
             assert_eq!((ids(&status), &status["left"]), (vec![want as u64], &json!(0)), "{status}");
         }
-        let there = rounds.load(Ordering::Acquire);
-        while rounds.load(Ordering::Acquire) < there + 4 {
+        let rounds_before = rounds.load(Ordering::Acquire);
+        while rounds.load(Ordering::Acquire) < rounds_before + 4 {
             tokio::task::yield_now().await;
         }
         stopped.store(true, Ordering::Release);
     };
     let (last, ()) = join(join_all([write(&cluster, 0), write(&other, 1)]), rotate).await;
 
-    let third = start(joined(&cluster), cluster.raw().clone(), &["secrets"]).await;
+    let third = start(peer_data_dir(&cluster), cluster.raw().clone(), &["secrets"]).await;
     for cluster in [&cluster, &other, &third] {
         let list = cluster.get(SECRETS, "").await.body;
         let items = list["items"].as_array().unwrap();
@@ -291,8 +292,8 @@ async fn rotation_during_writes_loses_nothing() {
 async fn write_with_old_key_is_retried() {
     let cluster = Cluster::start().await;
     cluster.call("POST", SECRETS, secret("a", "one")).await;
-    let encrypted = &cluster.server.app.storage.store;
-    let view = encrypted.snapshot();
+    let encrypted_store = &cluster.server.app.storage.store;
+    let view = encrypted_store.snapshot();
     let key = Bytes::from_static(b"/registry/secrets/default/late");
     let sealed = view.seal(&key, &Bytes::from_static(b"{\"metadata\":{}}")).unwrap();
     cluster.rotate().await;
@@ -302,9 +303,9 @@ async fn write_with_old_key_is_retried() {
         otherwise: Vec::new(),
     };
     assert_eq!(txn.compare.len(), 1);
-    assert!(!encrypted.txn(txn).await.unwrap().succeeded);
-    assert_eq!(ids(&cluster.retired().await), [2]);
-    assert!(view.get(b"/registry/secrets/default/a").unwrap().is_some(), "who reads an old state still can");
+    assert!(!encrypted_store.txn(txn).await.unwrap().succeeded);
+    assert_eq!(ids(&cluster.wait_until_settled().await), [2]);
+    assert!(view.get(b"/registry/secrets/default/a").unwrap().is_some(), "an old snapshot stays readable");
 }
 
 #[tokio::test]
@@ -320,21 +321,21 @@ async fn rotations_are_serial_and_old_keys_await_compaction() {
     let status = cluster.wait_for_encryption(|status| status["phase"] == "Retiring").await;
     assert_eq!((ids(&status), status["primary"].as_u64()), (vec![1, 2], Some(2)));
     let rest = cluster.get(&format!("{SECRETS}?limit=1&continue={token}"), "").await.body;
-    assert_eq!(rest["items"][0]["data"]["k"], "b25l", "a list that began before goes on");
+    assert_eq!(rest["items"][0]["data"]["k"], "b25l", "a paginated list survives the rotation");
     assert_eq!(watch.event().await, ("ADDED".into(), "b".into()));
     let event = watch.next().await.unwrap();
     assert_eq!((&event["type"], &event["object"]["data"]["k"]), (&json!("MODIFIED"), &json!("b25l")));
     let version: u64 = event["object"]["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
-    assert!(version > before.mod_revision, "it was written");
+    assert!(version > before.mod_revision, "the Secret was rewritten");
 
     cluster.rotate().await;
-    let status = cluster.retired().await;
+    let status = cluster.wait_until_settled().await;
     assert_eq!(ids(&status), [3]);
 
     // An undecryptable value blocks this and further rotations until it is deleted.
     cluster.overwrite("secrets", "b", cluster.stored("secrets", "a").value.clone()).await;
     cluster.rotate().await;
-    let stuck = || async {
+    let wait_for_error = || async {
         loop {
             let status = cluster.encryption().await;
             if status["trouble"].is_string() {
@@ -343,15 +344,15 @@ async fn rotations_are_serial_and_old_keys_await_compaction() {
             tokio::task::yield_now().await;
         }
     };
-    let status = tokio::time::timeout(TIMEOUT, stuck()).await.unwrap();
-    let trouble = status["trouble"].as_str().unwrap();
-    assert!(trouble.contains("1 of 2 values") && trouble.contains("secrets \"default/b\""), "{trouble}");
+    let status = tokio::time::timeout(TIMEOUT, wait_for_error()).await.unwrap();
+    let last_error = status["trouble"].as_str().unwrap();
+    assert!(last_error.contains("1 of 2 values") && last_error.contains("secrets \"default/b\""), "{last_error}");
     assert_eq!((&status["phase"], &status["left"]), (&json!("Rewriting"), &json!(1)), "{status}");
-    let refused = cluster.call("POST", &format!("{ENCRYPTION}/rotate"), json!({})).await;
-    assert_eq!((refused.code, &refused.body["reason"]), (409, &json!("Conflict")), "{}", refused.body);
+    let rejected = cluster.call("POST", &format!("{ENCRYPTION}/rotate"), json!({})).await;
+    assert_eq!((rejected.code, &rejected.body["reason"]), (409, &json!("Conflict")), "{}", rejected.body);
     assert_eq!(cluster.call("DELETE", &format!("{SECRETS}/b"), json!({})).await.code, 200);
     cluster.server.app.storage.store.wake_rotation();
-    let status = cluster.retired().await;
+    let status = cluster.wait_until_settled().await;
     assert_eq!((ids(&status), &status["trouble"]), (vec![4], &Value::Null), "{status}");
 }
 
@@ -365,16 +366,16 @@ async fn undecryptable_object_is_named_and_deletable() {
     assert_eq!((watch.event().await.1, watch.event().await.1), ("a".into(), "b".into()));
     // A value under the wrong name, a tampered one, one with an unknown key, and a truncated one.
     let a = cluster.stored("secrets", "a").value.clone();
-    let changed = |value: &Bytes, at: usize| {
+    let flip_bit = |value: &Bytes, index: usize| {
         let mut value = value.to_vec();
-        value[at] ^= 1;
+        value[index] ^= 1;
         Bytes::from(value)
     };
     let b = cluster.stored("secrets", "b").value.clone();
-    for (value, what) in [
+    for (value, expected) in [
         (a, "another name"),
-        (changed(&b, b.len() - 1), "has been tampered with"),
-        (changed(&b, 16), "no key 0"),
+        (flip_bit(&b, b.len() - 1), "has been tampered with"),
+        (flip_bit(&b, 16), "no key 0"),
         (b.slice(..15), "truncated"),
     ] {
         cluster.overwrite("secrets", "b", value).await;
@@ -384,20 +385,20 @@ async fn undecryptable_object_is_named_and_deletable() {
             let response = cluster.get(uri, "").await;
             let message = response.body["message"].as_str().unwrap_or_default();
             assert_eq!((response.code, &response.body["kind"]), (500, &json!("Status")), "{uri}: {}", response.body);
-            assert!(message.contains("secrets \"default/b\"") && message.contains(what), "{uri}: {message}");
+            assert!(message.contains("secrets \"default/b\"") && message.contains(expected), "{uri}: {message}");
         }
         assert_eq!(cluster.call("PUT", &format!("{SECRETS}/b"), secret("b", "x")).await.code, 500);
         assert_eq!(cluster.call("DELETE", SECRETS, json!({})).await.code, 500);
-        assert_eq!(cluster.get(&format!("{SECRETS}/a"), "").await.code, 200, "the others are well");
+        assert_eq!(cluster.get(&format!("{SECRETS}/a"), "").await.code, 200, "other Secrets stay readable");
     }
-    let ended = watch.next().await.unwrap();
-    assert_eq!((&ended["type"], &ended["object"]["code"]), (&json!("ERROR"), &json!(410)), "{ended}");
-    assert!(ended["object"]["message"].as_str().unwrap().contains("default/b"), "{ended}");
+    let error_event = watch.next().await.unwrap();
+    assert_eq!((&error_event["type"], &error_event["object"]["code"]), (&json!("ERROR"), &json!(410)), "{error_event}");
+    assert!(error_event["object"]["message"].as_str().unwrap().contains("default/b"), "{error_event}");
     assert_eq!(watch.next().await, None);
 
     let uri = format!("{SECRETS}/b");
-    let careful = json!({"preconditions": {"uid": "u"}});
-    assert_eq!(cluster.call("DELETE", &uri, careful).await.code, 500, "the precondition cannot be checked");
+    let with_precondition = json!({"preconditions": {"uid": "u"}});
+    assert_eq!(cluster.call("DELETE", &uri, with_precondition).await.code, 500, "the precondition cannot be checked");
     assert_eq!(cluster.call("DELETE", &format!("{uri}?dryRun=All"), json!({})).await.code, 200);
     assert_eq!(cluster.get(SECRETS, "").await.code, 500);
     assert_eq!(cluster.call("DELETE", &uri, json!({})).await.code, 200);
@@ -410,7 +411,7 @@ async fn unencrypted_cluster_is_read_and_migrated() {
     for name in ["a", "b", "c"] {
         cluster.call("POST", SECRETS, secret(name, "one")).await;
     }
-    cluster.call("POST", MAPS, config_map("m", "1")).await;
+    cluster.call("POST", CONFIG_MAPS, config_map("m", "1")).await;
     assert!(!cluster.is_encrypted("secrets", "a"));
     // Simulate a cluster from before encryption.
     let (store, dir) = (cluster.raw().clone(), tempfile::tempdir().unwrap());
@@ -422,9 +423,9 @@ async fn unencrypted_cluster_is_read_and_migrated() {
     let status = cluster.encryption().await;
     assert_eq!((ids(&status), &status["left"], &status["phase"]), (vec![1], &json!(5), &json!("Settled")), "{status}");
     assert_eq!(cluster.get(&format!("{SECRETS}/a"), "").await.body["data"]["k"], "b25l");
-    let whole = cluster.get(&format!("{SECRETS}/b"), "").await.body;
-    assert_eq!(cluster.call("PUT", &format!("{SECRETS}/b"), whole).await.code, 200);
-    assert!(cluster.is_encrypted("secrets", "b"), "`kubectl replace` of what is there encrypts it");
+    let existing = cluster.get(&format!("{SECRETS}/b"), "").await.body;
+    assert_eq!(cluster.call("PUT", &format!("{SECRETS}/b"), existing).await.code, 200);
+    assert!(cluster.is_encrypted("secrets", "b"), "`kubectl replace` with unchanged content encrypts the Secret");
     cluster.rotate().await;
     let status = cluster.wait_for_encryption(|status| status["phase"] == "Retiring").await;
     assert_eq!((&status["left"], &status["keys"][1]["values"]), (&json!(0), &json!(5)), "{status}");
@@ -432,15 +433,15 @@ async fn unencrypted_cluster_is_read_and_migrated() {
     assert!(cluster.is_encrypted("configmaps", "m"));
 
     // Once off the list they stay readable, and the next rotation decrypts them.
-    let (store, dir) = (cluster.raw().clone(), joined(&cluster));
+    let (store, dir) = (cluster.raw().clone(), peer_data_dir(&cluster));
     drop(cluster);
     let cluster = start(dir, store, &["secrets"]).await;
-    assert_eq!(cluster.get(&format!("{MAPS}/m"), "").await.body["data"]["x"], "1");
+    assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/m"), "").await.body["data"]["x"], "1");
     assert_eq!(cluster.encryption().await["left"], 2);
     cluster.rotate().await;
-    cluster.retired().await;
+    cluster.wait_until_settled().await;
     assert!(!cluster.is_encrypted("configmaps", "m") && cluster.is_encrypted("secrets", "a"));
-    assert_eq!(cluster.get(&format!("{MAPS}/m"), "").await.body["data"]["x"], "1");
+    assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/m"), "").await.body["data"]["x"], "1");
 }
 
 #[tokio::test]
@@ -455,7 +456,7 @@ async fn rotation_resumes_after_restart() {
     let status = cluster.encryption().await;
     assert_eq!((&status["phase"], &status["left"]), (&json!("Rewriting"), &json!(20)), "{status}");
     let cluster = cluster.restart(|_, _| {}).await;
-    let status = cluster.retired().await;
+    let status = cluster.wait_until_settled().await;
     assert_eq!((ids(&status), &status["keys"][0]["values"]), (vec![2], &json!(20)), "{status}");
     assert_eq!(cluster.get(SECRETS, "").await.body["items"].as_array().unwrap().len(), 20);
 }
@@ -464,22 +465,22 @@ async fn rotation_resumes_after_restart() {
 async fn start_fails_without_key_file() {
     let cluster = Cluster::start().await;
     cluster.call("POST", SECRETS, secret("a", "one")).await;
-    let (store, dir) = (cluster.raw().clone(), joined(&cluster));
+    let (store, dir) = (cluster.raw().clone(), peer_data_dir(&cluster));
     let file = dir.path().join("tls/encryption.key");
-    let good = std::fs::read(&file).unwrap();
-    let refused = async |dir: &TempDir| {
+    let original_key = std::fs::read(&file).unwrap();
+    let start_error = async |dir: &TempDir| {
         let error = Server::start(config(dir), store.clone()).await.err().expect("it does not start").to_string();
         assert!(error.contains(&*file.to_string_lossy()) && error.contains("snapshot"), "{error}");
         error
     };
     std::fs::remove_file(&file).unwrap();
-    assert!(refused(&dir).await.contains("is missing"));
-    assert!(!file.exists(), "none was made");
+    assert!(start_error(&dir).await.contains("is missing"));
+    assert!(!file.exists(), "no key file was generated");
     std::fs::write(&file, "nonsense").unwrap();
-    assert!(refused(&dir).await.contains("holds no key"));
+    assert!(start_error(&dir).await.contains("holds no key"));
     std::fs::write(&file, "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\n").unwrap();
-    assert!(refused(&dir).await.contains("is not the key"));
-    std::fs::write(&file, good).unwrap();
+    assert!(start_error(&dir).await.contains("is not the key"));
+    std::fs::write(&file, original_key).unwrap();
     assert!(Server::start(config(&dir), store.clone()).await.is_ok());
 
     // Nor does it start if the key record is gone.
@@ -487,9 +488,9 @@ async fn start_fails_without_key_file() {
     store.txn(Txn { then: vec![delete], ..Txn::default() }).await.unwrap();
     let error = Server::start(config(&dir), store.clone()).await.err().expect("it does not start").to_string();
     assert!(error.contains("/registry/secrets/default/a is encrypted"), "{error}");
-    let refused = cluster.call("POST", SECRETS, secret("b", "two")).await;
-    assert_eq!(refused.code, 500, "it would be unreadable after a restart: {}", refused.body);
-    assert!(refused.body["message"].as_str().unwrap().contains(keys::ENCRYPTION), "{}", refused.body);
+    let rejected = cluster.call("POST", SECRETS, secret("b", "two")).await;
+    assert_eq!(rejected.code, 500, "it would be unreadable after a restart: {}", rejected.body);
+    assert!(rejected.body["message"].as_str().unwrap().contains(keys::ENCRYPTION), "{}", rejected.body);
     assert_eq!(cluster.get(&format!("{SECRETS}/a"), "").await.code, 200, "a running server knows its keys");
 }
 

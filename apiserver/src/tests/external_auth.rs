@@ -31,13 +31,13 @@ impl Signer {
 
     fn keys(&self) -> Value {
         let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
-        let part = |bytes: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(bytes);
-        json!({"keys": [{"kty": "EC", "crv": "P-256", "use": "sig", "x": part(x), "y": part(y)}]})
+        let encode = |bytes: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(bytes);
+        json!({"keys": [{"kty": "EC", "crv": "P-256", "use": "sig", "x": encode(x), "y": encode(y)}]})
     }
 
     fn token(&self, claims: &Value) -> String {
-        let part = |json: &Value| BASE64_URL_SAFE_NO_PAD.encode(json.to_string());
-        let message = format!("{}.{}", part(&json!({"alg": "ES256"})), part(claims));
+        let encode = |json: &Value| BASE64_URL_SAFE_NO_PAD.encode(json.to_string());
+        let message = format!("{}.{}", encode(&json!({"alg": "ES256"})), encode(claims));
         let signature = self.0.sign(&util::random::source(), message.as_bytes()).unwrap();
         format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
     }
@@ -72,15 +72,16 @@ pub async fn get_with_token(cluster: &Cluster, token: &str, uri: &str) -> TestRe
 
 #[tokio::test]
 async fn authenticates_oidc_tokens() {
-    let (mut running, signer, own) = (JoinSet::new(), Arc::new(Signer::new()), Arc::new(OnceLock::<String>::new()));
-    let (keys, at) = (signer.clone(), own.clone());
-    let (client, connections) = serve(&mut running, move |parts, _| match parts.uri.path() {
+    let (mut tasks, signer, issuer_url) =
+        (JoinSet::new(), Arc::new(Signer::new()), Arc::new(OnceLock::<String>::new()));
+    let (keys, served_url) = (signer.clone(), issuer_url.clone());
+    let (client, connections) = serve(&mut tasks, move |parts, _| match parts.uri.path() {
         "/keys" => keys.keys(),
-        _ => json!({"issuer": at.get(), "jwks_uri": format!("{}/keys", at.get().unwrap())}),
+        _ => json!({"issuer": served_url.get(), "jwks_uri": format!("{}/keys", served_url.get().unwrap())}),
     })
     .await;
-    let (issuer, authority) = url_and_ca(&client);
-    own.set(issuer.clone()).unwrap();
+    let (issuer, ca_pem) = url_and_ca(&client);
+    issuer_url.set(issuer.clone()).unwrap();
     let files = tempfile::tempdir().unwrap();
     let file = files.path().join("authentication.yaml");
     let write = |prefix: &str| {
@@ -88,7 +89,7 @@ async fn authenticates_oidc_tokens() {
             "apiVersion": "apiserver.config.k8s.io/v1",
             "kind": "AuthenticationConfiguration",
             "jwt": [{
-                "issuer": {"url": issuer, "certificateAuthority": authority, "audiences": ["kubectl"]},
+                "issuer": {"url": issuer, "certificateAuthority": ca_pem, "audiences": ["kubectl"]},
                 "claimMappings": {
                     "username": {"claim": "sub", "prefix": prefix},
                     "groups": {"expression": "claims.roles"},
@@ -111,26 +112,26 @@ async fn authenticates_oidc_tokens() {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "devs"}],
     });
     cluster.call("POST", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding).await;
-    let end = clock::seconds() + 600;
-    let claims = |more: Value| {
-        let mut claims = json!({"iss": issuer, "sub": "ada", "aud": "kubectl", "exp": end, "roles": ["devs"]});
-        claims.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    let expires = clock::seconds() + 600;
+    let claims = |overrides: Value| {
+        let mut claims = json!({"iss": issuer, "sub": "ada", "aud": "kubectl", "exp": expires, "roles": ["devs"]});
+        claims.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
         claims
     };
     let ada = signer.token(&claims(json!({})));
     assert_eq!(get_with_token(&cluster, &ada, PODS).await.code, 200);
-    let refused = get_with_token(&cluster, &ada, "/api/v1/nodes").await;
-    assert!(refused.code == 403 && refused.body.to_string().contains("oidc:ada"), "{}", refused.body);
+    let denied = get_with_token(&cluster, &ada, "/api/v1/nodes").await;
+    assert!(denied.code == 403 && denied.body.to_string().contains("oidc:ada"), "{}", denied.body);
     let fetches = connections.load(std::sync::atomic::Ordering::Relaxed);
     for (token, case) in [
-        (signer.token(&claims(json!({"aud": "another"}))), "for another"),
-        (signer.token(&claims(json!({"exp": end - 3600}))), "expired"),
-        (Signer::new().token(&claims(json!({}))), "signed by another"),
-        (signer.token(&claims(json!({"iss": "https://else.example"}))), "of another"),
+        (signer.token(&claims(json!({"aud": "another"}))), "wrong audience"),
+        (signer.token(&claims(json!({"exp": expires - 3600}))), "expired"),
+        (Signer::new().token(&claims(json!({}))), "wrong signing key"),
+        (signer.token(&claims(json!({"iss": "https://else.example"}))), "wrong issuer"),
     ] {
         assert_eq!(get_with_token(&cluster, &token, PODS).await.code, 401, "{case}");
     }
-    assert_eq!(connections.load(std::sync::atomic::Ordering::Relaxed), fetches, "its keys are known");
+    assert_eq!(connections.load(std::sync::atomic::Ordering::Relaxed), fetches, "the JWKS is cached");
     let review = json!({"spec": {"token": ada}});
     let review = cluster.call("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review).await;
     assert_eq!(review.body["status"]["user"]["username"], "oidc:ada", "{}", review.body);
@@ -141,17 +142,17 @@ async fn authenticates_oidc_tokens() {
 
     write("new:");
     assert_eq!(cluster.server.app.authn.oidc_issuers.reload(), Ok(true));
-    let refused = get_with_token(&cluster, &ada, "/api/v1/nodes").await;
-    assert!(refused.body.to_string().contains("new:ada"), "{}", refused.body);
+    let denied = get_with_token(&cluster, &ada, "/api/v1/nodes").await;
+    assert!(denied.body.to_string().contains("new:ada"), "{}", denied.body);
 }
 
 #[tokio::test]
 async fn webhooks_authenticate_and_authorize() {
-    let mut running = JoinSet::new();
-    let (client, _) = serve(&mut running, |parts, review| {
+    let mut tasks = JoinSet::new();
+    let (client, _) = serve(&mut tasks, |parts, review| {
         let spec = &review["spec"];
         let status = match review["kind"].as_str() {
-            _ if parts.headers.get("authorization").is_none_or(|it| it != "Bearer s3cret") => json!({}),
+            _ if parts.headers.get("authorization").is_none_or(|value| value != "Bearer s3cret") => json!({}),
             Some("TokenReview") => {
                 json!({"authenticated": spec["token"] == "eve's", "user": {"username": "eve", "groups": ["guests"]}})
             }
@@ -165,7 +166,7 @@ async fn webhooks_authenticate_and_authorize() {
     })
     .await;
     let files = tempfile::tempdir().unwrap();
-    let (webhook, order) = (files.path().join("webhook.yaml"), files.path().join("authorization.yaml"));
+    let (webhook, authz_config) = (files.path().join("webhook.yaml"), files.path().join("authorization.yaml"));
     kubeconfig(&webhook, &client);
     let config = json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
@@ -190,21 +191,30 @@ async fn webhooks_authenticate_and_authorize() {
             {"type": "RBAC", "name": "rbac"},
         ],
     });
-    fs::write(&order, config.to_string()).unwrap();
+    fs::write(&authz_config, config.to_string()).unwrap();
     let cluster = Cluster::start_with(|config| {
-        (config.access.token_webhook, config.access.authorization) = (Some(webhook.clone()), Some(order.clone()));
+        (config.access.token_webhook, config.access.authorization) =
+            (Some(webhook.clone()), Some(authz_config.clone()));
     })
     .await;
     assert_eq!(get_with_token(&cluster, "nobody's", PODS).await.code, 401);
     assert_eq!(get_with_token(&cluster, "eve's", PODS).await.code, 200);
     assert_eq!(get_with_token(&cluster, "eve's", "/version").await.code, 200, "the match conditions skip the webhook");
-    let refused = get_with_token(&cluster, "eve's", "/api/v1/namespaces/default/secrets").await;
-    assert_eq!(refused.code, 403);
-    assert!(refused.body["message"].as_str().unwrap().ends_with(": secrets are nobody's"), "{}", refused.body);
-    assert_eq!(get_with_token(&cluster, "eve's", MAPS).await.code, 403, "it has no opinion, and neither has a role");
-    assert_eq!(cluster.get("/api/v1/namespaces/default/secrets", "").await.code, 200, "an administrator may");
-    let refused = get_with_token(&cluster, "eve's", "/api/v1/nodes").await;
-    assert!(refused.body["message"].as_str().unwrap().ends_with(": the authorizer \"outside\" failed"));
+    let denied = get_with_token(&cluster, "eve's", "/api/v1/namespaces/default/secrets").await;
+    assert_eq!(denied.code, 403);
+    assert!(denied.body["message"].as_str().unwrap().ends_with(": secrets are nobody's"), "{}", denied.body);
+    assert_eq!(
+        get_with_token(&cluster, "eve's", CONFIG_MAPS).await.code,
+        403,
+        "neither the webhook nor RBAC allows it"
+    );
+    assert_eq!(
+        cluster.get("/api/v1/namespaces/default/secrets", "").await.code,
+        200,
+        "administrators bypass the webhook"
+    );
+    let denied = get_with_token(&cluster, "eve's", "/api/v1/nodes").await;
+    assert!(denied.body["message"].as_str().unwrap().ends_with(": the authorizer \"outside\" failed"));
 }
 
 #[tokio::test]
@@ -221,29 +231,30 @@ async fn requests_are_audited() {
         "apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"], "omitManagedFields": true, "rules": rules,
     });
     fs::write(&policy, audit_policy.to_string()).unwrap();
-    let (mut running, received) = (JoinSet::new(), Arc::new(Mutex::new(Vec::new())));
+    let (mut tasks, received) = (JoinSet::new(), Arc::new(Mutex::new(Vec::new())));
     let sink = received.clone();
-    let (client, _) = serve(&mut running, move |_, list| {
+    let (client, _) = serve(&mut tasks, move |_, list| {
         sink.lock().unwrap().extend(list["items"].as_array().unwrap().iter().cloned());
         Value::Null
     })
     .await;
     let webhook = files.path().join("webhook.yaml");
     kubeconfig(&webhook, &client);
-    let place = audit::AuditOptions { policy, log: log.clone(), max_bytes: 1 << 20, keep: 1, webhook: Some(webhook) };
-    let cluster = Cluster::start_with(|config| config.access.audit = Some(place)).await;
-    cluster.call("POST", MAPS, config_map("a", "1")).await;
-    cluster.call("POST", MAPS, config_map("a", "1")).await;
-    cluster.get(MAPS, "").await;
-    drop(cluster.watch(&format!("{MAPS}?watch=1&resourceVersion=0")).await);
+    let audit_options =
+        audit::AuditOptions { policy, log: log.clone(), max_bytes: 1 << 20, max_backups: 1, webhook: Some(webhook) };
+    let cluster = Cluster::start_with(|config| config.access.audit = Some(audit_options)).await;
+    cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
+    cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await;
+    cluster.get(CONFIG_MAPS, "").await;
+    drop(cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion=0")).await);
     assert_eq!(get_with_token(&cluster, "nonsense", "/version").await.code, 401);
     // Another thread writes the log.
-    let of_test = |event: &Value| event["user"] == json!({}) || event["objectRef"]["namespace"] == "default";
+    let is_from_test = |event: &Value| event["user"] == json!({}) || event["objectRef"]["namespace"] == "default";
     let lines = tokio::time::timeout(TIMEOUT, async {
         loop {
             let text = fs::read_to_string(&log).unwrap();
-            let all = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-            let events: Vec<Value> = all.filter(of_test).collect();
+            let entries = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+            let events: Vec<Value> = entries.filter(is_from_test).collect();
             if events.len() >= 5 {
                 return events;
             }
@@ -251,24 +262,24 @@ async fn requests_are_audited() {
         }
     });
     let events = lines.await.unwrap();
-    let seen = |event: &Value| {
+    let summarize = |event: &Value| {
         let verb = event["verb"].as_str().unwrap().to_owned();
         (verb, event["stage"].as_str().unwrap().to_owned(), event["responseStatus"]["code"].as_u64().unwrap())
     };
-    let mut all: Vec<_> = events.iter().map(seen).collect();
-    all.sort();
+    let mut entries: Vec<_> = events.iter().map(summarize).collect();
+    entries.sort();
     let want = [("create", "ResponseComplete", 201), ("create", "ResponseComplete", 409)];
     let rest =
         [("get", "ResponseComplete", 401), ("watch", "ResponseComplete", 200), ("watch", "ResponseStarted", 200)];
     let want = want.into_iter().chain(rest).map(|(verb, stage, code)| (verb.to_owned(), stage.to_owned(), code));
-    assert_eq!(all, want.collect::<Vec<_>>());
+    assert_eq!(entries, want.collect::<Vec<_>>());
     let created = events.iter().find(|event| event["responseStatus"]["code"] == 201).unwrap();
-    let place = json!({"apiVersion": "v1", "resource": "configmaps", "namespace": "default", "name": "a"});
-    assert_eq!((&created["objectRef"], &created["requestObject"]["data"]["x"]), (&place, &json!("1")));
+    let object_ref = json!({"apiVersion": "v1", "resource": "configmaps", "namespace": "default", "name": "a"});
+    assert_eq!((&created["objectRef"], &created["requestObject"]["data"]["x"]), (&object_ref, &json!("1")));
     assert!(!api::meta::uid(&created["responseObject"]).is_empty());
     assert!(created["responseObject"]["metadata"].get("managedFields").is_none());
-    let refused = events.iter().find(|event| event["responseStatus"]["code"] == 409).unwrap();
-    assert_eq!(refused["responseStatus"]["reason"], "AlreadyExists");
+    let conflict = events.iter().find(|event| event["responseStatus"]["code"] == 409).unwrap();
+    assert_eq!(conflict["responseStatus"]["reason"], "AlreadyExists");
     let all_received = async {
         while !events.iter().all(|event| received.lock().unwrap().contains(event)) {
             cluster.server.app.audit.close().await;

@@ -46,13 +46,13 @@ async fn watch_limit_is_per_client() {
         assert_eq!(response.status(), 200);
         open.push(response);
     }
-    let refused = cluster.get_remote(&flood, uri).await;
-    assert_eq!((refused.code, refused.headers["retry-after"].to_str().unwrap()), (429, "1"));
-    assert!(refused.body["message"].as_str().unwrap().contains("system:node:flood"), "{}", refused.body);
+    let rejected = cluster.get_remote(&flood, uri).await;
+    assert_eq!((rejected.code, rejected.headers["retry-after"].to_str().unwrap()), (429, "1"));
+    assert!(rejected.body["message"].as_str().unwrap().contains("system:node:flood"), "{}", rejected.body);
     assert_eq!(cluster.send_remote(&other, watch()).await.status(), 200, "other clients are unaffected");
     assert_eq!(cluster.get_remote(&flood, "/api/v1/services").await.code, 200, "it may still read");
     drop(open);
-    assert_eq!(cluster.send_remote(&flood, watch()).await.status(), 200, "what has ended counts no longer");
+    assert_eq!(cluster.send_remote(&flood, watch()).await.status(), 200, "closed watches no longer count");
 }
 
 /// Rejecting a completed write would make the client repeat it.
@@ -63,15 +63,12 @@ async fn write_response_is_never_rejected() {
     let large = json!({"metadata": {"name": "a"}, "data": {"x": "y".repeat(100 << 10)}}).to_string();
     let mut flood = cluster.server.app.flow_control.clients().enter("writer").unwrap();
     flood.hold(client_limits::DEFAULT_LIMITS.bytes.0 - large.len()).unwrap();
-    let post =
-        || Request::post(MAPS).header("content-type", "application/json").body(Body::from(large.clone())).unwrap();
+    let post = || {
+        Request::post(CONFIG_MAPS).header("content-type", "application/json").body(Body::from(large.clone())).unwrap()
+    };
     let created = cluster.send_remote(&writer, post()).await;
     assert_eq!(created.status(), 201);
-    assert_eq!(
-        cluster.send_remote(&writer, post()).await.status(),
-        429,
-        "the next one is refused before it does anything"
-    );
+    assert_eq!(cluster.send_remote(&writer, post()).await.status(), 429, "the next write is rejected before it runs");
     drop((created, flood));
     assert_eq!(cluster.send_remote(&writer, post()).await.status(), 409);
 }
@@ -103,33 +100,33 @@ async fn stalled_uploads_hold_no_seats() {
         let reply = cluster.send_remote(&node(name), lease(name)).await;
         assert_eq!(reply.status(), 201, "{name} can create its Lease");
     }
-    let map = Request::post(MAPS).body(Body::from(config_map("a", "1").to_string())).unwrap();
+    let map = Request::post(CONFIG_MAPS).body(Body::from(config_map("a", "1").to_string())).unwrap();
     assert_eq!(cluster.send_remote(&Identity::master("admin"), map).await.status(), 201);
-    assert!(slow.join_next().now_or_never().is_none(), "they are still waited for");
+    assert!(slow.join_next().now_or_never().is_none(), "the stalled uploads are still pending");
 }
 
 /// The OpenAPI v2 document is several megabytes.
 #[tokio::test]
 async fn unread_documents_are_bounded() {
     let cluster = Cluster::start().await;
-    let ask = || Request::get("/openapi/v2").body(Body::empty()).unwrap();
+    let openapi_request = || Request::get("/openapi/v2").body(Body::empty()).unwrap();
     let (flood, other) = (node("flood"), node("other"));
     let mut open = Vec::new();
-    let refused = loop {
-        let response = cluster.send_remote(&flood, ask()).await;
+    let rejected = loop {
+        let response = cluster.send_remote(&flood, openapi_request()).await;
         if response.status() != 200 {
             break response.status();
         }
         open.push(response);
     };
-    assert_eq!(refused, 429);
+    assert_eq!(rejected, 429);
     let size = http_body::Body::size_hint(open[0].body()).exact().unwrap() as usize;
     assert!(
         (2..=client_limits::DEFAULT_LIMITS.bytes.0 / size + 1).contains(&open.len()),
         "{} of {size} bytes",
         open.len()
     );
-    assert_eq!(cluster.send_remote(&other, ask()).await.status(), 200);
+    assert_eq!(cluster.send_remote(&other, openapi_request()).await.status(), 200);
 }
 
 /// Mimics a connection whose client does not read: takes one chunk, and drops a finished body.
@@ -151,9 +148,9 @@ async fn unread_lists(accept: &str) {
     let cluster = Cluster::start().await;
     for i in 0..20 {
         let name = format!("big-{i}");
-        assert_eq!(cluster.call("POST", MAPS, config_map(&name, &"x".repeat(60))).await.code, 201);
+        assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map(&name, &"x".repeat(60))).await.code, 201);
         let data = json!({"data": {"x": "y".repeat(10 << 10)}});
-        assert_eq!(cluster.patch(&format!("{MAPS}/{name}"), "merge-patch", data).await.code, 200);
+        assert_eq!(cluster.patch(&format!("{CONFIG_MAPS}/{name}"), "merge-patch", data).await.code, 200);
     }
     let binding = json!({"metadata": {"name": "readers"}, "subjects": [{"kind": "Group", "name": "readers"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}});
@@ -168,11 +165,11 @@ async fn unread_lists(accept: &str) {
     let mut open = Vec::new();
     // This priority level has 49 nominal seats.
     for _ in 0..25 {
-        open.push(unread(cluster.send_remote(&flood, list()).await).await.expect("most of it is still to be read"));
+        open.push(unread(cluster.send_remote(&flood, list()).await).await.expect("the response is still unread"));
     }
     let next = cluster.send_remote(&flood, list());
     tokio::pin!(next);
-    assert!(next.as_mut().now_or_never().is_none(), "the next one waits for those before it");
+    assert!(next.as_mut().now_or_never().is_none(), "the next list waits for a seat");
     assert_eq!(cluster.get_remote(&other, uri).await.code, 200);
     open.pop();
     assert_eq!(next.await.status(), 200);
@@ -184,7 +181,7 @@ async fn slow_unauthenticated_connections_are_evicted() {
     let get = |uri: &str| Request::get(uri).header("host", "h").body(Body::empty()).unwrap();
     let mut admin = https(&cluster, Some(&cluster.server.app.pki.node_client)).await;
     let mut slow = Vec::new();
-    let first_gone = async {
+    let first_evicted = async {
         loop {
             let mut stream = tls(&cluster, None, &[]).await.into_inner();
             // Fails if it has already been evicted.
@@ -196,7 +193,7 @@ async fn slow_unauthenticated_connections_are_evicted() {
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, first_gone).await.expect("the first one makes room");
+    tokio::time::timeout(TIMEOUT, first_evicted).await.expect("the oldest connection is evicted");
     assert!(slow.len() > connection_limits::DEFAULT_LIMITS.unauthenticated_per_source);
     let newest = slow.last_mut().unwrap();
     newest.write_all(b"\r\nhost: h\r\nconnection: close\r\n\r\n").await.unwrap();
@@ -204,8 +201,8 @@ async fn slow_unauthenticated_connections_are_evicted() {
     let _ = tokio::time::timeout(TIMEOUT, newest.read_to_end(&mut reply)).await.unwrap();
     assert!(reply.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&reply));
     assert_eq!(admin.send_request(get(PODS)).await.unwrap().status(), 200, "an authenticated connection stays open");
-    let mut late = https(&cluster, Some(&cluster.server.app.pki.node_client)).await;
-    assert_eq!(late.send_request(get(PODS)).await.unwrap().status(), 200, "and a new one is admitted");
+    let mut new_client = https(&cluster, Some(&cluster.server.app.pki.node_client)).await;
+    assert_eq!(new_client.send_request(get(PODS)).await.unwrap().status(), 200, "and a new one is admitted");
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -217,8 +214,8 @@ const GET_PODS: &[u8] = b"\x82\x87\x04\x0c/api/v1/pods\x01\x01h";
 
 /// Sends HTTP/2 frames and reads until the server closes the connection.
 async fn send_frames(cluster: &Cluster, frames: impl Iterator<Item = Vec<u8>>) -> String {
-    let greeting = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(4, 0, 0, b"")];
-    let flood: Vec<u8> = greeting.into_iter().chain(frames).flatten().collect();
+    let preface = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(4, 0, 0, b"")];
+    let flood: Vec<u8> = preface.into_iter().chain(frames).flatten().collect();
     let mut stream = tls(cluster, Some(&cluster.server.app.pki.node_client), &[b"h2"]).await.into_inner();
     let _ = stream.write_all(&flood).await;
     let mut raw = Vec::new();
@@ -232,32 +229,34 @@ async fn rapid_reset_closes_connection() {
     let cluster = Cluster::start().await;
     let reset = |stream| [frame(1, 5, stream, GET_PODS), frame(3, 0, stream, &8_u32.to_be_bytes())];
     assert!(send_frames(&cluster, (1..2000).step_by(2).flat_map(reset)).await.contains("too_many_resets"));
-    until("nothing of it is left", || cluster.server.app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0)
-        .await;
+    wait_until("all requests are released", || {
+        cluster.server.app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn continuation_flood_closes_connection() {
     let cluster = Cluster::start().await;
-    let more = std::iter::repeat_n(frame(9, 0, 1, b"\x00\x01x\x01y"), 100);
-    let raw = send_frames(&cluster, [frame(1, 1, 1, GET_PODS)].into_iter().chain(more)).await;
+    let continuations = std::iter::repeat_n(frame(9, 0, 1, b"\x00\x01x\x01y"), 100);
+    let raw = send_frames(&cluster, [frame(1, 1, 1, GET_PODS)].into_iter().chain(continuations)).await;
     assert!(raw.contains("too_many_continuations"), "{raw:?}");
 }
 
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let wait = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what}"));
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{description}"));
 }
 
 #[tokio::test]
 async fn unread_large_watches_are_bounded_and_disconnected() {
     let cluster = Cluster::start().await;
     let big = json!({"metadata": {"name": "big"}, "data": {"x": "y".repeat(1000 << 10)}});
-    assert_eq!(cluster.call("POST", MAPS, big).await.code, 201);
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, big).await.code, 201);
     let mut flood = connect(&cluster, 0).await;
     let mut open = Vec::new();
     for _ in 0..100 {
@@ -266,12 +265,18 @@ async fn unread_large_watches_are_bounded_and_disconnected() {
         open.extend(flood.send_request(watch).await);
     }
     let app = &cluster.server.app;
-    let fit = client_limits::DEFAULT_LIMITS.bytes.0 / (1000 << 10);
-    until("the others break off", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == fit).await;
+    let max_watches = client_limits::DEFAULT_LIMITS.bytes.0 / (1000 << 10);
+    wait_until("watches over the byte limit are reset", || {
+        app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == max_watches
+    })
+    .await;
     assert_eq!(app.flow_control.slow_readers().disconnect_stalled(clock::instant()), 0);
-    assert_eq!(app.flow_control.slow_readers().disconnect_stalled(clock::instant() + Duration::from_secs(60)), fit);
-    until("the connection ends", || flood.is_closed()).await;
-    until("nothing is left of it", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0).await;
+    assert_eq!(
+        app.flow_control.slow_readers().disconnect_stalled(clock::instant() + Duration::from_secs(60)),
+        max_watches
+    );
+    wait_until("the connection ends", || flood.is_closed()).await;
+    wait_until("all requests are released", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0).await;
 }
 
 #[tokio::test]
@@ -286,13 +291,16 @@ async fn unread_small_responses_are_bounded() {
         }
     }
     assert!(open.iter().all(|reply| reply.status() == 200));
-    let mut more = connect(&cluster, 0).await;
-    let refused = more.send_request(get()).await.unwrap();
-    assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].to_str().unwrap()), (429, "1"));
-    assert!(http_body::Body::is_end_stream(refused.body()), "it leaves nothing to be read");
+    let mut third_connection = connect(&cluster, 0).await;
+    let rejected = third_connection.send_request(get()).await.unwrap();
+    assert_eq!((rejected.status().as_u16(), rejected.headers()["retry-after"].to_str().unwrap()), (429, "1"));
+    assert!(http_body::Body::is_end_stream(rejected.body()), "the rejection has no body");
     drop(open);
-    until("there is room", || cluster.server.app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0).await;
-    assert_eq!(more.send_request(get()).await.unwrap().status(), 200);
+    wait_until("all requests are released", || {
+        cluster.server.app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0
+    })
+    .await;
+    assert_eq!(third_connection.send_request(get()).await.unwrap().status(), 200);
 }
 
 /// Shutdown waits for running requests, but not for idle or partial ones.
@@ -301,11 +309,12 @@ async fn shutdown_waits_only_for_complete_requests() {
     let mut cluster = Cluster::start().await;
     let app = cluster.server.app.clone();
     let admin = Some(&app.pki.node_client);
-    let making = app.caches.documents.build_lock.lock().await;
+    let build_guard = app.caches.documents.build_lock.lock().await;
     let mut client = https(&cluster, admin).await;
-    let whole = tokio::spawn(async move {
-        let ask = Request::get("/openapi/v3/apis/batch/v1").header("host", "h").body(Body::empty()).unwrap();
-        read(client.send_request(ask).await.unwrap().map(Body::new)).await.code
+    let complete_request = tokio::spawn(async move {
+        let openapi_request =
+            Request::get("/openapi/v3/apis/batch/v1").header("host", "h").body(Body::empty()).unwrap();
+        read(client.send_request(openapi_request).await.unwrap().map(Body::new)).await.code
     });
     let mut others = Vec::new();
     for (raw, expected) in [
@@ -320,19 +329,20 @@ async fn shutdown_waits_only_for_complete_requests() {
         others.push((stream, expected));
     }
     let mut silent = tokio::net::TcpStream::connect(cluster.server.address()).await.unwrap();
-    until("two have asked for something", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 2).await;
-    let gone = async {
+    wait_until("two requests are in flight", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 2)
+        .await;
+    let idle_closed = async {
         for (mut stream, expected) in others {
             let mut reply = Vec::new();
             let _ = stream.read_to_end(&mut reply).await;
             assert!(reply.starts_with(expected.as_bytes()), "{}", String::from_utf8_lossy(&reply));
         }
         let _ = silent.read_to_end(&mut Vec::new()).await;
-        drop(making);
-        whole.await.unwrap()
+        drop(build_guard);
+        complete_request.await.unwrap()
     };
-    let both = async { tokio::join!(cluster.server.shutdown(), gone) };
-    let ((), code) = tokio::time::timeout(TIMEOUT, both).await.expect("the others are closed first");
+    let shutdown = async { tokio::join!(cluster.server.shutdown(), idle_closed) };
+    let ((), code) = tokio::time::timeout(TIMEOUT, shutdown).await.expect("idle connections close first");
     assert_eq!(code, 200);
 }
 
@@ -341,6 +351,6 @@ async fn stalled_handshake_times_out() {
     let cluster = Cluster::start().await;
     let mut silent = tokio::net::TcpStream::connect(cluster.server.address()).await.unwrap();
     silent.write_all(&[0x16, 3, 1]).await.unwrap();
-    let ended = tokio::time::timeout(3 * TIMEOUT, silent.read(&mut [0])).await;
-    assert!(matches!(ended, Ok(Ok(0) | Err(_))), "{ended:?}");
+    let result = tokio::time::timeout(3 * TIMEOUT, silent.read(&mut [0])).await;
+    assert!(matches!(result, Ok(Ok(0) | Err(_))), "{result:?}");
 }

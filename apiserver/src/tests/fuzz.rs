@@ -67,7 +67,7 @@ async fn untrusted_input_is_handled_within_bounds() {
     let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
     assert_eq!(cluster.call("POST", DEPLOYMENTS, json!({"metadata": {"name": "d"}, "spec": spec})).await.code, 201);
     let service = cluster.server.service(Identity::master("fuzz"));
-    assert!(SERVER.set((Handle::current(), service)).is_ok(), "there is one such test");
+    assert!(SERVER.set((Handle::current(), service)).is_ok(), "only one test sets the server");
     tokio::task::spawn_blocking(|| e2e::fuzz::run(TARGETS)).await.unwrap();
 }
 
@@ -76,7 +76,7 @@ async fn untrusted_input_is_handled_within_bounds() {
 async fn large_objects_validate_quickly() {
     let cluster = Cluster::start().await;
     let many = |item: fn(usize) -> Value| (0..10_000).map(item).collect::<Value>();
-    let odd: serde_json::Map<String, Value> = (0..40_000).map(|nth| (format!("*{nth}"), "".into())).collect();
+    let invalid_keys: serde_json::Map<String, Value> = (0..40_000).map(|nth| (format!("*{nth}"), "".into())).collect();
     let mut spread = pod("spread");
     spread["spec"]["topologySpreadConstraints"] =
         many(|nth| json!({"topologyKey": format!("a{nth}"), "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}));
@@ -86,7 +86,7 @@ async fn large_objects_validate_quickly() {
     mounts["spec"]["containers"][0]["volumeDevices"] =
         many(|nth| json!({"name": format!("d{nth}"), "devicePath": format!("/d{nth}")}));
     for (collection, object) in
-        [(MAPS, json!({"metadata": {"name": "a"}, "data": odd})), (PODS, spread), (PODS, mounts)]
+        [(CONFIG_MAPS, json!({"metadata": {"name": "a"}, "data": invalid_keys})), (PODS, spread), (PODS, mounts)]
     {
         #[expect(clippy::disallowed_methods, reason = "the test is about time")]
         let started = std::time::Instant::now();
@@ -102,15 +102,15 @@ async fn rejects_objects_too_deep_to_read_back() {
     for (levels, code) in [(100, 201), (119, 201), (120, 413)] {
         let data = (0..levels).fold(json!(1), |inner, _| json!({ "a": inner }));
         let name = format!("r{levels}");
-        let made = cluster.call("POST", uri, json!({"metadata": {"name": name}, "revision": 1, "data": data})).await;
-        assert_eq!(made.code, code, "{levels}: {}", made.body);
+        let created = cluster.call("POST", uri, json!({"metadata": {"name": name}, "revision": 1, "data": data})).await;
+        assert_eq!(created.code, code, "{levels}: {}", created.body);
         let read = cluster.get(&format!("{uri}/{name}"), "").await;
         assert_eq!(read.body.get("data"), (code == 201).then_some(&data), "{levels}");
     }
 }
 
 fn server() -> &'static (Handle, Service) {
-    SERVER.get().expect("the test has begun")
+    SERVER.get().expect("the server has started")
 }
 
 /// Sends a request, and asserts that the response is JSON and not a 500.
@@ -138,21 +138,21 @@ fn value(input: &[u8]) -> Value {
     serde_json::from_slice(input).unwrap_or_default()
 }
 
-fn written(values: impl IntoIterator<Item = Value>) -> Vec<Vec<u8>> {
+fn json_seeds(values: impl IntoIterator<Item = Value>) -> Vec<Vec<u8>> {
     values.into_iter().map(|value| value.to_string().into_bytes()).collect()
 }
 
-fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
+fn text_seeds(texts: &[&str]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
 fn objects() -> Vec<Vec<u8>> {
     let cases = ["created.json", "refused.json"].into_iter().flat_map(golden::load);
-    written(cases.map(|mut case| case["given"].take()))
+    json_seeds(cases.map(|mut case| case["given"].take()))
 }
 
 fn yaml() -> Vec<Vec<u8>> {
-    texts(&[
+    text_seeds(&[
         "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n  labels: &l {a: b, \"c\": 'd'}\n  annotations: *l\ndata:\n  x: |-\n    one\n    two\n  y: >\n    three\n",
         "metadata: {name: a}\ndata:\n  ? x\n  : !!str 1\n  <<: {y: \"\\u263a\"}\n  x: 2 # twice\n",
         "%YAML 1.2\n---\n- &a [1, 0x1f, .inf, ~, 2030-01-01]\n- *a\n...\n",
@@ -162,7 +162,7 @@ fn yaml() -> Vec<Vec<u8>> {
 fn protobuf() -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("api/testdata/protobuf");
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|it| it == "pb")).collect();
+    let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|value| value == "pb")).collect();
     // Sorted, so that a seed is reproducible.
     files.sort();
     files.iter().map(|path| fs::read(path).unwrap()).collect()
@@ -182,19 +182,19 @@ fn patches() -> Vec<Vec<u8>> {
         {"op": "copy", "from": "/metadata", "path": "/spec/template/metadata"},
         {"op": "move", "from": "/spec/template/spec/containers/0", "path": "/spec/template/spec/containers/-1"},
         {"op": "replace", "path": "/spec/replicas", "value": 3}, {"op": "remove", "path": "/metadata/labels"}]);
-    let others = (0..10).map(|_| json!({"type": "Deployment", "patch": operations}));
-    written(cases.into_iter().chain(others))
+    let json_patches = (0..10).map(|_| json!({"type": "Deployment", "patch": operations}));
+    json_seeds(cases.into_iter().chain(json_patches))
 }
 
 fn read_patch(input: &[u8]) {
     let case = value(input);
     let kind = built_in().iter().find(|kind| case["type"] == *kind.kind).unwrap_or_else(|| core("pods"));
-    for (how, name) in [
+    for (patch_kind, name) in [
         (PatchKind::Json, "json-patch"),
         (PatchKind::Merge, "merge-patch"),
         (PatchKind::Strategic, "strategic-merge-patch"),
     ] {
-        let _ = patch::apply(how, &kind.schema, case["current"].clone(), &case["patch"]);
+        let _ = patch::apply(patch_kind, &kind.schema, case["current"].clone(), &case["patch"]);
         let (uri, content_type) = (format!("{DEPLOYMENTS}/d?dryRun=All"), format!("application/{name}+json"));
         send("PATCH", &uri, &content_type, case["patch"].to_string().as_bytes());
     }
@@ -206,7 +206,7 @@ fn manager(name: &str) -> Manager {
 }
 
 fn applies() -> Vec<Vec<u8>> {
-    written(golden::load("created.json").into_iter().map(|mut case| {
+    json_seeds(golden::load("created.json").into_iter().map(|mut case| {
         let config = case["given"].take();
         let mut live = config.clone();
         managed_fields::update(&kind(&config).schema, &Value::Null, &mut live, &manager("a"), NOW);
@@ -221,7 +221,9 @@ fn read_apply(input: &[u8]) {
     send("PATCH", &uri, "application/apply-patch+yaml", config.to_string().as_bytes());
     // Only well-typed objects get this far.
     let (schema, mut typed) = (&kind(config).schema, config.clone());
-    if schema::decode(schema, &mut live).is_ok() && schema::decode(schema, &mut typed).is_ok_and(|it| it.is_empty()) {
+    if schema::decode(schema, &mut live).is_ok()
+        && schema::decode(schema, &mut typed).is_ok_and(|unknown_fields| unknown_fields.is_empty())
+    {
         managed_fields::list_key_error(schema, config);
         let _ = managed_fields::apply(schema, &live, config, &manager("b"), Force::No, NOW);
         managed_fields::update(schema, &live, &mut typed, &manager("b"), NOW);
@@ -237,7 +239,7 @@ fn list_with(parameter: &str, input: &[u8]) {
 }
 
 fn labels() -> Vec<Vec<u8>> {
-    texts(&[
+    text_seeds(&[
         "a=b,c!=d",
         "e in (x,y),f notin (z)",
         "g,!h",
@@ -248,11 +250,11 @@ fn labels() -> Vec<Vec<u8>> {
 }
 
 fn fields() -> Vec<Vec<u8>> {
-    texts(&["metadata.name=default", "status.phase!=Active,metadata.name==a", r"metadata.name=a\,b\=c\\"])
+    text_seeds(&["metadata.name=default", "status.phase!=Active,metadata.name==a", r"metadata.name=a\,b\=c\\"])
 }
 
 fn pages() -> Vec<Vec<u8>> {
-    written([-1, 1, 9].map(|revision| json!({"v": "meta.k8s.io/v1", "rv": revision, "start": "default\0"})))
+    json_seeds([-1, 1, 9].map(|revision| json!({"v": "meta.k8s.io/v1", "rv": revision, "start": "default\0"})))
 }
 
 fn read_page(input: &[u8]) {
@@ -261,7 +263,7 @@ fn read_page(input: &[u8]) {
 }
 
 fn expressions() -> Vec<Vec<u8>> {
-    texts(&[
+    text_seeds(&[
         "object.spec.replicas <= 5 && !has(object.metadata.labels)",
         "object.spec.containers.all(c, !has(c.image) || c.image.startsWith('example.com/'))",
         "object.metadata.?labels['a'].orValue('') == \"b\" ? 1 : 2.5",
@@ -276,9 +278,9 @@ fn expressions() -> Vec<Vec<u8>> {
 
 fn read_expression(input: &[u8]) {
     let (text, object) = (String::from_utf8_lossy(input), pod("a"));
-    let facts = Activation::new([("object", &object)]);
+    let activation = Activation::new([("object", &object)]);
     for program in [Program::parse(&text), cel::program(&text, "object", &[])].into_iter().flatten() {
-        let _ = facts.eval_json(&program);
+        let _ = activation.eval_json(&program);
     }
     let _ = cel::Selector::compile(&text);
 }
@@ -311,7 +313,7 @@ fn definitions() -> Vec<Vec<u8>> {
             "spec": {"list": [{"k": "a", "n": n}, {"k": "b"}], "map": {"x": 0.5, "y": null}, "either": "1", "which": "a",
             "inner": {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "b"}}, "when": NOW}})
     };
-    written([json!({"definition": definition, "old": object(1), "object": object(2)})])
+    json_seeds([json!({"definition": definition, "old": object(1), "object": object(2)})])
 }
 
 fn read_definition(input: &[u8]) {
@@ -339,14 +341,14 @@ fn read_definition(input: &[u8]) {
 
 /// Tokens generated by OpenSSL, and the parts of a service account token.
 fn tokens() -> Vec<Vec<u8>> {
-    let made: Value = serde_json::from_str(include_str!("../../testdata/tokens.json")).expect("test data is JSON");
-    let made = made["tokens"].as_object().into_iter().flatten().filter_map(|(_, token)| token.as_str());
-    let made = made.map(|token| token.as_bytes().to_vec());
+    let fixtures: Value = serde_json::from_str(include_str!("../../testdata/tokens.json")).expect("test data is JSON");
+    let fixtures = fixtures["tokens"].as_object().into_iter().flatten().filter_map(|(_, token)| token.as_str());
+    let fixtures = fixtures.map(|token| token.as_bytes().to_vec());
     let account = json!({"name": "default", "uid": "u"});
     let claims = json!({"iss": request::user::ISSUER, "sub": "system:serviceaccount:default:default", "aud": [request::user::ISSUER],
         "exp": 4_000_000_000_i64, "iat": 1, "nbf": 1, "jti": "j",
         "kubernetes.io": {"namespace": "default", "serviceaccount": account}});
-    made.chain(written([json!([{"alg": "ES256", "kid": "k"}, claims, "signature"])])).collect()
+    fixtures.chain(json_seeds([json!([{"alg": "ES256", "kid": "k"}, claims, "signature"])])).collect()
 }
 
 fn read_token(input: &[u8]) {
@@ -411,7 +413,7 @@ fn reviews() -> Vec<Vec<u8>> {
     let patch = json!([{"op": "add", "path": "/spec/containers/0/env", "value": [{"name": "A", "value": "b"}]},
         {"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]);
     let denied = json!({"uid": "u", "allowed": false, "status": {"code": 403, "reason": "Forbidden", "message": "no"}});
-    written([json!({"response": allowed, "patch": patch}), json!({"response": denied})])
+    json_seeds([json!({"response": allowed, "patch": patch}), json!({"response": denied})])
 }
 
 fn read_review(input: &[u8]) {
@@ -437,7 +439,7 @@ fn widget(version: &str) -> Value {
 }
 
 fn conversions() -> Vec<Vec<u8>> {
-    written(["Success", "Failure"].map(|status| {
+    json_seeds(["Success", "Failure"].map(|status| {
         json!({"uid": "u", "result": {"status": status, "message": "m"}, "convertedObjects": [widget("v2"), widget("v2")]})
     }))
 }

@@ -24,7 +24,7 @@ impl Backend {
             None => {
                 let cluster = Cluster::start().await;
                 // Kubernetes has no default StorageClass.
-                let patch = json!({"metadata": {"annotations": {storage_class::DEFAULT: "false"}}});
+                let patch = json!({"metadata": {"annotations": {storage_class::DEFAULT_CLASS_ANNOTATION: "false"}}});
                 let class = "/apis/storage.k8s.io/v1/storageclasses/local";
                 assert_eq!(cluster.patch(class, "merge-patch", patch).await.code, 200);
                 Self::Minik8s(Box::new(cluster))
@@ -51,7 +51,7 @@ impl Backend {
     }
 
     /// Updates the golden value when running against Kubernetes.
-    fn renew(&self, golden: &mut Value, found: &Value) {
+    fn update_golden(&self, golden: &mut Value, found: &Value) {
         if let Self::Upstream(_) = self {
             *golden = found.clone();
         }
@@ -82,23 +82,23 @@ fn save(backend: &Backend, name: &str, cases: &[Value]) {
 }
 
 /// Removes server-generated values that the golden data omits.
-fn strip(made: &mut Value, input: &Value) {
+fn strip(actual: &mut Value, input: &Value) {
     if input["kind"] == "Job" {
         // Its selector contains its UID.
-        *made = made.to_string().replace(meta::uid(made), "u").parse().unwrap();
+        *actual = actual.to_string().replace(meta::uid(actual), "u").parse().unwrap();
     }
     for key in ["uid", "creationTimestamp", "resourceVersion", "managedFields"] {
-        meta::unset(made, key);
+        meta::unset(actual, key);
     }
-    if let Some(since) = made.pointer_mut("/status/lastPhaseTransitionTime") {
+    if let Some(since) = actual.pointer_mut("/status/lastPhaseTransitionTime") {
         *since = "1970-01-01T00:00:00Z".into();
     }
-    for condition in made.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten() {
+    for condition in actual.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten() {
         condition["lastTransitionTime"] = "1970-01-01T00:00:00Z".into();
         // Messages differ between implementations.
         condition["message"].take();
     }
-    let Some(spec) = made.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    let Some(spec) = actual.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if input["kind"] == "Node" && input["spec"].get("taints").is_none() {
         // In minik8s a controller adds the not-ready taint.
         spec.remove("taints");
@@ -109,10 +109,10 @@ fn strip(made: &mut Value, input: &Value) {
     if input["kind"] != "Service" {
         return;
     }
-    for (key, given_as) in
+    for (key, input_key) in
         [("clusterIP", "clusterIP"), ("clusterIPs", "clusterIP"), ("healthCheckNodePort", "healthCheckNodePort")]
     {
-        if input["spec"].get(given_as).is_none() {
+        if input["spec"].get(input_key).is_none() {
             spec.remove(key);
         }
     }
@@ -137,19 +137,19 @@ fn prune(value: &mut Value) {
 }
 
 /// The paths at which two values differ, with both values.
-fn differences(expected: &Value, made: &Value) -> String {
-    let (Value::Object(a), Value::Object(b)) = (expected, made) else {
-        if let (Value::Array(a), Value::Array(b)) = (expected, made)
+fn differences(expected: &Value, actual: &Value) -> String {
+    let (Value::Object(a), Value::Object(b)) = (expected, actual) else {
+        if let (Value::Array(a), Value::Array(b)) = (expected, actual)
             && a.len() == b.len()
         {
             return a.iter().zip(b).filter(|(a, b)| a != b).map(|(a, b)| differences(a, b)).collect();
         }
-        return format!("expected {expected}, made {made}");
+        return format!("expected {expected}, got {actual}");
     };
     let keys: BTreeSet<&String> = a.keys().chain(b.keys()).collect();
-    let differ = keys.into_iter().filter(|key| a.get(*key) != b.get(*key));
+    let differing_keys = keys.into_iter().filter(|key| a.get(*key) != b.get(*key));
     let null = Value::Null;
-    differ
+    differing_keys
         .map(|key| format!("{key}: [{}] ", differences(a.get(key).unwrap_or(&null), b.get(key).unwrap_or(&null))))
         .collect()
 }
@@ -160,12 +160,12 @@ async fn created_objects_match_kubernetes() {
     for case in &mut cases {
         let response = backend.create(&case["given"]).await;
         assert_eq!(response.code, 201, "{}: {}", case["given"], response.body);
-        let mut made = response.body;
-        strip(&mut made, &case["given"]);
-        prune(&mut made);
-        backend.renew(&mut case["stored"], &made);
-        if made != case["stored"] {
-            failures.push(format!("{}\n  {}", case["given"], differences(&case["stored"], &made)));
+        let mut actual = response.body;
+        strip(&mut actual, &case["given"]);
+        prune(&mut actual);
+        backend.update_golden(&mut case["stored"], &actual);
+        if actual != case["stored"] {
+            failures.push(format!("{}\n  {}", case["given"], differences(&case["stored"], &actual)));
         }
     }
     save(&backend, "created.json", &cases);
@@ -182,7 +182,7 @@ async fn validation_causes_match_kubernetes() {
         let mut found: Vec<Value> = causes.map(|cause| json!([cause["field"], cause["reason"]])).collect();
         found.sort_by_key(Value::to_string);
         let found = Value::from(found);
-        backend.renew(&mut case["causes"], &found);
+        backend.update_golden(&mut case["causes"], &found);
         let expected = case.get("ours").unwrap_or(&case["causes"]);
         if found != *expected {
             failures.push(format!("{} {}\n  expected {expected}\n  found    {found}", response.code, case["given"]));
@@ -208,5 +208,5 @@ async fn table_columns_match_kubernetes() {
     for (found, golden) in found.iter().zip(&golden) {
         assert_eq!(found, golden);
     }
-    assert_eq!(found.len(), golden.len(), "a kind without its columns, or columns without their kind");
+    assert_eq!(found.len(), golden.len(), "the kinds differ from columns.json");
 }

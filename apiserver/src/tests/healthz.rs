@@ -7,9 +7,9 @@ use super::*;
 #[tokio::test]
 async fn readyz_names_stalled_component() {
     let cluster = Cluster::start().await;
-    let still = |since: u64| api::metrics::ComponentHealth {
+    let component_health = |age_seconds: u64| api::metrics::ComponentHealth {
         name: "cache/pods".into(),
-        heartbeat_age: Duration::from_secs(since),
+        heartbeat_age: Duration::from_secs(age_seconds),
         timeout: Duration::from_secs(200),
         restarts: 1,
     };
@@ -17,9 +17,9 @@ async fn readyz_names_stalled_component() {
     let response = cluster.get("/readyz?verbose", "").await;
     assert_eq!((response.code, response.bytes), (200, Bytes::from(format!("{verbose}readyz check passed\n"))));
     let age = Arc::new(std::sync::atomic::AtomicU64::new(100));
-    let ages = age.clone();
+    let shared_age = age.clone();
     cluster.server.register_components(ComponentProbes {
-        health: Box::new(move || vec![still(ages.load(Ordering::Relaxed))]),
+        health: Box::new(move || vec![component_health(shared_age.load(Ordering::Relaxed))]),
         write_metrics: Box::new(|page| page.family("own", api::metrics::MetricType::Gauge, "Ours.")),
     });
     assert_eq!(cluster.get("/readyz", "").await.bytes, "ok");
@@ -53,6 +53,7 @@ async fn metrics_require_authorization() {
     let response = scrape(Identity::master("tester")).await;
     assert_eq!(response.headers["content-type"], "text/plain; version=0.0.4; charset=utf-8");
     let text = String::from_utf8_lossy(&response.bytes).into_owned();
-    let listed = "apiserver_request_total{verb=\"LIST\",group=\"\",version=\"v1\",resource=\"pods\",code=\"200\"} 1\n";
-    assert!(text.contains(listed) && text.contains("\netcd_server_has_leader 1\n"), "{text}");
+    let expected_sample =
+        "apiserver_request_total{verb=\"LIST\",group=\"\",version=\"v1\",resource=\"pods\",code=\"200\"} 1\n";
+    assert!(text.contains(expected_sample) && text.contains("\netcd_server_has_leader 1\n"), "{text}");
 }

@@ -3,7 +3,7 @@
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::TokioExecutor;
 
-use super::{flowcontrol::until, network::tls, *};
+use super::{flowcontrol::wait_until, network::tls, *};
 
 /// Connects as an administrator, with this stream window size.
 pub async fn connect(cluster: &Cluster, window: u32) -> SendRequest<Body> {
@@ -25,7 +25,7 @@ async fn bodies_larger_than_windows_pass_both_ways() {
     let cluster = Cluster::start().await;
     let mut client = connect(&cluster, 1_000).await;
     let large = json!({"metadata": {"name": "a"}, "data": {"x": "\"".repeat(700 << 10)}});
-    let created = read(send_h2(&mut client, "POST", MAPS, large.to_string().into()).await).await;
+    let created = read(send_h2(&mut client, "POST", CONFIG_MAPS, large.to_string().into()).await).await;
     assert_eq!((created.code, &created.body["data"]), (201, &large["data"]));
     assert_eq!(created.headers["content-length"], created.bytes.len().to_string());
     assert!(httpdate::parse_http_date(created.headers["date"].to_str().unwrap()).is_ok());
@@ -42,14 +42,14 @@ async fn head_response_has_no_body() {
 async fn cancelled_request_is_released() {
     let cluster = Cluster::start().await;
     let (app, mut client) = (&cluster.server.app, connect(&cluster, 1_000).await);
-    let watch = send_h2(&mut client, "GET", &format!("{MAPS}?watch=1"), Body::empty()).await;
+    let watch = send_h2(&mut client, "GET", &format!("{CONFIG_MAPS}?watch=1"), Body::empty()).await;
     let in_flight = || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER);
     let _guard = app.caches.documents.build_lock.lock().await;
     tokio::select! {
-        _ = send_h2(&mut client, "GET", "/openapi/v3/apis/batch/v1", Body::empty()) => panic!("it has to wait"),
-        () = until("both requests are in flight", || in_flight() == 2) => drop(watch),
+        _ = send_h2(&mut client, "GET", "/openapi/v3/apis/batch/v1", Body::empty()) => panic!("the request must block on the build lock"),
+        () = wait_until("both requests are in flight", || in_flight() == 2) => drop(watch),
     }
-    until("both requests are released", || in_flight() == 0).await;
+    wait_until("both requests are released", || in_flight() == 0).await;
     assert_eq!(send_h2(&mut client, "GET", "/version", Body::empty()).await.status(), 200);
 }
 
@@ -57,18 +57,21 @@ async fn cancelled_request_is_released() {
 async fn interrupted_body_writes_nothing() {
     let cluster = Cluster::start().await;
     let (app, mut client) = (cluster.server.app.clone(), connect(&cluster, 1_000).await);
-    let whole = futures_util::stream::iter([Ok(config_map("a", "1").to_string())]);
-    let broken = futures_util::stream::once(async move {
-        until("it is under way", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 1).await;
-        Err("the client has lost it")
+    let complete_chunk = futures_util::stream::iter([Ok(config_map("a", "1").to_string())]);
+    let failure = futures_util::stream::once(async move {
+        wait_until("the request is in flight", || app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 1)
+            .await;
+        Err("the client aborted the upload")
     });
-    let request = Request::post(format!("https://h{MAPS}")).header("content-type", "application/json");
-    assert!(client.send_request(request.body(Body::from_stream(whole.chain(broken))).unwrap()).await.is_err());
-    until("the request is released", || {
+    let request = Request::post(format!("https://h{CONFIG_MAPS}")).header("content-type", "application/json");
+    assert!(
+        client.send_request(request.body(Body::from_stream(complete_chunk.chain(failure))).unwrap()).await.is_err()
+    );
+    wait_until("the request is released", || {
         cluster.server.app.flow_control.clients().requests(pki::SERVER_CLIENT_USER) == 0
     })
     .await;
-    assert_eq!(cluster.get(&format!("{MAPS}/a"), "").await.code, 404);
+    assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/a"), "").await.code, 404);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use super::*;
 use crate::storage::leader_fence;
 
 async fn create(service: &Service, name: &str) -> u16 {
-    let request = Request::post(MAPS).header("content-type", "application/json");
+    let request = Request::post(CONFIG_MAPS).header("content-type", "application/json");
     let request = request.body(Body::from(config_map(name, "1").to_string())).unwrap();
     service.clone().oneshot(request).await.unwrap().status().as_u16()
 }
@@ -14,13 +14,13 @@ async fn create(service: &Service, name: &str) -> u16 {
 #[tokio::test]
 async fn new_term_fences_previous_one() {
     let cluster = Cluster::start().await;
-    let loops = cluster.server.service(Identity::master("loops"));
-    let mut first = loops.begin_term().await;
-    assert_eq!(create(&loops.during(&first), "a").await, 201);
-    let mut second = loops.begin_term().await;
+    let controller_client = cluster.server.service(Identity::master("loops"));
+    let mut first = controller_client.begin_term().await;
+    assert_eq!(create(&controller_client.fenced_to(&first), "a").await, 201);
+    let mut second = controller_client.begin_term().await;
     tokio::time::timeout(TIMEOUT, first.ended()).await.expect("the first term ends");
-    assert_eq!(create(&loops.during(&first), "b").await, 503);
-    assert_eq!(create(&loops.during(&second), "b").await, 201);
+    assert_eq!(create(&controller_client.fenced_to(&first), "b").await, 503);
+    assert_eq!(create(&controller_client.fenced_to(&second), "b").await, 201);
     assert_eq!(second.ended().now_or_never(), None);
 }
 
@@ -28,9 +28,10 @@ async fn new_term_fences_previous_one() {
 #[tokio::test]
 async fn store_rejects_in_flight_write_of_old_term() {
     let cluster = Cluster::start().await;
-    let (store, loops) = (&cluster.server.app.storage.store, cluster.server.service(Identity::master("loops")));
-    let former = loops.during(&loops.begin_term().await);
+    let (store, controller_client) =
+        (&cluster.server.app.storage.store, cluster.server.service(Identity::master("loops")));
+    let former = controller_client.fenced_to(&controller_client.begin_term().await);
     let compare = Vec::from_iter(leader_fence::fence(store, &former.identity).unwrap());
-    loops.begin_term().await;
+    controller_client.begin_term().await;
     assert!(!store.txn(store::Txn { compare, ..store::Txn::default() }).await.unwrap().succeeded);
 }

@@ -27,15 +27,15 @@ async fn manifests_are_applied_at_startup() {
         fs::write(dir.join("0.yaml"), "{apiVersion: v1, kind: Nothing, metadata: {name: c}}").unwrap();
     })
     .await;
-    let all = ["/api/v1/namespaces/shop/configmaps/a", "/api/v1/namespaces/default/configmaps/b"];
+    let uris = ["/api/v1/namespaces/shop/configmaps/a", "/api/v1/namespaces/default/configmaps/b"];
     let applied = async {
-        for uri in all {
+        for uri in uris {
             while cluster.get(uri, "").await.code != 200 {
                 sleep(Duration::from_millis(10)).await;
             }
         }
     };
     timeout(TIMEOUT, applied).await.expect("an invalid manifest does not block the others");
-    let map = cluster.get(all[1], "").await.body;
+    let map = cluster.get(uris[1], "").await.body;
     assert_eq!(map["metadata"]["managedFields"][0]["operation"], "Apply");
 }

@@ -10,14 +10,14 @@ use ::store::{
 use super::*;
 use crate::{
     cluster::members::{
-        etcd::{EtcdCluster, moved},
+        etcd::{EtcdCluster, with_peer_urls},
         update_record,
     },
     request::paths,
 };
 
-const HERE: &str = "https://192.0.2.1:6443";
-const THERE: &str = "https://192.0.2.2:6443";
+const URL_A: &str = "https://192.0.2.1:6443";
+const URL_B: &str = "https://192.0.2.2:6443";
 
 impl Cluster {
     async fn change(&self, change: ClusterChange) -> Result<u64, ClusterError> {
@@ -45,22 +45,22 @@ impl Cluster {
 async fn member_changes_see_previous_ones() {
     let cluster = Cluster::start().await;
     for _ in 0..10 {
-        let id = cluster.add(HERE).await.unwrap();
+        let id = cluster.add(URL_A).await.unwrap();
         assert!(cluster.has_member(id));
-        assert_eq!(cluster.add(HERE).await, Err(ClusterError::Exists));
+        assert_eq!(cluster.add(URL_A).await, Err(ClusterError::Exists));
         assert_eq!(
             cluster.change(ClusterChange::Promote(id)).await,
             Err(ClusterError::NotInSync),
             "the learner never started"
         );
-        assert_eq!(cluster.update(id, THERE).await, Ok(id));
-        assert_eq!(cluster.member(id).peer_urls, [THERE]);
+        assert_eq!(cluster.update(id, URL_B).await, Ok(id));
+        assert_eq!(cluster.member(id).peer_urls, [URL_B]);
         assert_eq!(cluster.change(ClusterChange::Remove(id)).await, Ok(id));
         assert!(!cluster.has_member(id));
         for change in [
             ClusterChange::Remove(id),
             ClusterChange::Promote(id),
-            ClusterChange::Update { id, peer_urls: vec![HERE.into()] },
+            ClusterChange::Update { id, peer_urls: vec![URL_A.into()] },
         ] {
             assert_eq!(cluster.change(change.clone()).await, Err(ClusterError::NotFound), "{change:?}");
         }
@@ -88,19 +88,23 @@ async fn advertised_servers(cluster: &Cluster, count: usize) -> Vec<String> {
 #[tokio::test]
 async fn all_servers_are_advertised_to_agents() {
     let cluster = Cluster::start().await;
-    let own = cluster.server.app.cluster.url();
-    assert_eq!(advertised_servers(&cluster, 1).await, std::slice::from_ref(&own));
-    let id = cluster.add(HERE).await.unwrap();
-    assert_eq!(advertised_servers(&cluster, 2).await, [own.clone(), HERE.to_owned()], "including an unreachable one");
-    cluster.update(id, THERE).await.unwrap();
+    let local_url = cluster.server.app.cluster.url();
+    assert_eq!(advertised_servers(&cluster, 1).await, std::slice::from_ref(&local_url));
+    let id = cluster.add(URL_A).await.unwrap();
+    assert_eq!(
+        advertised_servers(&cluster, 2).await,
+        [local_url.clone(), URL_A.to_owned()],
+        "including an unreachable one"
+    );
+    cluster.update(id, URL_B).await.unwrap();
     let moved = async {
-        while advertised_servers(&cluster, 2).await[1] != THERE {
+        while advertised_servers(&cluster, 2).await[1] != URL_B {
             tokio::task::yield_now().await;
         }
     };
     tokio::time::timeout(TIMEOUT, moved).await.expect("the new address is advertised");
     cluster.change(ClusterChange::Remove(id)).await.unwrap();
-    assert_eq!(advertised_servers(&cluster, 1).await, [own]);
+    assert_eq!(advertised_servers(&cluster, 1).await, [local_url]);
 }
 
 #[tokio::test]
@@ -110,8 +114,8 @@ async fn partitioned_server_ends_watches() {
     let mut watch = cluster.watch(uri).await;
     cluster.server.app.cluster.partitioned.send_replace(true);
     assert!(watch.next().await.is_none());
-    let refused = cluster.get(uri, "").await;
-    assert_eq!(refused.code, 503, "{}", refused.body);
+    let rejected = cluster.get(uri, "").await;
+    assert_eq!(rejected.code, 503, "{}", rejected.body);
     cluster.server.app.cluster.partitioned.send_replace(false);
     cluster.watch(uri).await;
 }
@@ -119,11 +123,11 @@ async fn partitioned_server_ends_watches() {
 #[tokio::test]
 async fn member_addresses_are_unique() {
     let cluster = Cluster::start().await;
-    let (one, two) = (cluster.add(HERE).await.unwrap(), cluster.add(THERE).await.unwrap());
-    assert_eq!(cluster.update(one, THERE).await, Err(ClusterError::Exists));
-    assert_eq!(cluster.update(one, HERE).await, Ok(one), "where it is already");
-    assert_eq!(cluster.change(ClusterChange::Remove(two)).await, Ok(two));
-    assert_eq!(cluster.update(one, THERE).await, Ok(one), "the address is free again");
+    let (first, second) = (cluster.add(URL_A).await.unwrap(), cluster.add(URL_B).await.unwrap());
+    assert_eq!(cluster.update(first, URL_B).await, Err(ClusterError::Exists));
+    assert_eq!(cluster.update(first, URL_A).await, Ok(first), "keeping the same address is allowed");
+    assert_eq!(cluster.change(ClusterChange::Remove(second)).await, Ok(second));
+    assert_eq!(cluster.update(first, URL_B).await, Ok(first), "the address is free again");
 }
 
 #[tokio::test]
@@ -131,22 +135,22 @@ async fn last_server_cannot_be_removed() {
     let cluster = Cluster::start().await;
     let id = cluster.server.app.storage.store.raw().status().member_id;
     let name = cluster.member(id).name;
-    for which in [name.clone(), format!("{id:016x}")] {
-        let refused = cluster.call("DELETE", &paths::server(&which), json!({})).await;
-        let message = refused.body["message"].as_str().unwrap_or_default();
-        assert_eq!(refused.code, 400, "{message}");
+    for member_ref in [name.clone(), format!("{id:016x}")] {
+        let rejected = cluster.call("DELETE", &paths::server(&member_ref), json!({})).await;
+        let message = rejected.body["message"].as_str().unwrap_or_default();
+        assert_eq!(rejected.code, 400, "{message}");
         assert!(message.starts_with(&name) && message.contains("`minik8s uninstall`"), "{message}");
     }
     assert!(cluster.has_member(id));
 }
 
 /// Runs an update with another change between its read and its write.
-async fn update_around(cluster: &Cluster, id: u64, between: ClusterChange) -> Result<(), ClusterError> {
+async fn update_with_race(cluster: &Cluster, id: u64, concurrent_change: ClusterChange) -> Result<(), ClusterError> {
     let attempts = Cell::new(0);
     let decide = |members| {
-        let decided = moved(members, id, &[THERE.into()]);
+        let decided = with_peer_urls(members, id, &[URL_B.into()]);
         if attempts.replace(attempts.get() + 1) == 0 {
-            let changed = cluster.change(between.clone());
+            let changed = cluster.change(concurrent_change.clone());
             tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(changed)).unwrap();
         }
         decided
@@ -159,16 +163,19 @@ async fn update_around(cluster: &Cluster, id: u64, between: ClusterChange) -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrently_removed_member_stays_removed() {
     let cluster = Cluster::start().await;
-    let id = cluster.add(HERE).await.unwrap();
-    assert_eq!(update_around(&cluster, id, ClusterChange::Remove(id)).await, Err(ClusterError::NotFound));
-    assert_eq!(cluster.member(id), MemberInfo { peer_urls: vec![HERE.into()], removed: true, ..MemberInfo::default() });
+    let id = cluster.add(URL_A).await.unwrap();
+    assert_eq!(update_with_race(&cluster, id, ClusterChange::Remove(id)).await, Err(ClusterError::NotFound));
+    assert_eq!(
+        cluster.member(id),
+        MemberInfo { peer_urls: vec![URL_A.into()], removed: true, ..MemberInfo::default() }
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn update_to_concurrently_taken_address_fails() {
     let cluster = Cluster::start().await;
-    let id = cluster.add(HERE).await.unwrap();
-    let between = ClusterChange::Add { peer_urls: vec![THERE.into()] };
-    assert_eq!(update_around(&cluster, id, between).await, Err(ClusterError::Exists));
-    assert_eq!(cluster.member(id).peer_urls, [HERE]);
+    let id = cluster.add(URL_A).await.unwrap();
+    let concurrent_change = ClusterChange::Add { peer_urls: vec![URL_B.into()] };
+    assert_eq!(update_with_race(&cluster, id, concurrent_change).await, Err(ClusterError::Exists));
+    assert_eq!(cluster.member(id).peer_urls, [URL_A]);
 }

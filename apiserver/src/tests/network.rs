@@ -106,8 +106,8 @@ async fn raft_connections_accept_only_peer_messages() {
     let mut anonymous = https_as(&cluster, None, &protocols).await;
     assert!(anonymous.send_request(post()).await.is_err(), "unauthenticated Raft connections are closed");
     // Without the Raft ALPN protocol, the connection serves the API.
-    let mut common = https_as(&cluster, admin, &[b"http/1.1"]).await;
-    assert_eq!(common.send_request(get(PODS)).await.unwrap().status(), 200);
+    let mut api_client = https_as(&cluster, admin, &[b"http/1.1"]).await;
+    assert_eq!(api_client.send_request(get(PODS)).await.unwrap().status(), 200);
 }
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -118,7 +118,7 @@ async fn node_join_requires_token() {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let token = cluster.server.join_token();
-    let apply = |token: String, name: &str, csr: &str| {
+    let join_request = |token: String, name: &str, csr: &str| {
         let body = json!({"nodeName": name, "nodeIP": "10.0.0.7", "csr": csr, "secret": SECRET}).to_string();
         Request::post("/minik8s/v1/join")
             .header("host", "h")
@@ -136,7 +136,7 @@ async fn node_join_requires_token() {
         (token.clone(), "a", "nonsense", 400),
         (token.clone(), "a", csr.as_str(), 200),
     ] {
-        let reply = read(client.send_request(apply(token, name, csr)).await.unwrap().map(Body::new)).await;
+        let reply = read(client.send_request(join_request(token, name, csr)).await.unwrap().map(Body::new)).await;
         assert_eq!(reply.code, code, "{}", reply.body);
         if code == 200 {
             assert_eq!(
@@ -150,14 +150,14 @@ async fn node_join_requires_token() {
             assert_eq!(node.send_request(get("/api/v1/services")).await.unwrap().status(), 200);
             // The certificate stands in for the token, but only under its own name.
             for (name, code) in [("a", 200), ("b", 403)] {
-                let again = apply(String::new(), name, csr);
-                let reply = read(node.send_request(again).await.unwrap().map(Body::new)).await;
+                let renewal = join_request(String::new(), name, csr);
+                let reply = read(node.send_request(renewal).await.unwrap().map(Body::new)).await;
                 assert_eq!((reply.code, reply.body["certificate"].is_string()), (code, code == 200), "{name}");
             }
             // The node cannot read Secrets, and an administrator's certificate is no join credential.
             assert_eq!(node.send_request(get("/api/v1/secrets")).await.unwrap().status(), 403);
             let mut admin = https(&cluster, Some(&cluster.server.app.pki.node_client)).await;
-            let reply = admin.send_request(apply(String::new(), "a", csr)).await.unwrap();
+            let reply = admin.send_request(join_request(String::new(), "a", csr)).await.unwrap();
             assert_eq!(reply.status(), 401, "an administrator is not a node");
         }
     }
@@ -168,7 +168,7 @@ async fn node_join_requires_token() {
     let leaf = pki::Leaf { certificate: signed.unwrap().client, key: key.serialize_pem() };
     for (leaf, code) in [(None, 403), (Some(&leaf), 200)] {
         let mut client = https(&cluster, leaf).await;
-        let reply = client.send_request(apply(token.clone(), "old", &csr)).await.unwrap();
+        let reply = client.send_request(join_request(token.clone(), "old", &csr)).await.unwrap();
         assert_eq!(reply.status(), code);
     }
 }
@@ -225,14 +225,15 @@ fn kubelet_response(mut request: Request<hyper::body::Incoming>) -> Response<Bod
         return Response::builder().status(302).header("location", "https://127.0.0.1/").body(Body::empty()).unwrap();
     }
     if uri.contains("/rude") {
-        let words = json!({"message": "\u{1b}[2Jno\nsuch\u{9b}container\u{202e}"});
-        return Response::builder().status(404).body(Body::from(words.to_string())).unwrap();
+        let error_body = json!({"message": "\u{1b}[2Jno\nsuch\u{9b}container\u{202e}"});
+        return Response::builder().status(404).body(Body::from(error_body.to_string())).unwrap();
     }
     if uri.starts_with("/containerLogs/") {
         return Response::new(Body::from(format!("{uri}\n")));
     }
-    let asked = |name: &str| request.headers().get(name).cloned().unwrap_or(http::HeaderValue::from_static(""));
-    let (protocol, streams) = (asked("upgrade"), asked("x-stream-protocol-version"));
+    let request_header =
+        |name: &str| request.headers().get(name).cloned().unwrap_or(http::HeaderValue::from_static(""));
+    let (protocol, streams) = (request_header("upgrade"), request_header("x-stream-protocol-version"));
     let upgrade = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         let upgraded = upgrade.await.unwrap();
@@ -268,9 +269,9 @@ async fn with_fake_node() -> Cluster {
 #[tokio::test]
 async fn refused_upgrade_does_not_leak_connection_to_pod() {
     let cluster = with_fake_node().await;
-    let mut placed = pod("p");
-    placed["spec"]["nodeName"] = "n".into();
-    assert_eq!(cluster.call("POST", PODS, placed).await.code, 201);
+    let mut bound_pod = pod("p");
+    bound_pod["spec"]["nodeName"] = "n".into();
+    assert_eq!(cluster.call("POST", PODS, bound_pod).await.code, 201);
     let status = json!({"status": {"podIP": "10.244.0.2", "podIPs": [{"ip": "10.244.0.2"}]}});
     assert_eq!(cluster.patch(&format!("{PODS}/p/status"), "merge-patch", status).await.code, 200);
     let upgrade = |path: &str| {
@@ -279,9 +280,9 @@ async fn refused_upgrade_does_not_leak_connection_to_pod() {
     };
     let mut client = https(&cluster, Some(&cluster.server.app.pki.node_client)).await;
     for (path, code) in [("rude", 404), ("containerLogs/a/b/c", 200), ("evil", 302)] {
-        let refused = client.send_request(upgrade(path)).await.unwrap();
-        assert_eq!(refused.status(), code);
-        refused.into_body().collect().await.unwrap();
+        let rejected = client.send_request(upgrade(path)).await.unwrap();
+        assert_eq!(rejected.status(), code);
+        rejected.into_body().collect().await.unwrap();
         client.ready().await.unwrap();
         let next = Request::get("/version").header("host", "h").body(Body::empty()).unwrap();
         let next = read(client.send_request(next).await.unwrap().map(Body::new)).await;
@@ -293,17 +294,17 @@ async fn refused_upgrade_does_not_leak_connection_to_pod() {
 #[tokio::test]
 async fn names_cannot_traverse_kubelet_paths() {
     let cluster = with_fake_node().await;
-    let mut placed = pod("p");
-    placed["spec"]["nodeName"] = "n".into();
-    assert_eq!(cluster.call("POST", PODS, placed).await.code, 201);
+    let mut bound_pod = pod("p");
+    bound_pod["spec"]["nodeName"] = "n".into();
+    assert_eq!(cluster.call("POST", PODS, bound_pod).await.code, 201);
     for name in ["..", "..%2F..%2Fpods", "c%2F..%2F..", "c%00", "c%0A", "c%3Fprevious=1", "%252e%252e"] {
         for (uri, codes) in [
             (format!("{PODS}/p/log?container={name}"), &[400][..]),
             (format!("{PODS}/{name}/log"), &[400, 404]),
             (format!("/api/v1/namespaces/{name}/pods/p/log"), &[400, 404]),
         ] {
-            let refused = cluster.get(&uri, "").await;
-            assert!(codes.contains(&refused.code) && refused.body["kind"] == "Status", "{uri}: {:?}", refused.bytes);
+            let rejected = cluster.get(&uri, "").await;
+            assert!(codes.contains(&rejected.code) && rejected.body["kind"] == "Status", "{uri}: {:?}", rejected.bytes);
         }
     }
 }
@@ -311,10 +312,10 @@ async fn names_cannot_traverse_kubelet_paths() {
 #[tokio::test]
 async fn logs_and_exec_are_proxied_to_kubelet() {
     let cluster = with_fake_node().await;
-    let mut two = pod("p");
-    two["spec"]["containers"] =
+    let mut multi_container = pod("p");
+    multi_container["spec"]["containers"] =
         json!([{"name": "c", "image": "i"}, {"name": "evil", "image": "i"}, {"name": "rude", "image": "i"}]);
-    cluster.call("POST", PODS, two).await;
+    cluster.call("POST", PODS, multi_container).await;
     assert_eq!(cluster.get(&format!("{PODS}/p/log?container=c"), "").await.bytes, "", "it has no node yet");
     cluster.call("POST", &format!("{PODS}/p/binding"), json!({"target": {"name": "n"}})).await;
 
@@ -327,16 +328,20 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
     assert_eq!(
         (app.flow_control.slow_readers().disconnect_stalled(later), app.flow_control.clients().long_running("reader")),
         (0, 1),
-        "its reader may take an hour for a page"
+        "a slow log reader is not disconnected"
     );
     drop(page);
     assert_eq!(app.flow_control.clients().long_running("reader"), 0);
     assert_eq!(cluster.get(&format!("{PODS}/p/log"), "").await.code, 400, "several containers, none named");
-    let rude = cluster.get(&format!("{PODS}/p/log?container=rude"), "").await;
-    let message = rude.body["message"].as_str();
-    assert_eq!((rude.code, message), (404, Some("\\u{1b}[2Jno such\\u{9b}container\\u{202e}")));
-    let evil = cluster.get(&format!("{PODS}/p/log?container=evil"), "").await;
-    assert_eq!((evil.code, evil.body["kind"].as_str()), (500, Some("Status")), "redirects are not followed");
+    let escaped = cluster.get(&format!("{PODS}/p/log?container=rude"), "").await;
+    let message = escaped.body["message"].as_str();
+    assert_eq!((escaped.code, message), (404, Some("\\u{1b}[2Jno such\\u{9b}container\\u{202e}")));
+    let redirected = cluster.get(&format!("{PODS}/p/log?container=evil"), "").await;
+    assert_eq!(
+        (redirected.code, redirected.body["kind"].as_str()),
+        (500, Some("Status")),
+        "redirects are not followed"
+    );
 
     let exec = |container: &str| {
         Request::get(format!("{PODS}/p/exec?container={container}&command=a&command=b%20c&stdin=true"))
@@ -349,17 +354,17 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
     };
     cluster.call("POST", PODS, pod("evil")).await;
     cluster.call("POST", &format!("{PODS}/evil/binding"), json!({"target": {"name": "n"}})).await;
-    for asked in [
+    for path in [
         "p/exec?container=evil&command=a&stdin=true",
         "p/attach?container=evil&stdin=true",
         "evil/portforward?ports=80",
     ] {
         let mut client = https(&cluster, Some(&cluster.server.app.pki.node_client)).await;
         let mut request = exec("");
-        *request.uri_mut() = format!("{PODS}/{asked}").parse().unwrap();
-        let refused = client.send_request(request).await.unwrap();
-        assert_eq!(refused.status(), 500, "no tunnel without the node's consent: {asked}");
-        refused.into_body().collect().await.unwrap();
+        *request.uri_mut() = format!("{PODS}/{path}").parse().unwrap();
+        let rejected = client.send_request(request).await.unwrap();
+        assert_eq!(rejected.status(), 500, "no tunnel without the node's consent: {path}");
+        rejected.into_body().collect().await.unwrap();
         client.ready().await.unwrap();
         let next = Request::get("/containerLogs/default/p/c").header("host", "h").body(Body::empty()).unwrap();
         assert_eq!(
@@ -378,10 +383,11 @@ async fn logs_and_exec_are_proxied_to_kubelet() {
 
     // Browsers read streams as WebSocket messages.
     let socket = |uri: String, protocol: &str| {
-        let asked =
+        let builder =
             Request::get(uri).header("host", "h").header("connection", "Upgrade").header("upgrade", "websocket");
-        let asked = asked.header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==").header("sec-websocket-version", "13");
-        asked.header("sec-websocket-protocol", protocol).body(Body::empty()).unwrap()
+        let builder =
+            builder.header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==").header("sec-websocket-version", "13");
+        builder.header("sec-websocket-protocol", protocol).body(Body::empty()).unwrap()
     };
     let log = format!("{PODS}/p/log?container=c");
     let line = "/containerLogs/default/p/c?\n";
@@ -428,9 +434,9 @@ async fn assert_echo(response: &mut Response<hyper::body::Incoming>) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut io = hyper_util::rt::TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     io.write_all(b"through and back").await.unwrap();
-    let mut back = [0; 16];
-    tokio::time::timeout(TIMEOUT, io.read_exact(&mut back)).await.unwrap().unwrap();
-    assert_eq!(&back, b"through and back");
+    let mut echoed = [0; 16];
+    tokio::time::timeout(TIMEOUT, io.read_exact(&mut echoed)).await.unwrap().unwrap();
+    assert_eq!(&echoed, b"through and back");
 }
 
 /// Reads WebSocket messages, as opcode and payload, until the server closes.
@@ -438,15 +444,15 @@ async fn messages(response: Response<hyper::body::Incoming>) -> Vec<(u8, String)
     use tokio::io::AsyncReadExt;
     let mut io = hyper_util::rt::TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     let read = async {
-        let mut all = Vec::new();
+        let mut received = Vec::new();
         loop {
             let (opcode, length) = (io.read_u8().await.unwrap() & 15, io.read_u8().await.unwrap());
             let length = if length == 126 { io.read_u16().await.unwrap() } else { length.into() };
             let mut data = vec![0; length.into()];
             io.read_exact(&mut data).await.unwrap();
             match opcode {
-                8 => return all,
-                _ => all.push((opcode, String::from_utf8(data).unwrap())),
+                8 => return received,
+                _ => received.push((opcode, String::from_utf8(data).unwrap())),
             }
         }
     };
@@ -460,9 +466,9 @@ async fn service_proxy_reaches_only_pods() {
     let listener = tokio::net::TcpListener::bind("0.0.0.0:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let ports = json!([{"port": port}]);
-    let outside = json!({"metadata": {"name": "outside"}, "spec": {"type": "ExternalName", "externalName": "localhost", "ports": ports}});
-    let named = json!({"metadata": {"name": "named"}, "spec": {"ports": ports}});
-    for service in [outside, named] {
+    let external_name = json!({"metadata": {"name": "outside"}, "spec": {"type": "ExternalName", "externalName": "localhost", "ports": ports}});
+    let selectorless = json!({"metadata": {"name": "named"}, "spec": {"ports": ports}});
+    for service in [external_name, selectorless] {
         assert_eq!(cluster.call("POST", SERVICES, service).await.code, 201);
     }
     cluster.call("POST", PODS, pod("p")).await;
@@ -481,9 +487,9 @@ async fn service_proxy_reaches_only_pods() {
         assert_eq!(created.code, code, "{name}: {}", created.body);
     }
     for name in ["outside", "named"] {
-        let refused = cluster.get(&format!("{SERVICES}/{name}:{port}/proxy/"), "").await;
+        let rejected = cluster.get(&format!("{SERVICES}/{name}:{port}/proxy/"), "").await;
         let message = format!("no endpoints available for service {name:?}");
-        assert_eq!((refused.code, &refused.body["message"]), (503, &json!(message)));
+        assert_eq!((rejected.code, &rejected.body["message"]), (503, &json!(message)));
     }
     assert!(listener.accept().now_or_never().is_none(), "no connection was made");
 }

@@ -3,7 +3,7 @@
 use api::meta;
 
 use super::{
-    crd::define,
+    crd::create_crd,
     network::{advertise_loopback, serve_with},
     *,
 };
@@ -27,8 +27,8 @@ impl Cluster {
             let created = cluster.as_node(name, "POST", "/api/v1/nodes", json!({"metadata": {"name": name}})).await;
             assert_eq!(created.code, 201, "{}", created.body);
             for kind in ["secrets", "configmaps"] {
-                for what in ["volume", "env"] {
-                    let object = json!({"metadata": {"name": format!("{what}-of-{name}")}, "data": {"k": "cHc="}});
+                for usage in ["volume", "env"] {
+                    let object = json!({"metadata": {"name": format!("{usage}-of-{name}")}, "data": {"k": "cHc="}});
                     let created = cluster.call("POST", &format!("/api/v1/namespaces/default/{kind}"), object).await;
                     assert_eq!(created.code, 201, "{}", created.body);
                 }
@@ -138,18 +138,18 @@ async fn node_reads_gateway_references() {
     let group = api::net::gateway::GROUP;
     for plural in ["gatewayclasses", "gateways", "referencegrants", "backendtlspolicies"] {
         let kind = api::net::gateway::kind(plural);
-        let open = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let open_schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         let definition = json!({
             "metadata": {"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
             "spec": {"group": group, "scope": if kind.namespaced() { "Namespaced" } else { "Cluster" },
                 "names": {"plural": plural, "kind": &*kind.kind},
-                "versions": [{"name": &*kind.version, "served": true, "storage": true, "schema": open}]}});
-        define(&cluster, definition).await;
+                "versions": [{"name": &*kind.version, "served": true, "storage": true, "schema": open_schema}]}});
+        create_crd(&cluster, definition).await;
     }
     let get = async |uri: &str| cluster.as_node("a", "GET", uri, Value::Null).await.code;
-    let (secret, trusted) = ("secrets/volume-of-b", "configmaps/volume-of-b");
+    let (secret, ca_config_map) = ("secrets/volume-of-b", "configmaps/volume-of-b");
     let core = |path: &str| format!("/api/v1/namespaces/default/{path}");
-    assert_eq!((get(&core(secret)).await, get(&core(trusted)).await), (403, 403));
+    assert_eq!((get(&core(secret)).await, get(&core(ca_config_map)).await), (403, 403));
     let class = json!({"metadata": {"name": "own"}, "spec": {"controllerName": api::net::gateway::CONTROLLER}});
     let gateway = json!({"metadata": {"name": "g"}, "spec": {"gatewayClassName": "own", "listeners": [
         {"tls": {"certificateRefs": [{"name": "volume-of-b", "namespace": "default"}]}}]}});
@@ -166,15 +166,15 @@ async fn node_reads_gateway_references() {
     ] {
         let created = cluster.call("POST", &format!("/apis/{group}/{path}"), object).await;
         assert_eq!(created.code, 201, "{}", created.body);
-        assert_eq!((get(&core(secret)).await, get(&core(trusted)).await), codes, "{path}");
+        assert_eq!((get(&core(secret)).await, get(&core(ca_config_map)).await), codes, "{path}");
     }
     assert_eq!((get(&core("secrets/env-of-b")).await, get(&core("configmaps/env-of-b")).await), (403, 403));
     // Every node may read the custom DNS configuration.
-    let of_dns = "/api/v1/namespaces/kube-system/configmaps/coredns-custom";
-    assert_eq!((get(of_dns).await, get(&core("configmaps/coredns-custom")).await), (404, 403));
+    let dns_config = "/api/v1/namespaces/kube-system/configmaps/coredns-custom";
+    assert_eq!((get(dns_config).await, get(&core("configmaps/coredns-custom")).await), (404, 403));
     assert_eq!(get(&format!("/apis/{group}/v1/gateways?watch=1&timeoutSeconds=1")).await, 200);
-    let one = format!("/apis/{group}/v1/namespaces/kube-public/gateways/g");
-    assert_eq!(cluster.as_node("a", "DELETE", &one, json!({})).await.code, 403);
+    let gateway_uri = format!("/apis/{group}/v1/namespaces/kube-public/gateways/g");
+    assert_eq!(cluster.as_node("a", "DELETE", &gateway_uri, json!({})).await.code, 403);
 }
 
 #[tokio::test]
@@ -246,11 +246,12 @@ async fn node_modifies_only_its_own_objects() {
     let labels: Vec<&Value> =
         pods["items"].as_array().unwrap().iter().map(|p| &p["metadata"]["labels"]["app"]).collect();
     assert_eq!(labels, ["a", "b"], "and so are the pods");
-    let own = cluster.get("/api/v1/nodes/a", "").await.body;
-    assert_eq!((own["metadata"].get("ownerReferences"), own["metadata"].get("finalizers")), (None, None));
+    let own_node = cluster.get("/api/v1/nodes/a", "").await.body;
+    assert_eq!((own_node["metadata"].get("ownerReferences"), own_node["metadata"].get("finalizers")), (None, None));
     // A status update ignores all other fields.
-    let more = json!({"spec": {"nodeName": "b"}, "metadata": {"ownerReferences": owner}, "status": {"message": "m"}});
-    let response = cluster.as_node("a", "PATCH", "/api/v1/namespaces/default/pods/pod-a/status", more).await;
+    let extra_fields =
+        json!({"spec": {"nodeName": "b"}, "metadata": {"ownerReferences": owner}, "status": {"message": "m"}});
+    let response = cluster.as_node("a", "PATCH", "/api/v1/namespaces/default/pods/pod-a/status", extra_fields).await;
     assert_eq!((response.code, response.body["spec"]["nodeName"].as_str()), (200, Some("a")), "{}", response.body);
     assert_eq!(response.body["metadata"].get("ownerReferences"), None);
 }
@@ -311,25 +312,25 @@ fn csr() -> String {
 async fn join_token_cannot_take_live_node_name() {
     let cluster = Cluster::start().await;
     let token = cluster.server.join_token();
-    let [ours, other] = SECRETS;
+    let [own_secret, other] = SECRETS;
     let (victim, ip) = ("victim", "10.0.0.2");
-    assert_eq!(cluster.join(&token, victim, ip, ours).await.code, 200);
-    assert_eq!(cluster.join(&token, victim, ip, other).await.code, 503, "it has not made its Node yet");
+    assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 200);
+    assert_eq!(cluster.join(&token, victim, ip, other).await.code, 503, "the name is reserved until its Node exists");
     assert_eq!(
         cluster.as_node("victim", "POST", "/api/v1/nodes", json!({"metadata": {"name": "victim"}})).await.code,
         201
     );
-    for at in ["10.0.0.2", "10.0.0.9"] {
-        let rejected = cluster.join(&token, "victim", at, other).await;
+    for address in ["10.0.0.2", "10.0.0.9"] {
+        let rejected = cluster.join(&token, "victim", address, other).await;
         let message = rejected.body["message"].as_str().unwrap_or_default();
         assert_eq!(rejected.code, 403, "{message}");
         assert!(message.contains("`kubectl delete node victim`"), "{message}");
         assert!(rejected.body.get("certificate").is_none());
     }
-    assert_eq!(cluster.join(&token, victim, ip, ours).await.code, 200, "the machine itself");
+    assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 200, "the same machine may rejoin");
     assert_eq!(cluster.join(&token, victim, ip, "").await.code, 400, "an agent that has no secret");
     for (hollow, code) in [("hollow-0.a", 200), ("hollow-1.a", 400)] {
-        assert_eq!(cluster.join(&token, hollow, "10.0.0.5", ours).await.code, code, "{hollow}");
+        assert_eq!(cluster.join(&token, hollow, "10.0.0.5", own_secret).await.code, code, "{hollow}");
     }
 
     // A running node re-creates its deleted Node and keeps its name.
@@ -337,44 +338,52 @@ async fn join_token_cannot_take_live_node_name() {
     assert_eq!(cluster.call("DELETE", "/api/v1/nodes/victim", json!({})).await.code, 200);
     assert_eq!(cluster.as_node("victim", "POST", "/api/v1/nodes", node).await.code, 201);
     assert_eq!(cluster.join(&token, victim, ip, other).await.code, 403);
-    assert_eq!(cluster.join(&token, victim, ip, ours).await.code, 200);
+    assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 200);
 
     assert_eq!(cluster.call("DELETE", "/api/v1/nodes/victim", json!({})).await.code, 200);
     assert_eq!(cluster.join(&token, victim, ip, other).await.code, 200, "deleting the Node frees the name");
-    assert_eq!(cluster.join(&token, victim, ip, ours).await.code, 503);
+    assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 503);
 
     // A node from before node secrets is identified by its certificate.
     cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "old"}})).await;
-    assert_eq!(cluster.join(&token, "old", "10.0.0.4", ours).await.code, 403);
+    assert_eq!(cluster.join(&token, "old", "10.0.0.4", own_secret).await.code, 403);
     assert_eq!(cluster.renew("old", "old", "10.0.0.4", "10.0.0.4").await.code, 200);
-    assert_eq!(cluster.join(&token, "old", "10.0.0.4", SECRETS[1]).await.code, 200, "from then on by its secret");
+    assert_eq!(
+        cluster.join(&token, "old", "10.0.0.4", SECRETS[1]).await.code,
+        200,
+        "the node secret identifies it afterwards"
+    );
 }
 
 #[tokio::test]
 async fn embedded_node_takes_over_dead_node_name() {
-    let [before, ours] = SECRETS;
-    for (grace, is_gone) in [(controllers::NODE_MONITOR_GRACE, false), (Duration::ZERO, true)] {
+    let [old_secret, own_secret] = SECRETS;
+    for (grace, is_expired) in [(controllers::NODE_MONITOR_GRACE, false), (Duration::ZERO, true)] {
         let cluster = Cluster::start_with(|config| config.node_monitor_grace = grace).await;
-        let (token, own) = (cluster.server.join_token(), cluster.server.local_node_token());
+        let (token, local_token) = (cluster.server.join_token(), cluster.server.local_node_token());
         let (name, ip) = ("a", "10.0.0.2");
-        assert_eq!(cluster.join(&token, name, ip, before).await.code, 200);
-        let as_before = async |method, uri, body| cluster.as_node("a", method, uri, body).await.code;
-        assert_eq!(as_before("POST", "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await, 201);
+        assert_eq!(cluster.join(&token, name, ip, old_secret).await.code, 200);
+        let as_old_node = async |method, uri, body| cluster.as_node("a", method, uri, body).await.code;
+        assert_eq!(as_old_node("POST", "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await, 201);
         let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-        assert_eq!(as_before("POST", leases, json!({"metadata": {"name": "a"}})).await, 201);
+        assert_eq!(as_old_node("POST", leases, json!({"metadata": {"name": "a"}})).await, 201);
 
-        let joined = cluster.join(&own, name, ip, ours).await;
-        if is_gone {
+        let joined = cluster.join(&local_token, name, ip, own_secret).await;
+        if is_expired {
             assert_eq!(joined.code, 200, "{}", joined.body);
-            assert_eq!(cluster.join(&token, name, ip, ours).await.code, 200, "from then on it is this machine's");
-            assert_eq!(cluster.join(&token, name, ip, before).await.code, 403);
+            assert_eq!(
+                cluster.join(&token, name, ip, own_secret).await.code,
+                200,
+                "the name now belongs to this machine"
+            );
+            assert_eq!(cluster.join(&token, name, ip, old_secret).await.code, 403);
             continue;
         }
         let message = joined.body["message"].as_str().unwrap_or_default();
         assert!(joined.code == 503 && message.contains("not renewed its lease for 40 s"), "{message}");
         let renewed = json!({"spec": {"holderIdentity": "a"}});
-        assert_eq!(as_before("PATCH", &format!("{leases}/a"), renewed).await, 200);
-        let rejected = cluster.join(&own, name, ip, ours).await;
+        assert_eq!(as_old_node("PATCH", &format!("{leases}/a"), renewed).await, 200);
+        let rejected = cluster.join(&local_token, name, ip, own_secret).await;
         let message = rejected.body["message"].as_str().unwrap_or_default();
         assert!(rejected.code == 403 && message.contains("`kubectl delete node a`"), "{message}");
     }
@@ -392,8 +401,8 @@ async fn embedded_node_gets_control_plane_label() {
     // Both Nodes already exist, as after an upgrade.
     register("a").await;
     register("b").await;
-    let mut running = JoinSet::new();
-    running.spawn(cluster.server.maintain_role_label("a"));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(cluster.server.maintain_role_label("a"));
     cluster.wait_for_field(nodes, "a", role, json!("true")).await;
 
     assert_eq!(cluster.call("DELETE", "/api/v1/nodes/a", json!({})).await.code, 200);
@@ -401,7 +410,7 @@ async fn embedded_node_gets_control_plane_label() {
     cluster.wait_for_field(nodes, "a", role, json!("true")).await;
     let node = cluster.get("/api/v1/nodes/a", "").await.body;
     assert_eq!((&node["metadata"]["labels"]["pool"], &node["spec"]["taints"]), (&json!("x"), &Value::Null));
-    assert_eq!(cluster.get("/api/v1/nodes/b", "").await.body.pointer(role), None, "an agent's");
+    assert_eq!(cluster.get("/api/v1/nodes/b", "").await.body.pointer(role), None, "an agent's Node gets no role label");
 }
 
 #[tokio::test]
@@ -439,7 +448,7 @@ async fn join_rejects_invalid_names_and_addresses() {
     assert_eq!(
         cluster.join(&token, "zz", "10.0.0.2", SECRETS[0]).await.code,
         200,
-        "it has left: nothing responds there"
+        "the old node no longer responds at that address"
     );
 
     // A certificate renews only for the joined or the source address.
@@ -460,9 +469,9 @@ async fn join_rejects_invalid_names_and_addresses() {
 async fn server_connects_only_to_valid_node_addresses() {
     let cluster = Cluster::start().await;
     cluster.as_node("n", "POST", "/api/v1/nodes", json!({"metadata": {"name": "n"}})).await;
-    let mut on_it = pod("p");
-    on_it["spec"]["nodeName"] = "n".into();
-    cluster.call("POST", PODS, on_it).await;
+    let mut bound_pod = pod("p");
+    bound_pod["spec"]["nodeName"] = "n".into();
+    cluster.call("POST", PODS, bound_pod).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     for address in ["127.0.0.1", "169.254.169.254", "0.0.0.0", "10.96.0.1", "::1"] {
@@ -497,28 +506,28 @@ async fn kubelet_certificate_must_match_node() {
     let rejoin = async || cluster.join(&token, "n", "127.0.0.1", SECRETS[0]).await.code;
     assert_eq!(rejoin().await, 200);
     cluster.as_node("n", "POST", "/api/v1/nodes", json!({"metadata": {"name": "n"}})).await;
-    let mut on_it = pod("p");
-    on_it["spec"]["nodeName"] = "n".into();
-    cluster.call("POST", PODS, on_it).await;
-    let itself = cluster.server.address().port();
-    for (what, port, code) in [
+    let mut bound_pod = pod("p");
+    bound_pod["spec"]["nodeName"] = "n".into();
+    cluster.call("POST", PODS, bound_pod).await;
+    let server_port = cluster.server.address().port();
+    for (case, port, code) in [
         ("the node", serve_with(&leaf(sign("n").serving)).await, 200),
         ("another node", serve_with(&leaf(sign("m").serving)).await, 503),
         ("a client certificate", serve_with(&leaf(sign("n").client)).await, 503),
-        ("the server itself", itself, 503),
+        ("the server itself", server_port, 503),
     ] {
         let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
             "conditions": [{"type": "Ready", "status": "True"}], "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
         cluster.as_node("n", "PATCH", "/api/v1/nodes/n/status", status).await;
         let log = cluster.get(&format!("{PODS}/p/log"), "").await;
-        assert_eq!(log.code, code, "{what}: {}", log.body);
+        assert_eq!(log.code, code, "{case}: {}", log.body);
         // While the node responds, its address and name are taken; otherwise both are free at once.
         let other = cluster.join(&token, "zz", "127.0.0.1", SECRETS[0]).await.code;
         let moved = cluster.join(&token, "n", "127.0.0.2", SECRETS[0]).await.code;
-        assert_eq!((other, moved), if code == 200 { (503, 409) } else { (200, 200) }, "{what}");
+        assert_eq!((other, moved), if code == 200 { (503, 409) } else { (200, 200) }, "{case}");
         assert_eq!(rejoin().await, 200);
         // Likewise, a joining server's embedded node cannot take its name.
-        assert_eq!(crate::cluster::members::check_node(&cluster.server.app, "n").await.is_err(), code == 200, "{what}");
+        assert_eq!(crate::cluster::members::check_node(&cluster.server.app, "n").await.is_err(), code == 200, "{case}");
     }
 }
 
@@ -529,7 +538,7 @@ async fn only_the_running_agent_gets_the_settings_of_its_deleted_node_back() {
     let cluster = Cluster::start().await;
     let token = cluster.server.join_token();
     let taint = |key: &str| json!({"key": key, "effect": "NoSchedule"});
-    for (name, names_uid, joins_again, is_kept) in
+    for (name, has_previous_uid, rejoins, is_kept) in
         [("running", true, false, true), ("restarted", false, false, false), ("reinstalled", true, true, false)]
     {
         assert_eq!(cluster.join(&token, name, "10.0.0.2", SECRETS[0]).await.code, 200);
@@ -538,16 +547,16 @@ async fn only_the_running_agent_gets_the_settings_of_its_deleted_node_back() {
             "spec": {"unschedulable": true, "taints": taints}});
         let first = cluster.call("POST", NODES, first).await.body;
         assert_eq!(cluster.call("DELETE", &format!("{NODES}/{name}"), json!({})).await.code, 200);
-        if joins_again {
+        if rejoins {
             assert_eq!(cluster.join(&token, name, "10.0.0.2", SECRETS[1]).await.code, 200);
         }
         let mut next = json!({"metadata": {"name": name}, "spec": {"taints": [taint("flag")]}});
-        if names_uid {
+        if has_previous_uid {
             meta::set_annotation(&mut next, api::validation::names::PREVIOUS_UID, meta::uid(&first));
         }
         let mut restricted = next.clone();
         meta::set_label(&mut restricted, ROLE, "");
-        assert_eq!(cluster.as_node(name, "POST", NODES, restricted).await.code, 403, "NodeRestriction holds");
+        assert_eq!(cluster.as_node(name, "POST", NODES, restricted).await.code, 403, "NodeRestriction applies");
         let next = cluster.as_node(name, "POST", NODES, next).await;
         assert_eq!(next.code, 201, "{}", next.body);
         let node = &next.body;

@@ -24,9 +24,9 @@ fn write(dir: &TempDir, plugin: Value) {
     fs::write(dir.path().join("admission.yaml"), configuration.to_string()).unwrap();
 }
 
-fn limit(by: &str, burst: u32) -> Value {
+fn limit(limit_type: &str, burst: u32) -> Value {
     json!({"name": "EventRateLimit", "configuration": {"apiVersion": "eventratelimit.admission.k8s.io/v1alpha1",
-        "kind": "Configuration", "limits": [{"type": by, "qps": 1, "burst": burst}]}})
+        "kind": "Configuration", "limits": [{"type": limit_type, "qps": 1, "burst": burst}]}})
 }
 
 #[tokio::test]
@@ -35,9 +35,9 @@ async fn events_are_limited() {
     // Dry runs and other kinds are not counted.
     for _ in 0..3 {
         assert_eq!(cluster.call("POST", &format!("{EVENTS}?dryRun=All"), event("a")).await.code, 201);
-        assert_eq!(cluster.call("POST", MAPS, json!({"metadata": {"generateName": "m"}})).await.code, 201);
+        assert_eq!(cluster.call("POST", CONFIG_MAPS, json!({"metadata": {"generateName": "m"}})).await.code, 201);
     }
-    let refused = async {
+    let first_rejection = async {
         loop {
             let response = cluster.call(
                 "POST",
@@ -51,11 +51,11 @@ async fn events_are_limited() {
             }
         }
     };
-    let refused = tokio::time::timeout(TIMEOUT, refused).await.expect("too many at some time");
+    let rejected = tokio::time::timeout(TIMEOUT, first_rejection).await.expect("the rate limit is reached");
     let message = "Too many requests: limit reached on type User for key tester";
-    assert_eq!((refused.code, refused.body["message"].as_str()), (429, Some(message)));
+    assert_eq!((rejected.code, rejected.body["message"].as_str()), (429, Some(message)));
     let other = cluster.call_as(Identity::master("other"), "POST", EVENTS, "application/json", event("o").to_string());
-    assert_eq!(other.await.code, 201, "each has an allowance");
+    assert_eq!(other.await.code, 201, "the limit is per user");
 
     write(&dir, limit("User", 1000));
     assert_eq!(cluster.server.app.admission.plugin_config.reload(), Ok(true));

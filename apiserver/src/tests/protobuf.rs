@@ -18,28 +18,28 @@ async fn protobuf_objects_equal_json_objects() {
         let pod = json!({"metadata": {"name": name, "labels": {"x": name}}, "spec": spec});
         assert_eq!(cluster.call("POST", PODS, pod).await.code, 201);
     }
-    let one = format!("{PODS}/a");
-    let plain = cluster.get(&one, "").await.body;
-    assert_eq!(decoded(&cluster.get(&one, ACCEPT).await), plain);
-    let (mut list, shown) = (cluster.get(PODS, "").await.body, decoded(&cluster.get(PODS, ACCEPT).await));
+    let pod_uri = format!("{PODS}/a");
+    let as_json = cluster.get(&pod_uri, "").await.body;
+    assert_eq!(decoded(&cluster.get(&pod_uri, ACCEPT).await), as_json);
+    let (mut list, protobuf_list) = (cluster.get(PODS, "").await.body, decoded(&cluster.get(PODS, ACCEPT).await));
     // Protobuf list items have no `apiVersion` or `kind`.
     for item in list["items"].as_array_mut().unwrap() {
         item.as_object_mut().unwrap().retain(|name, _| name != "apiVersion" && name != "kind");
     }
-    assert_eq!((&shown["kind"], &shown["metadata"]), (&json!("PodList"), &list["metadata"]));
-    assert_eq!(shown["items"], list["items"]);
+    assert_eq!((&protobuf_list["kind"], &protobuf_list["metadata"]), (&json!("PodList"), &list["metadata"]));
+    assert_eq!(protobuf_list["items"], list["items"]);
     let limited = decoded(&cluster.get(&format!("{PODS}?limit=1"), ACCEPT).await);
     assert_eq!(limited["metadata"]["remainingItemCount"], 1);
     assert!(limited["metadata"]["continue"].is_string());
-    let scale = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
-    let partial = decoded(&cluster.get(PODS, scale).await);
+    let accept_metadata = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+    let partial = decoded(&cluster.get(PODS, accept_metadata).await);
     assert_eq!(
         (&partial["kind"], &partial["items"][1]["metadata"]["name"]),
         (&json!("PartialObjectMetadataList"), &json!("b"))
     );
     let table =
         cluster.get(PODS, "application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1,application/json").await;
-    assert_eq!(table.body["kind"], "PodList", "a table has no such form");
+    assert_eq!(table.body["kind"], "PodList", "a Table has no protobuf form");
     let missing = cluster.get(&format!("{PODS}/c"), ACCEPT).await;
     assert_eq!((missing.code, &missing.body["reason"]), (404, &json!("NotFound")));
 }
@@ -47,9 +47,13 @@ async fn protobuf_objects_equal_json_objects() {
 #[tokio::test]
 async fn protobuf_watch_events_are_length_prefixed() {
     let cluster = Cluster::start().await;
-    assert_eq!(cluster.call("POST", MAPS, json!({"metadata": {"name": "a"}, "data": {"x": "y"}})).await.code, 201);
-    let uri =
-        format!("{MAPS}?watch=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan");
+    assert_eq!(
+        cluster.call("POST", CONFIG_MAPS, json!({"metadata": {"name": "a"}, "data": {"x": "y"}})).await.code,
+        201
+    );
+    let uri = format!(
+        "{CONFIG_MAPS}?watch=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan"
+    );
     let request = Request::get(&uri).header("accept", ACCEPT).body(Body::empty()).unwrap();
     let response = cluster.send(Identity::master("tester"), request).await;
     assert_eq!(response.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");
@@ -67,8 +71,8 @@ async fn protobuf_watch_events_are_length_prefixed() {
             buffer.extend(tokio::time::timeout(TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap());
         };
         assert_eq!(&event[2..2 + kind.len()], kind.as_bytes());
-        let at = event.windows(4).position(|window| window == api::protobuf::MAGIC).unwrap();
-        let object = api::protobuf::decode(&event[at..]).unwrap();
+        let offset = event.windows(4).position(|window| window == api::protobuf::MAGIC).unwrap();
+        let object = api::protobuf::decode(&event[offset..]).unwrap();
         assert_eq!(
             (&object["kind"], object["metadata"]["name"].as_str().unwrap_or_default()),
             (&json!("ConfigMap"), name)

@@ -19,22 +19,22 @@ async fn concurrent_creates_stay_within_quota() {
     let create =
         |i: usize| async move { cluster.call("POST", secrets, json!({"metadata": {"name": format!("s{i}")}})).await };
     let responses = join_all((0..40).map(create)).await;
-    let (created, refused): (Vec<&TestResponse>, _) = responses.iter().partition(|response| response.code == 201);
+    let (created, rejected): (Vec<&TestResponse>, _) = responses.iter().partition(|response| response.code == 201);
     assert_eq!(created.len(), 5);
-    for response in refused {
+    for response in rejected {
         let message = response.body["message"].as_str().unwrap_or_default();
-        let wanted = "is forbidden: exceeded quota: q, requested: secrets=1, used: secrets=5, limited: secrets=5";
-        assert!(response.code == 403 && message.ends_with(wanted), "{}", response.body);
+        let expected = "is forbidden: exceeded quota: q, requested: secrets=1, used: secrets=5, limited: secrets=5";
+        assert!(response.code == 403 && message.ends_with(expected), "{}", response.body);
     }
     let stored = cluster.get(&format!("{QUOTAS}/q"), "").await.body;
     assert_eq!(stored["status"]["used"]["secrets"], "5");
 
-    let gone = format!("{secrets}/{}", api::meta::name(&created[0].body));
-    assert_eq!(cluster.call("DELETE", &gone, json!({})).await.code, 200);
+    let secret_uri = format!("{secrets}/{}", api::meta::name(&created[0].body));
+    assert_eq!(cluster.call("DELETE", &secret_uri, json!({})).await.code, 200);
     cluster.wait_for_field(QUOTAS, "q", "/status/used/secrets", json!("4")).await;
     assert_eq!(create(99).await.code, 201);
-    let more = json!({"spec": {"hard": {"secrets": "6"}}});
-    assert_eq!(cluster.patch(&format!("{QUOTAS}/q"), "merge-patch", more).await.code, 200);
+    let raise_limit = json!({"spec": {"hard": {"secrets": "6"}}});
+    assert_eq!(cluster.patch(&format!("{QUOTAS}/q"), "merge-patch", raise_limit).await.code, 200);
     cluster.wait_for_field(QUOTAS, "q", "/status/hard/secrets", json!("6")).await;
     assert_eq!(create(100).await.code, 201);
     assert_eq!(create(101).await.code, 403);
@@ -50,11 +50,11 @@ async fn limit_range_defaults_and_limits_pods() {
     let resources = json!({"requests": {"cpu": "100m"}, "limits": {"cpu": "500m"}});
     assert_eq!(created.body["spec"]["containers"][0]["resources"], resources, "{}", created.body);
     assert_eq!(created.body["status"]["qosClass"], "Burstable");
-    let mut greedy = pod("b");
-    greedy["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}});
-    let refused = cluster.call("POST", PODS, greedy).await;
+    let mut over_limit = pod("b");
+    over_limit["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}});
+    let rejected = cluster.call("POST", PODS, over_limit).await;
     let message = "pods \"b\" is forbidden: maximum cpu usage per Container is 1, but limit is 2";
-    assert_eq!((refused.code, refused.body["message"].as_str()), (403, Some(message)));
+    assert_eq!((rejected.code, rejected.body["message"].as_str()), (403, Some(message)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +137,7 @@ async fn evictions_stay_within_budget() {
     let responses = join_all((0..5).map(evict)).await;
     let codes: Vec<u16> = responses.iter().map(|response| response.code).collect();
     assert_eq!(codes.iter().filter(|code| **code == 201).count(), 2, "{codes:?}");
-    let refused = responses.iter().find(|response| response.code != 201).expect("some stay");
-    assert_eq!((refused.code, &refused.body["details"]["causes"][0]["reason"]), (429, &json!("DisruptionBudget")));
+    let rejected = responses.iter().find(|response| response.code != 201).expect("some evictions are rejected");
+    assert_eq!((rejected.code, &rejected.body["details"]["causes"][0]["reason"]), (429, &json!("DisruptionBudget")));
     cluster.wait_for_field(budgets, "b", "/status/currentHealthy", json!(3)).await;
 }

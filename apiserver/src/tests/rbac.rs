@@ -32,10 +32,10 @@ impl Cluster {
 #[tokio::test]
 async fn role_applies_while_bound() {
     let (cluster, robot) = (Cluster::start().await, account("robot"));
-    let refused = cluster.request_as(&robot, "GET", SECRETS, json!({})).await;
+    let denied = cluster.request_as(&robot, "GET", SECRETS, json!({})).await;
     let expected = "secrets is forbidden: User \"system:serviceaccount:default:robot\" cannot list resource \"secrets\" in API group \
                \"\" in the namespace \"default\"";
-    assert_eq!((refused.code, &refused.body["message"]), (403, &json!(expected)));
+    assert_eq!((denied.code, &denied.body["message"]), (403, &json!(expected)));
     let read = json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["secrets"]}]);
     assert_eq!(cluster.call("POST", ROLES, role("reader", read.clone())).await.code, 201);
     assert_eq!(cluster.call("POST", BINDINGS, binding("robots", "reader", "robot")).await.code, 201);
@@ -55,15 +55,15 @@ async fn role_applies_while_bound() {
     assert_eq!(cluster.request_as(&robot, "GET", SECRETS, json!({})).await.code, 403);
 }
 
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
 /// Builds a CertificateSigningRequest.
 fn request(signer: &str, name: &str, organization: &str, sans: &[&str], usages: &[&str]) -> Value {
     let key = rcgen::KeyPair::generate().unwrap();
-    let (mails, others): (Vec<&str>, Vec<&str>) = sans.iter().copied().partition(|san| san.contains('@'));
-    let others: Vec<String> = others.into_iter().map(str::to_owned).collect();
-    let mut params = rcgen::CertificateParams::new(others).unwrap();
-    params.subject_alt_names.extend(mails.into_iter().map(|san| rcgen::SanType::Rfc822Name(san.try_into().unwrap())));
+    let (emails, hosts): (Vec<&str>, Vec<&str>) = sans.iter().copied().partition(|san| san.contains('@'));
+    let hosts: Vec<String> = hosts.into_iter().map(str::to_owned).collect();
+    let mut params = rcgen::CertificateParams::new(hosts).unwrap();
+    params.subject_alt_names.extend(emails.into_iter().map(|san| rcgen::SanType::Rfc822Name(san.try_into().unwrap())));
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(rcgen::DnType::CommonName, name);
     params.distinguished_name.push(rcgen::DnType::OrganizationName, organization);
@@ -74,7 +74,7 @@ fn request(signer: &str, name: &str, organization: &str, sans: &[&str], usages: 
 
 fn approved(mut csr: Value) -> (String, Value) {
     csr["status"]["conditions"] = json!([{"type": "Approved", "status": "True", "reason": "x", "message": "y"}]);
-    (format!("{REQUESTS}/{}/approval", csr["metadata"]["name"].as_str().unwrap()), csr)
+    (format!("{CSRS}/{}/approval", csr["metadata"]["name"].as_str().unwrap()), csr)
 }
 
 fn certificate(response: &TestResponse) -> Option<Vec<u8>> {
@@ -86,9 +86,9 @@ fn certificate(response: &TestResponse) -> Option<Vec<u8>> {
 async fn approved_csr_authenticates_user() {
     let cluster = Cluster::start().await;
     let request = |name, organization| request("kube-apiserver-client", name, organization, &[], &["client auth"]);
-    let refused = cluster.call("POST", REQUESTS, request("root", "system:masters")).await;
-    assert_eq!(refused.code, 403, "{}", refused.body);
-    let csr = cluster.call("POST", REQUESTS, request("eve", "dev")).await.body;
+    let denied = cluster.call("POST", CSRS, request("root", "system:masters")).await;
+    assert_eq!(denied.code, 403, "{}", denied.body);
+    let csr = cluster.call("POST", CSRS, request("eve", "dev")).await.body;
     let (approval, csr) = approved(csr);
     assert_eq!(cluster.request_as(&account("robot"), "PUT", &approval, csr.clone()).await.code, 403);
     let issued = cluster.call("PUT", &approval, csr).await;
@@ -102,7 +102,7 @@ async fn csr_keeps_multiple_groups_and_p384_key() {
     // By openssl: `/O=g1+O=g2/O=g3/CN=bob`, P-384 with SHA-256.
     let mut csr = request("kube-apiserver-client", "", "", &[], &["client auth"]);
     csr["spec"]["request"] = BASE64_STANDARD.encode(include_str!("../../testdata/groups.csr")).into();
-    let (approval, csr) = approved(cluster.call("POST", REQUESTS, csr).await.body);
+    let (approval, csr) = approved(cluster.call("POST", CSRS, csr).await.body);
     let der = certificate(&cluster.call("PUT", &approval, csr).await).expect("a certificate");
     assert_eq!(Identity::from_certificate(&der).unwrap().groups, ["g1", "g2", "g3", "system:authenticated"]);
     let ca = x509_parser::pem::parse_x509_pem(cluster.server.app.pki.ca_pem.as_bytes()).unwrap().1;
@@ -133,7 +133,7 @@ async fn signers_enforce_their_rules() {
         (servers, node, &["a", "a@b.c"], server, None),
         (servers, node, &[], server, None),
     ] {
-        let csr = cluster.call("POST", REQUESTS, request(signer, name, organization, sans, usages)).await.body;
+        let csr = cluster.call("POST", CSRS, request(signer, name, organization, sans, usages)).await.body;
         let (approval, csr) = approved(csr);
         let response = cluster.call("PUT", &approval, csr).await;
         let der = certificate(&response);
@@ -162,10 +162,10 @@ async fn namespace_labels_enforce_pod_security() {
         json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i", "securityContext": security}]}})
     };
     let pods = "/api/v1/namespaces/default/pods";
-    let refused = cluster.call("POST", pods, pod(true)).await;
+    let denied = cluster.call("POST", pods, pod(true)).await;
     let message = "pods \"p\" is forbidden: violates PodSecurity \"baseline:latest\": privileged (container \"c\" must not set \
                    securityContext.privileged=true)";
-    assert_eq!((refused.code, &refused.body["message"]), (403, &json!(message)));
+    assert_eq!((denied.code, &denied.body["message"]), (403, &json!(message)));
     let created = cluster.call("POST", pods, pod(false)).await;
     let warning = created.headers["warning"].to_str().unwrap();
     assert!(
@@ -194,13 +194,13 @@ async fn prevents_escalation_and_impersonation() {
         assert_eq!(created.code, 201, "{}", created.body);
     }
     let secrets = json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"]}]);
-    for refused in [
+    for denied in [
         cluster.request_as(&robot, "POST", ROLES, role("more", secrets)).await,
         cluster.request_as(&robot, "POST", BINDINGS, binding("more", "all", "robot")).await,
     ] {
-        let message = refused.body["message"].as_str().unwrap_or_default();
+        let message = denied.body["message"].as_str().unwrap_or_default();
         assert!(
-            refused.code == 403 && message.contains("is attempting to grant RBAC permissions not currently held"),
+            denied.code == 403 && message.contains("is attempting to grant RBAC permissions not currently held"),
             "{message}"
         );
     }
@@ -211,12 +211,12 @@ async fn prevents_escalation_and_impersonation() {
     };
     assert_eq!(as_admin(robot.clone()).await.status(), 403);
     assert_eq!(as_admin(Identity::master("root")).await.status(), 200);
-    let become_eve = json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users", "groups"]}]);
-    let everywhere = |plural: &str| format!("/apis/rbac.authorization.k8s.io/v1/{plural}");
-    assert_eq!(cluster.call("POST", &everywhere("clusterroles"), role("eve", become_eve)).await.code, 201);
+    let impersonate_rules = json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users", "groups"]}]);
+    let cluster_uri = |plural: &str| format!("/apis/rbac.authorization.k8s.io/v1/{plural}");
+    assert_eq!(cluster.call("POST", &cluster_uri("clusterroles"), role("eve", impersonate_rules)).await.code, 201);
     let mut bound = binding("eve", "eve", "robot");
     bound["roleRef"]["kind"] = "ClusterRole".into();
-    assert_eq!(cluster.call("POST", &everywhere("clusterrolebindings"), bound).await.code, 201);
+    assert_eq!(cluster.call("POST", &cluster_uri("clusterrolebindings"), bound).await.code, 201);
     assert_eq!(as_admin(robot).await.status(), 200);
 }
 
@@ -242,13 +242,9 @@ async fn websocket_exec_requires_create() {
     cluster.grant("read", rule("get", "*", "*", &[])).await;
     for subresource in ["exec", "attach", "portforward"] {
         let uri = format!("{PODS}/p/{subresource}?command=id&stdout=true");
-        let refused = cluster.request_as(&robot, "GET", &uri, json!({})).await;
+        let denied = cluster.request_as(&robot, "GET", &uri, json!({})).await;
         let expected = format!("cannot create resource \"pods/{subresource}\"");
-        assert!(
-            refused.code == 403 && refused.body["message"].as_str().unwrap().contains(&expected),
-            "{}",
-            refused.body
-        );
+        assert!(denied.code == 403 && denied.body["message"].as_str().unwrap().contains(&expected), "{}", denied.body);
         cluster.grant(subresource, rule("create", "", &format!("pods/{subresource}"), &[])).await;
         assert_ne!(cluster.request_as(&robot, "GET", &uri, json!({})).await.code, 403);
     }
@@ -298,7 +294,7 @@ async fn impersonating_uid_and_extras_needs_permission() {
         ("uid", rule("impersonate", group, "uids", &["7"])),
         ("extra", rule("impersonate", group, "userextras/scopes", &["view"])),
     ] {
-        assert_eq!(code().await, 403, "without the right for the {name}");
+        assert_eq!(code().await, 403, "without permission to impersonate the {name}");
         cluster.grant(name, rule).await;
     }
     assert_eq!(code().await, 200);
@@ -329,9 +325,9 @@ async fn policy_params_require_read_permission() {
         "paramKind": {"apiVersion": "v1", "kind": "Secret"}});
     let binding = json!({"policyName": "x", "validationActions": ["Deny"],
         "paramRef": {"name": "s", "namespace": "default", "parameterNotFoundAction": "Allow"}});
-    let both = [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)];
+    let objects = [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)];
     for code in [422, 201] {
-        for (plural, spec) in &both {
+        for (plural, spec) in &objects {
             let object = json!({"metadata": {"name": "x"}, "spec": spec});
             let created = cluster.request_as(&robot, "POST", &format!("/apis/{group}/v1/{plural}"), object).await;
             assert_eq!(created.code, code, "{}", created.body);
@@ -349,7 +345,7 @@ async fn claim_allocation_and_device_status_need_permission() {
     cluster.grant("status", rule("patch", group, "resourceclaims/status", &[])).await;
     let device = json!({"driver": "a.org", "pool": "p", "device": "d"});
     let result = json!({"request": "r", "driver": "a.org", "pool": "p", "device": "d"});
-    for (name, status, right) in [
+    for (name, status, permission) in [
         (
             "bind",
             json!({"allocation": {"devices": {"results": [result]}}}),
@@ -364,7 +360,7 @@ async fn claim_allocation_and_device_status_need_permission() {
         let (uri, patch) = (format!("{claims}/c/status"), json!({"status": status}).to_string());
         let write = || cluster.call_as(robot.clone(), "PATCH", &uri, "application/merge-patch+json", patch.clone());
         assert_eq!(write().await.code, 422, "{name}");
-        cluster.grant(name, right).await;
+        cluster.grant(name, permission).await;
         let written = write().await;
         assert_eq!(written.code, 200, "{}", written.body);
     }

@@ -61,13 +61,13 @@ async fn dns_config_is_validated_in_pods_and_templates() {
 #[tokio::test]
 async fn profile_annotations_are_validated_in_pods_and_templates() {
     let cluster = Cluster::start().await;
-    let of_container =
+    let with_security_context =
         |context: Value| json!({"containers": [{"name": "c", "image": "i", "securityContext": context}]});
     let (default, local) = (json!({"type": "RuntimeDefault"}), json!({"type": "Localhost", "localhostProfile": "a"}));
     let (unknown, context) = (format!("{APPARMOR}x"), "spec.containers[0].securityContext");
     for (key, value, spec, expected) in [
         (APPARMOR, "", json!({}), String::new()),
-        (APPARMOR, "localhost/a", of_container(json!({"appArmorProfile": local})), String::new()),
+        (APPARMOR, "localhost/a", with_security_context(json!({"appArmorProfile": local})), String::new()),
         (SECCOMP_POD, "docker/default", json!({"securityContext": {"seccompProfile": default}}), String::new()),
         (APPARMOR, "strict", json!({}), format!("metadata.annotations[{APPARMOR}]")),
         (APPARMOR, "localhost/", json!({}), format!("metadata.annotations[{APPARMOR}]")),
@@ -76,13 +76,13 @@ async fn profile_annotations_are_validated_in_pods_and_templates() {
         (
             APPARMOR,
             "unconfined",
-            of_container(json!({"appArmorProfile": default})),
+            with_security_context(json!({"appArmorProfile": default})),
             format!("{context}.appArmorProfile.type"),
         ),
         (
             APPARMOR,
             "localhost/b",
-            of_container(json!({"appArmorProfile": local})),
+            with_security_context(json!({"appArmorProfile": local})),
             format!("{context}.appArmorProfile.localhostProfile"),
         ),
         (SECCOMP_POD, "strict", json!({}), format!("metadata.annotations.{SECCOMP_POD}")),
@@ -96,7 +96,7 @@ async fn profile_annotations_are_validated_in_pods_and_templates() {
         (
             SECCOMP_CONTAINER,
             "localhost/b",
-            of_container(json!({"seccompProfile": local})),
+            with_security_context(json!({"seccompProfile": local})),
             format!("{context}.seccompProfile.localhostProfile"),
         ),
     ] {
@@ -192,8 +192,8 @@ async fn invalid_admission_selectors_are_rejected() {
 #[tokio::test]
 async fn unknown_dry_run_value_deletes_nothing() {
     let cluster = Cluster::start().await;
-    assert_eq!(cluster.call("POST", MAPS, config_map("a", "1")).await.code, 201);
-    let uri = format!("{MAPS}/a");
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await.code, 201);
+    let uri = format!("{CONFIG_MAPS}/a");
     assert_eq!(invalid_fields(&cluster.call("DELETE", &uri, json!({"dryRun": ["all"]})).await), "dryRun");
     assert_eq!(cluster.get(&uri, "").await.code, 200);
 }
@@ -232,7 +232,7 @@ async fn events_are_deleted_whatever_the_propagation_policy() {
 async fn consecutive_repeat_counts_stay_within_the_cel_cost_limit() {
     let cluster = Cluster::start().await;
     bind_policy(&cluster, "configmaps", "object.data.x.matches('^[a-z]{1,63}[.][a-z]{1,63}[.][a-z]{1,63}$')").await;
-    let created = cluster.call("POST", MAPS, config_map("a", "www.example.com")).await;
+    let created = cluster.call("POST", CONFIG_MAPS, config_map("a", "www.example.com")).await;
     assert_eq!(created.code, 201, "{}", created.body);
-    assert_eq!(cluster.call("POST", MAPS, config_map("b", "example.com")).await.code, 422);
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("b", "example.com")).await.code, 422);
 }

@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{egress::reverse_tunnel::DialMethod, request::paths, util::clock};
 
-const LOG: &str = "/api/v1/namespaces/default/pods/p/log";
-const LOGGED: &str = "/containerLogs/default/p/c?\n";
+const LOG_URI: &str = "/api/v1/namespaces/default/pods/p/log";
+const EXPECTED_LOG: &str = "/containerLogs/default/p/c?\n";
 /// A closed port.
-const CLOSED: u16 = 1;
+const CLOSED_PORT: u16 = 1;
 
 /// A node's client and serving certificates.
 struct Agent {
@@ -30,10 +30,10 @@ impl Agent {
         Agent { client: leaf(signed.client), serving: leaf(signed.serving) }
     }
 
-    async fn control_stream(&self, cluster: &Cluster) -> Lines {
+    async fn control_stream(&self, cluster: &Cluster) -> WatchLines {
         let response = open_control_stream(cluster, Some(&self.client)).await;
         assert_eq!(response.status(), 200);
-        Lines { stream: Body::new(response.into_body()).into_data_stream(), buffer: Vec::new() }
+        WatchLines { stream: Body::new(response.into_body()).into_data_stream(), buffer: Vec::new() }
     }
 
     /// Calls back for this number, serving with the given certificate.
@@ -43,8 +43,8 @@ impl Agent {
         serve_over(&acceptor(serving), Box::new(TokioIo::new(hyper::upgrade::on(response).await.unwrap()))).await;
     }
 
-    async fn serve_next_callback(&self, cluster: &Cluster, line: &mut Lines) {
-        self.serve_callback(cluster, &line.next().await.unwrap(), &self.serving).await;
+    async fn serve_next_callback(&self, cluster: &Cluster, stream: &mut WatchLines) {
+        self.serve_callback(cluster, &stream.next().await.unwrap(), &self.serving).await;
     }
 }
 
@@ -82,33 +82,41 @@ impl Cluster {
 #[tokio::test]
 async fn unreachable_node_uses_tunnel_until_dial_works() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (cluster, agent) = Cluster::with_node_at(CLOSED).await;
-    let (mut line, callbacks) = (agent.control_stream(&cluster).await, &cluster.server.app.egress.tunnels);
+    let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
+    let (mut stream, tunnels) = (agent.control_stream(&cluster).await, &cluster.server.app.egress.tunnels);
     // Behind NAT, the node's address may lead to another machine.
-    let another = serve_with(&Agent::new(&cluster, "other").serving).await;
-    for port in [silent.local_addr().unwrap().port(), CLOSED, another] {
+    let wrong_node_port = serve_with(&Agent::new(&cluster, "other").serving).await;
+    for port in [silent.local_addr().unwrap().port(), CLOSED_PORT, wrong_node_port] {
         cluster.move_node_to(port).await;
-        let (log, ()) = tokio::join!(cluster.get(LOG, ""), agent.serve_next_callback(&cluster, &mut line));
-        assert_eq!((&*log.bytes, callbacks.method("n")), (LOGGED.as_bytes(), DialMethod::CalledBack), "{}", log.body);
+        let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), agent.serve_next_callback(&cluster, &mut stream));
+        assert_eq!(
+            (&*log.bytes, tunnels.method("n")),
+            (EXPECTED_LOG.as_bytes(), DialMethod::CalledBack),
+            "{}",
+            log.body
+        );
     }
     cluster.move_node_to(serve_with(&agent.serving).await).await;
-    assert_eq!((&*cluster.get(LOG, "").await.bytes, callbacks.method("n")), (LOGGED.as_bytes(), DialMethod::Dialled));
+    assert_eq!(
+        (&*cluster.get(LOG_URI, "").await.bytes, tunnels.method("n")),
+        (EXPECTED_LOG.as_bytes(), DialMethod::Dialled)
+    );
 }
 
 #[tokio::test]
 async fn call_is_resent_on_new_control_stream() {
-    let (cluster, agent) = Cluster::with_node_at(CLOSED).await;
-    let mut forgotten = agent.control_stream(&cluster).await;
-    let (log, ()) = tokio::join!(cluster.get(LOG, ""), async {
-        forgotten.next().await.unwrap();
+    let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
+    let mut stale_stream = agent.control_stream(&cluster).await;
+    let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), async {
+        stale_stream.next().await.unwrap();
         agent.serve_next_callback(&cluster, &mut agent.control_stream(&cluster).await).await;
     });
-    assert_eq!(log.bytes, LOGGED);
+    assert_eq!(log.bytes, EXPECTED_LOG);
 }
 
 #[tokio::test]
 async fn only_the_node_takes_its_calls() {
-    let (cluster, agent) = Cluster::with_node_at(CLOSED).await;
+    let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
     let (other, admin) = (Agent::new(&cluster, "other"), &cluster.server.app.pki.node_client);
     let role = json!({"metadata": {"name": "all"}, "rules": [{"nonResourceURLs": ["*"], "verbs": ["*"]}]});
     let binding = json!({"metadata": {"name": "all"}, "roleRef": {"kind": "ClusterRole", "name": "all"},
@@ -117,16 +125,20 @@ async fn only_the_node_takes_its_calls() {
         let created = cluster.call("POST", &format!("/apis/rbac.authorization.k8s.io/v1/{kind}"), object).await;
         assert_eq!(created.code, 201, "{}", created.body);
     }
-    let namesake = Identity { user: "system:node:n".into(), ..Identity::default() };
+    let same_name_user = Identity { user: "system:node:n".into(), ..Identity::default() };
     for (method, uri) in [("GET", paths::CALLBACKS.to_owned()), ("POST", format!("{}/1", paths::CALLBACKS))] {
-        assert_eq!(cluster.call_as(namesake.clone(), method, &uri, "", "").await.code, 403, "no role makes a node");
+        assert_eq!(
+            cluster.call_as(same_name_user.clone(), method, &uri, "", "").await.code,
+            403,
+            "RBAC cannot grant access to node routes"
+        );
     }
     assert_eq!(open_control_stream(&cluster, Some(admin)).await.status(), 403);
     assert_eq!(open_control_stream(&cluster, None).await.status(), 401);
 
-    let (mut line, mut others) = (agent.control_stream(&cluster).await, other.control_stream(&cluster).await);
-    let (log, ()) = tokio::join!(cluster.get(LOG, ""), async {
-        let number = line.next().await.unwrap();
+    let (mut stream, mut other_stream) = (agent.control_stream(&cluster).await, other.control_stream(&cluster).await);
+    let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), async {
+        let number = stream.next().await.unwrap();
         for (leaf, code) in [(Some(&other.client), 404), (Some(admin), 403), (None, 401)] {
             assert_eq!(call_back(&cluster, leaf, &number).await.status(), code);
         }
@@ -137,41 +149,43 @@ async fn only_the_node_takes_its_calls() {
             "a call number is single-use"
         );
     });
-    assert_eq!(log.bytes, LOGGED);
+    assert_eq!(log.bytes, EXPECTED_LOG);
     let mut server = cluster.server;
     server.shutdown().await;
-    assert_eq!(others.next().await, None, "the other node got no call, and its stream ends at shutdown");
+    assert_eq!(other_stream.next().await, None, "the other node got no call, and its stream ends at shutdown");
 }
 
 #[tokio::test]
 async fn error_describes_dial_and_tunnel() {
-    let (cluster, agent) = Cluster::with_node_at(CLOSED).await;
-    let dialled = "cannot connect to node n at 127.0.0.1:1: Connection refused (os error 111)";
-    let outcome = |answer: TestResponse| (answer.code, answer.body["message"].as_str().unwrap().to_owned());
-    let no_line = format!("{dialled}; and its agent has no connection to this server, {}", cluster.server.address());
-    assert_eq!(outcome(cluster.get(LOG, "").await), (503, no_line));
+    let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
+    let dial_error = "cannot connect to node n at 127.0.0.1:1: Connection refused (os error 111)";
+    let outcome = |response: TestResponse| (response.code, response.body["message"].as_str().unwrap().to_owned());
+    let no_stream_error =
+        format!("{dial_error}; and its agent has no connection to this server, {}", cluster.server.address());
+    assert_eq!(outcome(cluster.get(LOG_URI, "").await), (503, no_stream_error));
 
-    let (mut line, other) = (agent.control_stream(&cluster).await, Agent::new(&cluster, "other"));
-    let answer = async { agent.serve_callback(&cluster, &line.next().await.unwrap(), &other.serving).await };
-    let (log, ()) = tokio::join!(cluster.get(LOG, ""), answer);
-    let not_it = format!("{dialled}; and its agent's callback failed: the certificate does not belong to this node");
-    assert_eq!(outcome(log), (503, not_it));
+    let (mut stream, other) = (agent.control_stream(&cluster).await, Agent::new(&cluster, "other"));
+    let callback = async { agent.serve_callback(&cluster, &stream.next().await.unwrap(), &other.serving).await };
+    let (log, ()) = tokio::join!(cluster.get(LOG_URI, ""), callback);
+    let wrong_cert_error =
+        format!("{dial_error}; and its agent's callback failed: the certificate does not belong to this node");
+    assert_eq!(outcome(log), (503, wrong_cert_error));
 }
 
 #[tokio::test]
 async fn control_streams_are_bounded_and_released() {
-    let (cluster, agent) = Cluster::with_node_at(CLOSED).await;
-    let mut lines = Vec::new();
+    let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
+    let mut streams = Vec::new();
     for _ in 0..=crate::egress::reverse_tunnel::MAX_CONTROL_STREAMS {
-        lines.push(agent.control_stream(&cluster).await);
+        streams.push(agent.control_stream(&cluster).await);
     }
-    assert_eq!(lines[0].next().await, None, "the oldest is evicted");
-    drop(lines);
+    assert_eq!(streams[0].next().await, None, "the oldest is evicted");
+    drop(streams);
     let app = &cluster.server.app;
-    let gone = async {
+    let released = async {
         while app.egress.tunnels.has_control_stream("n") || app.flow_control.clients().requests("system:node:n") > 0 {
             tokio::task::yield_now().await;
         }
     };
-    timeout(TIMEOUT, gone).await.expect("nothing is left of them");
+    timeout(TIMEOUT, released).await.expect("all control streams are released");
 }

@@ -22,16 +22,16 @@ async fn removed_server_is_disconnected() {
         .body(endless())
         .unwrap();
     let response = tokio::spawn(cluster.server.service(Identity::master(pki::SERVER_CLIENT_USER)).oneshot(request));
-    let listened = async {
+    let connected = async {
         while !app.cluster.peers.addresses(&BTreeMap::new()).contains_key(&7) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(TIMEOUT, listened).await.expect("it is listened to");
+    tokio::time::timeout(TIMEOUT, connected).await.expect("the peer connects");
     let info = MemberInfo { name: "s7".into(), removed: true, ..MemberInfo::default() };
     let put = Op::Put { key: member_key(7), value: info.encode(), lease: None };
     app.storage.store.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
-    let response = tokio::time::timeout(TIMEOUT, response).await.expect("an answer in time").unwrap().unwrap();
+    let response = tokio::time::timeout(TIMEOUT, response).await.expect("a response in time").unwrap().unwrap();
     let response = read(response).await;
     assert_eq!((response.code, response.body["message"].as_str()), (410, Some(peers::REMOVED)));
 }
@@ -41,18 +41,18 @@ async fn removed_server_is_disconnected() {
 async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
     let cluster = Cluster::start().await;
     let store = cluster.server.app.storage.store.raw();
-    let ours = store.status().member_id;
+    let local_id = store.status().member_id;
     let removed = MemberInfo { name: "s7".into(), removed: true, ..MemberInfo::default() };
     let ops =
         [(member_key(7), removed.encode()), (Bytes::from_static(b"/minik8s/generation"), Bytes::from_static(b"3"))];
     let then = ops.into_iter().map(|(key, value)| Op::Put { key, value, lease: None }).collect();
     store.txn(Txn { then, ..Txn::default() }).await.unwrap();
     for (to, member, generation, expected) in [
-        (ours, 8, "3", 200),
-        (ours + 1, 8, "3", 409),
-        (ours + 1, 8, "2", 412),
-        (ours + 1, 7, "3", 410),
-        (ours, 7, "2", 412),
+        (local_id, 8, "3", 200),
+        (local_id + 1, 8, "3", 409),
+        (local_id + 1, 8, "2", 412),
+        (local_id + 1, 7, "3", 410),
+        (local_id, 7, "2", 412),
     ] {
         let request = Request::post(paths::RAFT)
             .header("minik8s-member", format!("{member:x}"))

@@ -17,33 +17,37 @@ async fn failed_bootstrap_writes_do_not_block_startup() {
     cluster.server.tasks.abort_all();
     let app = &cluster.server.app;
     let kind = |group: &str, plural: &str| built_in().by_plural(group, "v1", plural).unwrap();
-    let mut leases = app.storage.find(kind("", "namespaces"), "", "kube-node-lease").unwrap().unwrap();
-    api::meta::set(&mut leases, "deletionTimestamp", "2026-01-01T00:00:00Z");
-    let leaves = Op::Put {
+    let mut lease_namespace = app.storage.find(kind("", "namespaces"), "", "kube-node-lease").unwrap().unwrap();
+    api::meta::set(&mut lease_namespace, "deletionTimestamp", "2026-01-01T00:00:00Z");
+    let mark_terminating = Op::Put {
         key: keys::object(kind("", "namespaces"), "", "kube-node-lease"),
-        value: storage::codec::encode(&leases),
+        value: storage::codec::encode(&lease_namespace),
         lease: None,
     };
-    let gone = [
+    let deletes = [
         keys::object(kind("", "serviceaccounts"), "kube-node-lease", "default"),
         keys::object(kind("discovery.k8s.io", "endpointslices"), "default", "kubernetes"),
     ];
-    let gone = gone.map(|start| Op::Delete { start, end: None });
-    app.storage.store.txn(Txn { then: [vec![leaves], gone.into()].concat(), ..Txn::default() }).await.unwrap();
+    let deletes = deletes.map(|start| Op::Delete { start, end: None });
+    app.storage
+        .store
+        .txn(Txn { then: [vec![mark_terminating], deletes.into()].concat(), ..Txn::default() })
+        .await
+        .unwrap();
 
     let cluster = cluster.restart(|_, store| store.quota_bytes = 1).await;
-    assert_eq!(cluster.call("POST", MAPS, config_map("a", "1")).await.code, 500, "there is no room");
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await.code, 500, "the store is over quota");
     assert_eq!(cluster.call("DELETE", "/api/v1/namespaces/default/services/kubernetes", json!({})).await.code, 200);
 }
 
 #[tokio::test]
 async fn object_with_a_finalizer_can_be_deleted_over_quota() {
     let cluster = Cluster::start().await;
-    let mut held = config_map("held", "1");
-    held["metadata"]["finalizers"] = json!(["example.com/hold"]);
-    assert_eq!(cluster.call("POST", MAPS, held).await.code, 201);
+    let mut with_finalizer = config_map("held", "1");
+    with_finalizer["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, with_finalizer).await.code, 201);
     let cluster = cluster.restart(|_, store| store.quota_bytes = 1).await;
-    let uri = format!("{MAPS}/held");
+    let uri = format!("{CONFIG_MAPS}/held");
     let patch = async |body: Value| cluster.patch(&uri, "merge-patch", body).await.code;
     assert_eq!(patch(json!({"data": {"small": "1"}})).await, 500);
     let deleted = cluster.call("DELETE", &uri, json!({})).await;
@@ -61,9 +65,9 @@ async fn concurrent_bootstraps_do_not_conflict() {
     let app = &cluster.server.app;
     for _ in 0..5 {
         cluster.call("DELETE", "/api/v1/namespaces/default/services/kubernetes", json!({})).await;
-        let again = || bootstrap::run(app, app.cluster.network.advertised);
-        let (one, other) = tokio::join!(again(), again());
-        assert!(one.is_ok() && other.is_ok(), "{one:?} {other:?}");
+        let run_bootstrap = || bootstrap::run(app, app.cluster.network.advertised);
+        let (first, second) = tokio::join!(run_bootstrap(), run_bootstrap());
+        assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
     }
 }
 
@@ -81,12 +85,12 @@ async fn token_flag_discards_previous_rotation() {
     let rotated = cluster.call("POST", paths::ROTATE_TOKEN, Value::Null).await.body["token"].clone();
     let cluster = cluster.restart(|config, _| config.token = Some("open-sesame".into())).await;
     let from_flag = cluster.server.join_token();
-    let forgotten = async {
+    let discarded = async {
         while cluster.server.app.storage.store.snapshot().contains(keys::ROTATION.as_bytes()) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(TIMEOUT, forgotten).await.expect("the rotation is forgotten");
+    tokio::time::timeout(TIMEOUT, discarded).await.expect("the rotation is forgotten");
     let cluster = cluster.restart(|_, _| {}).await;
     assert_eq!(cluster.server.join_token(), from_flag);
     assert_ne!(rotated, from_flag.as_str());

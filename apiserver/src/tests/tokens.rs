@@ -3,7 +3,7 @@
 use api::meta;
 
 use super::{
-    encryption::{joined, start},
+    encryption::{peer_data_dir, start},
     external_auth::get_with_token,
     *,
 };
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Cluster {
-    async fn joins(&self, token: &str) -> u16 {
+    async fn join_status(&self, token: &str) -> u16 {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let secret = "0123456789abcdef0123456789abcdef";
@@ -42,7 +42,7 @@ async fn token_secret_gets_legacy_token() {
     assert_eq!(
         cluster.call("POST", review, spec).await.body["status"].get("authenticated"),
         None,
-        "it ends with its secret"
+        "deleting the Secret revokes the token"
     );
     let keys = cluster.get("/openid/v1/jwks", "").await.body;
     assert_eq!((&keys["keys"][0]["kty"], keys["keys"][0]["x"].as_str().map(str::len)), (&json!("EC"), Some(43)));
@@ -50,17 +50,17 @@ async fn token_secret_gets_legacy_token() {
 
 #[tokio::test]
 async fn token_secret_may_precede_its_account() {
-    const SPACE: &str = "/api/v1/namespaces/default";
+    const NAMESPACE: &str = "/api/v1/namespaces/default";
     let cluster = Cluster::start().await;
     let secret = json!({"metadata": {"name": "t", "annotations": {"kubernetes.io/service-account.name": "late"}},
         "type": "kubernetes.io/service-account-token"});
-    let created = cluster.call("POST", &format!("{SPACE}/secrets"), secret).await;
+    let created = cluster.call("POST", &format!("{NAMESPACE}/secrets"), secret).await;
     assert_eq!((created.code, created.body.pointer("/data/token")), (201, None));
     let account = json!({"metadata": {"name": "late"}});
-    assert_eq!(cluster.call("POST", &format!("{SPACE}/serviceaccounts"), account).await.code, 201);
+    assert_eq!(cluster.call("POST", &format!("{NAMESPACE}/serviceaccounts"), account).await.code, 201);
     // Touch the Secret, as the token controller does.
-    let same = json!({"metadata": {"uid": created.body["metadata"]["uid"]}});
-    let written = cluster.patch(&format!("{SPACE}/secrets/t"), "merge-patch", same).await;
+    let no_op_patch = json!({"metadata": {"uid": created.body["metadata"]["uid"]}});
+    let written = cluster.patch(&format!("{NAMESPACE}/secrets/t"), "merge-patch", no_op_patch).await;
     assert!(written.body.pointer("/data/token").is_some(), "{}", written.body);
 }
 
@@ -70,7 +70,7 @@ async fn join_tokens_expire_and_can_be_revoked() {
     let created = cluster.call("POST", paths::TOKENS, json!({"ttlSeconds": 3600, "note": "rack 4"})).await;
     assert_eq!(created.code, 201, "{}", created.body);
     let (token, id) = (created.body["token"].as_str().unwrap(), created.body["id"].as_str().unwrap());
-    assert_eq!((cluster.joins(token).await, cluster.joins(&format!("{token}x")).await), (200, 401));
+    assert_eq!((cluster.join_status(token).await, cluster.join_status(&format!("{token}x")).await), (200, 401));
     let listed = cluster.get(paths::TOKENS, "").await.body;
     assert_eq!((listed["tokens"][0]["id"].as_str(), listed["tokens"][0]["note"].as_str()), (Some(id), Some("rack 4")));
     let secret = token.rsplit('.').next().unwrap();
@@ -82,13 +82,13 @@ async fn join_tokens_expire_and_can_be_revoked() {
     }
     assert_eq!(cluster.call("DELETE", &paths::token(id), Value::Null).await.code, 200);
     assert_eq!(
-        (cluster.joins(token).await, cluster.call("DELETE", &paths::token(id), Value::Null).await.code),
+        (cluster.join_status(token).await, cluster.call("DELETE", &paths::token(id), Value::Null).await.code),
         (401, 404)
     );
 
     let short = cluster.call("POST", paths::TOKENS, json!({"ttlSeconds": 1})).await.body;
     let token = short["token"].as_str().unwrap();
-    let expired = async { while cluster.joins(token).await != 401 {} };
+    let expired = async { while cluster.join_status(token).await != 401 {} };
     tokio::time::timeout(TIMEOUT, expired).await.expect("it expires");
     for bad in
         [json!({"ttlSeconds": 0}), json!({"ttlSeconds": -5}), json!({}), json!({"ttlSeconds": 60, "note": "a\nb"})]
@@ -103,21 +103,28 @@ async fn join_tokens_expire_and_can_be_revoked() {
 async fn permanent_join_token_rotates() {
     let cluster = Cluster::start().await;
     let first = cluster.server.join_token();
-    assert_eq!(cluster.joins(&first).await, 200);
-    let shown = crate::derive_one_day_token(&first);
-    assert_eq!((cluster.joins(&shown).await, cluster.joins(&format!("{shown}0")).await), (200, 401));
-    let (start, secret) = shown.rsplit_once('.').unwrap();
-    assert_eq!(cluster.joins(&format!("{start}0.{secret}")).await, 401, "the expiry cannot be forged");
+    assert_eq!(cluster.join_status(&first).await, 200);
+    let one_day_token = crate::derive_one_day_token(&first);
+    assert_eq!(
+        (cluster.join_status(&one_day_token).await, cluster.join_status(&format!("{one_day_token}0")).await),
+        (200, 401)
+    );
+    let (start, secret) = one_day_token.rsplit_once('.').unwrap();
+    assert_eq!(cluster.join_status(&format!("{start}0.{secret}")).await, 401, "the expiry cannot be forged");
     let rotated = cluster.call("POST", paths::ROTATE_TOKEN, Value::Null).await;
     let second = rotated.body["token"].as_str().unwrap();
     assert_ne!(second, first);
     assert_eq!(std::fs::read_to_string(cluster.dir.path().join("token")).unwrap().trim(), second);
-    assert_eq!((cluster.joins(&first).await, cluster.joins(second).await), (401, 200));
-    assert_eq!(cluster.joins(&shown).await, 401, "rotation revokes derived tokens");
+    assert_eq!((cluster.join_status(&first).await, cluster.join_status(second).await), (401, 200));
+    assert_eq!(cluster.join_status(&one_day_token).await, 401, "rotation revokes derived tokens");
     assert_eq!(cluster.server.join_token(), second);
 
-    let given = Cluster::start_with(|config| config.token = Some("open-sesame".into())).await;
-    assert_eq!(given.call("POST", paths::ROTATE_TOKEN, Value::Null).await.code, 400, "--token disables rotation");
+    let with_token_flag = Cluster::start_with(|config| config.token = Some("open-sesame".into())).await;
+    assert_eq!(
+        with_token_flag.call("POST", paths::ROTATE_TOKEN, Value::Null).await.code,
+        400,
+        "--token disables rotation"
+    );
 }
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
@@ -126,12 +133,12 @@ const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 async fn bound_tokens_end_with_their_object() {
     let cluster = Cluster::start().await;
     cluster.call("POST", ACCOUNTS, json!({"metadata": {"name": "s"}})).await;
-    let mut own = pod("p");
-    own["spec"]["serviceAccountName"] = "s".into();
-    cluster.call("POST", PODS, own).await;
+    let mut account_pod = pod("p");
+    account_pod["spec"]["serviceAccountName"] = "s".into();
+    cluster.call("POST", PODS, account_pod).await;
     cluster.call("POST", "/api/v1/namespaces/default/secrets", json!({"metadata": {"name": "x"}})).await;
     cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "n"}})).await;
-    let ask = async |reference: Value| {
+    let request_token = async |reference: Value| {
         cluster.call("POST", &format!("{ACCOUNTS}/s/token"), json!({"spec": {"boundObjectRef": reference}})).await
     };
     let reference = |kind: &str, name: &str| json!({"apiVersion": "v1", "kind": kind, "name": name});
@@ -146,19 +153,19 @@ async fn bound_tokens_end_with_their_object() {
         ("Secret", "x", "/api/v1/namespaces/default/secrets/x".to_owned()),
         ("Node", "n", "/api/v1/nodes/n".to_owned()),
     ] {
-        let response = ask(reference(kind, name)).await;
+        let response = request_token(reference(kind, name)).await;
         let token = response.body["status"]["token"].as_str().unwrap().to_owned();
         assert!(is_valid(&token).await, "{kind}");
         let mut other = reference(kind, name);
         other["uid"] = "another".into();
-        assert_eq!(ask(other).await.code, 409, "{kind}");
+        assert_eq!(request_token(other).await.code, 409, "{kind}");
         assert_eq!(cluster.call("DELETE", &uri, json!({})).await.code, 200);
-        assert!(!is_valid(&token).await, "{kind}: it has ended");
-        assert_eq!(ask(reference(kind, name)).await.code, 404, "{kind}");
+        assert!(!is_valid(&token).await, "{kind}: deleting the object revokes the token");
+        assert_eq!(request_token(reference(kind, name)).await.code, 404, "{kind}");
     }
-    assert_eq!(ask(reference("ConfigMap", "x")).await.code, 400, "to nothing else");
+    assert_eq!(request_token(reference("ConfigMap", "x")).await.code, 400, "a token cannot be bound to other kinds");
     cluster.call("POST", PODS, pod("q")).await;
-    assert_eq!(ask(reference("Pod", "q")).await.code, 400, "nor to another account's pod");
+    assert_eq!(request_token(reference("Pod", "q")).await.code, 400, "nor to another account's pod");
 }
 
 #[tokio::test]
@@ -181,8 +188,8 @@ async fn token_is_limited_by_audience_and_expiry() {
     }
     // The API issues no token shorter than ten minutes, so sign one directly.
     let mut claims: authn::Claims = serde_json::from_value(jwt::Jwt::read(&for_api).unwrap().claims).unwrap();
-    for (end, code) in [(claims.exp, 200), (clock::seconds() - 1, 401)] {
-        claims.exp = end;
+    for (expires, code) in [(claims.exp, 200), (clock::seconds() - 1, 401)] {
+        claims.exp = expires;
         let token = authn::sign(&cluster.server.app.pki.service_accounts, &claims);
         assert_eq!(get_with_token(&cluster, &token, "/api").await.code, code);
     }
@@ -195,8 +202,8 @@ async fn a_bootstrap_token_ends_with_its_secret() {
         json!({"token-id": "abcdef", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true"});
     let secret = json!({"metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token", "stringData": data});
     assert_eq!(cluster.call("POST", secrets, secret).await.code, 201);
-    let refused = get_with_token(&cluster, "abcdef.0123456789abcdef", PODS).await;
-    assert!(refused.body["message"].as_str().unwrap().contains("User \"system:bootstrap:abcdef\" cannot list"));
+    let denied = get_with_token(&cluster, "abcdef.0123456789abcdef", PODS).await;
+    assert!(denied.body["message"].as_str().unwrap().contains("User \"system:bootstrap:abcdef\" cannot list"));
     assert_eq!(get_with_token(&cluster, "abcdef.0123456789abcdee", PODS).await.code, 401);
     assert_eq!(cluster.call("DELETE", &format!("{secrets}/bootstrap-token-abcdef"), json!({})).await.code, 200);
     assert_eq!(get_with_token(&cluster, "abcdef.0123456789abcdef", PODS).await.code, 401);
@@ -221,8 +228,8 @@ async fn validates_token_expiration_and_audiences() {
         let response = cluster.call("POST", &format!("{ACCOUNTS}/s/token"), json!({"spec": spec})).await;
         assert_eq!(response.code, code, "{spec}: {}", response.body);
         if code == 201 {
-            let given = response.body["spec"]["expirationSeconds"].as_i64();
-            assert_eq!(given, Some(spec["expirationSeconds"].as_i64().unwrap_or(3600)), "{spec}");
+            let granted = response.body["spec"]["expirationSeconds"].as_i64();
+            assert_eq!(granted, Some(spec["expirationSeconds"].as_i64().unwrap_or(3600)), "{spec}");
         }
         if code == 422 {
             assert_eq!(response.body["details"]["causes"][0]["field"], "spec.expirationSeconds");
@@ -239,8 +246,8 @@ impl Cluster {
     }
 
     async fn accepts(&self, token: &str) -> bool {
-        let known = authn::authenticate_token(&self.server.app.authn, token, &[request::user::ISSUER]).await;
-        known.expect("an answer").is_some()
+        let identity = authn::authenticate_token(&self.server.app.authn, token, &[request::user::ISSUER]).await;
+        identity.expect("authentication completes").is_some()
     }
 
     async fn signing(&self, method: &str, path: &str) -> Vec<Value> {
@@ -255,7 +262,7 @@ const DAY: i64 = 24 * 3600;
 #[tokio::test]
 async fn rotation_keeps_old_keys_for_their_tokens() {
     let cluster = Cluster::start().await;
-    let other = start(joined(&cluster), cluster.server.app.storage.store.raw().clone(), &["secrets"]).await;
+    let other = start(peer_data_dir(&cluster), cluster.server.app.storage.store.raw().clone(), &["secrets"]).await;
     let old = cluster.token(3600).await;
     let first = cluster.signing("GET", paths::SIGNING).await;
     assert_eq!((first.len(), &first[0]["replaced"]), (1, &Value::Null));
@@ -268,13 +275,13 @@ async fn rotation_keeps_old_keys_for_their_tokens() {
     }
     assert_eq!(new.split('.').next(), other.token(3600).await.split('.').next());
     let published = other.get("/openid/v1/jwks", "").await.body["keys"].as_array().unwrap().len();
-    assert_eq!(published, 2, "others verify both");
+    assert_eq!(published, 2, "the JWKS has both keys");
 
-    let cluster = start(joined(&cluster), cluster.server.app.storage.store.raw().clone(), &["secrets"]).await;
-    assert!(cluster.accepts(&old).await && cluster.accepts(&new).await, "after a start, too");
+    let cluster = start(peer_data_dir(&cluster), cluster.server.app.storage.store.raw().clone(), &["secrets"]).await;
+    assert!(cluster.accepts(&old).await && cluster.accepts(&new).await, "both keys survive a restart");
     let (ids, now) = (cluster.signing("GET", paths::SIGNING).await, clock::seconds());
     let id = |nth: usize| paths::signing_key(ids[nth]["id"].as_str().unwrap());
-    assert_eq!(cluster.call("DELETE", &id(0), Value::Null).await.code, 400, "it signs");
+    assert_eq!(cluster.call("DELETE", &id(0), Value::Null).await.code, 400, "the active key cannot be removed");
     assert_eq!(cluster.call("DELETE", &paths::signing_key("none"), Value::Null).await.code, 404);
     cluster.server.app.authn.signing_keys.reconcile(now + DAY).await.unwrap();
     assert!(cluster.accepts(&old).await);
@@ -283,7 +290,7 @@ async fn rotation_keeps_old_keys_for_their_tokens() {
     assert!(cluster.accepts(&new).await);
     cluster.server.app.authn.signing_keys.reconcile(now + 366 * DAY).await.unwrap();
     let keys = cluster.signing("GET", paths::SIGNING).await;
-    assert_eq!((keys.len(), &keys[1]["id"]), (2, &ids[0]["id"]), "it is replaced by itself");
+    assert_eq!((keys.len(), &keys[1]["id"]), (2, &ids[0]["id"]), "the key is rotated automatically");
     assert_eq!([&keys[0]["signs"], &keys[1]["signs"]], [false, true], "the next key is published before it signs");
     assert_eq!(new.split('.').next(), cluster.token(3600).await.split('.').next());
     assert_eq!(cluster.signing("POST", paths::ROTATE_SIGNING).await.len(), 3);
@@ -298,7 +305,7 @@ async fn rotation_keeps_old_keys_for_their_tokens() {
 async fn old_keys_wait_for_long_lived_tokens() {
     let cluster = Cluster::start().await;
     let (signing, now) = (cluster.server.app.authn.signing_keys.clone(), clock::seconds());
-    let year = cluster.token(365 * DAY).await;
+    let one_year_token = cluster.token(365 * DAY).await;
     cluster.signing("POST", paths::ROTATE_SIGNING).await;
     let secret = json!({"metadata": {"name": "t", "annotations": {"kubernetes.io/service-account.name": "default"}},
         "type": "kubernetes.io/service-account-token"});
@@ -308,11 +315,11 @@ async fn old_keys_wait_for_long_lived_tokens() {
     signing.reconcile(now + 3 * DAY).await.unwrap();
     let keys = cluster.signing("GET", paths::SIGNING).await;
     assert_eq!((keys.len(), &keys[1]["secrets"]), (3, &json!(["default/t"])), "one for a year, one for a secret");
-    assert!(cluster.accepts(&year).await);
+    assert!(cluster.accepts(&one_year_token).await);
     assert_eq!(cluster.call("DELETE", &format!("{secrets}/t"), json!({})).await.code, 200);
     signing.reconcile(now + 3 * DAY).await.unwrap();
-    let left = cluster.signing("GET", paths::SIGNING).await;
-    assert_eq!(left.iter().map(|key| &key["id"]).collect::<Vec<_>>(), [&keys[0]["id"], &keys[2]["id"]]);
+    let remaining = cluster.signing("GET", paths::SIGNING).await;
+    assert_eq!(remaining.iter().map(|key| &key["id"]).collect::<Vec<_>>(), [&keys[0]["id"], &keys[2]["id"]]);
 }
 
 /// Older servers recorded neither their key nor its tokens' lifetimes.
@@ -320,7 +327,7 @@ async fn old_keys_wait_for_long_lived_tokens() {
 async fn an_upgraded_cluster_keeps_its_first_key() {
     let cluster = Cluster::start().await;
     let token = cluster.token(600).await;
-    let (store, dir) = (cluster.server.app.storage.store.raw().clone(), joined(&cluster));
+    let (store, dir) = (cluster.server.app.storage.store.raw().clone(), peer_data_dir(&cluster));
     drop(cluster);
     let delete = store::Op::Delete { start: Bytes::from_static(keys::TOKEN_KEYS.as_bytes()), end: None };
     store.txn(store::Txn { then: vec![delete], ..store::Txn::default() }).await.unwrap();

@@ -34,8 +34,11 @@ async fn pod_references_must_exist() {
     let critical =
         cluster.call("POST", PODS, pod_with_spec(json!({"priorityClassName": "system-node-critical"}))).await;
     assert_eq!((critical.code, &critical.body["spec"]["priority"]), (201, &json!(2_000_001_000)));
-    let nowhere = cluster.call("POST", "/api/v1/namespaces/nowhere/pods", pod("p")).await;
-    assert_eq!((nowhere.code, nowhere.body["message"].as_str()), (404, Some("namespaces \"nowhere\" not found")));
+    let missing_namespace = cluster.call("POST", "/api/v1/namespaces/nowhere/pods", pod("p")).await;
+    assert_eq!(
+        (missing_namespace.code, missing_namespace.body["message"].as_str()),
+        (404, Some("namespaces \"nowhere\" not found"))
+    );
 }
 
 #[tokio::test]
@@ -57,11 +60,15 @@ async fn first_pods_wait_for_default_service_account() {
         created = cluster.call("POST", pods, pod("p")).await;
     }
     assert_eq!((created.code, account.code), (201, 201), "{}", created.body);
-    assert_eq!(created.body["spec"]["imagePullSecrets"], json!([{"name": "ps"}]), "it gives its pull secrets");
-    let mut own = pod_with_spec(json!({"imagePullSecrets": [{"name": "own"}]}));
-    own["metadata"]["name"] = "q".into();
-    let own = cluster.call("POST", pods, own).await;
-    assert_eq!(own.body["spec"]["imagePullSecrets"], json!([{"name": "own"}]));
+    assert_eq!(
+        created.body["spec"]["imagePullSecrets"],
+        json!([{"name": "ps"}]),
+        "the pod inherits the service account's pull secrets"
+    );
+    let mut with_own_secrets = pod_with_spec(json!({"imagePullSecrets": [{"name": "own"}]}));
+    with_own_secrets["metadata"]["name"] = "q".into();
+    let with_own_secrets = cluster.call("POST", pods, with_own_secrets).await;
+    assert_eq!(with_own_secrets.body["spec"]["imagePullSecrets"], json!([{"name": "own"}]));
 }
 
 #[tokio::test]
@@ -74,14 +81,14 @@ async fn ingress_gets_default_class() {
         let class = json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"controller": "a.b/c"}});
         assert_eq!(cluster.call("POST", CLASSES, class).await.code, 201);
     }
-    for (annotations, named, expected_class) in [
+    for (annotations, class_name, expected_class) in [
         (json!({}), json!(null), json!("a")),
         (json!({}), json!("b"), json!("b")),
         (json!({"kubernetes.io/ingress.class": "b"}), json!(null), json!(null)),
     ] {
         let rules = json!([{"host": "a.b"}]);
         let ingress = json!({"metadata": {"generateName": "i", "annotations": annotations},
-            "spec": {"ingressClassName": named, "rules": rules}});
+            "spec": {"ingressClassName": class_name, "rules": rules}});
         let created = cluster.call("POST", INGRESSES, ingress).await;
         assert_eq!(
             (created.code, &created.body["spec"]["ingressClassName"]),
@@ -107,7 +114,7 @@ async fn some_kinds_allow_create_on_update() {
         assert_eq!(cluster.call("PUT", ROLE, role(name, version)).await.code, code, "{name} {version}");
     }
     let missing = cluster.call("PUT", &format!("{MAPS}/a"), config_map("a", "1")).await;
-    assert_eq!(missing.code, 404, "others are not");
+    assert_eq!(missing.code, 404, "other kinds do not allow create on update");
 }
 
 #[tokio::test]
@@ -125,12 +132,12 @@ async fn create_only_rules_are_enforced() {
 async fn returns_warnings() {
     let cluster = Cluster::start().await;
     let warnings = |response: &TestResponse| -> Vec<String> {
-        let all = response.headers.get_all("warning").iter();
-        all.map(|value| value.to_str().unwrap().to_owned()).collect()
+        let values = response.headers.get_all("warning").iter();
+        values.map(|value| value.to_str().unwrap().to_owned()).collect()
     };
-    let mut trap = pod_with_spec(json!({"nodeSelector": {"beta.kubernetes.io/os": "linux"}}));
-    trap["spec"]["containers"][0]["env"] = json!([{"name": "X", "value": "1"}, {"name": "X", "value": "2"}]);
-    let created = cluster.call("POST", PODS, trap.clone()).await;
+    let mut deprecated_pod = pod_with_spec(json!({"nodeSelector": {"beta.kubernetes.io/os": "linux"}}));
+    deprecated_pod["spec"]["containers"][0]["env"] = json!([{"name": "X", "value": "1"}, {"name": "X", "value": "2"}]);
+    let created = cluster.call("POST", PODS, deprecated_pod.clone()).await;
     let expected = [
         "299 - \"spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use \\\"kubernetes.io/os\\\" instead\"",
         "299 - \"spec.containers[0].env[1]: hides previous definition of \\\"X\\\", which may be dropped when using apply\"",
@@ -138,16 +145,16 @@ async fn returns_warnings() {
     assert_eq!((created.code, warnings(&created)), (201, expected.map(str::to_owned).to_vec()), "{}", created.body);
     let labelled =
         cluster.patch(&format!("{PODS}/p"), "merge-patch", json!({"metadata": {"labels": {"a": "b"}}})).await;
-    assert_eq!(warnings(&labelled), [] as [String; 0], "not at every change");
+    assert_eq!(warnings(&labelled), [] as [String; 0], "a metadata change does not repeat the warnings");
 
-    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": trap["spec"]});
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": deprecated_pod["spec"]});
     let deployment =
         json!({"metadata": {"name": "d"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template}});
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     let created = cluster.call("POST", deployments, deployment).await;
     assert!(warnings(&created)[0].contains("spec.template.spec.nodeSelector"), "{:?}", warnings(&created));
     let scaled = cluster.patch(&format!("{deployments}/d"), "merge-patch", json!({"spec": {"replicas": 2}})).await;
-    assert_eq!((scaled.code, warnings(&scaled)), (200, Vec::new()), "the template is as it was");
+    assert_eq!((scaled.code, warnings(&scaled)), (200, Vec::new()), "an unchanged template causes no warnings");
     let endpoints = cluster.get("/api/v1/namespaces/default/endpoints", "").await;
     assert!(warnings(&endpoints)[0].contains("v1 Endpoints is deprecated in v1.33+"));
 }
@@ -155,16 +162,16 @@ async fn returns_warnings() {
 #[tokio::test]
 async fn access_reviews_report_permissions() {
     let cluster = Cluster::start().await;
-    let ask = |who: Identity, plural: &str, spec: Value| {
+    let review = |identity: Identity, plural: &str, spec: Value| {
         let uri = format!("/apis/authorization.k8s.io/v1/{plural}");
         let body = json!({"spec": spec}).to_string();
         let cluster = &cluster;
-        async move { cluster.call_as(who, "POST", &uri, "application/json", body).await }
+        async move { cluster.call_as(identity, "POST", &uri, "application/json", body).await }
     };
     let admin = Identity::master("admin");
     let node = Identity { user: "system:node:a".into(), groups: vec!["system:nodes".into()], ..Identity::default() };
     let attributes = |verb: &str, resource: &str, name: &str| json!({"resourceAttributes": {"verb": verb, "resource": resource, "name": name, "namespace": "default"}});
-    for (who, spec, allowed) in [
+    for (identity, spec, allowed) in [
         (&admin, attributes("delete", "nodes", "b"), true),
         (&admin, attributes("*", "*", ""), true),
         (&admin, json!({"nonResourceAttributes": {"verb": "get", "path": "/logs"}}), true),
@@ -173,7 +180,7 @@ async fn access_reviews_report_permissions() {
         (&node, attributes("get", "widgets", "a"), false),
         (&node, json!({"nonResourceAttributes": {"verb": "get", "path": "/healthz"}}), false),
     ] {
-        let response = ask(who.clone(), "selfsubjectaccessreviews", spec.clone()).await;
+        let response = review(identity.clone(), "selfsubjectaccessreviews", spec.clone()).await;
         assert_eq!(
             (response.code, &response.body["status"]["allowed"]),
             (201, &json!(allowed)),
@@ -182,21 +189,26 @@ async fn access_reviews_report_permissions() {
         );
         assert_eq!(response.body["kind"], "SelfSubjectAccessReview");
     }
-    let mut of_node = attributes("create", "configmaps", "");
-    of_node["user"] = "system:node:a".into();
-    of_node["groups"] = json!(["system:nodes"]);
-    let about = ask(admin.clone(), "subjectaccessreviews", of_node.clone()).await;
-    assert_eq!((about.code, &about.body["status"]["allowed"]), (201, &json!(false)), "{}", about.body);
+    let mut node_review = attributes("create", "configmaps", "");
+    node_review["user"] = "system:node:a".into();
+    node_review["groups"] = json!(["system:nodes"]);
+    let scoped_review = review(admin.clone(), "subjectaccessreviews", node_review.clone()).await;
+    assert_eq!(
+        (scoped_review.code, &scoped_review.body["status"]["allowed"]),
+        (201, &json!(false)),
+        "{}",
+        scoped_review.body
+    );
     let user = Identity { user: "a".into(), groups: vec!["system:authenticated".into()], ..Identity::default() };
-    assert_eq!(ask(user, "subjectaccessreviews", of_node.clone()).await.code, 403);
+    assert_eq!(review(user, "subjectaccessreviews", node_review.clone()).await.code, 403);
     // A kubelet authorizes the clients of its own API.
-    assert_eq!(ask(node.clone(), "subjectaccessreviews", of_node).await.code, 201);
+    assert_eq!(review(node.clone(), "subjectaccessreviews", node_review).await.code, 201);
     let uri = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let who = cluster.call_as(node, "POST", uri, "application/json", json!({"metadata": {}}).to_string()).await;
+    let identity = cluster.call_as(node, "POST", uri, "application/json", json!({"metadata": {}}).to_string()).await;
     let info = json!({"username": "system:node:a", "groups": ["system:nodes"]});
-    assert_eq!((who.code, &who.body["status"]["userInfo"]), (201, &info), "{}", who.body);
-    assert_eq!(who.body["kind"], "SelfSubjectReview");
-    let rules = ask(admin, "selfsubjectrulesreviews", json!({"namespace": "default"})).await;
+    assert_eq!((identity.code, &identity.body["status"]["userInfo"]), (201, &info), "{}", identity.body);
+    assert_eq!(identity.body["kind"], "SelfSubjectReview");
+    let rules = review(admin, "selfsubjectrulesreviews", json!({"namespace": "default"})).await;
     assert_eq!(rules.body["status"]["resourceRules"][0]["verbs"], json!(["*"]));
-    assert_eq!(ask(Identity::anonymous(), "selfsubjectaccessreviews", json!({})).await.code, 401);
+    assert_eq!(review(Identity::anonymous(), "selfsubjectaccessreviews", json!({})).await.code, 401);
 }

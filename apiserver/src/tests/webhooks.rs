@@ -12,25 +12,25 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 
 /// Serves reviews until the test ends. Returns the `clientConfig` and a connection counter.
-pub async fn webhook(running: &mut JoinSet<()>, handler: fn(&Value) -> Value) -> (Value, Arc<AtomicUsize>) {
-    serve(running, move |_, review| handler(&review)).await
+pub async fn webhook(tasks: &mut JoinSet<()>, handler: fn(&Value) -> Value) -> (Value, Arc<AtomicUsize>) {
+    serve(tasks, move |_, review| handler(&review)).await
 }
 
 /// Serves JSON for any request.
 pub async fn serve(
-    running: &mut JoinSet<()>,
+    tasks: &mut JoinSet<()>,
     handler: impl Fn(http::request::Parts, Value) -> Value + Clone + Send + Sync + 'static,
 ) -> (Value, Arc<AtomicUsize>) {
-    respond(running, move |parts, request_body| {
-        let answer = handler(parts, request_body).to_string();
-        async { Response::new(Body::from(answer)) }
+    respond(tasks, move |parts, request_body| {
+        let response = handler(parts, request_body).to_string();
+        async { Response::new(Body::from(response)) }
     })
     .await
 }
 
 /// Serves arbitrary, possibly delayed responses.
 pub async fn respond<F: Future<Output = Response<Body>> + Send + 'static>(
-    running: &mut JoinSet<()>,
+    tasks: &mut JoinSet<()>,
     handler: impl Fn(http::request::Parts, Value) -> F + Clone + Send + Sync + 'static,
 ) -> (Value, Arc<AtomicUsize>) {
     let generated = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
@@ -42,18 +42,18 @@ pub async fn respond<F: Future<Output = Response<Body>> + Send + 'static>(
     let url = format!("https://{}/review", listener.local_addr().unwrap());
     let count = Arc::new(AtomicUsize::new(0));
     let connections = count.clone();
-    running.spawn(async move {
+    tasks.spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             connections.fetch_add(1, Ordering::Relaxed);
-            let (acceptor, answer) = (acceptor.clone(), handler.clone());
+            let (acceptor, connection_handler) = (acceptor.clone(), handler.clone());
             tokio::spawn(async move {
                 let service = service_fn(|request: Request<Incoming>| {
-                    let answer = answer.clone();
+                    let request_handler = connection_handler.clone();
                     async move {
                         let (parts, body) = request.into_parts();
                         let body = body.collect().await?.to_bytes();
-                        let answer = answer(parts, serde_json::from_slice(&body).unwrap_or_default());
-                        Ok::<_, hyper::Error>(answer.await)
+                        let response = request_handler(parts, serde_json::from_slice(&body).unwrap_or_default());
+                        Ok::<_, hyper::Error>(response.await)
                     }
                 });
                 let Ok(stream) = acceptor.accept(stream).await else { return };

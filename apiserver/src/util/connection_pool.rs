@@ -26,17 +26,17 @@ pub struct ConnectionPool(Mutex<HashMap<String, Vec<(Instant, Sender)>>>);
 impl ConnectionPool {
     pub fn take(&self, key: &str) -> Option<Sender> {
         let now = clock::instant();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, idle| {
-            idle.retain(|(since, sender)| now - *since < IDLE_TIMEOUT && !sender.is_closed());
+        let mut backends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        backends.retain(|_, idle| {
+            idle.retain(|(idle_since, sender)| now - *idle_since < IDLE_TIMEOUT && !sender.is_closed());
             !idle.is_empty()
         });
-        all.get_mut(key)?.pop().map(|(_, sender)| sender)
+        backends.get_mut(key)?.pop().map(|(_, sender)| sender)
     }
 
     pub fn put(&self, key: String, sender: Sender) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let idle = all.entry(key).or_default();
+        let mut backends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = backends.entry(key).or_default();
         if idle.len() < MAX_IDLE_PER_BACKEND {
             idle.push((clock::instant(), sender));
         }

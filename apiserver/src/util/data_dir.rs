@@ -23,18 +23,18 @@ pub const ENCRYPTION_KEY: &str = "tls/encryption.key";
 
 /// Reads the [`SHARED`] files.
 pub fn shared_files(data_dir: &Path) -> Result<BTreeMap<String, String>, Error> {
-    let file = |name: &str| {
+    let read_entry = |name: &str| {
         let path = data_dir.join(name);
         let missing = || Error::Damaged { path: path.clone(), what: "it is missing".into() };
         Ok((name.to_owned(), read(&path)?.ok_or_else(missing)?))
     };
-    SHARED.into_iter().map(file).collect()
+    SHARED.into_iter().map(read_entry).collect()
 }
 
 /// Creates a directory and its parents with mode 0700.
 pub fn create_dir(path: &Path) -> Result<(), Error> {
-    let file = |source| Error::File { action: "create the directory", path: path.to_owned(), source };
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(file)
+    let to_error = |source| Error::File { action: "create the directory", path: path.to_owned(), source };
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(to_error)
 }
 
 /// Reads a file, or returns `None` if it does not exist.
@@ -63,49 +63,49 @@ pub fn write(path: &Path, content: &[u8]) -> Result<(), Error> {
 pub fn write_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Append to the full name, to avoid clashing with other files.
-    let mut draft = path.to_owned();
-    draft.as_mut_os_string().push(".draft");
-    // Concurrent writers of one file would remove or half-publish each other's draft.
-    let _lock = DraftLock::acquire(&draft);
+    let mut temp_path = path.to_owned();
+    temp_path.as_mut_os_string().push(".draft");
+    // Concurrent writers of one file would remove or half-publish each other's temporary file.
+    let _lock = TempFileLock::acquire(&temp_path);
     let attempt = || {
-        match fs::remove_file(&draft) {
+        match fs::remove_file(&temp_path) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),
             _ => {}
         }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
         file.write_all(content)?;
         file.sync_all()?;
-        fs::rename(&draft, path)?;
+        fs::rename(&temp_path, path)?;
         fs::File::open(dir)?.sync_all()
     };
     attempt().inspect_err(|_| {
         // Do not leave a partial file on a full disk.
-        let _ = fs::remove_file(&draft);
+        let _ = fs::remove_file(&temp_path);
     })
 }
 
 /// The temporary files being written.
-static DRAFTS: (Mutex<BTreeSet<PathBuf>>, Condvar) = (Mutex::new(BTreeSet::new()), Condvar::new());
+static TEMP_FILES: (Mutex<BTreeSet<PathBuf>>, Condvar) = (Mutex::new(BTreeSet::new()), Condvar::new());
 
 /// An in-process lock on a temporary file.
-struct DraftLock<'a>(&'a Path);
+struct TempFileLock<'a>(&'a Path);
 
-impl DraftLock<'_> {
-    fn acquire(path: &Path) -> DraftLock<'_> {
-        let free = DRAFTS.1.wait_while(Self::all(), |drafts| drafts.contains(path));
-        free.unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
-        DraftLock(path)
+impl TempFileLock<'_> {
+    fn acquire(path: &Path) -> TempFileLock<'_> {
+        let guard = TEMP_FILES.1.wait_while(Self::locked_paths(), |paths| paths.contains(path));
+        guard.unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
+        TempFileLock(path)
     }
 
-    fn all() -> MutexGuard<'static, BTreeSet<PathBuf>> {
-        DRAFTS.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked_paths() -> MutexGuard<'static, BTreeSet<PathBuf>> {
+        TEMP_FILES.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for DraftLock<'_> {
+impl Drop for TempFileLock<'_> {
     fn drop(&mut self) {
-        Self::all().remove(self.0);
-        DRAFTS.1.notify_all();
+        Self::locked_paths().remove(self.0);
+        TEMP_FILES.1.notify_all();
     }
 }
 
@@ -125,6 +125,6 @@ mod tests {
         });
         let text = read(&path).expect("readable").expect("there");
         assert!(text.len() == 5000 && text.bytes().all(|byte| byte == text.as_bytes()[0]), "{text}");
-        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1, "no draft is left");
+        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1, "no temporary file remains");
     }
 }

@@ -69,15 +69,15 @@ impl Endpoint {
     pub fn read(kubeconfig: &str) -> Result<Endpoint, String> {
         let config = input::document(kubeconfig).and_then(|document| document.to_value_with(Numbers::Strings));
         let config = config.map_err(|error| error.to_string())?;
-        let named = |list: &str, part: &str, name: &str| {
-            let found = items(&config, list).iter().find(|it| str_field(it, "name") == name);
-            found.map(|it| it[part].clone()).ok_or_else(|| format!("{list}: there is none named {name:?}"))
+        let find_entry = |list: &str, field: &str, name: &str| {
+            let found = items(&config, list).iter().find(|entry| str_field(entry, "name") == name);
+            found.map(|entry| entry[field].clone()).ok_or_else(|| format!("{list}: no entry is named {name:?}"))
         };
-        let context = named("contexts", "context", str_field(&config, "current-context"))?;
-        let cluster = named("clusters", "cluster", str_field(&context, "cluster"))?;
+        let context = find_entry("contexts", "context", str_field(&config, "current-context"))?;
+        let cluster = find_entry("clusters", "cluster", str_field(&context, "cluster"))?;
         let user = match str_field(&context, "user") {
             "" => Value::Null,
-            name => named("users", "user", name)?,
+            name => find_entry("users", "user", name)?,
         };
         if let Some(method) =
             ["exec", "auth-provider", "username"].into_iter().find(|method| user.get(method).is_some())
@@ -101,13 +101,14 @@ impl Endpoint {
             }
             None => non_empty_str(&user, "token").map(str::to_owned),
         };
-        let named = [
+        let file_fields = [
             (&cluster, "certificate-authority"),
             (&user, "client-certificate"),
             (&user, "client-key"),
             (&user, "tokenFile"),
         ];
-        let files = named.iter().filter_map(|(of, name)| non_empty_str(of, name)).map(PathBuf::from).collect();
+        let files =
+            file_fields.iter().filter_map(|(section, name)| non_empty_str(section, name)).map(PathBuf::from).collect();
         Ok(Endpoint { http: build((*tls).clone())?, url, token, files })
     }
 
@@ -119,25 +120,25 @@ impl Endpoint {
         }
     }
 
-    fn failed(&self, cause: &str) -> String {
+    fn post_error(&self, cause: &str) -> String {
         format!("Post \"{}\": {cause}", self.url)
     }
 
     /// Posts a review and returns the response.
     pub async fn review(&self, review: &Value, timeout: Duration) -> Result<Value, String> {
-        fetch_json(self.post(review), timeout).await.map_err(|cause| self.failed(&cause))
+        fetch_json(self.post(review), timeout).await.map_err(|cause| self.post_error(&cause))
     }
 
     /// Posts a body and checks only the status.
     pub async fn notify(&self, body: &impl Serialize, timeout: Duration) -> Result<(), String> {
         let response = self.post(body).timeout(timeout).send().await.and_then(reqwest::Response::error_for_status);
-        response.map(drop).map_err(|error| self.failed(&reason(&error)))
+        response.map(drop).map_err(|error| self.post_error(&reason(&error)))
     }
 }
 
 /// Reads a PEM field, inline or from its file.
-fn pem(of: &Value, name: &str) -> Result<Vec<u8>, String> {
-    match (non_empty_str(of, &format!("{name}-data")), non_empty_str(of, name)) {
+fn pem(section: &Value, name: &str) -> Result<Vec<u8>, String> {
+    match (non_empty_str(section, &format!("{name}-data")), non_empty_str(section, name)) {
         (Some(data), _) => {
             let bytes = BASE64_STANDARD.decode(data).map_err(|_| format!("{name}-data: not valid base64"))?;
             Ok(input::to_utf8(&bytes).map_err(|error| format!("{name}-data: {error}"))?.into_owned())
@@ -171,19 +172,19 @@ impl<K, A> Default for TtlCache<K, A> {
 
 impl<K: Eq + Hash, A: Clone> TtlCache<K, A> {
     pub fn get(&self, key: &K) -> Option<A> {
-        let known = self.0.lock().ok()?;
-        known.get(key).filter(|(until, _)| clock::instant() < *until).map(|(_, response)| response.clone())
+        let entries = self.0.lock().ok()?;
+        entries.get(key).filter(|(expires_at, _)| clock::instant() < *expires_at).map(|(_, response)| response.clone())
     }
 
     pub fn put(&self, key: K, response: A, ttl: Duration) {
-        let (Ok(mut known), now) = (self.0.lock(), clock::instant()) else { return };
-        if known.len() >= MAX_CACHE_ENTRIES {
-            known.retain(|_, (until, _)| now < *until);
+        let (Ok(mut entries), now) = (self.0.lock(), clock::instant()) else { return };
+        if entries.len() >= MAX_CACHE_ENTRIES {
+            entries.retain(|_, (expires_at, _)| now < *expires_at);
         }
         // When full, clear the cache rather than reject.
-        if known.len() >= MAX_CACHE_ENTRIES {
-            known.clear();
+        if entries.len() >= MAX_CACHE_ENTRIES {
+            entries.clear();
         }
-        known.insert(key, (now + ttl, response));
+        entries.insert(key, (now + ttl, response));
     }
 }

@@ -49,21 +49,21 @@ pub fn document(text: &str) -> Result<Node, String> {
 }
 
 /// Like [`parse`], for an embedded document.
-pub fn parse_node<T: DeserializeOwned>(whole: &Node, group: &str, versions: &[&str], kind: &str) -> Result<T, String> {
+pub fn parse_node<T: DeserializeOwned>(root: &Node, group: &str, versions: &[&str], kind: &str) -> Result<T, String> {
     let expected = format!("expected apiVersion {group}/{} and kind {kind}", versions[0]);
-    if whole.is_null() {
+    if root.is_null() {
         return Err(format!("the file is empty; {expected}"));
     }
     let api_versions = versions.iter().map(|version| format!("{group}/{version}")).collect();
     for (name, accepted) in [("kind", vec![kind.to_owned()]), ("apiVersion", api_versions)] {
-        let Some(found) = whole.get(name) else {
-            return Err(format!("line {}: {name} is missing; {expected}", whole.line()));
+        let Some(found) = root.get(name) else {
+            return Err(format!("line {}: {name} is missing; {expected}", root.line()));
         };
         if !accepted.iter().any(|accepted| found.as_text() == Some(accepted.as_str())) {
             return Err(format!("line {}: wrong {name}; {expected}", found.line()));
         }
     }
-    whole.without(&["apiVersion", "kind", "metadata"]).deserialize().map_err(|error| error.to_string())
+    root.without(&["apiVersion", "kind", "metadata"]).deserialize().map_err(|error| error.to_string())
 }
 
 /// Adds the line to an error that starts with the path of a field in `text`.
@@ -84,7 +84,7 @@ impl<S: ConfigFile> Reloadable<S> {
         let file = Reloadable { path, contents: Mutex::default(), current: watch::Sender::new(Arc::default()) };
         match file.reload() {
             Ok(_) => Ok(file),
-            Err(what) => Err(Error::Settings { flag: S::FLAG, path: file.path.unwrap_or_default(), what }),
+            Err(message) => Err(Error::Settings { flag: S::FLAG, path: file.path.unwrap_or_default(), what: message }),
         }
     }
 
@@ -96,19 +96,19 @@ impl<S: ConfigFile> Reloadable<S> {
     pub fn reload(&self) -> Result<bool, String> {
         let Some(path) = &self.path else { return Ok(false) };
         let text = input::read(path).map_err(|error| error.to_string())?;
-        let whole = |named: &S| {
+        let read_contents = |config: &S| {
             // A missing file is reported when it is used.
-            let named = named.files().into_iter().map(|path| fs::read(path).unwrap_or_default());
-            [text.clone().into_bytes()].into_iter().chain(named).collect::<Vec<_>>()
+            let referenced = config.files().into_iter().map(|path| fs::read(path).unwrap_or_default());
+            [text.clone().into_bytes()].into_iter().chain(referenced).collect::<Vec<_>>()
         };
         let mut contents = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
-        if *contents == whole(&self.current()) {
+        if *contents == read_contents(&self.current()) {
             return Ok(false);
         }
-        let read =
+        let parsed =
             S::read_in(&text, path.parent().unwrap_or(Path::new(""))).map_err(|error| with_line(&text, error))?;
-        *contents = whole(&read);
-        self.current.send_replace(Arc::new(read));
+        *contents = read_contents(&parsed);
+        self.current.send_replace(Arc::new(parsed));
         Ok(true)
     }
 
@@ -119,9 +119,9 @@ impl<S: ConfigFile> Reloadable<S> {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             match self.reload() {
-                Ok(is_new) => {
+                Ok(changed) => {
                     logged = None;
-                    if is_new {
+                    if changed {
                         tracing::warn!(flag = S::FLAG, file = %path.display(), "reloaded configuration file");
                     }
                 }
@@ -147,7 +147,7 @@ mod tests {
         const FLAG: &'static str = "number";
 
         fn read(text: &str) -> Result<Self, String> {
-            text.parse().map(Number).map_err(|_| format!("{text:?} is no number"))
+            text.parse().map(Number).map_err(|_| format!("{text:?} is not a number"))
         }
     }
 
@@ -161,7 +161,7 @@ mod tests {
         let file = load().unwrap();
         assert_eq!((file.current().0, file.reload()), (7, Ok(false)));
         fs::write(&path, "many").unwrap();
-        assert_eq!((file.reload(), file.current().0), (Err("\"many\" is no number".to_owned()), 7));
+        assert_eq!((file.reload(), file.current().0), (Err("\"many\" is not a number".to_owned()), 7));
         fs::write(&path, "8").unwrap();
         assert_eq!((file.reload(), file.current().0), (Ok(true), 8));
         assert_eq!(Reloadable::<Number>::load(None).unwrap().current().0, 0);

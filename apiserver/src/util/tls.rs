@@ -15,8 +15,8 @@ use tls_verify::{CaBundle, Verifier};
 pub type ClientIdentity = Option<(CertificateDer<'static>, PrivateKeyDer<'static>)>;
 
 /// Decodes an object's `caBundle`.
-pub fn bundle(of: &Value) -> Result<Vec<u8>, String> {
-    BASE64_STANDARD.decode(str_field(of, "caBundle")).map_err(|error| format!("caBundle: {error}"))
+pub fn bundle(object: &Value) -> Result<Vec<u8>, String> {
+    BASE64_STANDARD.decode(str_field(object, "caBundle")).map_err(|error| format!("caBundle: {error}"))
 }
 
 /// Trusts a PEM bundle, or the system roots if it is empty.

@@ -60,7 +60,7 @@ impl<S: AsyncWrite + Unpin> CoalescingStream<S> {
         while self.sent < self.buffer.len() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer[self.sent..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                taken => self.sent += taken,
+                accepted => self.sent += accepted,
             }
         }
         self.buffer.clear();
@@ -70,8 +70,8 @@ impl<S: AsyncWrite + Unpin> CoalescingStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for CoalescingStream<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, into)
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
@@ -84,13 +84,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
             // Buffering a large write would only copy it.
             return Pin::new(&mut self.stream).poll_write(cx, bytes);
         }
-        let taken = &bytes[..bytes.len().min(MAX_BUFFER_BYTES - self.buffer.len())];
+        let accepted = &bytes[..bytes.len().min(MAX_BUFFER_BYTES - self.buffer.len())];
         // Grow in powers of two, so that the maximum is hit exactly.
-        let additional = (self.buffer.len() + taken.len()).next_power_of_two() - self.buffer.len();
+        let additional = (self.buffer.len() + accepted.len()).next_power_of_two() - self.buffer.len();
         self.buffer.reserve_exact(additional);
-        self.buffer.extend_from_slice(taken);
+        self.buffer.extend_from_slice(accepted);
         self.has_grown = true;
-        Poll::Ready(Ok(taken.len()))
+        Poll::Ready(Ok(accepted.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -136,8 +136,8 @@ mod tests {
 
     #[tokio::test]
     async fn data_arrives_complete_and_in_order() {
-        let (near, mut far) = tokio::io::duplex(1000);
-        let mut writer = CoalescingStream::new(near);
+        let (local, mut remote) = tokio::io::duplex(1000);
+        let mut writer = CoalescingStream::new(local);
         let chunks: Vec<Vec<u8>> = [
             9,
             300,
@@ -157,31 +157,31 @@ mod tests {
             }
             writer.flush().await
         };
-        let mut arrived = vec![0; chunks.iter().map(Vec::len).sum()];
-        tokio::try_join!(written, far.read_exact(&mut arrived)).unwrap();
-        assert!(arrived == chunks.concat());
-        assert_eq!(writer.buffer.capacity(), 0, "the room of a long answer is given back");
+        let mut received = vec![0; chunks.iter().map(Vec::len).sum()];
+        tokio::try_join!(written, remote.read_exact(&mut received)).unwrap();
+        assert!(received == chunks.concat());
+        assert_eq!(writer.buffer.capacity(), 0, "the buffer of a large response is freed");
         assert!(!writer.is_write_vectored());
     }
 
     #[tokio::test]
     async fn flush_yields_to_runnable_writers() {
-        let (near, mut far) = tokio::io::duplex(64 << 10);
-        let writer = std::sync::Arc::new(tokio::sync::Mutex::new(CoalescingStream::new(near)));
+        let (local, mut remote) = tokio::io::duplex(64 << 10);
+        let writer = std::sync::Arc::new(tokio::sync::Mutex::new(CoalescingStream::new(local)));
         let second = writer.clone();
         writer.lock().await.write_all(b"one ").await.unwrap();
         let flushed = tokio::spawn(async move {
             std::future::poll_fn(|cx| match writer.try_lock() {
                 Ok(mut writer) => Pin::new(&mut *writer).poll_flush(cx),
-                Err(_) => unreachable!("nobody holds it across a turn"),
+                Err(_) => unreachable!("the lock is never held across a yield"),
             })
             .await
         });
         let written = tokio::spawn(async move { second.lock().await.write_all(b"two").await });
         written.await.unwrap().unwrap();
         flushed.await.unwrap().unwrap();
-        let mut arrived = [0; 7];
-        assert_eq!(far.read(&mut arrived).await.unwrap(), 7, "one write brought both");
-        assert_eq!(&arrived, b"one two");
+        let mut received = [0; 7];
+        assert_eq!(remote.read(&mut received).await.unwrap(), 7, "both writes are coalesced");
+        assert_eq!(&received, b"one two");
     }
 }

@@ -67,7 +67,7 @@ pub enum Command {
         server: RunningServer,
         /// Name, address or ID of the server, as shown by `minik8s status`.
         #[arg(value_name = "SERVER")]
-        which: String,
+        member: String,
     },
     /// Delete all pods, volumes, network configuration and cluster data from this machine. Stop minik8s first.
     Uninstall(Uninstall),
@@ -144,7 +144,7 @@ pub fn named_cluster_dir(default_dir: &Path, name: &str) -> PathBuf {
 #[derive(Args, Debug)]
 pub struct Kubeconfig {
     #[command(flatten)]
-    pub installed: LocalCluster,
+    pub cluster: LocalCluster,
     /// Merge into the file named by KUBECONFIG, or ~/.kube/config. Other entries are kept.
     #[arg(long)]
     pub merge: bool,
@@ -161,7 +161,7 @@ pub struct Kubeconfig {
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Token {
     #[command(flatten)]
-    pub installed: LocalCluster,
+    pub cluster: LocalCluster,
     #[command(subcommand)]
     pub action: Option<TokenAction>,
 }
@@ -361,8 +361,7 @@ impl Access {
     pub fn resolve(self, data_dir: &Path) -> Result<apiserver::Access, String> {
         let audit_flags =
             [("log-path", &self.audit_log_path), ("webhook-config-file", &self.audit_webhook_config_file)];
-        if let Some((flag, _)) =
-            audit_flags.iter().find(|(_, given)| self.audit_policy_file.is_none() && given.is_some())
+        if let Some((flag, _)) = audit_flags.iter().find(|(_, path)| self.audit_policy_file.is_none() && path.is_some())
         {
             return Err(format!("--audit-{flag} needs --audit-policy-file, which selects the requests to log"));
         }
@@ -370,7 +369,7 @@ impl Access {
             policy,
             log: self.audit_log_path.unwrap_or_else(|| data_dir.join("audit.log")),
             max_bytes: u64::from(self.audit_log_maxsize) << 20,
-            keep: self.audit_log_maxbackup,
+            max_backups: self.audit_log_maxbackup,
             webhook: self.audit_webhook_config_file,
         });
         Ok(apiserver::Access {
@@ -398,7 +397,7 @@ pub enum ServerAction {
 #[derive(Args, Debug)]
 pub struct Uninstall {
     #[command(flatten)]
-    pub installed: LocalCluster,
+    pub cluster: LocalCluster,
     /// The node's run directory. Needed only if the data directory does not record it.
     #[arg(long, env = "MINIK8S_RUN_DIR", value_name = "DIR")]
     pub run_dir: Option<PathBuf>,
@@ -509,7 +508,7 @@ pub enum SnapshotAction {
     /// List and verify the server's automatic snapshots.
     Ls {
         #[command(flatten)]
-        installed: LocalCluster,
+        cluster: LocalCluster,
         #[command(flatten)]
         secret: PassphraseFile,
     },
@@ -520,7 +519,7 @@ pub enum SnapshotAction {
         #[arg(long)]
         in_place: bool,
         #[command(flatten)]
-        installed: LocalCluster,
+        cluster: LocalCluster,
         #[command(flatten)]
         secret: PassphraseFile,
         /// Snapshot file to restore, or - for standard input.
@@ -563,7 +562,7 @@ pub enum SigningAction {
 #[derive(Args, Debug)]
 pub struct RunningServer {
     #[command(flatten)]
-    pub installed: LocalCluster,
+    pub cluster: LocalCluster,
     /// Kubeconfig of the server to connect to. Defaults to the one in --data-dir, then to KUBECONFIG.
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,

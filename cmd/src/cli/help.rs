@@ -93,14 +93,14 @@ mod tests {
     fn help_lists_every_command_in_order() {
         for command in Cli::command().get_subcommands() {
             let name = command.get_name();
-            assert!(ORDER.iter().any(|(known, _)| *known == name), "{name} is missing from ORDER");
+            assert!(ORDER.iter().any(|(listed_name, _)| *listed_name == name), "{name} is missing from ORDER");
         }
         let help = command().render_help().to_string();
-        let places: Vec<usize> = ["dev ", "server ", "agent ", "kubeconfig ", "status ", "version ", "help "]
+        let positions: Vec<usize> = ["dev ", "server ", "agent ", "kubeconfig ", "status ", "version ", "help "]
             .iter()
             .map(|name| help.find(&format!("\n  {name}")).unwrap_or_else(|| panic!("{name}: {help}")))
             .collect();
-        assert!(places.is_sorted(), "{help}");
+        assert!(positions.is_sorted(), "{help}");
         assert!(help.contains("First steps"), "{help}");
     }
 
@@ -114,9 +114,9 @@ mod tests {
 
     #[test]
     fn help_succeeds_and_typos_get_a_suggestion() {
-        for words in [&["minik8s", "help"][..], &["minik8s", "help", "server"], &["minik8s", "server", "--help"]] {
-            let error = command().try_get_matches_from(words).expect_err("help");
-            assert_eq!(error.exit_code(), 0, "{words:?}");
+        for args in [&["minik8s", "help"][..], &["minik8s", "help", "server"], &["minik8s", "server", "--help"]] {
+            let error = command().try_get_matches_from(args).expect_err("help");
+            assert_eq!(error.exit_code(), 0, "{args:?}");
         }
         let error = command().try_get_matches_from(["minik8s", "statsu"]).expect_err("unknown");
         assert!(error.exit_code() == 2 && error.to_string().contains("status"), "{error}");

@@ -17,9 +17,9 @@ fn overwrite(secret: &[u8]) -> io::Result<()> {
     File::open("/proc/self/cmdline")?.read_to_end(&mut cmdline)?;
     let mut memory = OpenOptions::new().write(true).open("/proc/self/mem")?;
     let mut from = 0;
-    while let Some(at) = find(&cmdline[from..], secret).map(|at| from + at) {
-        from = at + secret.len();
-        let address = start + at as u64;
+    while let Some(offset) = find(&cmdline[from..], secret).map(|offset| from + offset) {
+        from = offset + secret.len();
+        let address = start + offset as u64;
         if address + secret.len() as u64 > end {
             break;
         }
@@ -29,8 +29,8 @@ fn overwrite(secret: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-fn find(text: &[u8], part: &[u8]) -> Option<usize> {
-    if part.is_empty() { None } else { text.windows(part.len()).position(|window| window == part) }
+fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
+    if needle.is_empty() { None } else { haystack.windows(needle.len()).position(|window| window == needle) }
 }
 
 /// Returns the memory range of the process's arguments (`arg_start` and `arg_end` in proc_pid_stat(5)).

@@ -51,8 +51,9 @@ fn join_unique<'a>(causes: impl Iterator<Item = &'a str>) -> String {
 
 /// Strips the `(os error N)` suffix that Rust adds to system errors.
 fn strip_errno(phrase: &str) -> String {
-    let number = phrase.find(" (os error ").and_then(|at| Some((at, at + phrase[at..].find(')')? + 1)));
-    number.map_or_else(|| phrase.to_owned(), |(from, to)| [&phrase[..from], &phrase[to..]].concat())
+    let suffix_range =
+        phrase.find(" (os error ").and_then(|start| Some((start, start + phrase[start..].find(')')? + 1)));
+    suffix_range.map_or_else(|| phrase.to_owned(), |(from, to)| [&phrase[..from], &phrase[to..]].concat())
 }
 
 /// Formats a table with aligned columns, as kubectl does.

@@ -31,22 +31,22 @@ fn parse_from(args: Vec<OsString>) -> Result<Command, clap::Error> {
         && let Some(path) = sub_matches.try_get_one::<PathBuf>("file").ok().flatten()
         && matches!(name, "server" | "agent" | "dev")
     {
-        let in_file = |reason: String| {
+        let config_error = |reason: String| {
             let message = format!("--config {}: {reason}", path.display());
             help::command().error(ErrorKind::ValueValidation, crate::cli::output::escape(&message))
         };
-        let extra = arguments(name, path, sub_matches).map_err(in_file)?;
+        let extra = arguments(name, path, sub_matches).map_err(config_error)?;
         // The file contributes only flags that are not set otherwise, so it cannot override or repeat one.
-        let args = args.into_iter().chain(extra.iter().map(Argument::word));
+        let args = args.into_iter().chain(extra.iter().map(Argument::to_arg));
         let parsed = help::command().try_get_matches_from(args);
-        matches = parsed.map_err(|error| invalid_value(&error, &extra).map_or(error, in_file))?;
+        matches = parsed.map_err(|error| invalid_value(&error, &extra).map_or(error, config_error))?;
     }
     let mut command = Cli::from_arg_matches(&matches)?.command;
     if let Some((_, sub_matches)) = matches.subcommand() {
         // Argument groups have IDs too, but no values.
         let source = |id: &str| sub_matches.try_contains_id(id).ok().and_then(|_| sub_matches.value_source(id));
-        let ids_where = |wanted: &dyn Fn(&str) -> bool| {
-            let ids = sub_matches.ids().map(clap::Id::as_str).filter(|id| wanted(id));
+        let ids_where = |predicate: &dyn Fn(&str) -> bool| {
+            let ids = sub_matches.ids().map(clap::Id::as_str).filter(|id| predicate(id));
             ids.map(str::to_owned).collect()
         };
         let is_default = |id: &str| match source(id) {
@@ -82,7 +82,7 @@ struct Argument {
 }
 
 impl Argument {
-    fn word(&self) -> OsString {
+    fn to_arg(&self) -> OsString {
         let Argument { flag, value, .. } = self;
         value.as_ref().map_or_else(|| format!("--{flag}"), |value| format!("--{flag}={value}")).into()
     }
@@ -99,18 +99,18 @@ fn arguments(subcommand: &str, path: &Path, sub_matches: &ArgMatches) -> Result<
         format!("line {}: expected a map of flags, such as `data-dir: /srv/minik8s`", document.line())
     })?;
     let cli = Cli::command();
-    let known = cli.find_subcommand(subcommand).into_iter().flat_map(clap::Command::get_arguments);
-    let known: Vec<&clap::Arg> = known.collect();
+    let defined_flags = cli.find_subcommand(subcommand).into_iter().flat_map(clap::Command::get_arguments);
+    let defined_flags: Vec<&clap::Arg> = defined_flags.collect();
     let mut out = Vec::new();
     for (key, value) in flags {
         let (flag, line) = (key.as_text().unwrap_or_default(), key.line());
-        let arg = known.iter().find(|a| a.get_long() == Some(flag) && flag != "config");
-        let arg = arg.ok_or_else(|| format!("line {line}: {subcommand} has no flag named {:?}", key.shown_key()))?;
+        let arg = defined_flags.iter().find(|a| a.get_long() == Some(flag) && flag != "config");
+        let arg = arg.ok_or_else(|| format!("line {line}: {subcommand} has no flag named {:?}", key.redacted_key()))?;
         let source = sub_matches.value_source(arg.get_id().as_str());
         if matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable)) {
             continue;
         }
-        let expected = |what: &str| format!("line {line}: {flag}: expected {what}");
+        let expected = |description: &str| format!("line {line}: {flag}: expected {description}");
         for item in value.as_list().unwrap_or(std::slice::from_ref(value)) {
             if arg.get_action().takes_values() {
                 let text = flag_value(flag, item).ok_or_else(|| expected("a value or a list of values"))?;
@@ -218,8 +218,8 @@ mod tests {
     #[test]
     fn variables_apply_only_to_commands_that_use_them() {
         // The variables are set only in a child process, because concurrent tests read the environment.
-        const CHILD: [&str; 2] = ["MINIK8S_REGISTRIES", "MINIK8S_DATA_DIR"];
-        if std::env::var_os(CHILD[0]).is_some() {
+        const CHILD_VARIABLES: [&str; 2] = ["MINIK8S_REGISTRIES", "MINIK8S_DATA_DIR"];
+        if std::env::var_os(CHILD_VARIABLES[0]).is_some() {
             let Ok(Command::Server(flags)) = parsed(&["server"]) else { panic!("a server is expected") };
             assert!(flags.node.registries.is_some() && flags.node().is_ok_and(|node| node.is_none()));
             let Ok(Command::Dev(flags)) = parsed(&["dev", "--name", "b"]) else { panic!("a dev cluster is expected") };
@@ -231,8 +231,9 @@ mod tests {
             return;
         }
         let name = "cli::parse::tests::variables_apply_only_to_commands_that_use_them";
-        let mut again = std::process::Command::new(std::env::current_exe().expect("this test"));
-        let output = again.args(["--exact", name]).envs(CHILD.map(|name| (name, "/x"))).output().expect("run");
+        let mut child = std::process::Command::new(std::env::current_exe().expect("this test"));
+        let output =
+            child.args(["--exact", name]).envs(CHILD_VARIABLES.map(|name| (name, "/x"))).output().expect("run");
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
     }
@@ -240,11 +241,11 @@ mod tests {
     #[test]
     fn name_selects_the_data_directory() {
         let dir = |args: &[&str]| match parsed(args).expect("parsed") {
-            Command::Kubeconfig(Kubeconfig { installed, .. })
-            | Command::Token(Token { installed, .. })
-            | Command::Uninstall(Uninstall { installed, .. })
-            | Command::Snapshot { action: SnapshotAction::Ls { installed, .. } }
-            | Command::Status { server: RunningServer { installed, .. }, .. } => installed.data_dir(),
+            Command::Kubeconfig(Kubeconfig { cluster: installed, .. })
+            | Command::Token(Token { cluster: installed, .. })
+            | Command::Uninstall(Uninstall { cluster: installed, .. })
+            | Command::Snapshot { action: SnapshotAction::Ls { cluster: installed, .. } }
+            | Command::Status { server: RunningServer { cluster: installed, .. }, .. } => installed.data_dir(),
             Command::Image(image) => image.data_dir(),
             other => panic!("{other:?}"),
         };
@@ -260,12 +261,12 @@ mod tests {
 
     #[test]
     fn cluster_dns_defaults_into_service_cidr() {
-        let other = " --service-cidr 10.1.0.0/16";
-        for (args, want, repeated) in [
+        let cidr_flag = " --service-cidr 10.1.0.0/16";
+        for (args, want, formatted_flags) in [
             (&["server"][..], "10.96.0.10", ""),
-            (&["server", "--service-cidr", "10.1.0.0/16"], "10.1.0.10", other),
+            (&["server", "--service-cidr", "10.1.0.0/16"], "10.1.0.10", cidr_flag),
             (&["server", "--service-cidr", "10.0.0.0/8"], "10.96.0.10", " --service-cidr 10.0.0.0/8"),
-            (&["dev", "--name", "b", "--service-cidr", "10.1.0.0/16"], "10.1.0.10", other),
+            (&["dev", "--name", "b", "--service-cidr", "10.1.0.0/16"], "10.1.0.10", cidr_flag),
             (&["server", "--service-cidr", "fd00:1::/112"], "fd00:1::a", " --service-cidr fd00:1::/112"),
             (
                 &["server", "--service-cidr", "fd00:1::/112,10.96.0.0/16"],
@@ -284,34 +285,37 @@ mod tests {
                 other => panic!("{other:?}"),
             };
             assert_eq!(networks.cluster_dns.to_string(), want, "{args:?}");
-            assert_eq!(networks.non_default_flags(), repeated, "{args:?}");
+            assert_eq!(networks.non_default_flags(), formatted_flags, "{args:?}");
         }
     }
 
     #[test]
     fn load_balancer_pool_must_not_overlap_cluster_cidrs() {
-        for (pool, wanted) in [
+        for (pool, expected) in [
             ("10.0.0.5-10.0.0.9,fd77::100/120", Ok(" --load-balancer-pool 10.0.0.5-10.0.0.9,fd77::100-fd77::1ff")),
             ("10.0.0.5,10.244.7.7", Err("--load-balancer-pool 10.244.7.7 overlaps --cluster-cidr 10.244.0.0/16")),
             ("10.95.0.1-10.97.0.1", Err("overlaps --service-cidr 10.96.0.0/16")),
             ("10.0.0.5-9", Err("'--load-balancer-pool <RANGE>': must be such as")),
         ] {
-            let repeated = parsed(&["dev", "--load-balancer-pool", pool]).and_then(|command| match command {
+            let formatted_flags = parsed(&["dev", "--load-balancer-pool", pool]).and_then(|command| match command {
                 Command::Dev(flags) => flags.networks.pool().map(|_| flags.networks.non_default_flags()),
                 other => panic!("{other:?}"),
             });
-            match wanted {
-                Ok(wanted) => assert_eq!(repeated.as_deref(), Ok(wanted)),
-                Err(wanted) => assert!(repeated.as_ref().is_err_and(|reason| reason.contains(wanted)), "{repeated:?}"),
+            match expected {
+                Ok(expected) => assert_eq!(formatted_flags.as_deref(), Ok(expected)),
+                Err(expected) => assert!(
+                    formatted_flags.as_ref().is_err_and(|reason| reason.contains(expected)),
+                    "{formatted_flags:?}"
+                ),
             }
         }
     }
 
     #[test]
     fn node_ip_accepts_one_address_per_family() {
-        for (ips, is_good) in [("10.0.0.1", true), ("fd00::1,10.0.0.1", true), ("10.0.0.1,10.0.0.2", false)] {
+        for (ips, is_valid) in [("10.0.0.1", true), ("fd00::1,10.0.0.1", true), ("10.0.0.1,10.0.0.2", false)] {
             let found = parsed(&["server", "--node", "--node-ip", ips]);
-            assert_eq!(found.is_ok(), is_good, "{ips}");
+            assert_eq!(found.is_ok(), is_valid, "{ips}");
             assert!(found.err().is_none_or(|error| error.to_string().contains("--node-ip")), "{ips}");
         }
     }

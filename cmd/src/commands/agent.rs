@@ -78,8 +78,8 @@ async fn run_node(config: &node::Config, hollow: Option<usize>, rollback: &mut R
         let end = async {
             tokio::select! {
                 shutdown = &mut shutdown => Some(shutdown),
-                to = agent.wait_for_ip_change() => {
-                    report_ip_change(to);
+                new_ip = agent.wait_for_ip_change() => {
+                    report_ip_change(new_ip);
                     None
                 }
             }
@@ -93,8 +93,8 @@ async fn run_node(config: &node::Config, hollow: Option<usize>, rollback: &mut R
 }
 
 /// Reports a restart caused by a change of the machine's IP address.
-pub fn report_ip_change(to: IpAddr) {
-    println!("this machine's IP address changed to {to}; restarting");
+pub fn report_ip_change(new_ip: IpAddr) {
+    println!("this machine's IP address changed to {new_ip}; restarting");
 }
 
 /// Completes the config of a node that runs in the same process as `server`.
@@ -123,7 +123,7 @@ pub async fn start_embedded(node: &node::Config) -> node::Agent {
 
 /// Checks, before the server starts, that the embedded node does not conflict with other nodes on this machine.
 pub async fn check_conflicts(node: &node::Config, networks: &flags::Networks) -> Result<()> {
-    Ok(node::network::check_clashes(node, &cluster(networks)).await?)
+    Ok(node::network::check_conflicts(node, &cluster(networks)).await?)
 }
 
 /// Runs the embedded node's preflight checks before the server starts listening on `bind`.
@@ -171,21 +171,21 @@ pub async fn report_progress_until<T>(
 
 /// Prints when the node has joined and when it is Ready, and until then why it is not.
 async fn report_progress(agent: &node::Agent, name: &str) {
-    let mut standing = agent.registration();
-    if standing.wait_for(|standing| *standing != RegistrationState::Unregistered).await.is_err() {
+    let mut state = agent.registration();
+    if state.wait_for(|state| *state != RegistrationState::Unregistered).await.is_err() {
         return;
     }
     println!("node {name} has joined the cluster of {}", agent.server().unwrap_or_default());
     let mut last_reported = String::new();
     loop {
-        let ready = standing.wait_for(|standing| *standing == RegistrationState::Ready);
+        let ready = state.wait_for(|state| *state == RegistrationState::Ready);
         match tokio::time::timeout(NOT_READY_REPORT_INTERVAL, ready).await.map(|ready| ready.is_ok()) {
             Ok(true) => return println!("node {name} is Ready"),
             // The agent has stopped.
             Ok(false) => return,
             Err(_) => {}
         }
-        if let RegistrationState::NotReady(reason) = &*standing.borrow()
+        if let RegistrationState::NotReady(reason) = &*state.borrow()
             && *reason != last_reported
         {
             println!("node {name} is not Ready yet: {reason}");
@@ -231,8 +231,8 @@ fn hostname() -> Result<String> {
 }
 
 /// Converts a host name to a node name, which must not contain capitals or `_`.
-fn hostname_to_node_name(machine: &str) -> String {
-    machine.trim().to_lowercase().replace('_', "-")
+fn hostname_to_node_name(host_name: &str) -> String {
+    host_name.trim().to_lowercase().replace('_', "-")
 }
 
 #[cfg(test)]
@@ -241,8 +241,9 @@ mod tests {
 
     #[test]
     fn host_names_become_valid_node_names() {
-        for (machine, node) in [("node-a\n", "node-a"), ("Annes_PC", "annes-pc"), ("a.example.org", "a.example.org")] {
-            assert_eq!(flags::node_name(&hostname_to_node_name(machine)).as_deref(), Ok(node));
+        for (host_name, node) in [("node-a\n", "node-a"), ("Annes_PC", "annes-pc"), ("a.example.org", "a.example.org")]
+        {
+            assert_eq!(flags::node_name(&hostname_to_node_name(host_name)).as_deref(), Ok(node));
         }
     }
 }

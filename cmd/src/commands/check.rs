@@ -12,7 +12,7 @@ mod policies;
 mod tls_probe;
 
 use anyhow::{Context, Result, ensure};
-use node::preflight::{Need, Requirement};
+use node::preflight::{Necessity, Requirement};
 use serde_json::{Value, json};
 
 use crate::cli::flags::{self, Output};
@@ -25,39 +25,41 @@ pub async fn run(flags: flags::Check) -> Result<()> {
     let preflight = tokio::task::spawn_blocking(node::preflight::run_checks);
     let is_remote = flags.server.kubeconfig.is_some();
     let cluster_facts = collect::collect_facts(flags.server).await;
-    let machine = preflight.await.context("run the preflight checks")?;
+    let requirements = preflight.await.context("run the preflight checks")?;
     let results = evaluate(&cluster_facts);
     match flags.output {
-        Output::Text => print!("{}", text(&machine, &results)),
-        Output::Json => println!("{:#}", as_json(&machine, &results)),
+        Output::Text => print!("{}", format_text(&requirements, &results)),
+        Output::Json => println!("{:#}", as_json(&requirements, &results)),
     }
     // A machine that runs only a server need not meet the node requirements.
-    let is_for_node = cluster_facts.node.is_some() || cluster_facts.server.is_none() && !is_remote;
-    let missing =
-        machine.iter().filter(|requirement| requirement.state.is_err() && requirement.need == Need::Must).count();
-    ensure!(missing == 0 || !is_for_node, "this machine cannot run a node: see the missing requirements above");
-    let fails = results.iter().any(|(_, verdict)| matches!(verdict, Verdict::Fail { .. }));
-    ensure!(!fails, "some checks failed: see the remediation under each FAIL");
+    let requires_node = cluster_facts.node.is_some() || cluster_facts.server.is_none() && !is_remote;
+    let missing = requirements
+        .iter()
+        .filter(|requirement| requirement.state.is_err() && requirement.necessity == Necessity::Required)
+        .count();
+    ensure!(missing == 0 || !requires_node, "this machine cannot run a node: see the missing requirements above");
+    let has_failures = results.iter().any(|(_, verdict)| matches!(verdict, Verdict::Fail { .. }));
+    ensure!(!has_failures, "some checks failed: see the remediation under each FAIL");
     Ok(())
 }
 
 /// Evaluates the checks that apply to this machine, in benchmark order.
 fn evaluate(cluster_facts: &Facts) -> Vec<(&'static Check, Verdict)> {
-    let all = [control_plane::ALL, nodes::ALL, policies::ALL];
-    all.into_iter().flatten().filter_map(|check| Some((check, verdict(check, cluster_facts)?))).collect()
+    let sections_checks = [control_plane::ALL, nodes::ALL, policies::ALL];
+    sections_checks.into_iter().flatten().filter_map(|check| Some((check, verdict(check, cluster_facts)?))).collect()
 }
 
 /// Evaluates one check. Returns `None` if its component is not present.
 fn verdict(check: &Check, cluster_facts: &Facts) -> Option<Verdict> {
-    let is_of_node = check.ids[0].starts_with("4.");
-    let is_here = if is_of_node { cluster_facts.node.is_some() } else { cluster_facts.cluster.is_some() };
+    let is_node_check = check.ids[0].starts_with("4.");
+    let is_present = if is_node_check { cluster_facts.node.is_some() } else { cluster_facts.cluster.is_some() };
     match check.evaluator {
-        Evaluator::ByDesign(reason) => is_here.then(|| facts::pass(reason)),
-        Evaluator::NotApplicable(reason) => is_here.then(|| facts::skip(reason)),
-        Evaluator::Server(judge) => cluster_facts.server.as_ref().map(judge),
-        Evaluator::Node(judge) => cluster_facts.node.as_ref().map(judge),
-        Evaluator::Cluster(judge) => Some(match cluster_facts.cluster.as_ref()? {
-            Ok(cluster) => judge(cluster),
+        Evaluator::ByDesign(reason) => is_present.then(|| facts::pass(reason)),
+        Evaluator::NotApplicable(reason) => is_present.then(|| facts::skip(reason)),
+        Evaluator::Server(evaluator) => cluster_facts.server.as_ref().map(evaluator),
+        Evaluator::Node(evaluator) => cluster_facts.node.as_ref().map(evaluator),
+        Evaluator::Cluster(evaluator) => Some(match cluster_facts.cluster.as_ref()? {
+            Ok(cluster) => evaluator(cluster),
             Err(reason) => warn(reason, "start the server and run the check again"),
         }),
     }
@@ -74,13 +76,13 @@ fn verdict_parts(verdict: &Verdict) -> (&'static str, &str, &str) {
 }
 
 /// Formats the text report: one line per node requirement and per check, plus one per remediation.
-fn text(machine: &[Requirement], results: &[(&Check, Verdict)]) -> String {
+fn format_text(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> String {
     let mut out = String::new();
-    for Requirement { what, need, state } in machine {
+    for Requirement { name: what, necessity: need, state } in requirements {
         out += &match (state, need) {
             (Ok(()), _) => format!("ok        {what}\n"),
-            (Err(reason), Need::Must) => format!("missing   {what}: {reason}\n"),
-            (Err(reason), Need::Should) => format!("optional  {what}: {reason}\n"),
+            (Err(reason), Necessity::Required) => format!("missing   {what}: {reason}\n"),
+            (Err(reason), Necessity::Optional) => format!("optional  {what}: {reason}\n"),
         };
     }
     if results.is_empty() {
@@ -100,14 +102,14 @@ fn text(machine: &[Requirement], results: &[(&Check, Verdict)]) -> String {
 
 fn totals(results: &[(&Check, Verdict)]) -> [(&'static str, usize); 4] {
     ["PASS", "WARN", "FAIL", "N/A"].map(|result| {
-        let of_result = results.iter().filter(|(_, verdict)| verdict_parts(verdict).0 == result);
-        (result, of_result.map(|(check, _)| check.ids.len()).sum())
+        let matching = results.iter().filter(|(_, verdict)| verdict_parts(verdict).0 == result);
+        (result, matching.map(|(check, _)| check.ids.len()).sum())
     })
 }
 
-fn as_json(machine: &[Requirement], results: &[(&Check, Verdict)]) -> Value {
-    let machine = machine.iter().map(|Requirement { what, need, state }| {
-        let (required, met, reason) = (*need == Need::Must, state.is_ok(), state.as_ref().err());
+fn as_json(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> Value {
+    let requirements = requirements.iter().map(|Requirement { name: what, necessity: need, state }| {
+        let (required, met, reason) = (*need == Necessity::Required, state.is_ok(), state.as_ref().err());
         json!({
             "title": what, "required": required, "met": met, "reason": reason,
             // The same values under their deprecated names.
@@ -126,7 +128,7 @@ fn as_json(machine: &[Requirement], results: &[(&Check, Verdict)]) -> Value {
     });
     let totals = totals(results).into_iter().map(|(result, count)| (result.to_owned(), Value::from(count)));
     json!({
-        "machine": machine.collect::<Vec<_>>(),
+        "machine": requirements.collect::<Vec<_>>(),
         "benchmark": BENCHMARK,
         "checks": checks.collect::<Vec<_>>(),
         "totals": totals.collect::<serde_json::Map<_, _>>(),
@@ -142,19 +144,22 @@ mod tests {
 
     #[test]
     fn every_benchmark_item_has_exactly_one_check() {
-        let all = [control_plane::ALL, nodes::ALL, policies::ALL].into_iter().flatten();
-        let ids: Vec<&str> = all.flat_map(|check| check.ids).copied().collect();
-        let known: BTreeSet<&str> = ids.iter().copied().collect();
-        assert_eq!(known.len(), ids.len());
+        let sections_checks = [control_plane::ALL, nodes::ALL, policies::ALL].into_iter().flatten();
+        let ids: Vec<&str> = sections_checks.flat_map(|check| check.ids).copied().collect();
+        let unique_ids: BTreeSet<&str> = ids.iter().copied().collect();
+        assert_eq!(unique_ids.len(), ids.len());
         let sections =
             [("1.1", 21), ("1.2", 30), ("1.3", 7), ("1.4", 2), ("2", 7), ("3.1", 3), ("3.2", 2), ("4.1", 10)];
-        let more = [("4.2", 14), ("4.3", 1), ("5.1", 13), ("5.2", 12), ("5.3", 2), ("5.4", 2), ("5.5", 1), ("5.6", 4)];
-        for (section, count) in sections.into_iter().chain(more) {
-            let missing: Vec<String> =
-                (1..=count).map(|nth| format!("{section}.{nth}")).filter(|id| !known.contains(id.as_str())).collect();
+        let more_sections =
+            [("4.2", 14), ("4.3", 1), ("5.1", 13), ("5.2", 12), ("5.3", 2), ("5.4", 2), ("5.5", 1), ("5.6", 4)];
+        for (section, count) in sections.into_iter().chain(more_sections) {
+            let missing: Vec<String> = (1..=count)
+                .map(|item| format!("{section}.{item}"))
+                .filter(|id| !unique_ids.contains(id.as_str()))
+                .collect();
             assert!(missing.is_empty(), "{missing:?}");
         }
-        assert_eq!(known.len(), sections.iter().chain(&more).map(|(_, count)| count).sum::<usize>());
+        assert_eq!(unique_ids.len(), sections.iter().chain(&more_sections).map(|(_, count)| count).sum::<usize>());
     }
 
     #[test]
@@ -171,10 +176,10 @@ mod tests {
         assert_eq!(sections(Facts { server: server(), cluster, node: None }), "1235");
         let server_down = Facts { server: server(), cluster: Some(Err("it is down".to_owned())), node: node() };
         let results = evaluate(&server_down);
-        let shown = text(&[], &results);
+        let report = format_text(&[], &results);
         assert!(
-            shown.contains("WARN  1.2.1  anonymous requests are denied: it is down\n      start the server"),
-            "{shown}"
+            report.contains("WARN  1.2.1  anonymous requests are denied: it is down\n      start the server"),
+            "{report}"
         );
         let json = as_json(&[], &results);
         let counted: u64 = json["totals"].as_object().expect("a map").values().filter_map(Value::as_u64).sum();

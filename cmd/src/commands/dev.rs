@@ -48,10 +48,10 @@ pub async fn run(mut flags: flags::Dev) -> Result<()> {
     allocation.map_or(Ok(()), |allocation| allocation.write(&mut rollback))?;
     // Keep one signal listener across restarts, so that no signal is lost.
     let mut shutdown = pin!(signals::shutdown_requested());
-    while let StopReason::IpChanged(to) =
+    while let StopReason::IpChanged(new_ip) =
         run_cluster(config.clone(), node.clone(), flags.keep, shutdown.as_mut(), &mut rollback).await?
     {
-        agent::report_ip_change(to);
+        agent::report_ip_change(new_ip);
     }
     Ok(())
 }
@@ -75,12 +75,12 @@ async fn run_cluster(
     let kubeconfig = control_plane.server.kubeconfig_path();
     let node = agent::embedded_config(&control_plane.server, node);
     let name = node.node_name.clone();
-    let role = control_plane.server.maintain_role_label(&name);
-    let ended = async {
+    let role_label_task = control_plane.server.maintain_role_label(&name);
+    let stop_reason = async {
         let mut end = pin!(server::wait_for_stop(&mut control_plane, shutdown));
         let agent = tokio::select! {
             started = node::Agent::start(node) => started.context("start the node")?,
-            ended = &mut end => return ended,
+            stop_reason = &mut end => return stop_reason,
         };
         rollback.commit();
         println!("kubeconfig: {}", kubeconfig.display());
@@ -92,18 +92,18 @@ async fn run_cluster(
             "Ctrl-C stops the cluster{}.",
             if keep { ", but not its pods" } else { " and its pods; its objects are kept in the data directory" }
         );
-        let ended = agent::report_progress_until(&agent, &name, role, end).await;
-        if keep || matches!(ended, Ok(StopReason::IpChanged(_))) {
+        let stop_reason = agent::report_progress_until(&agent, &name, role_label_task, end).await;
+        if keep || matches!(stop_reason, Ok(StopReason::IpChanged(_))) {
             agent.stop().await;
         } else {
             agent.remove_all().await;
         }
-        ended
+        stop_reason
     };
-    let ended = ended.await;
-    if ended.is_ok() {
+    let stop_reason = stop_reason.await;
+    if stop_reason.is_ok() {
         rollback.commit();
     }
     let stopped = control_plane.stop().await;
-    ended.and_then(|ended| stopped.map(|()| ended))
+    stop_reason.and_then(|stop_reason| stopped.map(|()| stop_reason))
 }

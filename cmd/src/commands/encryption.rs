@@ -27,15 +27,15 @@ fn describe(status: &Value) -> String {
         let created = key["created"].as_str().unwrap_or_default();
         out += &format!("key {}: {state}, created {created}, {} values\n", key["id"], key["values"]);
     }
-    let left = &status["left"];
+    let remaining = &status["left"];
     out += &match status["phase"].as_str() {
-        Some("Rewriting") => format!("rotation: {left} values remain to be re-encrypted\n"),
+        Some("Rewriting") => format!("rotation: {remaining} values remain to be re-encrypted\n"),
         Some("Retiring") => {
             "rotation: all values are re-encrypted; old keys are deleted once no watch or list needs them\n".to_owned()
         }
-        _ if left == 0 => "rotation: not in progress\n".to_owned(),
+        _ if remaining == 0 => "rotation: not in progress\n".to_owned(),
         _ => format!(
-            "rotation: not in progress; {left} values do not match the current settings: run `minik8s encryption rotate`\n"
+            "rotation: not in progress; {remaining} values do not match the current settings: run `minik8s encryption rotate`\n"
         ),
     };
     // Older servers send `lastError` only under this name.
@@ -61,12 +61,12 @@ mod tests {
         );
         let mut plain = settled.clone();
         (plain["left"], plain["resources"]) = (5.into(), json!([]));
-        let shown = describe(&plain);
-        assert!(shown.starts_with("encrypted: nothing\n") && shown.contains("5 values do not match"), "{shown}");
+        let output = describe(&plain);
+        assert!(output.starts_with("encrypted: nothing\n") && output.contains("5 values do not match"), "{output}");
         let rewriting = json!({"resources": ["secrets"], "phase": "Rewriting", "primary": 2, "keys": [key(1, 7), key(2, 3)], "left": 7, "trouble": "it is stuck"});
-        let shown = describe(&rewriting);
+        let output = describe(&rewriting);
         for part in ["key 1: replaced", "7 values\n", "key 2: in use", "7 values remain", "error: it is stuck\n"] {
-            assert!(shown.contains(part), "{part}: {shown}");
+            assert!(output.contains(part), "{part}: {output}");
         }
         let mut retiring = rewriting.clone();
         (retiring["phase"], retiring["left"]) = ("Retiring".into(), 0.into());

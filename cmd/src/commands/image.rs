@@ -27,8 +27,11 @@ pub async fn run(flags: Image) -> Result<()> {
     let images = ImageStore::open(&data_dir, Registries::default())?;
     match flags.action {
         ImageAction::Import { file } => {
-            let shown = file.display();
-            anyhow::ensure!(!file.is_dir(), "{shown} is a directory: tar -C {shown} -c . | minik8s image import -");
+            let display_path = file.display();
+            anyhow::ensure!(
+                !file.is_dir(),
+                "{display_path} is a directory: tar -C {display_path} -c . | minik8s image import -"
+            );
             let file = output::input(&file);
             for image in images.import(file).await.with_context(|| format!("import {}", file.display()))? {
                 println!("{}", image.reference);
@@ -49,13 +52,14 @@ pub async fn run(flags: Image) -> Result<()> {
             }
         }
         ImageAction::Gc => {
-            let spared = node::image_gc::wanted_by_node(&images, &data_dir).context("read the node's pods")?;
-            let collected = images.gc(&spared, Collect::Unused)?;
+            let needed_images =
+                node::image_gc::required_image_ids(&images, &data_dir).context("read the node's pods")?;
+            let collected = images.gc(&needed_images, Collect::Unused)?;
             collected.images.iter().for_each(|name| println!("{name}"));
             println!("{} bytes freed", collected.bytes);
-            let left = images.list()?.into_iter().map(|image| (image.id, image.reference)).collect::<Vec<_>>();
+            let remaining = images.list()?.into_iter().map(|image| (image.id, image.reference)).collect::<Vec<_>>();
             let archives = node::paths::Paths::new(&data_dir).archives();
-            explain_kept(&left, &images.preloaded_ids(), &archives).iter().for_each(|line| println!("{line}"));
+            explain_kept(&remaining, &images.preloaded_ids(), &archives).iter().for_each(|line| println!("{line}"));
         }
     }
     Ok(())
@@ -64,9 +68,9 @@ pub async fn run(flags: Image) -> Result<()> {
 /// Explains why images were kept. `images` are (ID, name) pairs, and `archived` has the IDs of those loaded from
 /// archives.
 fn explain_kept(images: &[(String, String)], archived: &BTreeSet<String>, archives: &Path) -> Vec<String> {
-    let names = |of_archives: bool| {
-        let those = images.iter().filter(|(id, _)| archived.contains(id) == of_archives);
-        let names: BTreeSet<&str> = those.map(|(_, name)| name.as_str()).collect();
+    let names = |from_archives: bool| {
+        let matching = images.iter().filter(|(id, _)| archived.contains(id) == from_archives);
+        let names: BTreeSet<&str> = matching.map(|(_, name)| name.as_str()).collect();
         Vec::from_iter(names).join(", ")
     };
     let reasons = [
@@ -89,10 +93,10 @@ fn size(bytes: u64) -> String {
 }
 
 fn ensure_image_store(data_dir: &Path) -> Result<()> {
-    let shown = data_dir.display();
+    let display_path = data_dir.display();
     anyhow::ensure!(
         data_dir.join("images").is_dir(),
-        "no node image store found in {shown}: set --data-dir to the node's data directory"
+        "no node image store found in {display_path}: set --data-dir to the node's data directory"
     );
     Ok(())
 }
@@ -119,11 +123,14 @@ mod tests {
         let explain = |archived: &[&str]| {
             explain_kept(&images, &archived.iter().map(|&id| id.to_owned()).collect(), Path::new("/d/agent/images"))
         };
-        let (used, stay) =
+        let (in_use_reason, archive_reason) =
             ("in use or recently used by pods on this node", "as long as their archives are in /d/agent/images");
-        assert_eq!(explain(&[]), [format!("kept: a:1, a:2, b:1, {used}")]);
-        assert_eq!(explain(&["1"]), [format!("kept: b:1, {used}"), format!("kept: a:1, a:2, {stay}")]);
-        assert_eq!(explain(&["1", "2"]), [format!("kept: a:1, a:2, b:1, {stay}")]);
+        assert_eq!(explain(&[]), [format!("kept: a:1, a:2, b:1, {in_use_reason}")]);
+        assert_eq!(
+            explain(&["1"]),
+            [format!("kept: b:1, {in_use_reason}"), format!("kept: a:1, a:2, {archive_reason}")]
+        );
+        assert_eq!(explain(&["1", "2"]), [format!("kept: a:1, a:2, b:1, {archive_reason}")]);
         assert!(explain_kept(&[], &BTreeSet::new(), Path::new("/d")).is_empty());
     }
 
@@ -132,11 +139,11 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("none");
         for action in [ImageAction::Ls, ImageAction::Gc, ImageAction::Rm { images: vec!["x".to_owned()] }] {
-            let error = run(flags(&dir, action)).await.expect_err("there is no node").to_string();
+            let error = run(flags(&dir, action)).await.expect_err("no node has run here").to_string();
             assert!(error.contains("no node") && error.contains("none"), "{error}");
             assert!(!dir.exists());
         }
-        ImageStore::open(&dir, Registries::default()).expect("a node's images");
+        ImageStore::open(&dir, Registries::default()).expect("create the image store");
         run(flags(&dir, ImageAction::Ls)).await.expect("listed");
         let import = ImageAction::Import { file: root.path().to_owned() };
         let error = run(flags(&dir, import)).await.expect_err("refused").to_string();

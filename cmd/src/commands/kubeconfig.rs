@@ -14,13 +14,13 @@ use crate::cli::flags::Kubeconfig;
 
 pub fn run(flags: &Kubeconfig) -> Result<()> {
     let server = flags.server.as_deref().map(url).transpose()?;
-    let mut access = read_admin(&flags.installed.data_dir())?;
+    let mut access = read_admin(&flags.cluster.data_dir())?;
     if let Some(server) = server {
         access.cluster["server"] = server.into();
     }
     if !flags.merge {
-        let whole = merged(Value::Null, &access, Select::Always)?.0;
-        print!("{}", yaml(&whole)?);
+        let kubeconfig = merged(Value::Null, &access, Select::Always)?.0;
+        print!("{}", yaml(&kubeconfig)?);
         return Ok(());
     }
     let file = destination(std::env::var_os("KUBECONFIG"), std::env::var_os("HOME"))?;
@@ -38,11 +38,11 @@ pub fn run(flags: &Kubeconfig) -> Result<()> {
 
 /// Reads the admin credentials from a server's data directory.
 pub fn read_admin(data_dir: &Path) -> Result<ClusterAccess> {
-    let own = data_dir.join("kubeconfig.yaml");
-    let text = input::read(&own).with_context(|| {
-        format!("run this on a server, as root, with its --data-dir or --name: cannot read {}", own.display())
+    let path = data_dir.join("kubeconfig.yaml");
+    let text = input::read(&path).with_context(|| {
+        format!("run this on a server, as root, with its --data-dir or --name: cannot read {}", path.display())
     })?;
-    ClusterAccess::of(&parse(&text, &own)?).with_context(|| format!("read {}", own.display()))
+    ClusterAccess::from_kubeconfig(&parse(&text, &path)?).with_context(|| format!("read {}", path.display()))
 }
 
 /// The kubeconfig field that identifies a cluster.
@@ -81,16 +81,16 @@ fn remove_entries_from(file: &Path, access: &ClusterAccess, uninstalled: Uninsta
 /// Removes the clusters with this CA (and, for a single server, its URL), their contexts, and the users that no other
 /// context uses. Returns `None` if nothing matches.
 fn without_cluster(mut config: Value, access: &ClusterAccess, uninstalled: Uninstalled) -> Option<Value> {
-    let names = |entries: &Value, has: &dyn Fn(&Value) -> bool, name: &dyn Fn(&Value) -> Value| -> Vec<Value> {
-        entries.as_array().into_iter().flatten().filter(|entry| has(entry)).map(name).collect()
+    let names = |entries: &Value, predicate: &dyn Fn(&Value) -> bool, name: &dyn Fn(&Value) -> Value| -> Vec<Value> {
+        entries.as_array().into_iter().flatten().filter(|entry| predicate(entry)).map(name).collect()
     };
     let name = |entry: &Value| entry["name"].clone();
-    let ours = |entry: &Value| {
+    let is_uninstalled = |entry: &Value| {
         access.cluster[CA].is_string()
             && entry["cluster"][CA] == access.cluster[CA]
             && (uninstalled == Uninstalled::Cluster || entry["cluster"]["server"] == access.cluster["server"])
     };
-    let clusters = names(&config["clusters"], &ours, &name);
+    let clusters = names(&config["clusters"], &is_uninstalled, &name);
     if clusters.is_empty() {
         return None;
     }
@@ -98,11 +98,11 @@ fn without_cluster(mut config: Value, access: &ClusterAccess, uninstalled: Unins
     let user = |entry: &Value| entry["context"]["user"].clone();
     let contexts = names(&config["contexts"], &uses_cluster, &name);
     let mut users = names(&config["contexts"], &uses_cluster, &user);
-    let others = names(&config["contexts"], &|entry| !uses_cluster(entry), &user);
-    users.retain(|user| !others.contains(user));
-    for (list, gone) in [("clusters", &clusters), ("contexts", &contexts), ("users", &users)] {
+    let remaining_users = names(&config["contexts"], &|entry| !uses_cluster(entry), &user);
+    users.retain(|user| !remaining_users.contains(user));
+    for (list, removed_names) in [("clusters", &clusters), ("contexts", &contexts), ("users", &users)] {
         if let Some(entries) = config[list].as_array_mut() {
-            entries.retain(|entry| !gone.contains(&entry["name"]));
+            entries.retain(|entry| !removed_names.contains(&entry["name"]));
         }
     }
     if contexts.contains(&config["current-context"]) {
@@ -150,15 +150,15 @@ enum Select {
 
 impl ClusterAccess {
     /// Takes the first cluster and user of a kubeconfig.
-    fn of(config: &Value) -> Result<ClusterAccess> {
-        let only = |list: &str, what: &'static str| {
+    fn from_kubeconfig(config: &Value) -> Result<ClusterAccess> {
+        let first_entry = |list: &str, field: &'static str| {
             let entry = config[list].as_array().and_then(|entries| entries.first());
             entry
-                .map(|entry| (entry["name"].clone(), entry[what].clone()))
-                .with_context(|| format!("the kubeconfig has no {what}"))
+                .map(|entry| (entry["name"].clone(), entry[field].clone()))
+                .with_context(|| format!("the kubeconfig has no {field}"))
         };
-        let (name, cluster) = only("clusters", "cluster")?;
-        let (_, user) = only("users", "user")?;
+        let (name, cluster) = first_entry("clusters", "cluster")?;
+        let (_, user) = first_entry("users", "user")?;
         let name = name.as_str().unwrap_or("minik8s").to_owned();
         Ok(ClusterAccess { name, cluster, user })
     }
@@ -220,9 +220,10 @@ fn upsert(config: &mut Map<String, Value>, list: &str, new: Value) -> Result<()>
 
 /// Returns the file that kubectl would write to: the first existing file in KUBECONFIG, else its first entry, else
 /// ~/.kube/config.
-fn destination(listed: Option<std::ffi::OsString>, home: Option<std::ffi::OsString>) -> Result<PathBuf> {
-    let listed: Vec<PathBuf> = listed.iter().flat_map(std::env::split_paths).filter(|p| *p != Path::new("")).collect();
-    if let Some(first) = listed.iter().find(|path| path.exists()).or(listed.first()) {
+fn destination(kubeconfig_paths: Option<std::ffi::OsString>, home: Option<std::ffi::OsString>) -> Result<PathBuf> {
+    let kubeconfig_paths: Vec<PathBuf> =
+        kubeconfig_paths.iter().flat_map(std::env::split_paths).filter(|p| *p != Path::new("")).collect();
+    if let Some(first) = kubeconfig_paths.iter().find(|path| path.exists()).or(kubeconfig_paths.first()) {
         return Ok(first.clone());
     }
     let home = home
@@ -234,22 +235,22 @@ fn destination(listed: Option<std::ffi::OsString>, home: Option<std::ffi::OsStri
 fn merge_into(file: &Path, access: &ClusterAccess, select: Select) -> Result<(String, bool)> {
     // Replace the target of a symbolic link, not the link.
     let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
-    let shown = file.display();
+    let display_path = file.display();
     let dir = file.parent().context("the file has no directory")?;
     fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
     let _lock = Lock::take(&file)?;
     let old = match input::read(&file) {
         Ok(text) => Some(text),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        Err(error) => return Err(error).with_context(|| format!("read {shown}")),
+        Err(error) => return Err(error).with_context(|| format!("read {display_path}")),
     };
     let config = match &old {
         Some(text) if !text.trim().is_empty() => parse(text, &file)?,
         _ => Value::Null,
     };
     let (config, name, selected) =
-        merged(config, access, select).with_context(|| format!("{shown} was not modified"))?;
-    replace(&file, &yaml(&config)?).with_context(|| format!("write {shown}"))?;
+        merged(config, access, select).with_context(|| format!("{display_path} was not modified"))?;
+    replace(&file, &yaml(&config)?).with_context(|| format!("write {display_path}"))?;
     Ok((name, selected))
 }
 
@@ -258,13 +259,13 @@ fn replace(file: &Path, text: &str) -> std::io::Result<()> {
     let new = with_suffix(file, ".new");
     // Left over from an interrupted run.
     let _ = fs::remove_file(&new);
-    let mut open = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-    open.write_all(text.as_bytes())?;
+    let mut temp_file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+    temp_file.write_all(text.as_bytes())?;
     if let Ok(old) = fs::metadata(file) {
         // Keep the owner when run with sudo. If that is not permitted, the user is the owner already.
         let _ = chown(&new, Some(old.uid()), Some(old.gid()));
     }
-    open.sync_all()?;
+    temp_file.sync_all()?;
     fs::rename(&new, file)
 }
 
@@ -280,9 +281,9 @@ struct Lock(PathBuf);
 impl Lock {
     fn take(file: &Path) -> Result<Lock> {
         let lock = with_suffix(file, ".lock");
-        let shown = lock.display();
+        let display_path = lock.display();
         fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&lock).with_context(|| {
-            format!("cannot lock {}: if no other program is modifying it, remove {shown}", file.display())
+            format!("cannot lock {}: if no other program is modifying it, remove {display_path}", file.display())
         })?;
         Ok(Lock(lock))
     }
@@ -305,7 +306,7 @@ mod tests {
             "clusters": [{ "name": name, "cluster": { "server": server, "certificate-authority-data": "Y2E=" } }],
             "users": [{ "name": "u", "user": { "client-key-data": "a2V5" } }],
         });
-        ClusterAccess::of(&config).expect("an access")
+        ClusterAccess::from_kubeconfig(&config).expect("a valid kubeconfig")
     }
 
     #[test]
@@ -370,12 +371,12 @@ mod tests {
         std::os::unix::fs::symlink(&file, &link).expect("a link");
         merge_into(&link, &access, Select::IfNone).expect("merged");
         assert!(link.is_symlink());
-        let whole = fs::read_to_string(&file).expect("read");
-        assert!(whole.contains("server: https://a:6443\n") && !whole.contains('>'), "{whole}");
-        assert_eq!(parse(&whole, &file).expect("YAML")["clusters"].as_array().map(Vec::len), Some(1));
+        let kubeconfig = fs::read_to_string(&file).expect("read");
+        assert!(kubeconfig.contains("server: https://a:6443\n") && !kubeconfig.contains('>'), "{kubeconfig}");
+        assert_eq!(parse(&kubeconfig, &file).expect("YAML")["clusters"].as_array().map(Vec::len), Some(1));
         assert_eq!(fs::metadata(&file).expect("there").permissions().mode() & 0o777, 0o600);
-        let left: Vec<_> = fs::read_dir(file.parent().expect("a directory")).expect("read").collect();
-        assert_eq!(left.len(), 1, "{left:?}");
+        let remaining: Vec<_> = fs::read_dir(file.parent().expect("a directory")).expect("read").collect();
+        assert_eq!(remaining.len(), 1, "{remaining:?}");
 
         fs::write(&file, "clusters: [\n").expect("written");
         let error = merge_into(&file, &access, Select::IfNone).expect_err("broken");
@@ -390,36 +391,42 @@ mod tests {
     fn removes_entries_of_uninstalled_cluster() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("config");
-        let (ended, mut other) = (access("minik8s", "https://a:6443"), access("work", "https://b:6443"));
-        assert!(!remove_entries_from(&file, &ended, Uninstalled::Cluster).expect("a missing file is not an error"));
-        other.cluster["certificate-authority-data"] = "b3RoZXI=".into();
-        merge_into(&file, &ended, Select::Always).expect("merged");
-        merge_into(&file, &other, Select::IfNone).expect("merged");
-        let mut elsewhere = access("minik8s", "https://c:6443");
+        let (uninstalled, mut other) = (access("minik8s", "https://a:6443"), access("work", "https://b:6443"));
         assert!(
-            !remove_entries_from(&file, &elsewhere, Uninstalled::Server).expect("entries for other servers are kept")
+            !remove_entries_from(&file, &uninstalled, Uninstalled::Cluster).expect("a missing file is not an error")
         );
-        elsewhere.cluster["server"] = ended.cluster["server"].clone();
-        assert!(remove_entries_from(&file, &elsewhere, Uninstalled::Server).expect("forgotten"));
-        merge_into(&file, &ended, Select::Always).expect("merged");
-        let forget = || remove_entries_from(&file, &ended, Uninstalled::Cluster).expect("forgotten");
-        assert!(forget() && !forget(), "nothing is left");
-        let left = parse(&fs::read_to_string(&file).expect("read"), &file).expect("YAML");
+        other.cluster["certificate-authority-data"] = "b3RoZXI=".into();
+        merge_into(&file, &uninstalled, Select::Always).expect("merged");
+        merge_into(&file, &other, Select::IfNone).expect("merged");
+        let mut other_server = access("minik8s", "https://c:6443");
+        assert!(
+            !remove_entries_from(&file, &other_server, Uninstalled::Server)
+                .expect("entries for other servers are kept")
+        );
+        other_server.cluster["server"] = uninstalled.cluster["server"].clone();
+        assert!(remove_entries_from(&file, &other_server, Uninstalled::Server).expect("remove the entries"));
+        merge_into(&file, &uninstalled, Select::Always).expect("merged");
+        let remove = || remove_entries_from(&file, &uninstalled, Uninstalled::Cluster).expect("remove the entries");
+        assert!(remove() && !remove(), "the second removal changes nothing");
+        let remaining = parse(&fs::read_to_string(&file).expect("read"), &file).expect("YAML");
         for list in ["clusters", "contexts", "users"] {
-            assert_eq!(left[list].as_array().map(Vec::len), Some(1), "{left}");
+            assert_eq!(remaining[list].as_array().map(Vec::len), Some(1), "{remaining}");
         }
-        assert_eq!((&left["contexts"][0]["name"], &left["current-context"]), (&json!("work"), &json!("")));
+        assert_eq!((&remaining["contexts"][0]["name"], &remaining["current-context"]), (&json!("work"), &json!("")));
     }
 
     #[test]
     fn resolves_destination_and_server_url() {
         let dir = tempfile::tempdir().expect("a directory");
-        let there = dir.path().join("b");
-        fs::write(&there, "").expect("written");
-        let both = std::env::join_paths([Path::new("/nowhere/a"), &there]).expect("joined");
-        assert_eq!(destination(Some(both), None).expect("a place"), there);
-        assert_eq!(destination(Some("/nowhere/a".into()), None).expect("a place"), Path::new("/nowhere/a"));
-        assert_eq!(destination(Some("".into()), Some("/h".into())).expect("a place"), Path::new("/h/.kube/config"));
+        let existing = dir.path().join("b");
+        fs::write(&existing, "").expect("written");
+        let both = std::env::join_paths([Path::new("/nowhere/a"), &existing]).expect("joined");
+        assert_eq!(destination(Some(both), None).expect("a destination"), existing);
+        assert_eq!(destination(Some("/nowhere/a".into()), None).expect("a destination"), Path::new("/nowhere/a"));
+        assert_eq!(
+            destination(Some("".into()), Some("/h".into())).expect("a destination"),
+            Path::new("/h/.kube/config")
+        );
         assert!(destination(None, None).is_err());
         for (address, want) in [
             ("https://h:1/", Some("https://h:1")),

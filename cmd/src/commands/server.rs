@@ -80,8 +80,8 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         }
         let url = match run_server(config.clone(), node.clone(), shutdown.as_mut(), &mut rollback).await? {
             StopReason::Signal => return Ok(()),
-            StopReason::IpChanged(to) => {
-                agent::report_ip_change(to);
+            StopReason::IpChanged(new_ip) => {
+                agent::report_ip_change(new_ip);
                 continue;
             }
             StopReason::Superseded(url) => url,
@@ -89,8 +89,8 @@ pub async fn run(flags: flags::Server) -> Result<()> {
         tracing::warn!(url, "the cluster was restored or recovered without this server; rejoining it");
         // Persist the intent first: after a crash from here on, the next start must not bootstrap a new cluster.
         join::record_rejoin(&config.data_dir, &url)?;
-        let aside = store::set_aside(&store_dir(&config.data_dir)).context("move the old store aside")?;
-        tracing::warn!(path = %aside.display(), "kept the old store as a backup");
+        let backup_dir = store::set_aside(&store_dir(&config.data_dir)).context("move the old store aside")?;
+        tracing::warn!(path = %backup_dir.display(), "kept the old store as a backup");
         config.resume_join()?;
     }
 }
@@ -138,7 +138,7 @@ async fn run_server(
     let server = format!("{server}{networks}");
     println!("add a server:  {}", join::command(&server, &control_plane.url(), &join::token_file(&data_dir)));
     sd_notify::ready();
-    let ended = match node {
+    let result = match node {
         Some(node) => run_with_node(&mut control_plane, node, shutdown).await,
         None => {
             println!("{NO_NODE_HINT}");
@@ -146,7 +146,7 @@ async fn run_server(
         }
     };
     let stopped = control_plane.stop().await;
-    ended.and_then(|ended| stopped.map(|()| ended))
+    result.and_then(|result| stopped.map(|()| result))
 }
 
 /// Waits until the server must stop.
@@ -154,12 +154,12 @@ pub async fn wait_for_stop(
     control_plane: &mut ControlPlane,
     shutdown: impl Future<Output = Result<()>>,
 ) -> Result<StopReason> {
-    let (superseded, moved) = (control_plane.server.superseded(), ip_changed(control_plane.detected_ip));
+    let (superseded, ip_change) = (control_plane.server.superseded(), ip_changed(control_plane.detected_ip));
     tokio::select! {
         shutdown = shutdown => shutdown.map(|()| StopReason::Signal),
-        broken = control_plane.failed() => Err(broken),
+        error = control_plane.failed() => Err(error),
         url = superseded => Ok(StopReason::Superseded(url)),
-        to = moved => Ok(StopReason::IpChanged(to)),
+        new_ip = ip_change => Ok(StopReason::IpChanged(new_ip)),
     }
 }
 
@@ -184,22 +184,22 @@ async fn run_with_node(
 ) -> Result<StopReason> {
     let node = agent::embedded_config(&control_plane.server, node);
     let name = node.node_name.clone();
-    let role = control_plane.server.maintain_role_label(&name);
+    let role_label_task = control_plane.server.maintain_role_label(&name);
     // Also polled while the node starts, because the node retries forever if the server has failed.
     let mut end = pin!(wait_for_stop(control_plane, shutdown));
     let agent = tokio::select! {
         started = agent::start_embedded(&node) => started,
-        ended = &mut end => return ended,
+        result = &mut end => return result,
     };
     let end = async {
         tokio::select! {
-            ended = end => ended,
-            to = agent.wait_for_ip_change() => Ok(StopReason::IpChanged(to)),
+            result = end => result,
+            new_ip = agent.wait_for_ip_change() => Ok(StopReason::IpChanged(new_ip)),
         }
     };
-    let ended = agent::report_progress_until(&agent, &name, role, end).await;
+    let result = agent::report_progress_until(&agent, &name, role_label_task, end).await;
     agent.stop().await;
-    ended
+    result
 }
 
 /// The command that starts a server with an embedded node.
@@ -346,21 +346,21 @@ impl ControlPlane {
         let store_dir = store_dir(&config.data_dir);
         // A server that has a store is already a member.
         if let Some(token) = join_token.filter(|_| !store::store_exists(&store_dir)) {
-            let application =
+            let join_request =
                 apiserver::ServerJoinRequest { node: config.node, ..apiserver::ServerJoinRequest::of(&settings) };
-            join::join(&config.join, &token, &config.data_dir, &store_dir, application).await?;
+            join::join(&config.join, &token, &config.data_dir, &store_dir, join_request).await?;
             rollback.commit();
         }
         join::clear_rejoin(&config.data_dir)?;
-        let keys = config.data_dir.join("tls/ca.key");
+        let ca_key = config.data_dir.join("tls/ca.key");
         ensure!(
-            store::store_exists(&store_dir) || !keys.exists(),
+            store::store_exists(&store_dir) || !ca_key.exists(),
             "found the cluster CA key {} but no store in {}: rejoin the cluster with --join, restore a snapshot with `minik8s snapshot restore --in-place`, or move both directories aside to create a new cluster",
-            keys.display(),
+            ca_key.display(),
             store_dir.display()
         );
-        let stored = store::Config { quota_bytes: config.quota_bytes, ..store::Config::new(store_dir.clone()) };
-        let opened = Store::open_in_cluster(stored, settings.peers.clone()).await;
+        let store_config = store::Config { quota_bytes: config.quota_bytes, ..store::Config::new(store_dir.clone()) };
+        let opened = Store::open_in_cluster(store_config, settings.peers.clone()).await;
         let store = opened.with_context(|| format!("open the store in --data-dir {}", config.data_dir.display()))?;
         let server = tokio::select! {
             server = apiserver::Server::start(settings, store.clone()) => server.context("start the API server"),
@@ -397,36 +397,36 @@ impl ControlPlane {
             watchdog,
         ));
         if let Some(schedule) = config.snapshots {
-            let keeping = snapshot::run_schedule(server.snapshots(), config.data_dir, schedule);
+            let schedule_task = snapshot::run_schedule(server.snapshots(), config.data_dir, schedule);
             tasks.spawn(async move {
-                keeping.await;
+                schedule_task.await;
                 "the snapshot scheduler"
             });
         }
-        let (mut serving, stopping) = (JoinSet::new(), watch::Sender::new(false));
+        let (mut etcd_tasks, stopping) = (JoinSet::new(), watch::Sender::new(false));
         if let Some((listener, listen)) = etcd {
             let (store, cluster, raft_thread) = (store.clone(), server.etcd_cluster(), server.raft_thread());
             let tls = server.etcd_tls();
             let tls = move || matches!(listen, EtcdListen::Tls(_)).then(&tls);
             let mut stopping = stopping.subscribe();
-            serving.spawn(async move {
+            etcd_tasks.spawn(async move {
                 let shutdown = async { drop(stopping.wait_for(|stopping| *stopping).await) };
                 store::etcd::serve(store, cluster, Some(raft_thread), listener, tls, shutdown).await;
                 "the etcd API"
             });
         }
         let detected_ip = is_detected.then(|| server.advertised_address());
-        Ok(ControlPlane { server, store, detected_ip, tasks, etcd: serving, stopping })
+        Ok(ControlPlane { server, store, detected_ip, tasks, etcd: etcd_tasks, stopping })
     }
 
     /// Waits until a component stops unexpectedly. The server must then exit, or it would only appear healthy.
     pub async fn failed(&mut self) -> anyhow::Error {
-        let ended = tokio::select! {
+        let result = tokio::select! {
             reason = self.store.stopped() => return anyhow::Error::new(reason).context("the store stopped"),
-            Some(ended) = self.tasks.join_next() => ended,
-            Some(ended) = self.etcd.join_next() => ended,
+            Some(result) = self.tasks.join_next() => result,
+            Some(result) = self.etcd.join_next() => result,
         };
-        match ended {
+        match result {
             Ok(component) => anyhow::anyhow!("{component} stopped unexpectedly: restart the server"),
             Err(panic) => anyhow::Error::new(panic).context("a server component panicked: restart the server"),
         }
@@ -495,7 +495,7 @@ async fn listen_for_etcd(
 /// Runs the scheduler and the controllers whenever this server is the leader. Returns the name of a component that
 /// stopped unexpectedly.
 async fn run_as_leader(
-    mut group: watch::Receiver<Membership>,
+    mut membership: watch::Receiver<Membership>,
     controllers: Service,
     scheduler: Service,
     settings: controllers::Config,
@@ -503,15 +503,15 @@ async fn run_as_leader(
     watchdog: Watchdog,
 ) -> &'static str {
     loop {
-        if group.wait_for(Membership::is_leader).await.is_err() {
+        if membership.wait_for(Membership::is_leader).await.is_err() {
             return "the store";
         }
         let mut term = tokio::select! {
             term = controllers.begin_term() => term,
-            replaced = group.wait_for(|group| !group.is_leader()) => if replaced.is_err() { return "the store" } else { continue },
+            leadership_lost = membership.wait_for(|membership| !membership.is_leader()) => if leadership_lost.is_err() { return "the store" } else { continue },
         };
         // The informer caches sync after this point, so they include all writes of the previous leader.
-        let (controllers, scheduler) = (controllers.during(&term), scheduler.during(&term));
+        let (controllers, scheduler) = (controllers.fenced_to(&term), scheduler.fenced_to(&term));
         let mut components = JoinSet::new();
         let manager =
             Client::in_process(controllers.clone()).with_catalog(controllers.catalog()).with_watchdog(&watchdog);
@@ -527,9 +527,9 @@ async fn run_as_leader(
             "the controllers"
         });
         tokio::select! {
-            replaced = group.wait_for(|group| !group.is_leader()) => if replaced.is_err() { return "the store" },
+            leadership_lost = membership.wait_for(|membership| !membership.is_leader()) => if leadership_lost.is_err() { return "the store" },
             () = term.ended() => {}
-            Some(ended) = components.join_next() => match ended {
+            Some(result) = components.join_next() => match result {
                 Ok(component) => return component,
                 Err(panic) => std::panic::resume_unwind(panic.into_panic()),
             },
@@ -562,7 +562,10 @@ mod tests {
         let mut head = [0; 9];
         timeout(READ_TIMEOUT, client.read_exact(&mut head)).await.expect("a frame in time").ok()?;
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-        timeout(READ_TIMEOUT, client.read_exact(&mut vec![0; length as usize])).await.expect("all of it").ok()?;
+        timeout(READ_TIMEOUT, client.read_exact(&mut vec![0; length as usize]))
+            .await
+            .expect("the frame payload in time")
+            .ok()?;
         Some(head[3])
     }
 
@@ -599,7 +602,7 @@ mod tests {
         let config = config(dir.path(), any_port, EtcdListen::Plain(any_port));
         let control_plane = ControlPlane::start(config, &mut Rollback::default()).await.expect("a control plane");
         let members = control_plane.store.snapshot().members();
-        let url = &members.values().next().expect("itself").client_urls[0];
+        let url = &members.values().next().expect("the local member").client_urls[0];
         let mut client = TcpStream::connect(url.trim_start_matches("http://")).await.expect("connected");
         client.write_all(PREFACE).await.expect("sent");
         assert_eq!(frame(&mut client).await, Some(SETTINGS));

@@ -59,7 +59,7 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             let (contents, bytes) = save(&file, &archive, passphrase.as_ref())?;
             println!("{}: {}", file.display(), describe(contents, bytes));
         }
-        SnapshotAction::Ls { installed, secret } => {
+        SnapshotAction::Ls { cluster: installed, secret } => {
             let (passphrase, dir) = (passphrase_to_decrypt(&secret)?, dir(&installed.data_dir()));
             let found = list_dir(&dir, EXTENSION)?;
             if found.is_empty() {
@@ -75,7 +75,7 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
                 }
             }
         }
-        SnapshotAction::Restore { in_place, installed, secret, file } => {
+        SnapshotAction::Restore { in_place, cluster: installed, secret, file } => {
             let data_dir = installed.data_dir();
             let (snapshot, _) = read(&file, passphrase_to_decrypt(&secret)?.as_ref())?;
             let verified = SnapshotSummary::of(snapshot.image.clone()).map_err(anyhow::Error::msg);
@@ -188,15 +188,16 @@ pub async fn run_schedule(snapshots: Snapshots, data_dir: PathBuf, schedule: Sch
     loop {
         let newest = list_dir(&dir, EXTENSION).ok().and_then(|found| fs::metadata(found.last()?).ok()?.modified().ok());
         tokio::time::sleep(time_until_due(newest, started, now(), schedule.interval)).await;
-        let taken = match snapshots.take().await {
-            Ok(taken) => {
+        let result = match snapshots.take().await {
+            Ok(snapshot_archive) => {
                 let (dir, schedule) = (dir.clone(), schedule.clone());
-                let kept = tokio::task::spawn_blocking(move || save_and_prune(&dir, &taken, &schedule)).await;
-                kept.map_err(anyhow::Error::from).flatten()
+                let saved =
+                    tokio::task::spawn_blocking(move || save_and_prune(&dir, &snapshot_archive, &schedule)).await;
+                saved.map_err(anyhow::Error::from).flatten()
             }
             Err(message) => Err(anyhow::Error::msg(message)),
         };
-        if let Err(error) = taken {
+        if let Err(error) = result {
             tracing::error!("failed to take a snapshot; retrying in {} s: {error:#}", RETRY_INTERVAL.as_secs());
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -210,21 +211,21 @@ fn now() -> SystemTime {
 /// Returns the time until the next snapshot, counted from the newest one or else from the server's start. It never
 /// exceeds `interval`, even if the clock was set back.
 fn time_until_due(newest: Option<SystemTime>, started: SystemTime, now: SystemTime, interval: Duration) -> Duration {
-    let since = now.duration_since(newest.unwrap_or(started)).unwrap_or_default();
-    interval.saturating_sub(since)
+    let elapsed = now.duration_since(newest.unwrap_or(started)).unwrap_or_default();
+    interval.saturating_sub(elapsed)
 }
 
 /// Writes a scheduled snapshot, and removes the oldest ones beyond `keep`.
-fn save_and_prune(dir: &Path, taken: &SnapshotArchive, schedule: &Schedule) -> Result<()> {
+fn save_and_prune(dir: &Path, snapshot_archive: &SnapshotArchive, schedule: &Schedule) -> Result<()> {
     create_private_dir(dir)?;
-    for draft in list_dir(dir, "draft")? {
+    for temp_file in list_dir(dir, "draft")? {
         // Left behind by a crash.
-        fs::remove_file(&draft).with_context(|| format!("remove {}", draft.display()))?;
+        fs::remove_file(&temp_file).with_context(|| format!("remove {}", temp_file.display()))?;
     }
     let seconds = now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
     let time = jiff::Timestamp::from_second(seconds)?.strftime("%Y%m%dT%H%M%SZ");
-    let file = dir.join(format!("{:020}-{time}.{EXTENSION}", taken.revision));
-    save(&file, &taken.archive, schedule.passphrase.as_ref())?;
+    let file = dir.join(format!("{:020}-{time}.{EXTENSION}", snapshot_archive.revision));
+    save(&file, &snapshot_archive.archive, schedule.passphrase.as_ref())?;
     let found = list_dir(dir, EXTENSION)?;
     for old in &found[..found.len().saturating_sub(schedule.keep)] {
         fs::remove_file(old).with_context(|| format!("remove {}", old.display()))?;
@@ -244,7 +245,7 @@ mod tests {
 
     #[test]
     fn computes_time_until_next_snapshot() {
-        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        let timestamp = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
         let hour = Duration::from_secs(3600);
         for (newest, started, now, wait) in [
             (None, 1000, 1000, 3600),
@@ -253,36 +254,36 @@ mod tests {
             (Some(400), 1000, 9000, 0),
             (Some(9000), 1000, 1000, 3600),
         ] {
-            let due = time_until_due(newest.map(at), at(started), at(now), hour);
+            let due = time_until_due(newest.map(timestamp), timestamp(started), timestamp(now), hour);
             assert_eq!(due.as_secs(), wait, "{newest:?} {started} {now}");
         }
     }
 
-    /// Snapshots are ordered by revision even if the clock goes back, and drafts from a crash are removed.
+    /// Snapshots are ordered by revision even if the clock goes back, and temporary files from a crash are removed.
     #[test]
     fn failed_snapshot_keeps_existing_ones() {
         let data = tempfile::tempdir().expect("a directory");
         let dir = data.path().join("snapshots");
         create_private_dir(&dir).expect("made");
-        let place = |name: &str| dir.join(name);
+        let path_of = |name: &str| dir.join(name);
         let names = [format!("{:020}-20300101T000000Z.snapshot", 7), format!("{:020}-19700101T000000Z.snapshot", 8)];
         for name in &names {
-            fs::write(place(name), "").expect("written");
+            fs::write(path_of(name), "").expect("written");
         }
-        fs::write(place("x.snapshot.draft"), "").expect("written");
+        fs::write(path_of("x.snapshot.draft"), "").expect("written");
         // An unreadable snapshot is discarded and does not evict a valid one.
         let schedule = Schedule { interval: Duration::from_secs(1), keep: 2, passphrase: None };
-        let taken = SnapshotArchive { revision: 9, archive: b"nothing".to_vec() };
-        let error = save_and_prune(&dir, &taken, &schedule).expect_err("unreadable");
+        let snapshot_archive = SnapshotArchive { revision: 9, archive: b"nothing".to_vec() };
+        let error = save_and_prune(&dir, &snapshot_archive, &schedule).expect_err("unreadable");
         assert!(format!("{error:#}").contains("could not be read back"), "{error:#}");
-        let left = || -> Vec<String> {
+        let remaining_files = || -> Vec<String> {
             let mut names: Vec<_> =
                 fs::read_dir(&dir).expect("listed").map(|e| e.expect("an entry").file_name()).collect();
             names.sort();
             names.into_iter().map(|name| name.to_string_lossy().into_owned()).collect()
         };
-        assert_eq!(left(), names);
+        assert_eq!(remaining_files(), names);
         let newest: Vec<_> = list_dir(&dir, EXTENSION).expect("listed").pop().into_iter().collect();
-        assert_eq!(newest, [place(&names[1])]);
+        assert_eq!(newest, [path_of(&names[1])]);
     }
 }

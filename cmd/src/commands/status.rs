@@ -35,11 +35,11 @@ pub async fn status_as_json(server: RunningServer) -> Result<()> {
 }
 
 pub async fn status(server: RunningServer) -> Result<()> {
-    let data_dir = server.installed.data_dir();
-    let running = AdminClient::find(server)?;
-    let status = fetch_status(&running).await?;
+    let data_dir = server.cluster.data_dir();
+    let admin = AdminClient::find(server)?;
+    let status = fetch_status(&admin).await?;
     print!("{}{}", table(&status), warnings(&status, &join::token_file(&data_dir)));
-    let nodes: Value = running.request_json(Method::GET, ONE_NODE, "list nodes").await?;
+    let nodes: Value = admin.request_json(Method::GET, ONE_NODE, "list nodes").await?;
     if nodes["items"].as_array().is_some_and(Vec::is_empty) {
         println!(
             "the cluster has no nodes to run pods: start a server with `minik8s server --node`, or join one with `minik8s agent`"
@@ -48,14 +48,14 @@ pub async fn status(server: RunningServer) -> Result<()> {
     Ok(())
 }
 
-pub async fn remove(server: RunningServer, which: String) -> Result<()> {
+pub async fn remove(server: RunningServer, target: String) -> Result<()> {
     let server = AdminClient::find(server)?;
     // Fetch this first: afterwards the member's address is gone, and the removed server may be the one that we query.
     let status = fetch_status(&server).await?;
     let nodes: Value = server.request_json(Method::GET, NODES, "list nodes").await?;
-    server.fetch(Method::DELETE, &paths::server(&which), &format!("remove {which}")).await?;
-    println!("removed server {which} from the cluster");
-    for node in nodes_of(&status, &which, &nodes) {
+    server.fetch(Method::DELETE, &paths::server(&target), &format!("remove {target}")).await?;
+    println!("removed server {target} from the cluster");
+    for node in nodes_of(&status, &target, &nodes) {
         println!(
             "node {node} has the same address. If it was the server's embedded node, it has stopped too; delete it with:  kubectl delete node {node}"
         );
@@ -63,23 +63,24 @@ pub async fn remove(server: RunningServer, which: String) -> Result<()> {
     Ok(())
 }
 
-/// Returns the nodes that have the same IP address as the server identified by `which`.
-fn nodes_of(status: &Value, which: &str, nodes: &Value) -> Vec<String> {
-    let host =
-        |url: &Value| url.as_str()?.strip_prefix("https://")?.parse::<SocketAddr>().ok().map(|at| at.ip().to_string());
+/// Returns the nodes that have the same IP address as the server identified by `target`.
+fn nodes_of(status: &Value, target: &str, nodes: &Value) -> Vec<String> {
+    let host = |url: &Value| {
+        url.as_str()?.strip_prefix("https://")?.parse::<SocketAddr>().ok().map(|endpoint| endpoint.ip().to_string())
+    };
     let is_target = |member: &&Value| {
         let url = member["url"].as_str().unwrap_or_default();
-        member["name"] == which
-            || member["id"] == which
-            || url == which
-            || host(&member["url"]).as_deref() == Some(which)
+        member["name"] == target
+            || member["id"] == target
+            || url == target
+            || host(&member["url"]).as_deref() == Some(target)
     };
     let Some(address) = members(status).find(is_target).and_then(|member| host(&member["url"])) else {
         return Vec::new();
     };
     let has_address = |node: &&Value| {
         let mut addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-        addresses.any(|at| at["type"] == "InternalIP" && at["address"] == *address)
+        addresses.any(|endpoint| endpoint["type"] == "InternalIP" && endpoint["address"] == *address)
     };
     let nodes = nodes["items"].as_array().into_iter().flatten();
     nodes.filter(has_address).map(|node| text(&node["metadata"]["name"])).collect()
@@ -113,25 +114,25 @@ fn warnings(status: &Value, token_file: &str) -> String {
         lines.push(format!("the store is full ({bytes} of {quota} bytes): it accepts no writes except deletes"));
     }
     if status["diskFull"] == true {
-        let remark = "this server's disk is full and its store is using reserved space: delete the pods and \
+        let warning = "this server's disk is full and its store is using reserved space: delete the pods and \
                       PersistentVolumeClaims that fill it, or free space on the server";
-        lines.push(remark.to_owned());
+        lines.push(warning.to_owned());
     }
-    for part in status["standingStill"].as_array().into_iter().flatten() {
-        let (name, seconds, restarts) = (text(&part["part"]), &part["seconds"], &part["restarts"]);
+    for component in status["standingStill"].as_array().into_iter().flatten() {
+        let (name, seconds, restarts) = (text(&component["part"]), &component["seconds"], &component["restarts"]);
         lines.push(format!(
             "{name} on this server has been stalled for {seconds} s and was restarted {restarts} times: see the server's log"
         ));
     }
     let voters = members(status).filter(|member| member["voter"] == true).count();
     if voters > 0 && voters % 2 == 0 {
-        let (fewer, more, may) = (voters - 1, voters + 1, voters / 2);
-        let few = match may - 1 {
+        let (one_fewer, one_more, tolerated_with_one_more) = (voters - 1, voters + 1, voters / 2);
+        let tolerated = match tolerated_with_one_more - 1 {
             0 => "none".to_owned(),
-            few => format!("only {few}"),
+            tolerated => format!("only {tolerated}"),
         };
         lines.push(format!(
-            "with {voters} voting servers {few} can fail, the same as with {fewer}; with {more}, any {may} can fail"
+            "with {voters} voting servers {tolerated} can fail, the same as with {one_fewer}; with {one_more}, any {tolerated_with_one_more} can fail"
         ));
     }
     let leader = members(status).find(|member| member["id"] == status["leader"]);
@@ -145,14 +146,14 @@ fn warnings(status: &Value, token_file: &str) -> String {
 /// Formats the network flags that an additional server needs. Older servers do not report them.
 fn networks(status: &Value) -> String {
     let field = |key: &str| status["networks"][key].as_str().map(str::to_owned);
-    let all = || {
+    let parse_networks = || {
         let (cluster_cidr, service_cidr) = (field("clusterCIDR")?, field("serviceCIDR")?);
         let cluster_dns = field("clusterDNS")?.parse().ok()?;
         let pool = field("loadBalancerPool").unwrap_or_default();
         let load_balancer_pool = pool.split(',').filter_map(|range| range.parse().ok()).collect();
         Some(Networks { cluster_cidr, service_cidr, cluster_dns, load_balancer_pool })
     };
-    all().map_or_else(String::new, |networks| networks.non_default_flags())
+    parse_networks().map_or_else(String::new, |networks| networks.non_default_flags())
 }
 
 /// Formats a table with one row per server.
@@ -204,8 +205,8 @@ mod tests {
             {"id": "02", "name": "b", "url": "https://10.0.0.2:6443"}]});
         let node = |name: &str, ip: &str| json!({"metadata": {"name": name}, "status": {"addresses": [{"type": "InternalIP", "address": ip}]}});
         let nodes = json!({"items": [node("one", "10.0.0.1"), node("two", "10.0.0.2")]});
-        for which in ["b", "02", "10.0.0.2", "https://10.0.0.2:6443"] {
-            assert_eq!(nodes_of(&status, which, &nodes), ["two"], "{which}");
+        for target in ["b", "02", "10.0.0.2", "https://10.0.0.2:6443"] {
+            assert_eq!(nodes_of(&status, target, &nodes), ["two"], "{target}");
         }
         assert!(nodes_of(&status, "c", &nodes).is_empty());
     }
@@ -223,36 +224,36 @@ mod tests {
     #[test]
     fn warns_about_unhealthy_clusters() {
         let member = |id: u64, voter: bool, reachable: Value| json!({"id": id.to_string(), "name": format!("s{id}"), "url": format!("https://h{id}:1"), "voter": voter, "heard": reachable});
-        let shown = |leader: &str, members: Value| {
+        let warnings_for = |leader: &str, members: Value| {
             warnings(&json!({"leader": leader, "members": members, "alarms": []}), "/d/server-token here")
         };
-        let more =
+        let join_line =
             "add a server:  minik8s server --join https://h1:1 --token TOKEN  (TOKEN is in /d/server-token here)\n";
-        let one = member(1, true, true.into());
-        assert_eq!(shown("1", json!([one])), more);
-        let two = shown("1", json!([one, member(2, true, false.into())]));
-        for part in [
+        let first = member(1, true, true.into());
+        assert_eq!(warnings_for("1", json!([first])), join_line);
+        let two_members = warnings_for("1", json!([first, member(2, true, false.into())]));
+        for component in [
             "s2 is unreachable",
             "https://h2:1",
             "with 2 voting servers none can fail, the same as with 1; with 3, any 1 can fail\n",
-            more,
+            join_line,
         ] {
-            assert!(two.contains(part), "{part}: {two}");
+            assert!(two_members.contains(component), "{component}: {two_members}");
         }
-        let stalled = json!({"leader": "1", "members": [one], "alarms": [],
+        let stalled = json!({"leader": "1", "members": [first], "alarms": [],
             "standingStill": [{"part": "cache/pods", "seconds": 300, "restarts": 1}]});
         let stalled = warnings(&stalled, "/d/server-token here");
         assert!(stalled.starts_with("cache/pods on this server has been stalled for 300 s"), "{stalled}");
-        let unknown = shown("1", json!([member(1, true, Value::Null), member(2, false, Value::Null)]));
+        let unknown = warnings_for("1", json!([member(1, true, Value::Null), member(2, false, Value::Null)]));
         assert!(
             unknown.starts_with("server reachability is unknown") && !unknown.contains("voting servers"),
             "{unknown}"
         );
-        let four: Vec<Value> = (1..5).map(|id| member(id, true, true.into())).collect();
+        let four_members: Vec<Value> = (1..5).map(|id| member(id, true, true.into())).collect();
         assert!(
-            shown("1", json!(four))
+            warnings_for("1", json!(four_members))
                 .contains("with 4 voting servers only 1 can fail, the same as with 3; with 5, any 2 can fail\n")
         );
-        assert!(shown("00", json!([one])).starts_with("no leader"));
+        assert!(warnings_for("00", json!([first])).starts_with("no leader"));
     }
 }

@@ -42,8 +42,8 @@ pub async fn run(server: RunningServer, from: TracePeer, to: TraceDestination) -
             }
         };
         report.lines.iter().for_each(|line| println!("  {}", sanitize(line)));
-        failure = failure.or(report.wrong.map(|reason| anyhow::Error::msg(sanitize(&reason))));
-        hops.extend(report.onward.into_iter().map(|next| {
+        failure = failure.or(report.failure.map(|reason| anyhow::Error::msg(sanitize(&reason))));
+        hops.extend(report.next_nodes.into_iter().map(|next| {
             let (to, port) = (Target::Address(next.to.ip()), next.to.port());
             (next.node, TraceRequest { from: Some(next.from.into()), to, port, protocol: query.protocol })
         }));
@@ -119,11 +119,11 @@ impl Cluster {
             TracePeer::Service(key) => bail!("Service {key} cannot be a source: use one of its pods"),
             TracePeer::Address(ip) => address_origin(&self.nodes, ip, destination)?,
         };
-        let place = |ips: Dual<IpAddr>| {
-            let shared = |ip: &IpAddr| origin.from.is_none_or(|from| from.get(Family::of(*ip)).is_some());
-            Target::Address(ips.iter().find(shared).unwrap_or(ips.first()))
+        let target_for = |ips: Dual<IpAddr>| {
+            let is_source_family = |ip: &IpAddr| origin.from.is_none_or(|from| from.get(Family::of(*ip)).is_some());
+            Target::Address(ips.iter().find(is_source_family).unwrap_or(ips.first()))
         };
-        let target = target.or(ips.map(place)).context("the destination has no address")?;
+        let target = target.or(ips.map(target_for)).context("the destination has no address")?;
         let query = TraceRequest { from: origin.from, to: target, port: to.port, protocol: to.protocol };
         Ok((origin.node, query))
     }
@@ -153,14 +153,14 @@ fn pod_ips(pod: &Value) -> Result<Dual<IpAddr>> {
     let status = &pod["status"];
     let (name, phase) = (&pod["metadata"]["name"], status["phase"].as_str().unwrap_or("Pending"));
     let ips = status["podIPs"].as_array().into_iter().flatten().filter_map(|ip| ip["ip"].as_str()?.parse().ok());
-    let ips = Dual::of(ips).filter(|_| !["Succeeded", "Failed"].contains(&phase));
+    let ips = Dual::from_values(ips).filter(|_| !["Succeeded", "Failed"].contains(&phase));
     ips.with_context(|| format!("pod {} has no address: it is {phase}", name.as_str().unwrap_or_default()))
 }
 
 fn addresses(node: &Value) -> Result<Dual<IpAddr>> {
-    let all =
+    let internal_ips =
         node["status"]["addresses"].as_array().into_iter().flatten().filter(|address| address["type"] == "InternalIP");
-    let ips = Dual::of(all.filter_map(|address| address["address"].as_str()?.parse().ok()));
+    let ips = Dual::from_values(internal_ips.filter_map(|address| address["address"].as_str()?.parse().ok()));
     ips.with_context(|| format!("node {} has no address", node["metadata"]["name"].as_str().unwrap_or_default()))
 }
 
@@ -169,8 +169,9 @@ fn addresses(node: &Value) -> Result<Dual<IpAddr>> {
 /// load balancer address.
 fn address_origin(nodes: &[Value], ip: IpAddr, destination: Option<IpAddr>) -> Result<Origin> {
     let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    let at = |ip: IpAddr| nodes.iter().find(|node| addresses(node).is_ok_and(|ips| ips.iter().any(|own| own == ip)));
-    if let Some(node) = at(ip) {
+    let node_with_ip =
+        |ip: IpAddr| nodes.iter().find(|node| addresses(node).is_ok_and(|ips| ips.iter().any(|node_ip| node_ip == ip)));
+    if let Some(node) = node_with_ip(ip) {
         return Ok(Origin { node: name(node), from: None });
     }
     let owns_pod_cidr = |node: &&Value| {
@@ -180,7 +181,7 @@ fn address_origin(nodes: &[Value], ip: IpAddr, destination: Option<IpAddr>) -> R
         })
     };
     let ready = || nodes.iter().find(|node| not_ready_reason(node).is_none());
-    let node = nodes.iter().find(owns_pod_cidr).or_else(|| destination.and_then(at)).or_else(ready);
+    let node = nodes.iter().find(owns_pod_cidr).or_else(|| destination.and_then(node_with_ip)).or_else(ready);
     let node = node.context("no node is ready")?;
     Ok(Origin { node: name(node), from: Some(ip.into()) })
 }
@@ -223,8 +224,8 @@ mod tests {
         let ips = "10.244.1.2,fd00::2".parse().ok();
         assert_eq!(pod_origin(&pod("Running", false)).expect("a pod"), Origin { node: "a".into(), from: ips });
         assert_eq!(pod_origin(&pod("Running", true)).expect("a pod"), Origin { node: "a".into(), from: None });
-        let ended = pod_origin(&pod("Succeeded", false)).expect_err("it has ended");
-        assert_eq!(ended.to_string(), "pod p has no address: it is Succeeded");
+        let error = pod_origin(&pod("Succeeded", false)).expect_err("a terminated pod has no address");
+        assert_eq!(error.to_string(), "pod p has no address: it is Succeeded");
         assert!(pod_origin(&json!({"metadata": {"name": "p"}})).is_err());
     }
 
@@ -232,7 +233,7 @@ mod tests {
     fn address_traffic_starts_on_owning_or_destination_node() {
         let nodes = [node("a", "10.0.0.1", "Unknown"), node("b", "10.0.0.2", "True"), node("c", "10.0.0.3", "True")];
         let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
-        for (from, destination, wanted, has_source_ip) in [
+        for (from, destination, expected_node, has_source_ip) in [
             ("192.0.2.1", Some("10.0.0.3"), "c", true),
             ("192.0.2.1", Some("192.0.2.9"), "b", true),
             ("192.0.2.1", None, "b", true),
@@ -242,7 +243,7 @@ mod tests {
         ] {
             let origin = address_origin(&nodes, ip(from), destination.map(ip)).expect("a node");
             let from = has_source_ip.then(|| ip(from).into());
-            assert_eq!(origin, Origin { node: wanted.to_owned(), from });
+            assert_eq!(origin, Origin { node: expected_node.to_owned(), from });
         }
         assert!(address_origin(&nodes[..1], ip("192.0.2.1"), None).is_err());
         assert_eq!(not_ready_reason(&nodes[0]).as_deref(), Some("it is away"));

@@ -20,19 +20,22 @@ use crate::{
 const DATA_DIR_MARKERS: [&str; 4] = ["store", "tls", "agent", "kubeconfig.yaml"];
 
 pub async fn run(options: Uninstall) -> Result<()> {
-    let named = options.installed.data_dir();
-    let data_dir = named.canonicalize().unwrap_or_else(|_| named.clone());
-    let shown = named.display();
+    let requested_dir = options.cluster.data_dir();
+    let data_dir = requested_dir.canonicalize().unwrap_or_else(|_| requested_dir.clone());
+    let display_path = requested_dir.display();
     let mut exists = false;
-    for mark in DATA_DIR_MARKERS {
+    for marker in DATA_DIR_MARKERS {
         // Report a permission error instead of "not found".
-        exists |= data_dir.join(mark).try_exists().with_context(|| format!("cannot read {shown}; run this as root"))?;
+        exists |= data_dir
+            .join(marker)
+            .try_exists()
+            .with_context(|| format!("cannot read {display_path}; run this as root"))?;
     }
-    ensure!(exists, "no minik8s data found in {shown}: select a cluster with --data-dir or --name");
+    ensure!(exists, "no minik8s data found in {display_path}: select a cluster with --data-dir or --name");
     let server = membership(&data_dir)?;
-    if let (Some(Membership::Member(others)), false) = (&server, options.force) {
+    if let (Some(Membership::Member(peers)), false) = (&server, options.force) {
         bail!(
-            "this server is still a cluster member: {others} would keep counting it towards quorum. First run `minik8s remove` on another server with this server's name, address or ID. If that is done or the other servers are gone, add --force"
+            "this server is still a cluster member: {peers} would keep counting it towards quorum. First run `minik8s remove` on another server with this server's name, address or ID. If that is done or the other servers are gone, add --force"
         );
     }
     let run_dir = match options.run_dir {
@@ -47,7 +50,7 @@ pub async fn run(options: Uninstall) -> Result<()> {
         run_dir.as_deref().map(|run_dir| Installed::find(&data_dir, run_dir)).transpose().map_err(
             |error| match error {
                 node::Error::InUse(_) => {
-                    anyhow::anyhow!("the agent in {shown} is running: stop it first, then uninstall it")
+                    anyhow::anyhow!("the agent in {display_path} is running: stop it first, then uninstall it")
                 }
                 error => error.into(),
             },
@@ -62,7 +65,7 @@ pub async fn run(options: Uninstall) -> Result<()> {
         server.as_ref().map(|_| "the server and its store"),
     ];
     let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files"]).collect();
-    confirm(&format!("This permanently deletes {} in {shown}.", parts.join(", ")), options.yes)?;
+    confirm(&format!("This permanently deletes {} in {display_path}.", parts.join(", ")), options.yes)?;
     let name = match node {
         Some(node) => node.remove().await?,
         None => None,
@@ -72,12 +75,12 @@ pub async fn run(options: Uninstall) -> Result<()> {
     let access = server.as_ref().and_then(|_| kubeconfig::read_admin(&data_dir).ok());
     let dir = data_dir.clone();
     let removed = tokio::task::spawn_blocking(move || node::uninstall::remove_files(&dir)).await?;
-    removed.with_context(|| format!("remove {shown}"))?;
+    removed.with_context(|| format!("remove {display_path}"))?;
     if !data_dir.exists() {
         // If --data-dir was a symbolic link, it now dangles and would keep the next server from creating the directory.
-        let _ = std::fs::remove_file(&named);
+        let _ = std::fs::remove_file(&requested_dir);
     }
-    println!("removed {shown}");
+    println!("removed {display_path}");
     match access.map(|access| kubeconfig::remove_entries(&access, uninstalled)) {
         Some(Ok(Some(file))) => println!("removed the cluster's context from {}", file.display()),
         Some(Err(error)) => println!("failed to remove the cluster's context from your kubeconfig: {error:#}"),
@@ -105,9 +108,9 @@ fn membership(data_dir: &Path) -> Result<Option<Membership>> {
     }
     match store::known_peers(&store::Config::new(dir)) {
         Ok(None) => Ok(Some(Membership::Removed)),
-        Ok(Some(others)) if others.is_empty() => Ok(Some(Membership::Alone)),
-        Ok(Some(others)) => {
-            let names = others.iter().map(|other| format!("{} at {}", other.name, other.peer_urls.join(", ")));
+        Ok(Some(peers)) if peers.is_empty() => Ok(Some(Membership::Alone)),
+        Ok(Some(peers)) => {
+            let names = peers.iter().map(|peer| format!("{} at {}", peer.name, peer.peer_urls.join(", ")));
             Ok(Some(Membership::Member(names.collect::<Vec<_>>().join("; "))))
         }
         Err(store::Error::InUse { .. }) => {

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use node::{
     paths::Paths,
-    volumes::local::{self, Listed},
+    volumes::local::{self, VolumeDirectory},
 };
 use serde_json::json;
 
@@ -14,11 +14,14 @@ use crate::cli::flags::{Output, VolumeAction};
 const UNKNOWN: &str = "<unknown>";
 
 pub fn run(action: VolumeAction) -> Result<()> {
-    let VolumeAction::Ls { installed, output } = action;
+    let VolumeAction::Ls { cluster: installed, output } = action;
     let data_dir = std::path::absolute(installed.data_dir()).context("resolve --data-dir")?;
-    let shown = data_dir.display();
-    let has_node = Paths::new(&data_dir).identity().try_exists().with_context(|| format!("read {shown}"))?;
-    ensure!(has_node, "{shown} has no node: run this on the node that has the volumes, or set --data-dir or --name");
+    let display_path = data_dir.display();
+    let has_node = Paths::new(&data_dir).identity().try_exists().with_context(|| format!("read {display_path}"))?;
+    ensure!(
+        has_node,
+        "{display_path} has no node: run this on the node that has the volumes, or set --data-dir or --name"
+    );
     let volumes = list(&data_dir)?;
     match output {
         Output::Text => print!("{}", table(&volumes)),
@@ -27,13 +30,13 @@ pub fn run(action: VolumeAction) -> Result<()> {
     Ok(())
 }
 
-pub fn list(data_dir: &Path) -> Result<Vec<Listed>> {
+pub fn list(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
     Ok(local::list(&Paths::new(data_dir).storage())?)
 }
 
 /// A header, and one line for each volume.
-pub fn table(volumes: &[Listed]) -> String {
-    let row = |Listed { record, bytes, path }: &Listed| {
+pub fn table(volumes: &[VolumeDirectory]) -> String {
+    let row = |VolumeDirectory { record, bytes, path }: &VolumeDirectory| {
         let claim = record.namespace.as_ref().zip(record.claim.as_ref());
         // The API server does not validate the names in a claimRef.
         let claim = claim.map(|(namespace, name)| format!("{namespace}/{name}").escape_debug().to_string());
@@ -42,9 +45,11 @@ pub fn table(volumes: &[Listed]) -> String {
     };
     let rows: Vec<[String; 3]> =
         [["CLAIM", "SIZE", "PATH"].map(str::to_owned)].into_iter().chain(volumes.iter().map(row)).collect();
-    let [claims, sizes] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
-    let lines: Vec<String> =
-        rows.iter().map(|[claim, size, path]| format!("{claim:claims$}   {size:sizes$}   {path}\n")).collect();
+    let [claim_width, size_width] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let lines: Vec<String> = rows
+        .iter()
+        .map(|[claim, size, path]| format!("{claim:claim_width$}   {size:size_width$}   {path}\n"))
+        .collect();
     lines.concat()
 }
 
@@ -66,7 +71,7 @@ mod tests {
         let listed = |claim: Option<&str>, bytes| {
             let record =
                 Record { namespace: Some("n".to_owned()), claim: claim.map(str::to_owned), ..Record::default() };
-            Listed { record, bytes, path: "/s/v".into() }
+            VolumeDirectory { record, bytes, path: "/s/v".into() }
         };
         let text = table(&[listed(Some("db"), Some(3 << 29)), listed(Some("a\nb"), Some(0)), listed(None, None)]);
         let expected = [

@@ -26,7 +26,7 @@ pub struct AdminClient {
 
 impl AdminClient {
     /// Creates a client from `--kubeconfig`, the data directory or KUBECONFIG.
-    pub fn find(RunningServer { installed, kubeconfig }: RunningServer) -> Result<AdminClient> {
+    pub fn find(RunningServer { cluster: installed, kubeconfig }: RunningServer) -> Result<AdminClient> {
         open(&find_kubeconfig(&installed, kubeconfig)?)
     }
 
@@ -87,24 +87,24 @@ fn decode<T: DeserializeOwned>(response: &[u8], action: &str) -> Result<T> {
 }
 
 /// Picks the kubeconfig: `--kubeconfig`, then the one in the data directory, then KUBECONFIG.
-fn find_kubeconfig(installed: &LocalCluster, named: Option<PathBuf>) -> Result<PathBuf> {
+fn find_kubeconfig(installed: &LocalCluster, explicit_path: Option<PathBuf>) -> Result<PathBuf> {
     let data_dir = installed.data_dir();
-    let own = data_dir.join("kubeconfig.yaml");
-    match named {
+    let data_dir_kubeconfig = data_dir.join("kubeconfig.yaml");
+    match explicit_path {
         Some(path) => Ok(path),
-        None if own.exists() => Ok(own),
+        None if data_dir_kubeconfig.exists() => Ok(data_dir_kubeconfig),
         // KUBECONFIG is a list. Like kubectl, skip files that do not exist.
         None => std::env::var_os("KUBECONFIG")
             // Never fall back to another cluster if the user selected one.
             .filter(|_| !installed.is_named())
             .and_then(|paths| std::env::split_paths(&paths).find(|path| path.is_file()))
             .with_context(|| {
-                let shown = data_dir.display();
-                match own.try_exists() {
+                let display_path = data_dir.display();
+                match data_dir_kubeconfig.try_exists() {
                     Ok(_) => format!(
-                        "no server found in {shown}: run this on a server, or set --data-dir, --name or --kubeconfig"
+                        "no server found in {display_path}: run this on a server, or set --data-dir, --name or --kubeconfig"
                     ),
-                    Err(error) => format!("cannot read {shown}: {error}. Run this as root, or set --kubeconfig"),
+                    Err(error) => format!("cannot read {display_path}: {error}. Run this as root, or set --kubeconfig"),
                 }
             }),
     }
@@ -138,15 +138,15 @@ pub fn open(kubeconfig: &Path) -> Result<AdminClient> {
 
 /// Returns the cluster and user of a kubeconfig's current context.
 fn current(config: &Value) -> Result<(&Value, &Value)> {
-    let named = |list: &str, name: &Value, what: &'static str| {
+    let find_entry = |list: &str, name: &Value, field: &'static str| {
         let entry = config[list].as_array().into_iter().flatten().find(|entry| entry["name"] == *name);
-        entry.map(|entry| &entry[what]).with_context(|| format!("the kubeconfig has no {what} named {name}"))
+        entry.map(|entry| &entry[field]).with_context(|| format!("the kubeconfig has no {field} named {name}"))
     };
     if config["current-context"].is_null() {
         bail!("no context is selected: current-context is not set");
     }
-    let context = named("contexts", &config["current-context"], "context")?;
-    Ok((named("clusters", &context["cluster"], "cluster")?, named("users", &context["user"], "user")?))
+    let context = find_entry("contexts", &config["current-context"], "context")?;
+    Ok((find_entry("clusters", &context["cluster"], "cluster")?, find_entry("users", &context["user"], "user")?))
 }
 
 /// Reads a certificate or key, either inline from `<name>-data` or from the file that `<name>` refers to.
@@ -190,11 +190,11 @@ mod tests {
         .expect("YAML");
         let (cluster, user) = current(&config).expect("a context");
         assert_eq!(cluster["server"], "https://h:1");
-        let of = |entry, name| read_pem(entry, name, dir.path());
-        assert_eq!(of(cluster, "certificate-authority").expect("read"), Some(b"pem".to_vec()));
-        assert_eq!(of(user, "client-key").expect("read"), Some(b"key".to_vec()));
-        assert_eq!(of(cluster, "client-key").expect("none"), None);
-        assert!(of(user, "client-certificate").is_err());
+        let pem_of = |entry, name| read_pem(entry, name, dir.path());
+        assert_eq!(pem_of(cluster, "certificate-authority").expect("read"), Some(b"pem".to_vec()));
+        assert_eq!(pem_of(user, "client-key").expect("read"), Some(b"key".to_vec()));
+        assert_eq!(pem_of(cluster, "client-key").expect("none"), None);
+        assert!(pem_of(user, "client-certificate").is_err());
         let error = current(&Value::Null).expect_err("no context");
         assert!(error.to_string().contains("no context"), "{error}");
     }

@@ -24,7 +24,7 @@ const RUN_DIR_LOCK: &str = "agent.lock";
 pub struct Rollback {
     /// Undone in reverse order.
     tracked: Vec<Tracked>,
-    /// Keep a concurrent first start out, whose files would be taken for this one's.
+    /// Exclude a concurrent first start, whose files would be mistaken for this one's.
     locks: Vec<File>,
 }
 
@@ -81,13 +81,13 @@ impl Rollback {
         }
     }
 
-    /// Keeps everything that was created, but for directories that stayed empty.
+    /// Keeps everything that was created, except directories that stayed empty.
     pub fn commit(&mut self) {
         self.tracked.retain(|tracked| matches!(tracked, Tracked::Parent(_)));
         self.undo();
     }
 
-    /// Creates and locks `dir` for a first start. Returns whether this still is one with the lock held.
+    /// Creates and locks `dir` for a first start. Returns whether it is still a first start once the lock is held.
     fn lock_if(&mut self, dir: &Path, is_first: impl Fn() -> bool) -> Result<bool> {
         if !is_first() {
             return Ok(false);
@@ -229,13 +229,13 @@ mod tests {
     fn keeps_files_that_it_did_not_create() {
         let root = tempfile::tempdir().unwrap();
         let before = ["tls/ca.crt", "store/notes", "server-token", "agent/storage/pvc-1/data"];
-        let meanwhile = ["manifests/app.yaml", "agent/images/app.tar", "notes"];
+        let created_by_others = ["manifests/app.yaml", "agent/images/app.tar", "notes"];
         create(root.path(), &before);
         let rollback = track(root.path()).unwrap();
-        create(root.path(), &meanwhile);
+        create(root.path(), &created_by_others);
         create(root.path(), &CREATED);
         drop(rollback);
-        assert!(before.iter().chain(&meanwhile).all(|file| root.path().join(file).exists()));
+        assert!(before.iter().chain(&created_by_others).all(|file| root.path().join(file).exists()));
         assert!(!CREATED.iter().any(|file| root.path().join(file).exists()));
     }
 

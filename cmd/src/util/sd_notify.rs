@@ -39,9 +39,9 @@ mod tests {
             (UnixDatagram::bind(&path), path.clone().into_os_string()),
             (UnixDatagram::bind_addr(&abstract_address), format!("@{name}").into()),
         ] {
-            notify(&socket, b"READY=1").expect("told");
+            notify(&socket, b"READY=1").expect("send the notification");
             let mut received = [0; 16];
-            let length = listener.expect("a socket").recv(&mut received).expect("heard");
+            let length = listener.expect("a socket").recv(&mut received).expect("receive the notification");
             assert_eq!(&received[..length], b"READY=1");
         }
         assert!(notify(OsStr::new("/none/notify"), b"READY=1").is_err());

@@ -25,29 +25,30 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let of_claims = caches.clone();
+    let claim_caches = caches.clone();
     let triggers = Triggers::new()
         .on(&caches.pods, "a pod was scheduled or terminated", |change: &Change<Pod>| {
-            let place = |pod: &Option<Arc<Pod>>| {
+            let node_needing_volumes = |pod: &Option<Arc<Pod>>| {
                 let pod = pod.as_ref().filter(|pod| pod.claims().next().is_some() && !pod_util::is_finished(pod))?;
                 Some(pod_util::node(pod).to_owned()).filter(|node| !node.is_empty())
             };
-            let (old, new) = (place(&change.old), place(&change.new));
+            let (old, new) = (node_needing_volumes(&change.old), node_needing_volumes(&change.new));
             if old == new { Vec::new() } else { old.into_iter().chain(new).map(|node| Key::new("", node)).collect() }
         })
         .try_on(&caches.claims, "a claim was bound", move |change: &Change<PersistentVolumeClaim>| {
-            let pods = of_claims.pods.read()?.list_in(&change.key.namespace);
-            let uses =
+            let pods = claim_caches.pods.read()?.list_in(&change.key.namespace);
+            let uses_claim =
                 |pod: &&Arc<Pod>| !pod_util::node(pod).is_empty() && pod.claims().any(|name| name == change.key.name);
-            Ok(pods.iter().filter(uses).map(|pod| Key::new("", pod_util::node(pod))).collect())
+            Ok(pods.iter().filter(uses_claim).map(|pod| Key::new("", pod_util::node(pod))).collect())
         })
         .on(&caches.attachments, "an attachment changed", |change| {
-            let known = [&change.old, &change.new].into_iter().flatten();
-            known.map(|attachment| Key::new("", &attachment.spec.node_name)).collect()
+            let versions = [&change.old, &change.new].into_iter().flatten();
+            versions.map(|attachment| Key::new("", &attachment.spec.node_name)).collect()
         })
         .on(&caches.nodes, "the node's volumesInUse changed", |change: &Change<Node>| {
-            let used = |node: &Option<Arc<Node>>| node.as_ref().and_then(|node| node.status.clone()?.volumes_in_use);
-            if change.new.is_some() && used(&change.old) == used(&change.new) {
+            let volumes_in_use =
+                |node: &Option<Arc<Node>>| node.as_ref().and_then(|node| node.status.clone()?.volumes_in_use);
+            if change.new.is_some() && volumes_in_use(&change.old) == volumes_in_use(&change.new) {
                 return Vec::new();
             }
             vec![change.key.clone()]
@@ -76,7 +77,7 @@ impl Controller for AttachDetachController {
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let (caches, name) = (&self.caches, &item.key.name);
-        let mut wanted = Vec::new();
+        let mut desired_volumes = Vec::new();
         for pod in caches.pods_on(name)?.into_iter().filter(|pod| !pod_util::is_finished(pod)) {
             for claim in pod.claims() {
                 let Some(claim) = caches.claims.read()?.get(object::namespace(&*pod), &claim) else { continue };
@@ -86,7 +87,7 @@ impl Controller for AttachDetachController {
                 // Attachment is required unless the CSIDriver opts out.
                 let driver = caches.drivers.read()?.get("", &source.driver);
                 if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
-                    wanted.push((volume, pod.clone()));
+                    desired_volumes.push((volume, pod.clone()));
                 }
             }
         }
@@ -95,7 +96,7 @@ impl Controller for AttachDetachController {
         let input = attachdetach::Input {
             name,
             node: node.as_deref(),
-            wanted: &wanted,
+            desired_volumes: &desired_volumes,
             attachments: &attachments,
             started: self.started,
             now,

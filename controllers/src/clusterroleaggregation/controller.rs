@@ -18,9 +18,9 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let gathering = caches.clone();
+    let trigger_caches = caches.clone();
     let triggers = Triggers::new().try_on(&caches.cluster_roles, "a role changed", move |_| {
-        ClusterRoleAggregationController::aggregated_keys(&gathering)
+        ClusterRoleAggregationController::aggregated_keys(&trigger_caches)
     });
     builder.run(Arc::new(ClusterRoleAggregationController { caches }), triggers);
 }
@@ -31,8 +31,12 @@ struct ClusterRoleAggregationController {
 
 impl ClusterRoleAggregationController {
     fn aggregated_keys(caches: &Caches) -> Result<Vec<Key>, NotSynced> {
-        let all = caches.cluster_roles.read()?.list();
-        Ok(all.iter().filter(|role| clusterroleaggregation::is_aggregated(role)).map(|role| Key::of(&**role)).collect())
+        let roles = caches.cluster_roles.read()?.list();
+        Ok(roles
+            .iter()
+            .filter(|role| clusterroleaggregation::is_aggregated(role))
+            .map(|role| Key::of(&**role))
+            .collect())
     }
 }
 

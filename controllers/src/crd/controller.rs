@@ -24,13 +24,13 @@ use crate::{
 /// Starts both controllers. The returned channel enqueues a terminating CRD.
 pub fn start(builder: &mut ControllerBuilder<'_>, graph: Arc<Mutex<Graph>>) -> mpsc::Sender<Enqueue> {
     let caches = builder.caches().clone();
-    let triggers = Triggers::new().on(&caches.crds, "a definition of the group changed", |change| {
-        let definition = change.new.as_ref().or(change.old.as_ref());
-        definition.map(|definition| Key::new("", &definition.spec.group)).into_iter().collect()
+    let triggers = Triggers::new().on(&caches.crds, "a CRD of the group changed", |change| {
+        let crd = change.new.as_ref().or(change.old.as_ref());
+        crd.map(|crd| Key::new("", &crd.spec.group)).into_iter().collect()
     });
     builder.run(Arc::new(NamingController { caches: caches.clone() }), triggers);
-    let triggers = Triggers::new().on(&caches.crds, "the definition changed", |change| match &change.new {
-        Some(definition) if object::is_deleting(&**definition) => vec![change.key.clone()],
+    let triggers = Triggers::new().on(&caches.crds, "the CRD changed", |change| match &change.new {
+        Some(crd) if object::is_deleting(&**crd) => vec![change.key.clone()],
         _ => Vec::new(),
     });
     let sender = triggers.sender();
@@ -48,8 +48,8 @@ impl Controller for NamingController {
     const WORKERS: usize = 8;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        let definitions = self.caches.crds.read()?.list();
-        let groups: BTreeSet<&str> = definitions.iter().map(|definition| &*definition.spec.group).collect();
+        let crds = self.caches.crds.read()?.list();
+        let groups: BTreeSet<&str> = crds.iter().map(|crd| &*crd.spec.group).collect();
         Ok(groups.into_iter().map(|group| Key::new("", group)).collect())
     }
 
@@ -69,31 +69,31 @@ impl Controller for CrdFinalizerController {
     const WORKERS: usize = 4;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        let all = self.caches.crds.read()?.list();
-        Ok(all.iter().filter(|definition| object::is_deleting(&***definition)).map(|d| Key::of(&**d)).collect())
+        let crds = self.caches.crds.read()?.list();
+        Ok(crds.iter().filter(|crd| object::is_deleting(&***crd)).map(|d| Key::of(&**d)).collect())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
-        let definition = self.caches.crds.read()?.by_key(&item.key);
-        let Some(definition) = definition.filter(|d| object::is_deleting(&**d)) else { return Ok(Plan::nothing()) };
-        let remaining = self.remaining(&definition).await?;
+        let crd = self.caches.crds.read()?.by_key(&item.key);
+        let Some(crd) = crd.filter(|d| object::is_deleting(&**d)) else { return Ok(Plan::nothing()) };
+        let remaining = self.remaining(&crd).await?;
         // The garbage collector must see each object and its deletion while the resource is served: afterwards it
         // cannot check whether an owner is gone. Each event that it sees triggers another reconcile.
         if matches!(&remaining, finalizer::Remaining::Objects(kind, objects) if !lock(&self.graph).has_exactly(kind, objects))
         {
             return Ok(Plan::nothing());
         }
-        Ok(finalizer::plan(&finalizer::Input { definition: &definition, remaining: &remaining, now }))
+        Ok(finalizer::plan(&finalizer::Input { crd: &crd, remaining: &remaining, now }))
     }
 }
 
 impl CrdFinalizerController {
-    async fn remaining(&self, definition: &Crd) -> client::Result<finalizer::Remaining> {
-        if !definition.is_established() {
+    async fn remaining(&self, crd: &Crd) -> client::Result<finalizer::Remaining> {
+        if !crd.is_established() {
             return Ok(finalizer::Remaining::NeverEstablished);
         }
         let catalog = self.client.catalog().borrow().clone();
-        let spec = &definition.spec;
+        let spec = &crd.spec;
         // Any served version lists all objects.
         let served = |version: &Version| catalog.by_plural(&spec.group, &version.name, &spec.names.plural);
         let Some(kind) = spec.versions.iter().find_map(served) else { return Ok(finalizer::Remaining::NotServed) };

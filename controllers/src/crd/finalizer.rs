@@ -10,7 +10,7 @@ use super::{ConditionUpdate, Crd};
 use crate::framework::plan::{ObjectRef, Plan, Resource, Step, Subresource, Write};
 
 /// Blocks deletion of a CRD until no custom resources remain. The API server adds it on delete.
-const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// Maximum number of finalizers listed in a condition message.
 const MAX_LISTED_FINALIZERS: usize = 5;
@@ -26,14 +26,14 @@ pub enum Remaining {
 }
 
 pub struct Input<'a> {
-    pub definition: &'a Crd,
+    pub crd: &'a Crd,
     pub remaining: &'a Remaining,
     pub now: Timestamp,
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
-    let is_held = finalizers(input.definition).any(|finalizer| finalizer == CLEANUP);
-    if !object::is_deleting(input.definition) || !is_held {
+    let has_finalizer = finalizers(input.crd).any(|finalizer| finalizer == CLEANUP_FINALIZER);
+    if !object::is_deleting(input.crd) || !has_finalizer {
         return Plan::nothing();
     }
     match input.remaining {
@@ -59,25 +59,26 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
 }
 
-fn finalizers(definition: &Crd) -> impl Iterator<Item = &str> {
-    definition.metadata.finalizers.iter().flatten().map(String::as_str)
+fn finalizers(crd: &Crd) -> impl Iterator<Item = &str> {
+    crd.metadata.finalizers.iter().flatten().map(String::as_str)
 }
 
 /// Records why the CRD can be deleted and removes the finalizer.
 fn finish(input: &Input<'_>, reason: &'static str, message: &str) -> Plan {
-    let kept: Vec<&str> = finalizers(input.definition).filter(|finalizer| *finalizer != CLEANUP).collect();
+    let other_finalizers: Vec<&str> =
+        finalizers(input.crd).filter(|finalizer| *finalizer != CLEANUP_FINALIZER).collect();
     // No resourceVersion precondition, because the previous step changes it. This cannot restore a finalizer removed in
     // the meantime: the API server rejects new finalizers on a terminating object, and the next reconcile retries.
-    let patch = json!({ "metadata": { "uid": object::uid(input.definition), "finalizers": kept } });
+    let patch = json!({ "metadata": { "uid": object::uid(input.crd), "finalizers": other_finalizers } });
     // Uses the status subresource, because admission policies and webhooks may reject any update to the CRD.
-    let release = Write::merge(ObjectRef::of(input.definition), Subresource::Status, patch);
+    let release = Write::merge(ObjectRef::of(input.crd), Subresource::Status, patch);
     Plan::nothing().then(terminating(input, false, reason, message.to_owned())).then(Step::parallel(vec![release]))
 }
 
 fn terminating(input: &Input<'_>, is_true: bool, reason: &'static str, message: String) -> Step {
-    let verdict = ConditionUpdate { type_: "Terminating", is_true, reason, message };
-    let status = input.definition.status.clone();
-    Step::parallel(input.definition.update_status(status, vec![verdict], input.now).into_iter().collect())
+    let condition = ConditionUpdate { type_: "Terminating", is_true, reason, message };
+    let status = input.crd.status.clone();
+    Step::parallel(input.crd.update_status(status, vec![condition], input.now).into_iter().collect())
 }
 
 /// `3 objects are left, held by example.org/backup`
@@ -90,9 +91,9 @@ fn describe_remaining(objects: &[Metadata]) -> String {
     if finalizers.is_empty() {
         return count;
     }
-    let named: Vec<&str> = finalizers.iter().copied().take(MAX_LISTED_FINALIZERS).collect();
-    let more = if finalizers.len() > MAX_LISTED_FINALIZERS { " and others" } else { "" };
-    format!("{count}, held by {}{more}", named.join(", "))
+    let listed: Vec<&str> = finalizers.iter().copied().take(MAX_LISTED_FINALIZERS).collect();
+    let suffix = if finalizers.len() > MAX_LISTED_FINALIZERS { " and others" } else { "" };
+    format!("{count}, held by {}{suffix}", listed.join(", "))
 }
 
 #[cfg(test)]
@@ -115,9 +116,9 @@ mod tests {
     };
 
     fn terminating_crd() -> Crd {
-        let definition = json!({"metadata": {"name": "widgets.example.org", "uid": "u", "resourceVersion": "7", "generation": 2,
-            "deletionTimestamp": "1970-01-01T00:00:01Z", "finalizers": ["mine.io/hold", CLEANUP]}});
-        serde_json::from_value(definition).expect("a definition")
+        let crd = json!({"metadata": {"name": "widgets.example.org", "uid": "u", "resourceVersion": "7", "generation": 2,
+            "deletionTimestamp": "1970-01-01T00:00:01Z", "finalizers": ["mine.io/hold", CLEANUP_FINALIZER]}});
+        serde_json::from_value(crd).expect("a CRD")
     }
 
     fn widget(namespace: &str, is_deleting: bool, finalizers: &[&str]) -> Metadata {
@@ -129,12 +130,12 @@ mod tests {
         }
     }
 
-    fn run(definition: &Crd, remaining: &Remaining) -> Plan {
-        plan(&Input { definition, remaining, now: at(9) })
+    fn run(crd: &Crd, remaining: &Remaining) -> Plan {
+        plan(&Input { crd, remaining, now: at(9) })
     }
 
-    fn target(definition: &Crd) -> ObjectRef {
-        ObjectRef::of(definition)
+    fn target(crd: &Crd) -> ObjectRef {
+        ObjectRef::of(crd)
     }
 
     /// The expected status write.
@@ -152,11 +153,12 @@ mod tests {
 
     #[test]
     fn removes_finalizer_after_deleting_all_objects() {
-        let emptied = |namespaces: &[&str]| {
-            let all = namespaces.iter().map(|namespace| Write::delete_all(ObjectRef::named(WIDGETS, namespace, "")));
-            Step::parallel(all.collect())
+        let delete_step = |namespaces: &[&str]| {
+            let deletes =
+                namespaces.iter().map(|namespace| Write::delete_all(ObjectRef::named(WIDGETS, namespace, "")));
+            Step::parallel(deletes.collect())
         };
-        let going = "InstanceDeletionInProgress";
+        let in_progress = "InstanceDeletionInProgress";
         let cases = [
             (
                 Remaining::NeverEstablished,
@@ -168,7 +170,7 @@ mod tests {
             ),
             (
                 Remaining::NotServed,
-                vec![status_step("True", going, "cannot delete instances: the resource is not served")],
+                vec![status_step("True", in_progress, "cannot delete instances: the resource is not served")],
             ),
             (
                 Remaining::Objects(
@@ -180,14 +182,14 @@ mod tests {
                         widget("c", true, &["x.io/y"]),
                     ],
                 ),
-                vec![status_step("True", going, "4 objects are left, held by x.io/y"), emptied(&["a", "b"])],
+                vec![status_step("True", in_progress, "4 objects are left, held by x.io/y"), delete_step(&["a", "b"])],
             ),
             (
                 Remaining::Objects(
                     WIDGETS,
                     vec![widget("a", true, &["6", "5", "4"]), widget("a", true, &["3", "2", "1"])],
                 ),
-                vec![status_step("True", going, "2 objects are left, held by 1, 2, 3, 4, 5 and others")],
+                vec![status_step("True", in_progress, "2 objects are left, held by 1, 2, 3, 4, 5 and others")],
             ),
         ];
         for (remaining, steps) in cases {
@@ -200,18 +202,20 @@ mod tests {
         let remaining = Remaining::Objects(WIDGETS, vec![widget("a", true, &["x.io/y"])]);
         let mut waiting = terminating_crd();
         let first = run(&waiting, &remaining);
-        let Action::Merge { patch, .. } = &first.steps[0].writes[0].action else { panic!("a status: {first:?}") };
-        let mut seen: Value = serde_json::to_value(&waiting).expect("JSON");
-        crate::testing::merge(&mut seen, patch);
-        waiting = serde_json::from_value(seen).expect("a definition");
+        let Action::Merge { patch, .. } = &first.steps[0].writes[0].action else {
+            panic!("expected a status patch: {first:?}")
+        };
+        let mut patched: Value = serde_json::to_value(&waiting).expect("JSON");
+        crate::testing::merge(&mut patched, patch);
+        waiting = serde_json::from_value(patched).expect("a CRD");
         assert_eq!(run(&waiting, &remaining), Plan::nothing(), "the status is up to date");
 
         let mut finalized = terminating_crd();
         finalized.metadata.finalizers = Some(vec!["mine.io/hold".into()]);
-        let mut staying = terminating_crd();
-        staying.metadata.deletion_timestamp = None;
-        for definition in [finalized, staying] {
-            assert_eq!(run(&definition, &remaining), Plan::nothing(), "{definition:?}");
+        let mut not_deleted = terminating_crd();
+        not_deleted.metadata.deletion_timestamp = None;
+        for crd in [finalized, not_deleted] {
+            assert_eq!(run(&crd, &remaining), Plan::nothing(), "{crd:?}");
         }
     }
 }

@@ -16,14 +16,14 @@ const POLICY_URL: &str = "https://github.com/kubernetes/enhancements/pull/1111";
 
 /// Accepts or rejects the names of all CRDs in one group.
 pub fn plan(group: &[Arc<Crd>], now: Timestamp) -> Plan {
-    let mut group: Vec<&Crd> = group.iter().map(|definition| &**definition).collect();
+    let mut group: Vec<&Crd> = group.iter().map(|crd| &**crd).collect();
     // If two CRDs request the same name, the older one gets it.
-    group.sort_by_key(|it| (it.metadata.creation_timestamp.as_ref().map(|time| time.0), object::revision(*it)));
+    group.sort_by_key(|item| (item.metadata.creation_timestamp.as_ref().map(|time| time.0), object::revision(*item)));
     // A released name becomes available only after the release is written.
-    let mut taken = NameOwners::default();
-    group.iter().for_each(|definition| taken.record(definition));
-    let living = group.into_iter().filter(|definition| !object::is_deleting(*definition));
-    let writes = living.filter_map(|definition| accept_names(definition, &mut taken, now));
+    let mut owners = NameOwners::default();
+    group.iter().for_each(|crd| owners.record(crd));
+    let active = group.into_iter().filter(|crd| !object::is_deleting(*crd));
+    let writes = active.filter_map(|crd| accept_names(crd, &mut owners, now));
     Plan::nothing().then(Step::parallel(writes.collect()))
 }
 
@@ -63,7 +63,7 @@ impl NameField {
     }
 }
 
-fn parts(names: &Names) -> [(NameField, &[String]); 5] {
+fn name_fields(names: &Names) -> [(NameField, &[String]); 5] {
     [
         (NameField::Plural, slice::from_ref(&names.plural)),
         (NameField::Singular, names.singular.as_slice()),
@@ -78,84 +78,84 @@ fn parts(names: &Names) -> [(NameField, &[String]); 5] {
 struct NameOwners<'a>(HashMap<(NameScope, &'a str), &'a str>);
 
 impl<'a> NameOwners<'a> {
-    fn record(&mut self, definition: &'a Crd) {
-        for (part, names) in definition.status.accepted_names.iter().flat_map(parts) {
-            for name in name_keys(part, names) {
-                self.0.entry(name).or_insert(object::name(definition));
+    fn record(&mut self, crd: &'a Crd) {
+        for (field, names) in crd.status.accepted_names.iter().flat_map(name_fields) {
+            for name in name_keys(field, names) {
+                self.0.entry(name).or_insert(object::name(crd));
             }
         }
     }
 
     /// Assigns all of these names to the CRD, or none on a conflict. Returns the conflict messages.
-    fn take(&mut self, definition: &'a Crd, part: NameField, names: &'a [String]) -> Vec<String> {
-        let me = object::name(definition);
-        let others = name_keys(part, names).filter_map(|place| {
-            let owner = self.0.get(&place).filter(|owner| **owner != me)?;
-            Some(format!("{:?} is already in use by {owner}", place.1))
+    fn claim(&mut self, crd: &'a Crd, field: NameField, names: &'a [String]) -> Vec<String> {
+        let crd_name = object::name(crd);
+        let conflict_messages = name_keys(field, names).filter_map(|key| {
+            let owner = self.0.get(&key).filter(|owner| **owner != crd_name)?;
+            Some(format!("{:?} is already in use by {owner}", key.1))
         });
-        let others: Vec<String> = others.collect();
-        if others.is_empty() {
-            self.0.extend(name_keys(part, names).map(|place| (place, me)));
+        let conflict_messages: Vec<String> = conflict_messages.collect();
+        if conflict_messages.is_empty() {
+            self.0.extend(name_keys(field, names).map(|key| (key, crd_name)));
         }
-        others
+        conflict_messages
     }
 }
 
 /// Returns the map keys for `names`. Skips the empty accepted names of a new CRD.
-fn name_keys(part: NameField, names: &[String]) -> impl Iterator<Item = (NameScope, &str)> {
-    names.iter().filter(|name| !name.is_empty()).map(move |name| (part.scope(), name.as_str()))
+fn name_keys(field: NameField, names: &[String]) -> impl Iterator<Item = (NameScope, &str)> {
+    names.iter().filter(|name| !name.is_empty()).map(move |name| (field.scope(), name.as_str()))
 }
 
-fn accept_names<'a>(definition: &'a Crd, taken: &mut NameOwners<'a>, now: Timestamp) -> Option<Write> {
-    let wanted = &definition.spec.names;
+fn accept_names<'a>(crd: &'a Crd, owners: &mut NameOwners<'a>, now: Timestamp) -> Option<Write> {
+    let desired = &crd.spec.names;
     // A conflicting field keeps its previously accepted value.
-    let mut names = definition.status.accepted_names.clone().unwrap_or_default();
-    names.categories.clone_from(&wanted.categories);
+    let mut names = crd.status.accepted_names.clone().unwrap_or_default();
+    names.categories.clone_from(&desired.categories);
     let (mut reason, mut conflicts) = ("NoConflicts", Vec::new());
-    for (part, requested) in parts(wanted) {
-        let others = taken.take(definition, part, requested);
-        if !others.is_empty() {
-            reason = part.conflict();
-            conflicts.extend(others);
+    for (field, requested) in name_fields(desired) {
+        let conflict_messages = owners.claim(crd, field, requested);
+        if !conflict_messages.is_empty() {
+            reason = field.conflict();
+            conflicts.extend(conflict_messages);
             continue;
         }
-        match part {
-            NameField::Plural => names.plural.clone_from(&wanted.plural),
-            NameField::Singular => names.singular.clone_from(&wanted.singular),
-            NameField::ShortNames => names.short_names.clone_from(&wanted.short_names),
-            NameField::Kind => names.kind.clone_from(&wanted.kind),
-            NameField::ListKind => names.list_kind.clone_from(&wanted.list_kind),
+        match field {
+            NameField::Plural => names.plural.clone_from(&desired.plural),
+            NameField::Singular => names.singular.clone_from(&desired.singular),
+            NameField::ShortNames => names.short_names.clone_from(&desired.short_names),
+            NameField::Kind => names.kind.clone_from(&desired.kind),
+            NameField::ListKind => names.list_kind.clone_from(&desired.list_kind),
         }
     }
-    let free = conflicts.is_empty();
+    let no_conflicts = conflicts.is_empty();
     let accepted = ConditionUpdate {
         type_: "NamesAccepted",
-        is_true: free,
+        is_true: no_conflicts,
         reason,
-        message: if free { "no conflicts found".to_owned() } else { conflicts.join(", ") },
+        message: if no_conflicts { "no conflicts found".to_owned() } else { conflicts.join(", ") },
     };
     // An established CRD stays established under its accepted names.
-    let (is_true, reason, message) = if free || definition.is_established() {
+    let (is_true, reason, message) = if no_conflicts || crd.is_established() {
         (true, "InitialNamesAccepted", "the initial names have been accepted")
     } else {
         (false, "NotAccepted", "not all names are accepted")
     };
     let established = ConditionUpdate { type_: ESTABLISHED, is_true, reason, message: message.to_owned() };
-    let mut status = definition.status.clone();
+    let mut status = crd.status.clone();
     status.accepted_names = Some(names);
-    status.observed_generation = definition.metadata.generation;
-    definition.update_status(status, approval(definition).into_iter().chain([accepted, established]).collect(), now)
+    status.observed_generation = crd.metadata.generation;
+    crd.update_status(status, approval(crd).into_iter().chain([accepted, established]).collect(), now)
 }
 
 /// Returns the API approval condition for a protected group. It is informational: the resource is served regardless.
-fn approval(definition: &Crd) -> Option<ConditionUpdate> {
-    let group = &definition.spec.group;
+fn approval(crd: &Crd) -> Option<ConditionUpdate> {
+    let group = &crd.spec.group;
     let is_within =
         |domain: &str| group.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
     if !PROTECTED_DOMAINS.into_iter().any(is_within) {
         return None;
     }
-    let annotation = object::annotation(definition, APPROVAL).unwrap_or_default();
+    let annotation = object::annotation(crd, APPROVAL).unwrap_or_default();
     let is_url = || annotation.parse::<Uri>().is_ok_and(|url| url.scheme().is_some() && url.host().is_some());
     let (is_true, reason, message) = match annotation {
         "" => (false, "MissingAnnotation", "is required and must link to the API approval"),
@@ -178,30 +178,30 @@ mod tests {
     };
 
     /// A new CRD in `example.org` with `changes` merged in.
-    fn definition(plural: &str, created: u8, changes: &Value) -> Arc<Crd> {
-        let mut definition = json!({
+    fn new_crd(plural: &str, created: u8, changes: &Value) -> Arc<Crd> {
+        let mut crd = json!({
             "metadata": {"name": format!("{plural}.example.org"), "uid": plural, "resourceVersion": "7", "generation": 3,
                 "creationTimestamp": format!("1970-01-01T00:00:0{created}Z")},
             "spec": {"group": "example.org", "names": {"plural": plural, "singular": format!("{plural}-one"),
                 "kind": format!("{plural}-kind"), "listKind": format!("{plural}-list")}},
         });
-        merge(&mut definition, changes);
-        Arc::new(serde_json::from_value(definition).expect("a definition"))
+        merge(&mut crd, changes);
+        Arc::new(serde_json::from_value(crd).expect("a CRD"))
     }
 
     /// Returns the group after applying the plan.
-    fn after(group: &[Arc<Crd>], plan: &Plan) -> Vec<Arc<Crd>> {
-        let changed = |definition: &Arc<Crd>| {
-            let mut object = serde_json::to_value(&**definition).expect("JSON");
+    fn apply_plan(group: &[Arc<Crd>], plan: &Plan) -> Vec<Arc<Crd>> {
+        let changed = |crd: &Arc<Crd>| {
+            let mut object = serde_json::to_value(&**crd).expect("JSON");
             for write in plan.writes() {
                 match &write.action {
-                    Action::Merge { target, patch, .. } if *target == ObjectRef::of(&**definition) => {
+                    Action::Merge { target, patch, .. } if *target == ObjectRef::of(&**crd) => {
                         merge(&mut object, patch);
                     }
                     _ => {}
                 }
             }
-            Arc::new(serde_json::from_value(object).expect("a definition"))
+            Arc::new(serde_json::from_value(object).expect("a CRD"))
         };
         group.iter().map(changed).collect()
     }
@@ -212,22 +212,22 @@ mod tests {
             if plan == Plan::nothing() {
                 return group;
             }
-            group = after(&group, &plan);
+            group = apply_plan(&group, &plan);
         }
         panic!("did not converge: {group:?}")
     }
 
     /// The condition of that type as `status reason`.
-    fn condition_of(definition: &Crd, about: &str) -> String {
-        let found = definition.status.conditions.iter().flatten().find(|condition| condition.type_ == about);
-        found.map(|it| format!("{} {}", it.status, it.reason.as_deref().unwrap_or_default())).unwrap_or_default()
+    fn condition_of(crd: &Crd, condition_type: &str) -> String {
+        let found = crd.status.conditions.iter().flatten().find(|condition| condition.type_ == condition_type);
+        found.map(|item| format!("{} {}", item.status, item.reason.as_deref().unwrap_or_default())).unwrap_or_default()
     }
 
     #[test]
     fn establishes_new_crd() {
-        let new = definition("widgets", 1, &json!({}));
-        let condition = |about, reason, message| {
-            json!({"type": about, "status": "True", "reason": reason, "message": message, "observedGeneration": 3,
+        let new = new_crd("widgets", 1, &json!({}));
+        let condition = |condition_type, reason, message| {
+            json!({"type": condition_type, "status": "True", "reason": reason, "message": message, "observedGeneration": 3,
                 "lastTransitionTime": "1970-01-01T00:00:09Z"})
         };
         let status = json!({
@@ -238,27 +238,27 @@ mod tests {
         let write = Write::merge(ObjectRef::of(&*new), Subresource::Status, patch);
         let first = plan(slice::from_ref(&new), at(9));
         assert_eq!(first, Plan::nothing().then(Step::parallel(vec![write])));
-        assert_eq!(plan(&after(&[new], &first), at(99)), Plan::nothing());
+        assert_eq!(plan(&apply_plan(&[new], &first), at(99)), Plan::nothing());
     }
 
     #[test]
     fn rejects_conflicting_names() {
-        let has = json!({"spec": {"names": {"singular": "widget", "shortNames": ["wd"], "kind": "Widget", "listKind": "WidgetList"}}});
-        let taken = r#""wd" is already in use by widgets.example.org"#;
+        let existing_names = json!({"spec": {"names": {"singular": "widget", "shortNames": ["wd"], "kind": "Widget", "listKind": "WidgetList"}}});
+        let in_use_message = r#""wd" is already in use by widgets.example.org"#;
         let both =
             r#""widgets" is already in use by widgets.example.org, "widget" is already in use by widgets.example.org"#;
         let kinds = r#""Widget" is already in use by widgets.example.org, "WidgetList" is already in use by widgets.example.org"#;
         for (names, reason, message) in [
-            (json!({"plural": "wd"}), "PluralConflict", taken),
-            (json!({"singular": "wd"}), "SingularConflict", taken),
-            (json!({"shortNames": ["g", "wd"]}), "ShortNamesConflict", taken),
+            (json!({"plural": "wd"}), "PluralConflict", in_use_message),
+            (json!({"singular": "wd"}), "SingularConflict", in_use_message),
+            (json!({"shortNames": ["g", "wd"]}), "ShortNamesConflict", in_use_message),
             (json!({"shortNames": ["widgets", "g", "widget"]}), "ShortNamesConflict", both),
             (json!({"kind": "WidgetList"}), "KindConflict", r#""WidgetList" is already in use by widgets.example.org"#),
             (json!({"listKind": "Widget"}), "ListKindConflict", r#""Widget" is already in use by widgets.example.org"#),
             (json!({"kind": "Widget", "listKind": "WidgetList"}), "ListKindConflict", kinds),
         ] {
-            let wants = definition("gadgets", 2, &json!({"spec": {"names": names}}));
-            let group = settled(vec![wants, definition("widgets", 1, &has)]);
+            let conflicting = new_crd("gadgets", 2, &json!({"spec": {"names": names}}));
+            let group = settled(vec![conflicting, new_crd("widgets", 1, &existing_names)]);
             assert_eq!(condition_of(&group[0], "NamesAccepted"), format!("False {reason}"), "{names}");
             assert_eq!(condition_of(&group[0], "Established"), "False NotAccepted", "{names}");
             let conditions = group[0].status.conditions.as_ref().expect("conditions");
@@ -266,8 +266,8 @@ mod tests {
             assert_eq!(condition_of(&group[1], "Established"), "True InitialNamesAccepted");
         }
         // A CRD does not conflict with itself, and kind names do not conflict with resource names.
-        let odd = json!({"spec": {"names": {"shortNames": ["gadgets"], "kind": "wd"}}});
-        let group = settled(vec![definition("gadgets", 2, &odd), definition("widgets", 1, &has)]);
+        let non_conflicting = json!({"spec": {"names": {"shortNames": ["gadgets"], "kind": "wd"}}});
+        let group = settled(vec![new_crd("gadgets", 2, &non_conflicting), new_crd("widgets", 1, &existing_names)]);
         assert_eq!(condition_of(&group[0], "NamesAccepted"), "True NoConflicts");
     }
 
@@ -275,19 +275,19 @@ mod tests {
     fn reassigns_released_names() {
         let short = |name: &str| json!({"spec": {"names": {"shortNames": [name]}}});
         let names = |group: &[Arc<Crd>]| {
-            let names = group.iter().map(|it| it.status.accepted_names.as_ref()?.short_names.clone());
+            let names = group.iter().map(|item| item.status.accepted_names.as_ref()?.short_names.clone());
             names.map(|names| names.unwrap_or_default().join(",")).collect::<Vec<String>>()
         };
-        let change = |definition: &Arc<Crd>, changes: &Value| {
-            let mut object = serde_json::to_value(&**definition).expect("JSON");
+        let change = |crd: &Arc<Crd>, changes: &Value| {
+            let mut object = serde_json::to_value(&**crd).expect("JSON");
             merge(&mut object, changes);
-            Arc::new(serde_json::from_value::<Crd>(object).expect("a definition"))
+            Arc::new(serde_json::from_value::<Crd>(object).expect("a CRD"))
         };
         // The older one gets it, whatever the order in which they are seen.
-        let mut group = settled(vec![definition("b", 2, &short("x")), definition("a", 1, &short("x"))]);
+        let mut group = settled(vec![new_crd("b", 2, &short("x")), new_crd("a", 1, &short("x"))]);
         assert_eq!(names(&group), ["", "x"]);
         // The current owner keeps the name, and an established CRD stays established.
-        group.push(definition("c", 0, &short("c")));
+        group.push(new_crd("c", 0, &short("c")));
         group = settled(group);
         group[2] = change(&group[2], &short("x"));
         group = settled(group);
@@ -297,7 +297,7 @@ mod tests {
         // The name is available only after the release is written.
         group[1] = change(&group[1], &short("a"));
         let first = plan(&group, at(9));
-        assert_eq!(names(&after(&group, &first)), ["", "a", "c"]);
+        assert_eq!(names(&apply_plan(&group, &first)), ["", "a", "c"]);
         group = settled(group);
         assert_eq!(names(&group), ["", "a", "x"]);
         // A terminating CRD keeps its names until it is gone.
@@ -321,7 +321,7 @@ mod tests {
             ("kubernetes.io", "pull/78458", "False InvalidAnnotation"),
         ] {
             let changes = json!({"metadata": {"annotations": {APPROVAL: annotation}}, "spec": {"group": group}});
-            let settled = settled(vec![definition("widgets", 1, &changes)]);
+            let settled = settled(vec![new_crd("widgets", 1, &changes)]);
             assert_eq!(
                 condition_of(&settled[0], "KubernetesAPIApprovalPolicyConformant"),
                 expected,
@@ -330,7 +330,7 @@ mod tests {
             assert_eq!(
                 condition_of(&settled[0], "Established"),
                 "True InitialNamesAccepted",
-                "it is served all the same"
+                "the resource is served regardless"
             );
         }
     }

@@ -40,14 +40,14 @@ struct CronJobController {
 type ScheduleSpec = (String, Option<String>);
 
 impl CronJobController {
-    fn since(&self, cron: &CronJob, now: Timestamp) -> Option<Timestamp> {
+    fn schedule_changed_at(&self, cron: &CronJob, now: Timestamp) -> Option<Timestamp> {
         let current: ScheduleSpec = (cron.spec.schedule.clone(), cron.spec.time_zone.clone());
         let mut schedules = lock(&self.schedules);
-        let known = schedules.entry(Key::of(cron)).or_insert_with(|| (current.clone(), None));
-        if known.0 != current {
-            *known = (current, Some(now));
+        let last_seen = schedules.entry(Key::of(cron)).or_insert_with(|| (current.clone(), None));
+        if last_seen.0 != current {
+            *last_seen = (current, Some(now));
         }
-        known.1
+        last_seen.1
     }
 }
 
@@ -64,7 +64,8 @@ impl Controller for CronJobController {
             lock(&self.schedules).remove(&item.key);
             return Ok(Plan::nothing());
         };
-        let (jobs, since) = (owned(self.caches.jobs.read()?, object::uid(&*cron)), self.since(&cron, now));
+        let (jobs, since) =
+            (owned(self.caches.jobs.read()?, object::uid(&*cron)), self.schedule_changed_at(&cron, now));
         Ok(cronjob::plan(&cronjob::Input { cron: &cron, jobs: &jobs, since, now }))
     }
 }

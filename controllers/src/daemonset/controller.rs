@@ -22,24 +22,24 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let all = caches.clone();
+    let node_trigger_caches = caches.clone();
     let triggers = Triggers::new()
         .on(&caches.daemon_sets, "the set changed", |change| vec![change.key.clone()])
         .try_on(&caches.pods, "a pod changed", pod_mapper(&caches, |caches| &caches.daemon_sets))
         .try_on(&caches.nodes, "a node changed", move |change| {
-            Ok(if eligibility_changed(change) { all_keys(&all.daemon_sets)? } else { vec![] })
+            Ok(if eligibility_changed(change) { all_keys(&node_trigger_caches.daemon_sets)? } else { vec![] })
         });
     builder.run(Arc::new(DaemonSetController(caches)), triggers);
 }
 
 /// Returns whether a node's labels or taints changed. Most node updates are heartbeats.
 fn eligibility_changed(change: &Change<Node>) -> bool {
-    let seen = |node: &Option<Arc<Node>>| {
+    let labels_and_taints = |node: &Option<Arc<Node>>| {
         let node = node.as_ref()?;
         let taints: Vec<Taint> = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).cloned().collect();
         Some((node.metadata.labels.clone(), taints))
     };
-    seen(&change.old) != seen(&change.new)
+    labels_and_taints(&change.old) != labels_and_taints(&change.new)
 }
 
 struct DaemonSetController(Caches);

@@ -50,11 +50,11 @@ impl Controller for DeploymentController {
                 pods.extend(owned(self.caches.pods.read()?, object::uid(&**set)));
             }
         }
-        let namesake = cache.get(namespace, &deployment::new_name(&deployment));
+        let same_name_set = cache.get(namespace, &deployment::new_name(&deployment));
         Ok(deployment::plan(&deployment::Input {
             deployment: &deployment,
             sets: &sets,
-            same_name_set: namesake.as_deref(),
+            same_name_set: same_name_set.as_deref(),
             pods: &pods,
             failure: item.failure.as_deref(),
             now,
@@ -75,8 +75,8 @@ impl DeploymentController {
     fn affected_keys(&self, change: &Change<ReplicaSet>) -> Result<Vec<Key>, NotSynced> {
         let mut keys = owners::<Deployment, _>(change);
         if let Some(set) = change.new.as_ref().filter(|s| object::controller(&***s).is_none()) {
-            let all = self.caches.deployments.read()?.list_in(&change.key.namespace);
-            let matching = all.iter().filter(|d| {
+            let deployments = self.caches.deployments.read()?.list_in(&change.key.namespace);
+            let matching = deployments.iter().filter(|d| {
                 let selector = Selector::from_typed(&d.spec.selector);
                 !selector.is_everything() && selector.matches(set.metadata.labels.as_ref())
             });
@@ -87,8 +87,8 @@ impl DeploymentController {
 
     /// Enqueues `Recreate` Deployments when one of their pods terminates.
     fn affected_by_pod(&self, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
-        let ended = change.new.as_ref().is_none_or(|p| crate::framework::pod_util::is_finished(p));
-        if !ended {
+        let is_terminated = change.new.as_ref().is_none_or(|p| crate::framework::pod_util::is_finished(p));
+        if !is_terminated {
             return Ok(Vec::new());
         }
         let mut keys = Vec::new();

@@ -45,8 +45,8 @@ pub fn new_name(deployment: &Deployment) -> String {
 /// Returns whether the ReplicaSet has the Deployment's current template.
 pub fn has_template(set: &ReplicaSet, deployment: &Deployment) -> bool {
     let Some(template) = &set.spec.template else { return false };
-    let wanted = &deployment.spec.template;
-    template.spec == wanted.spec && plain_meta(template) == plain_meta(wanted)
+    let desired = &deployment.spec.template;
+    template.spec == desired.spec && plain_meta(template) == plain_meta(desired)
 }
 
 /// Returns the template's metadata without `pod-template-hash`.
@@ -60,7 +60,7 @@ fn plain_meta(template: &PodTemplateSpec) -> ObjectMeta {
     meta
 }
 
-pub fn number(set: &ReplicaSet) -> i64 {
+pub fn revision_of(set: &ReplicaSet) -> i64 {
     object::annotation(set, REVISION).and_then(|r| r.parse().ok()).unwrap_or(0)
 }
 
@@ -117,7 +117,7 @@ fn copied(deployment: &Deployment) -> Labels {
 impl Rollout<'_> {
     /// Returns the highest old revision plus one.
     pub(super) fn next_revision(&self) -> i64 {
-        self.old().map(|(_, m)| number(&m.set)).max().unwrap_or(0).saturating_add(1)
+        self.old().map(|(_, m)| revision_of(&m.set)).max().unwrap_or(0).saturating_add(1)
     }
 
     /// Updates the new ReplicaSet's revision and annotations. After a rollback it gets a new revision and records its
@@ -128,7 +128,7 @@ impl Rollout<'_> {
         let min_ready = self.deployment.spec.min_ready_seconds.filter(|s| *s != 0);
         let Some(index) = self.new else { return };
         let PlannedSet { set, .. } = &mut self.sets[index];
-        let previous = number(set);
+        let previous = revision_of(set);
         let annotations = set.metadata.annotations.get_or_insert_default();
         annotations.extend(copied);
         if previous < next {
@@ -151,7 +151,7 @@ fn append_history(history: &mut String, number: i64) {
     }
     history.push_str(&number.to_string());
     while history.len() > HISTORY_BYTES {
-        let cut = history.find(',').map_or(history.len(), |at| at + 1);
+        let cut = history.find(',').map_or(history.len(), |index| index + 1);
         history.drain(..cut);
     }
 }

@@ -50,16 +50,16 @@ pub enum Round {
     Down,
 }
 
-/// Resolves an absolute number or a percentage of `whole`.
-pub fn resolve_int_or_percent(part: &IntOrString, whole: i32, round: Round) -> i32 {
-    match part {
+/// Resolves an absolute number or a percentage of `total`.
+pub fn resolve_int_or_percent(amount: &IntOrString, total: i32, round: Round) -> i32 {
+    match amount {
         IntOrString::Int(n) => (*n).max(0),
         IntOrString::String(text) => {
             let digits = text.trim_end_matches('%');
             let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
             // Validation accepts any number of digits.
             let percent = if is_number { digits.parse().unwrap_or(i64::MAX) } else { 0 };
-            let hundredths = percent.saturating_mul(i64::from(whole));
+            let hundredths = percent.saturating_mul(i64::from(total));
             let rounded = match round {
                 Round::Up => hundredths.saturating_add(99) / 100,
                 Round::Down => hundredths / 100,
@@ -85,39 +85,39 @@ impl Rollout<'_> {
         self.shrink_old();
     }
 
-    fn new_size(&self, now: i32) -> i32 {
-        if now > self.desired() {
+    fn new_size(&self, current: i32) -> i32 {
+        if current > self.desired() {
             return self.desired();
         }
         let headroom = (self.limits.max_replicas() - self.total()).max(0);
-        now + headroom.min(self.desired() - now)
+        current + headroom.min(self.desired() - current)
     }
 
     /// Scales old ReplicaSets down: unavailable pods first, then available ones that the new set has replaced.
     fn shrink_old(&mut self) {
         // A ReplicaSet created by this plan has no available pods yet.
-        let new_wanted =
-            self.new_member().map_or(0, PlannedSet::planned_replicas) + self.created.as_ref().map_or(0, replicas);
-        let new_missing = new_wanted - self.new_member().map_or(0, PlannedSet::available);
+        let new_planned =
+            self.new_planned_set().map_or(0, PlannedSet::planned_replicas) + self.created.as_ref().map_or(0, replicas);
+        let new_missing = new_planned - self.new_planned_set().map_or(0, PlannedSet::available);
         // How many pods can be removed, assuming that none of the new set's missing pods becomes available.
         let mut spare = self.total() - self.limits.min_available() - new_missing;
         let old: Vec<usize> = self.old().map(|(i, _)| i).collect();
         for &index in &old {
-            let member = &self.sets[index];
-            let idle = member.unavailable().min(spare);
-            if idle > 0 {
-                let size = member.planned_replicas() - idle;
+            let planned = &self.sets[index];
+            let unavailable = planned.unavailable().min(spare);
+            if unavailable > 0 {
+                let size = planned.planned_replicas() - unavailable;
                 self.resize(index, size);
-                spare -= idle;
+                spare -= unavailable;
             }
         }
         let available = saturating_sum(self.sets.iter().map(PlannedSet::available));
         let mut spare = spare.min(available - self.limits.min_available());
         for &index in &old {
-            let wanted = self.sets[index].planned_replicas();
-            let removed = wanted.min(spare);
+            let current = self.sets[index].planned_replicas();
+            let removed = current.min(spare);
             if removed > 0 {
-                self.resize(index, wanted - removed);
+                self.resize(index, current - removed);
                 spare -= removed;
             }
         }
@@ -125,8 +125,8 @@ impl Rollout<'_> {
 
     /// Returns whether the Deployment was scaled since the ReplicaSets were last sized.
     pub(super) fn is_scaling(&self) -> bool {
-        let active = self.sets.iter().filter(|m| m.planned_replicas() > 0);
-        active.filter_map(|m| revision::annotated_desired(&m.set)).any(|annotated| annotated != self.desired())
+        let active = self.sets.iter().filter(|entry| entry.planned_replicas() > 0);
+        active.filter_map(|entry| revision::annotated_desired(&entry.set)).any(|annotated| annotated != self.desired())
     }
 
     /// Applies a change of `replicas` without advancing the rollout.
@@ -141,13 +141,13 @@ impl Rollout<'_> {
                 }
             }
             [only] => self.resize_if_changed(*only, self.desired()),
-            many if self.is_saturated() => {
+            several if self.is_saturated() => {
                 let new = self.new;
-                for &index in many.iter().filter(|i| Some(**i) != new) {
+                for &index in several.iter().filter(|i| Some(**i) != new) {
                     self.resize(index, 0);
                 }
             }
-            many if !is_recreate(self.deployment) => self.scale_in_proportion(many),
+            several if !is_recreate(self.deployment) => self.scale_in_proportion(several),
             _ => {}
         }
     }
@@ -162,10 +162,10 @@ impl Rollout<'_> {
 
     /// Returns whether the new ReplicaSet has all desired replicas available.
     fn is_saturated(&self) -> bool {
-        self.new_member().is_some_and(|m| {
-            m.planned_replicas() == self.desired()
-                && revision::annotated_desired(&m.set) == Some(self.desired())
-                && m.available() == self.desired()
+        self.new_planned_set().is_some_and(|entry| {
+            entry.planned_replicas() == self.desired()
+                && revision::annotated_desired(&entry.set) == Some(self.desired())
+                && entry.available() == self.desired()
         })
     }
 
@@ -195,24 +195,26 @@ impl Rollout<'_> {
         }
     }
 
-    fn share(&self, set: &ReplicaSet, change: i32, left: i32) -> i32 {
-        let had = replicas(set);
-        if change == 0 || left == 0 || had == 0 {
+    fn share(&self, set: &ReplicaSet, change: i32, remaining: i32) -> i32 {
+        let current = replicas(set);
+        if change == 0 || remaining == 0 || current == 0 {
             return 0;
         }
         let share = if self.desired() == 0 {
-            -had
+            -current
         } else {
             let status = self.deployment.status.as_ref().and_then(|s| s.replicas).unwrap_or(0);
-            let before = revision::annotated_max(set).filter(|n| *n > 0).unwrap_or(status);
-            if before == 0 {
+            let previous_max = revision::annotated_max(set).filter(|n| *n > 0).unwrap_or(status);
+            if previous_max == 0 {
                 return 0;
             }
-            let (had, most, before) = (i64::from(had), i64::from(self.limits.max_replicas()), i64::from(before));
+            let (current, max_replicas, previous_max) =
+                (i64::from(current), i64::from(self.limits.max_replicas()), i64::from(previous_max));
             // Rounds half up; all three are positive.
-            i32::try_from((2 * had * most + before) / (2 * before) - had).unwrap_or(i32::MAX)
+            i32::try_from((2 * current * max_replicas + previous_max) / (2 * previous_max) - current)
+                .unwrap_or(i32::MAX)
         };
-        if change > 0 { share.clamp(0, left) } else { share.clamp(left, 0) }
+        if change > 0 { share.clamp(0, remaining) } else { share.clamp(remaining, 0) }
     }
 }
 
@@ -230,9 +232,9 @@ mod tests {
             (text("100%"), 7, 7, 7),
             (IntOrString::Int(3), 10, 3, 3),
         ];
-        for (part, whole, up, down) in cases {
-            assert_eq!(resolve_int_or_percent(&part, whole, Round::Up), up, "{part:?} of {whole}, up");
-            assert_eq!(resolve_int_or_percent(&part, whole, Round::Down), down, "{part:?} of {whole}, down");
+        for (amount, total, up, down) in cases {
+            assert_eq!(resolve_int_or_percent(&amount, total, Round::Up), up, "{amount:?} of {total}, up");
+            assert_eq!(resolve_int_or_percent(&amount, total, Round::Down), down, "{amount:?} of {total}, down");
         }
     }
 }

@@ -21,12 +21,12 @@ use crate::{
 
 struct Cluster {
     deployment: Deployment,
-    sets: Vec<Sim>,
+    sets: Vec<SimulatedSet>,
     clock: i64,
-    named: i64,
+    created_count: i64,
 }
 
-struct Sim {
+struct SimulatedSet {
     set: ReplicaSet,
     /// How many pods there are, and how many of them are ready.
     pods: i32,
@@ -52,7 +52,7 @@ fn deployment(desired: i32, surge: IntOrString, unavailable: IntOrString) -> Dep
 
 impl Cluster {
     fn new(deployment: Deployment) -> Cluster {
-        Cluster { deployment, sets: Vec::new(), clock: 1000, named: 0 }
+        Cluster { deployment, sets: Vec::new(), clock: 1000, created_count: 0 }
     }
 
     fn limits(&self) -> Limits {
@@ -64,24 +64,25 @@ impl Cluster {
     }
 
     /// Returns the ready pods that remain once every ReplicaSet reaches its spec.
-    fn floor(&self) -> i32 {
+    fn ready_floor(&self) -> i32 {
         self.sets.iter().map(|s| s.ready.min(replicas(&s.set))).sum()
     }
 
     fn is_scaling(&self) -> bool {
-        let noted = |s: &&Sim| replicas(&s.set) > 0 && super::revision::annotated_desired(&s.set).is_some();
+        let is_annotated =
+            |s: &&SimulatedSet| replicas(&s.set) > 0 && super::revision::annotated_desired(&s.set).is_some();
         let desired = Some(self.limits().desired);
-        self.sets.iter().filter(noted).any(|s| super::revision::annotated_desired(&s.set) != desired)
+        self.sets.iter().filter(is_annotated).any(|s| super::revision::annotated_desired(&s.set) != desired)
     }
 
     fn reconcile(&self, pods: &[Arc<Pod>]) -> Plan {
         let sets: Vec<Arc<ReplicaSet>> = self.sets.iter().map(|s| Arc::new(s.set.clone())).collect();
         let name = new_name(&self.deployment);
-        let namesake = sets.iter().find(|s| object::name(&***s) == name);
+        let same_name_set = sets.iter().find(|s| object::name(&***s) == name);
         plan(&Input {
             deployment: &self.deployment,
             sets: &sets,
-            same_name_set: namesake.map(|s| &**s),
+            same_name_set: same_name_set.map(|s| &**s),
             pods,
             failure: None,
             now: at(self.clock),
@@ -93,13 +94,16 @@ impl Cluster {
             match &write.action {
                 Action::Create { object, .. } => {
                     let mut set: ReplicaSet = serde_json::from_value(object.clone()).expect("a set");
-                    self.named += 1;
-                    let m = set.meta_mut();
-                    m.uid = Some(format!("uid-{}", self.named));
-                    m.generation = Some(1);
-                    m.creation_timestamp = Some(time(self.clock));
-                    assert!(self.sets.iter().all(|s| object::name(&s.set) != object::name(&set)), "a name twice");
-                    self.sets.push(Sim { set, pods: 0, ready: 0 });
+                    self.created_count += 1;
+                    let metadata = set.meta_mut();
+                    metadata.uid = Some(format!("uid-{}", self.created_count));
+                    metadata.generation = Some(1);
+                    metadata.creation_timestamp = Some(time(self.clock));
+                    assert!(
+                        self.sets.iter().all(|s| object::name(&s.set) != object::name(&set)),
+                        "duplicate ReplicaSet name"
+                    );
+                    self.sets.push(SimulatedSet { set, pods: 0, ready: 0 });
                 }
                 Action::Replace { target, object, .. } => {
                     let sim = self.sets.iter_mut().find(|s| object::name(&s.set) == target.name).expect("a set");
@@ -110,9 +114,9 @@ impl Cluster {
                     sim.set = set;
                 }
                 Action::Delete { target, .. } => {
-                    let at = self.sets.iter().position(|s| object::name(&s.set) == target.name).expect("a set");
-                    let gone = self.sets.remove(at);
-                    assert_eq!((gone.pods, replicas(&gone.set)), (0, 0), "a set in use was deleted");
+                    let index = self.sets.iter().position(|s| object::name(&s.set) == target.name).expect("a set");
+                    let deleted = self.sets.remove(index);
+                    assert_eq!((deleted.pods, replicas(&deleted.set)), (0, 0), "a set in use was deleted");
                 }
                 Action::Merge { target, patch, .. } => {
                     assert_eq!(target.resource.kind, "Deployment");
@@ -120,25 +124,29 @@ impl Cluster {
                     merge(&mut deployment, patch);
                     self.deployment = serde_json::from_value(deployment).expect("a deployment");
                 }
-                Action::DeleteAll { .. } => panic!("no deployment does this: {write:?}"),
+                Action::DeleteAll { .. } => panic!("unexpected write: {write:?}"),
             }
         }
     }
 
     /// Reconciles once, applies the writes and checks the bounds.
     fn step(&mut self) -> Plan {
-        let (total, floor, scaling) = (self.total(), self.floor(), self.is_scaling());
+        let (total, ready_floor, scaling) = (self.total(), self.ready_floor(), self.is_scaling());
         let plan = self.reconcile(&[]);
         self.apply(&plan);
         let limits = self.limits();
         assert!(
             self.total() <= total.max(limits.max_replicas()),
-            "too many: {} of {limits:?} by {plan:#?}",
+            "surge exceeded: {} of {limits:?} by {plan:#?}",
             self.total()
         );
         if !scaling {
-            let least = floor.min(limits.min_available());
-            assert!(self.floor() >= least, "too few: {} of {least} by {plan:#?}", self.floor());
+            let min_ready = ready_floor.min(limits.min_available());
+            assert!(
+                self.ready_floor() >= min_ready,
+                "too few ready pods: {} of {min_ready} by {plan:#?}",
+                self.ready_floor()
+            );
         }
         plan
     }
@@ -178,13 +186,13 @@ impl Cluster {
     }
 
     fn settle(&mut self) {
-        let mut quiet = 0;
+        let mut idle_rounds = 0;
         for _ in 0..300 {
             self.clock += 1;
             let plan = self.step();
-            quiet = if plan.steps.is_empty() { quiet + 1 } else { 0 };
+            idle_rounds = if plan.steps.is_empty() { idle_rounds + 1 } else { 0 };
             // The latest ReplicaSet statuses have been observed by now.
-            if quiet > 1 && self.floor() == self.limits().desired {
+            if idle_rounds > 1 && self.ready_floor() == self.limits().desired {
                 return;
             }
             for i in 0..self.sets.len() {
@@ -193,7 +201,7 @@ impl Cluster {
                 self.report(i);
             }
         }
-        panic!("the rollout does not end: {:#?}", self.deployment.status);
+        panic!("the rollout did not complete: {:#?}", self.deployment.status);
     }
 
     fn reason(&self, kind: &str) -> Option<&str> {
@@ -206,7 +214,7 @@ impl Cluster {
     }
 }
 
-fn part() -> impl Strategy<Value = IntOrString> {
+fn int_or_percent() -> impl Strategy<Value = IntOrString> {
     prop_oneof![(0..4_i32).prop_map(IntOrString::Int), (0..=100_i32).prop_map(|p| IntOrString::String(format!("{p}%")))]
 }
 
@@ -216,14 +224,14 @@ proptest! {
     #[test]
     fn bounds_hold_and_rollouts_end(
         desired in 0..12_i32,
-        surge in part(),
-        unavailable in part(),
+        surge in int_or_percent(),
+        unavailable in int_or_percent(),
         steps in proptest::collection::vec((0..12_u8, 0..4_usize, 0..12_i32), 0..120),
     ) {
         let mut cluster = Cluster::new(deployment(desired, surge, unavailable));
-        for (what, i, n) in steps {
+        for (operation, i, n) in steps {
             cluster.clock += 1;
-            match what {
+            match operation {
                 0..=3 => { cluster.step(); }
                 4 | 5 => cluster.bring_to_size(i),
                 // A ReplicaSet reports readiness immediately, and its size only after scaling.
@@ -235,10 +243,10 @@ proptest! {
             }
         }
         cluster.settle();
-        let image = cluster.deployment.spec.template.clone();
+        let final_template = cluster.deployment.spec.template.clone();
         for sim in &cluster.sets {
             let newest = super::revision::has_template(&sim.set, &cluster.deployment);
-            prop_assert_eq!(replicas(&sim.set), if newest { cluster.limits().desired } else { 0 }, "{:?}", image);
+            prop_assert_eq!(replicas(&sim.set), if newest { cluster.limits().desired } else { 0 }, "{:?}", final_template);
         }
         prop_assert!(cluster.sets.len() <= 3, "the history is limited");
         prop_assert_eq!(cluster.reason("Progressing"), Some("NewReplicaSetAvailable"));
@@ -329,16 +337,16 @@ fn recreate_waits_for_the_last_old_pod() {
     assert_eq!(cluster.sizes(), [3]);
     cluster.edit(|s| s.template = template("web", "v1"));
     let old = |pod: Pod, cluster: &Cluster| Arc::new(owned(pod, object::controller_reference(&cluster.sets[0].set)));
-    let mut leaving = running("a", "n", Some(1));
-    leaving.metadata.deletion_timestamp = Some(time(1));
+    let mut terminating = running("a", "n", Some(1));
+    terminating.metadata.deletion_timestamp = Some(time(1));
     let mut finished = pod("b");
     finished.status.as_mut().expect("a status").phase = Some("Failed".into());
-    let (leaving, finished) = (old(leaving, &cluster), old(finished, &cluster));
+    let (terminating, finished) = (old(terminating, &cluster), old(finished, &cluster));
     for _ in 0..3 {
-        let plan = cluster.reconcile(&[Arc::clone(&leaving), Arc::clone(&finished)]);
+        let plan = cluster.reconcile(&[Arc::clone(&terminating), Arc::clone(&finished)]);
         cluster.apply(&plan);
     }
-    assert_eq!(cluster.sizes(), [0], "an old pod is still there");
+    assert_eq!(cluster.sizes(), [0], "an old pod is still terminating");
     assert_eq!(cluster.reason("Available"), Some("MinimumReplicasUnavailable"));
     let plan = cluster.reconcile(&[finished]);
     cluster.apply(&plan);
@@ -406,10 +414,10 @@ fn percentages_saturate() {
 fn replica_sums_and_revisions_saturate() {
     for scaled_to in [i32::MAX, 3] {
         let mut cluster = Cluster::new(deployment(i32::MAX, IntOrString::Int(i32::MAX), IntOrString::Int(0)));
-        for image in ["v1", "v2", "v3"] {
-            cluster.deployment.spec.template = template("web", image);
+        for final_template in ["v1", "v2", "v3"] {
+            cluster.deployment.spec.template = template("web", final_template);
             cluster.apply(&cluster.reconcile(&[]));
-            for Sim { set, .. } in &mut cluster.sets {
+            for SimulatedSet { set, .. } in &mut cluster.sets {
                 set.spec.replicas = Some(i32::MAX);
                 let annotations = set.metadata.annotations.get_or_insert_default();
                 annotations.insert(super::revision::REVISION.to_owned(), i64::MAX.to_string());

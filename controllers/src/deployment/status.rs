@@ -27,8 +27,8 @@ pub fn status(input: &Input<'_>, rollout: &Rollout<'_>) -> (DeploymentStatus, Op
     let mut conditions = old.conditions.clone().unwrap_or_default();
     // `Recreate` tolerates no unavailable pods: the Deployment is unavailable between old and new ones.
     let min_available = if is_recreate(input.deployment) { rollout.desired() } else { rollout.limits.min_available() };
-    let enough = status.available_replicas.unwrap_or(0) >= min_available;
-    let available = if enough {
+    let has_min_available = status.available_replicas.unwrap_or(0) >= min_available;
+    let available = if has_min_available {
         condition(AVAILABLE, "True", "MinimumReplicasAvailable", "Deployment has minimum availability.", input.now)
     } else {
         condition(
@@ -54,15 +54,16 @@ pub fn status(input: &Input<'_>, rollout: &Rollout<'_>) -> (DeploymentStatus, Op
 }
 
 fn counts(rollout: &Rollout<'_>, old: &DeploymentStatus) -> DeploymentStatus {
-    let sum =
-        |count: fn(&ReplicaSet) -> Option<i32>| saturating_sum(rollout.sets.iter().filter_map(|m| count(&m.observed)));
+    let sum = |count: fn(&ReplicaSet) -> Option<i32>| {
+        saturating_sum(rollout.sets.iter().filter_map(|entry| count(&entry.observed)))
+    };
     let total = sum(|s| s.status.as_ref().map(|s| s.replicas));
     let available = sum(|s| s.status.as_ref()?.available_replicas);
     let terminating = rollout
         .sets
         .iter()
-        .try_fold(0_i32, |sum, m| Some(sum.saturating_add(m.observed.status.as_ref()?.terminating_replicas?)));
-    let updated = rollout.new_member().and_then(|m| m.observed.status.as_ref()).map_or(0, |s| s.replicas);
+        .try_fold(0_i32, |sum, entry| Some(sum.saturating_add(entry.observed.status.as_ref()?.terminating_replicas?)));
+    let updated = rollout.new_planned_set().and_then(|entry| entry.observed.status.as_ref()).map_or(0, |s| s.replicas);
     let collisions = old.collision_count.unwrap_or(0).saturating_add(i32::from(rollout.collision));
     DeploymentStatus {
         observed_generation: rollout.deployment.metadata.generation,
@@ -77,21 +78,23 @@ fn counts(rollout: &Rollout<'_>, old: &DeploymentStatus) -> DeploymentStatus {
     }
 }
 
-/// Zero is left out on the wire.
-fn non_zero(n: i32) -> Option<i32> {
-    (n != 0).then_some(n)
+/// Zero counts are omitted from the status.
+fn non_zero(or_zero: i32) -> Option<i32> {
+    (or_zero != 0).then_some(or_zero)
 }
 
 /// Returns whether all desired replicas are updated and available.
 pub fn is_complete(rollout: &Rollout<'_>) -> bool {
     let counts = counts(rollout, &DeploymentStatus::default());
-    let unchanged = rollout.created.is_none() && rollout.sets.iter().all(|m| *m.observed == m.set);
+    let unchanged = rollout.created.is_none() && rollout.sets.iter().all(|entry| *entry.observed == entry.set);
     unchanged && complete(rollout, &counts)
 }
 
 fn complete(rollout: &Rollout<'_>, status: &DeploymentStatus) -> bool {
-    let all = |count: Option<i32>| count.unwrap_or(0) == rollout.desired();
-    all(status.updated_replicas) && all(status.replicas) && all(status.available_replicas)
+    let equals_desired = |count: Option<i32>| count.unwrap_or(0) == rollout.desired();
+    equals_desired(status.updated_replicas)
+        && equals_desired(status.replicas)
+        && equals_desired(status.available_replicas)
 }
 
 /// Returns the progress deadline. Without one there is no `Progressing` condition.
@@ -123,7 +126,7 @@ fn progress(
     if reason.as_deref() == Some(PAUSED) {
         set_condition(conditions, condition(PROGRESSING, "Unknown", "DeploymentResumed", "Deployment is resumed", now));
     }
-    let new = rollout.created.as_ref().or_else(|| rollout.new_member().map(|m| &m.set));
+    let new = rollout.created.as_ref().or_else(|| rollout.new_planned_set().map(|entry| &entry.set));
     let name = new.map_or_else(|| super::new_name(rollout.deployment), |s| client::object::name(s).to_owned());
     if let (Some(message), None) = (input.failure, rollout.new) {
         set_condition(conditions, condition(PROGRESSING, "False", "ReplicaSetCreateError", message, now));
@@ -138,7 +141,7 @@ fn progress(
         let message = format!("Found new replica set \"{name}\"");
         set_condition(conditions, condition(PROGRESSING, "True", "FoundNewReplicaSet", &message, now));
     }
-    // Once complete, a deployment stays so until its template changes: scaling is no rollout.
+    // A complete Deployment stays complete until its template changes: scaling is not a rollout.
     let settled = status.replicas == status.updated_replicas && reason.as_deref() == Some(NEW_SET_AVAILABLE);
     if settled {
         return;
@@ -161,12 +164,12 @@ fn paused(input: &Input<'_>) -> bool {
 
 /// Returns whether the rollout progressed since the last status.
 fn has_progressed(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
-    let n = |count: Option<i32>| count.unwrap_or(0);
-    let outdated = |s: &DeploymentStatus| n(s.replicas) - n(s.updated_replicas);
-    n(new.updated_replicas) > n(old.updated_replicas)
+    let or_zero = |count: Option<i32>| count.unwrap_or(0);
+    let outdated = |s: &DeploymentStatus| or_zero(s.replicas) - or_zero(s.updated_replicas);
+    or_zero(new.updated_replicas) > or_zero(old.updated_replicas)
         || outdated(new) < outdated(old)
-        || n(new.ready_replicas) > n(old.ready_replicas)
-        || n(new.available_replicas) > n(old.available_replicas)
+        || or_zero(new.ready_replicas) > or_zero(old.ready_replicas)
+        || or_zero(new.available_replicas) > or_zero(old.available_replicas)
 }
 
 fn progressing(conditions: &[DeploymentCondition]) -> Option<&DeploymentCondition> {
@@ -209,8 +212,8 @@ fn replica_failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentConditi
             .find(|c| c.type_.as_deref() == Some(REPLICA_FAILURE) && c.status.as_deref() == Some("True"))
             .cloned()
     };
-    let new = rollout.new_member().and_then(|m| failure(&m.observed));
-    match new.or_else(|| rollout.old().find_map(|(_, m)| failure(&m.observed))) {
+    let new = rollout.new_planned_set().and_then(|entry| failure(&entry.observed));
+    match new.or_else(|| rollout.old().find_map(|(_, entry)| failure(&entry.observed))) {
         None => conditions.retain(|c| c.type_.as_deref() != Some(REPLICA_FAILURE)),
         Some(c) => {
             let (reason, message) = (c.reason.unwrap_or_default(), c.message.unwrap_or_default());
@@ -240,8 +243,8 @@ fn set_condition(conditions: &mut Vec<DeploymentCondition>, new: DeploymentCondi
 
 /// Sets a condition with a fresh update time. The transition time changes only with the status.
 fn refresh_condition(conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
-    if let Some(at) = conditions.iter().position(|c| c.type_ == new.type_) {
-        let old = conditions.remove(at);
+    if let Some(index) = conditions.iter().position(|c| c.type_ == new.type_) {
+        let old = conditions.remove(index);
         if old.status == new.status {
             new.last_transition_time = old.last_transition_time;
         }

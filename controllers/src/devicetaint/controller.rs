@@ -31,16 +31,20 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let triggers = Triggers::new()
         .on(&caches.resource_claims, "its claim changed", |change| {
             let claims = change.old.iter().chain(&change.new);
-            claims.flat_map(|claim| consumers(claim)).map(|user| Key::new(&change.key.namespace, &user.name)).collect()
+            claims
+                .flat_map(|claim| consumers(claim))
+                .map(|consumer| Key::new(&change.key.namespace, &consumer.name))
+                .collect()
         })
-        .on(&caches.pods, "the pod was placed", placed)
+        .on(&caches.pods, "the pod was scheduled", scheduled_with_devices)
         .try_on(&caches.device_taint_rules, "a rule changed", move |change| {
-            let is_harmless = change.new.as_ref().is_none_or(|rule| rule.spec.taint.effect != NO_EXECUTE);
-            Ok(if is_harmless { Vec::new() } else { for_rules.keys()? })
+            let never_evicts = change.new.as_ref().is_none_or(|rule| rule.spec.taint.effect != NO_EXECUTE);
+            Ok(if never_evicts { Vec::new() } else { for_rules.keys()? })
         })
         .try_on(&caches.resource_slices, "a driver taints devices", move |change| {
-            let now = change.new.as_ref().map(no_execute_taints).unwrap_or_default();
-            let changed = !now.is_empty() && change.old.as_ref().map(no_execute_taints).unwrap_or_default() != now;
+            let taints = change.new.as_ref().map(no_execute_taints).unwrap_or_default();
+            let changed =
+                !taints.is_empty() && change.old.as_ref().map(no_execute_taints).unwrap_or_default() != taints;
             Ok(if changed { for_devices.keys()? } else { Vec::new() })
         });
     builder.run(evictions, triggers);
@@ -48,27 +52,31 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let for_pods = Arc::clone(&rules);
     let triggers = Triggers::new()
         .on(&caches.device_taint_rules, "the rule changed", |change| vec![change.key.clone()])
-        .try_on(&caches.pods, "a pod with devices has ended", move |change: &Change<Pod>| {
-            let ends = change.new.as_ref().is_none_or(|pod| !crate::framework::pod_util::is_active(pod));
-            let had = change.old.as_ref().is_some_and(|pod| claims(pod).next().is_some());
-            Ok(if ends && had { for_pods.keys()? } else { Vec::new() })
+        .try_on(&caches.pods, "a pod with devices terminated", move |change: &Change<Pod>| {
+            let is_inactive = change.new.as_ref().is_none_or(|pod| !crate::framework::pod_util::is_active(pod));
+            let had_devices = change.old.as_ref().is_some_and(|pod| claims(pod).next().is_some());
+            Ok(if is_inactive && had_devices { for_pods.keys()? } else { Vec::new() })
         });
     builder.run(rules, triggers);
 }
 
-fn placed(change: &Change<Pod>) -> Vec<Key> {
-    let is_placed =
+fn scheduled_with_devices(change: &Change<Pod>) -> Vec<Key> {
+    let is_scheduled =
         |pod: &Option<Arc<Pod>>| pod.as_ref().is_some_and(|pod| !crate::framework::pod_util::node(pod).is_empty());
     let has_devices = change.new.as_ref().is_some_and(|pod| claims(pod).next().is_some());
-    if has_devices && is_placed(&change.new) && !is_placed(&change.old) { vec![change.key.clone()] } else { Vec::new() }
+    if has_devices && is_scheduled(&change.new) && !is_scheduled(&change.old) {
+        vec![change.key.clone()]
+    } else {
+        Vec::new()
+    }
 }
 
 /// Returns a slice's `NoExecute` taints with their device names.
 fn no_execute_taints(slice: &Arc<ResourceSlice>) -> Vec<(String, DeviceTaint)> {
     let devices = slice.spec.devices.iter().flatten();
-    let all = devices
+    let entries = devices
         .flat_map(|device| device.taints.iter().flatten().map(move |taint| (device.name.clone(), taint.clone())));
-    all.filter(|(_, taint)| taint.effect == NO_EXECUTE).collect()
+    entries.filter(|(_, taint)| taint.effect == NO_EXECUTE).collect()
 }
 
 struct DeviceTaintEvictionController {
@@ -81,11 +89,11 @@ impl Controller for DeviceTaintEvictionController {
     const WORKERS: usize = 4;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        let all = self.caches.resource_claims.read()?.list();
+        let entries = self.caches.resource_claims.read()?.list();
         let keys = |claim: &Arc<ResourceClaim>| -> Vec<Key> {
-            consumers(claim).iter().map(|user| Key::new(object::namespace(&**claim), &user.name)).collect()
+            consumers(claim).iter().map(|consumer| Key::new(object::namespace(&**claim), &consumer.name)).collect()
         };
-        Ok(all.iter().filter(|claim| is_allocated(claim)).flat_map(keys).collect())
+        Ok(entries.iter().filter(|claim| is_allocated(claim)).flat_map(keys).collect())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
@@ -96,12 +104,12 @@ impl Controller for DeviceTaintEvictionController {
             let Some(claim) = self.caches.resource_claims.read()?.get(&item.key.namespace, name) else { continue };
             for device in allocated_devices(&claim) {
                 let slices = self.caches.pool(&device.driver, &device.pool)?;
-                let is_about =
+                let selects_device =
                     |rule: &&Arc<DeviceTaintRule>| rule_selects(rule, [&device.driver, &device.pool, &device.device]);
-                let imposed = rules.iter().filter(is_about).map(|rule| rule.spec.taint.clone());
-                let all = published_taints(&slices, node, &device.device).into_iter().chain(imposed);
+                let rule_taints = rules.iter().filter(selects_device).map(|rule| rule.spec.taint.clone());
+                let entries = published_taints(&slices, node, &device.device).into_iter().chain(rule_taints);
                 let tolerations = device.tolerations.clone().unwrap_or_default();
-                taints.extend(all.map(|taint| AppliedTaint { taint, tolerations: tolerations.clone() }));
+                taints.extend(entries.map(|taint| AppliedTaint { taint, tolerations: tolerations.clone() }));
             }
         }
         Ok(plan(&pod, &taints, self.started, now))
@@ -123,28 +131,28 @@ impl Controller for TaintRuleController {
         let rule = &*rule;
         // For other effects, the status reports how many pods `NoExecute` would evict.
         let taint = DeviceTaint { effect: NO_EXECUTE.to_owned(), ..rule.spec.taint.clone() };
-        let (mut pods, mut claimed) = (Vec::new(), 0);
+        let (mut pods, mut allocated) = (Vec::new(), 0);
         for claim in self.0.resource_claims.read()?.list() {
-            let selected =
-                allocated_devices(&claim).filter(|it| rule_selects(rule, [&it.driver, &it.pool, &it.device]));
-            let mut ends = false;
+            let selected = allocated_devices(&claim)
+                .filter(|result| rule_selects(rule, [&result.driver, &result.pool, &result.device]));
+            let mut evicts = false;
             for device in selected {
-                claimed += 1;
-                ends |= eviction_time(&taint, device.tolerations.as_deref().unwrap_or_default(), now).is_some();
+                allocated += 1;
+                evicts |= eviction_time(&taint, device.tolerations.as_deref().unwrap_or_default(), now).is_some();
             }
-            if ends {
-                for user in consumers(&claim) {
-                    pods.extend(self.0.pods.read()?.get(object::namespace(&*claim), &user.name));
+            if evicts {
+                for consumer in consumers(&claim) {
+                    pods.extend(self.0.pods.read()?.get(object::namespace(&*claim), &consumer.name));
                 }
             }
         }
         pods.sort_by_cached_key(|pod| object::uid(&**pod).to_owned());
-        pods.dedup_by(|one, other| object::uid(&**one) == object::uid(&**other));
+        pods.dedup_by(|left, right| object::uid(&**left) == object::uid(&**right));
         let slices = self.0.resource_slices.read()?.list();
-        let offered = slices.iter().flat_map(|slice| {
+        let published = slices.iter().flat_map(|slice| {
             let (driver, pool) = (&slice.spec.driver, &slice.spec.pool.name);
             slice.spec.devices.iter().flatten().filter(move |it| rule_selects(rule, [driver, pool, &it.name]))
         });
-        Ok(plan_rule(&RuleInput { rule, pods: &pods, offered: offered.count(), claimed, now }))
+        Ok(plan_rule(&RuleInput { rule, pods: &pods, published: published.count(), allocated, now }))
     }
 }

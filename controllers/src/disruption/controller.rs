@@ -25,18 +25,18 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let [of_pods, of_deployments, of_sets, of_stateful] = [(); 4].map(|()| caches.clone());
+    let [pod_caches, deployment_caches, replica_set_caches, stateful_set_caches] = [(); 4].map(|()| caches.clone());
     let triggers = Triggers::new()
         .on(&caches.budgets, "the budget changed", |change| vec![change.key.clone()])
-        .try_on(&caches.pods, "a pod changed", move |change| affected(&of_pods, change))
+        .try_on(&caches.pods, "a pod changed", move |change| affected(&pod_caches, change))
         .try_on(&caches.deployments, "a workload was scaled", move |change| {
-            rescaled(&of_deployments, change, |deployment| deployment.spec.replicas)
+            rescaled(&deployment_caches, change, |deployment| deployment.spec.replicas)
         })
         .try_on(&caches.replica_sets, "a workload was scaled", move |change| {
-            rescaled(&of_sets, change, |set| set.spec.replicas)
+            rescaled(&replica_set_caches, change, |set| set.spec.replicas)
         })
         .try_on(&caches.stateful_sets, "a workload was scaled", move |change| {
-            rescaled(&of_stateful, change, |set| set.spec.replicas)
+            rescaled(&stateful_set_caches, change, |set| set.spec.replicas)
         });
     builder.run(Arc::new(DisruptionController { client: builder.executor.client.clone(), caches }), triggers);
 }
@@ -86,8 +86,8 @@ impl Controller for DisruptionController {
         self.wait_for_evicted_pods(&budget).await?;
         let pods = matching(self.caches.pods.read()?, &item.key.namespace, &selector(&budget));
         let is_fixed = disruption::fixed_min_available(&budget).is_some();
-        let wanted = if is_fixed { Ok(0) } else { self.expected_scale(&item.key.namespace, &pods).await? };
-        Ok(disruption::plan(&disruption::Input { budget: &budget, pods: &pods, wanted, now }))
+        let expected_scale = if is_fixed { Ok(0) } else { self.expected_scale(&item.key.namespace, &pods).await? };
+        Ok(disruption::plan(&disruption::Input { budget: &budget, pods: &pods, expected_scale, now }))
     }
 }
 

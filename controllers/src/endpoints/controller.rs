@@ -15,7 +15,7 @@ use crate::{
     endpoints::{self, mirror, slices, subsets},
     framework::{
         builder::ControllerBuilder,
-        caches::{Caches, matching, mirrored, slice_service},
+        caches::{Caches, matching, mirrored_service, slice_service},
         mappers::all_keys,
         plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
@@ -29,7 +29,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let triggers = Triggers::new()
         .on(&caches.services, "the service changed", |change| vec![change.key.clone()])
         .on(&caches.endpoints, "the endpoints changed", |change| vec![change.key.clone()])
-        .try_on(&caches.pods, "a pod changed", move |change| selecting(&for_endpoints, change));
+        .try_on(&caches.pods, "a pod changed", move |change| selecting_services(&for_endpoints, change));
     builder.run(Arc::new(EndpointsController { caches: caches.clone() }), triggers);
     let triggers = Triggers::new()
         .on(&caches.services, "the service changed", |change| vec![change.key.clone()])
@@ -37,7 +37,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             let slices = change.old.iter().chain(&change.new);
             slices.filter_map(|s| slice_service(s)).collect::<BTreeSet<Key>>().into_iter().collect()
         })
-        .try_on(&caches.pods, "a pod changed", move |change| selecting(&for_slices, change))
+        .try_on(&caches.pods, "a pod changed", move |change| selecting_services(&for_slices, change))
         .try_on(&caches.nodes, "a node is in another zone", move |change| zone_changed(&for_zones, change));
     builder.run(Arc::new(EndpointSliceController { caches: caches.clone() }), triggers);
     // Mirroring applies only to selectorless Services. The creator of the Endpoints does not matter: once a Service
@@ -52,28 +52,28 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         })
         .on(&caches.slices, "a slice changed", |change| {
             let slices = change.old.iter().chain(&change.new);
-            slices.filter_map(|s| mirrored(s)).collect::<BTreeSet<Key>>().into_iter().collect()
+            slices.filter_map(|s| mirrored_service(s)).collect::<BTreeSet<Key>>().into_iter().collect()
         });
     builder.run(Arc::new(MirroringController { caches }), triggers);
 }
 
 /// Returns the key if the old or new object matches, or if neither could be decoded.
-fn key_if<K>(change: &Change<K>, is: impl Fn(&K) -> bool) -> Vec<Key> {
-    let seen = || change.old.iter().chain(&change.new);
-    let concerned = seen().next().is_none() || seen().any(|object| is(object));
-    concerned.then(|| change.key.clone()).into_iter().collect()
+fn key_if<K>(change: &Change<K>, predicate: impl Fn(&K) -> bool) -> Vec<Key> {
+    let versions = || change.old.iter().chain(&change.new);
+    let is_relevant = versions().next().is_none() || versions().any(|object| predicate(object));
+    is_relevant.then(|| change.key.clone()).into_iter().collect()
 }
 
 /// Returns the Services that select a pod, before or after the change.
-fn selecting(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
+fn selecting_services(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
     if let (Some(old), Some(new)) = (&change.old, &change.new)
-        && !endpoints::differs(old, new)
+        && !endpoints::affects_endpoints(old, new)
     {
         return Ok(Vec::new());
     }
     // A pod without an IP is not an endpoint.
     let has_address =
-        |pod: &&Arc<Pod>| [Family::V4, Family::V6].iter().any(|it| endpoints::address(pod, *it).is_some());
+        |pod: &&Arc<Pod>| [Family::V4, Family::V6].iter().any(|family| endpoints::address(pod, *family).is_some());
     service_keys(caches, change.old.iter().chain(&change.new).filter(has_address))
 }
 
@@ -180,7 +180,7 @@ impl Controller for MirroringController {
         let services = self.caches.services.read()?.list();
         let selectorless = services.iter().filter(|service| mirror::is_selectorless(service));
         let slices = self.caches.slices.read()?.list();
-        Ok(selectorless.map(|s| Key::of(&**s)).chain(slices.iter().filter_map(|s| mirrored(s))).collect())
+        Ok(selectorless.map(|s| Key::of(&**s)).chain(slices.iter().filter_map(|s| mirrored_service(s))).collect())
     }
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {

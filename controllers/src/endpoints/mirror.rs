@@ -40,14 +40,14 @@ pub struct Input<'a> {
 pub fn plan(input: &Input<'_>) -> Plan {
     let mirrored =
         input.service.filter(|service| is_selectorless(service)).and(input.endpoints).filter(|e| should_mirror(e));
-    let mut wanted = mirrored.map(groups).unwrap_or_default();
+    let mut desired = mirrored.map(groups).unwrap_or_default();
     let mut writes = Vec::new();
     for slice in input.slices {
         let key = (slice.address_type.clone(), slice.ports.clone().unwrap_or_default());
-        let found = wanted.iter().position(|group| (&group.family, &group.ports) == (&key.0, &key.1));
+        let found = desired.iter().position(|group| (&group.family, &group.ports) == (&key.0, &key.1));
         match (found, mirrored) {
-            (Some(at), Some(endpoints)) => {
-                let new = wanted.swap_remove(at).slice(endpoints);
+            (Some(index), Some(endpoints)) => {
+                let new = desired.swap_remove(index).slice(endpoints);
                 if (&new.endpoints, &new.metadata.labels, &new.metadata.annotations)
                     != (&slice.endpoints, &slice.metadata.labels, &slice.metadata.annotations)
                 {
@@ -63,7 +63,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         }
     }
     if let Some(endpoints) = mirrored {
-        writes.extend(wanted.into_iter().map(|group| Write::create(&group.slice(endpoints))));
+        writes.extend(desired.into_iter().map(|group| Write::create(&group.slice(endpoints))));
     }
     deletes_last(writes)
 }
@@ -75,7 +75,7 @@ pub fn is_selectorless(service: &Service) -> bool {
 }
 
 fn should_mirror(endpoints: &Endpoints) -> bool {
-    let leader = endpoints.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEADER));
+    let leader = endpoints.metadata.annotations.as_ref().is_some_and(|entries| entries.contains_key(LEADER));
     object::label(endpoints, SKIP) != Some("true") && !leader && !object::is_deleting(endpoints)
 }
 
@@ -94,12 +94,12 @@ fn groups(endpoints: &Endpoints) -> Vec<Group> {
         let unready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
         for (address, ready) in ready.chain(unready).take(MAX_ENDPOINTS) {
             let family = family_of(&address.ip).name();
-            let at = groups.iter().position(|group| group.family == family && group.ports == ports);
-            let at = at.unwrap_or_else(|| {
+            let index = groups.iter().position(|group| group.family == family && group.ports == ports);
+            let index = index.unwrap_or_else(|| {
                 groups.push(Group { family: family.to_owned(), ports: ports.clone(), endpoints: Vec::new() });
                 groups.len() - 1
             });
-            let group = &mut groups[at];
+            let group = &mut groups[index];
             if group.endpoints.len() < MAX_ENDPOINTS {
                 group.endpoints.push(endpoint(address, ready));
             }
@@ -130,21 +130,21 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
 }
 
 impl Group {
-    fn slice(self, of: &Endpoints) -> EndpointSlice {
-        let mut labels = of.metadata.labels.clone().unwrap_or_default();
-        labels.insert(SERVICE_NAME.to_owned(), object::name(of).to_owned());
+    fn slice(self, source: &Endpoints) -> EndpointSlice {
+        let mut labels = source.metadata.labels.clone().unwrap_or_default();
+        labels.insert(SERVICE_NAME.to_owned(), object::name(source).to_owned());
         labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
-        let mut annotations = of.metadata.annotations.clone().unwrap_or_default();
+        let mut annotations = source.metadata.annotations.clone().unwrap_or_default();
         annotations.retain(|name, _| !NOT_COPIED.contains(&name.as_str()));
         EndpointSlice {
             address_type: self.family,
             endpoints: Some(self.endpoints),
             metadata: ObjectMeta {
-                generate_name: Some(format!("{}-", object::name(of))),
-                namespace: of.metadata.namespace.clone(),
+                generate_name: Some(format!("{}-", object::name(source))),
+                namespace: source.metadata.namespace.clone(),
                 labels: Some(labels),
-                annotations: Some(annotations).filter(|all| !all.is_empty()),
-                owner_references: Some(vec![object::controller_reference(of)]),
+                annotations: Some(annotations).filter(|entries| !entries.is_empty()),
+                owner_references: Some(vec![object::controller_reference(source)]),
                 ..ObjectMeta::default()
             },
             ports: Some(self.ports).filter(|ports| !ports.is_empty()),
@@ -164,33 +164,33 @@ mod tests {
     }
 
     fn endpoints(metadata: Value) -> Endpoints {
-        let mut whole = json!({"name": "web", "namespace": "n", "uid": "e"});
+        let mut merged = json!({"name": "web", "namespace": "n", "uid": "e"});
         for (name, value) in metadata.as_object().expect("fields") {
-            whole[name] = value.clone();
+            merged[name] = value.clone();
         }
         let subsets = json!([
             {"addresses": [{"ip": "192.0.2.1", "hostname": "a"}, {"ip": "fd00::1"}], "notReadyAddresses": [{"ip": "192.0.2.2"}],
              "ports": [{"name": "http", "port": 5000}]},
             {"addresses": [{"ip": "192.0.2.3"}], "ports": [{"name": "http", "port": 5001, "protocol": "TCP"}]}]);
-        serde_json::from_value(json!({"metadata": whole, "subsets": subsets})).expect("endpoints")
+        serde_json::from_value(json!({"metadata": merged, "subsets": subsets})).expect("endpoints")
     }
 
-    fn made(plan: &Plan) -> Vec<Arc<EndpointSlice>> {
-        let made = plan.writes().map(|write| match &write.action {
+    fn written_slices(plan: &Plan) -> Vec<Arc<EndpointSlice>> {
+        let written_slices = plan.writes().map(|write| match &write.action {
             Action::Create { object, .. } | Action::Replace { object, .. } => object.clone(),
-            other => panic!("a slice: {other:?}"),
+            other => panic!("expected a slice write: {other:?}"),
         });
-        made.map(|slice| Arc::new(serde_json::from_value(slice).expect("a slice"))).collect()
+        written_slices.map(|slice| Arc::new(serde_json::from_value(slice).expect("a slice"))).collect()
     }
 
     /// Family, port, and each address with whether it is ready.
-    fn shown(slices: &[Arc<EndpointSlice>]) -> Vec<String> {
+    fn summarize(slices: &[Arc<EndpointSlice>]) -> Vec<String> {
         let show = |slice: &Arc<EndpointSlice>| {
             let ready = |e: &Endpoint| e.conditions.as_ref().and_then(|c| c.ready);
-            let all: Vec<String> =
+            let entries: Vec<String> =
                 slice.endpoints.iter().flatten().map(|e| format!("{}={:?}", e.addresses[0], ready(e))).collect();
             let port = slice.ports.as_ref().and_then(|ports| ports[0].port);
-            format!("{} {port:?} {}", slice.address_type, all.join(" "))
+            format!("{} {port:?} {}", slice.address_type, entries.join(" "))
         };
         slices.iter().map(show).collect()
     }
@@ -203,13 +203,13 @@ mod tests {
         let run = |endpoints: Option<&Endpoints>, slices: &[Arc<EndpointSlice>]| {
             plan(&Input { service: Some(&service), endpoints, slices })
         };
-        let slices = made(&run(Some(&manual), &[]));
+        let slices = written_slices(&run(Some(&manual), &[]));
         let expected = [
             "IPv4 Some(5000) 192.0.2.1=Some(true) 192.0.2.2=Some(false)",
             "IPv6 Some(5000) fd00::1=Some(true)",
             "IPv4 Some(5001) 192.0.2.3=Some(true)",
         ];
-        assert_eq!(shown(&slices), expected);
+        assert_eq!(summarize(&slices), expected);
         let meta = &slices[0].metadata;
         assert_eq!(meta.annotations, Some(BTreeMap::from([("note".to_owned(), "kept".to_owned())])));
         let labels = meta.labels.as_ref().expect("labels");
@@ -218,14 +218,14 @@ mod tests {
             ("y", "web", MANAGER)
         );
         assert_eq!(meta.owner_references.as_ref().map(|owners| owners[0].kind.as_str()), Some("Endpoints"));
-        assert_eq!(run(Some(&manual), &slices), Plan::nothing(), "nothing to do twice");
+        assert_eq!(run(Some(&manual), &slices), Plan::nothing(), "a second reconcile writes nothing");
 
         // Changing one subset updates only its slice.
         let mut changed = manual.clone();
         changed.subsets.as_mut().expect("subsets")[1].addresses.as_mut().expect("addresses")[0].ip = "192.0.2.9".into();
-        assert_eq!(shown(&made(&run(Some(&changed), &slices))), ["IPv4 Some(5001) 192.0.2.9=Some(true)"]);
-        let gone = run(None, &slices);
-        assert_eq!(gone.writes().filter(|w| matches!(w.action, Action::Delete { .. })).count(), 3);
+        assert_eq!(summarize(&written_slices(&run(Some(&changed), &slices))), ["IPv4 Some(5001) 192.0.2.9=Some(true)"]);
+        let deletes = run(None, &slices);
+        assert_eq!(deletes.writes().filter(|w| matches!(w.action, Action::Delete { .. })).count(), 3);
     }
 
     #[test]
@@ -235,15 +235,15 @@ mod tests {
         let manual = endpoints(json!({}));
         let skipped = endpoints(json!({"labels": {SKIP: "true"}}));
         let lock = endpoints(json!({"annotations": {LEADER: "{}"}}));
-        let before = made(&plan(&Input { service: Some(&plain), endpoints: Some(&manual), slices: &[] }));
+        let before = written_slices(&plan(&Input { service: Some(&plain), endpoints: Some(&manual), slices: &[] }));
         for (service, endpoints) in
             [(None, &manual), (Some(&selecting), &manual), (Some(&plain), &skipped), (Some(&plain), &lock)]
         {
             assert_eq!(plan(&Input { service, endpoints: Some(endpoints), slices: &[] }), Plan::nothing());
             // Existing mirrored slices are deleted.
             let plan = plan(&Input { service, endpoints: Some(endpoints), slices: &before });
-            let gone = plan.writes().map(|write| matches!(write.action, Action::Delete { .. }));
-            assert_eq!(gone.collect::<Vec<_>>(), [true; 3]);
+            let deletes = plan.writes().map(|write| matches!(write.action, Action::Delete { .. }));
+            assert_eq!(deletes.collect::<Vec<_>>(), [true; 3]);
         }
     }
 }

@@ -51,30 +51,31 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let (families, owner) = (families(service), object::controller_reference(service));
     for family in &families {
         let matching = input.pods.iter().filter(|p| selector.matches(p.metadata.labels.as_ref()));
-        let wanted = wanted(service, *family, matching.map(|p| &**p), input.zones);
+        let desired = desired_endpoints(service, *family, matching.map(|p| &**p), input.zones);
         let existing = input.slices.iter().filter(|s| s.address_type == family.name());
-        let change = SliceReconciler { of: &service.metadata, owner: &owner, family: *family, labels: &labels };
-        writes.extend(change.plan(wanted, existing.collect()));
+        let reconciler =
+            SliceReconciler { owner_meta: &service.metadata, owner: &owner, family: *family, labels: &labels };
+        writes.extend(reconciler.plan(desired, existing.collect()));
     }
-    let other = input.slices.iter().filter(|s| families.iter().all(|f| f.name() != s.address_type));
-    writes.extend(other.map(|s| delete(s)));
+    let other_families = input.slices.iter().filter(|s| families.iter().all(|f| f.name() != s.address_type));
+    writes.extend(other_families.map(|s| delete(s)));
     for write in &mut writes {
         if let Action::Create { object, .. } | Action::Replace { object, .. } = &mut write.action {
             // Nodes measure network programming latency from this.
             object["metadata"]["annotations"][LAST_CHANGE] = input.now.to_string().into();
         }
     }
-    let refused = || {
+    let failure_event = || {
         let message = format!("Error updating Endpoint Slices for Service {}: {{}}", Key::of(service));
         Some(EventNote::warning("FailedToUpdateEndpointSlices", message))
     };
-    deletes_last(writes.into_iter().map(|write| write.with_events(reference(service), None, refused())).collect())
+    deletes_last(writes.into_iter().map(|write| write.with_events(reference(service), None, failure_event())).collect())
 }
 
 /// Orders deletes last, so that readers never see a Service without endpoints.
 pub fn deletes_last(writes: Vec<Write>) -> Plan {
-    let (gone, written) = writes.into_iter().partition(|write| matches!(write.action, Action::Delete { .. }));
-    Plan::nothing().then(Step::parallel(written)).then(Step::parallel(gone))
+    let (deletes, written) = writes.into_iter().partition(|write| matches!(write.action, Action::Delete { .. }));
+    Plan::nothing().then(Step::parallel(written)).then(Step::parallel(deletes))
 }
 
 fn delete(slice: &EndpointSlice) -> Write {
@@ -87,13 +88,13 @@ pub type Ports = Vec<(String, Option<i32>, String, Option<String>)>;
 /// Endpoints by pod UID, grouped by their resolved ports.
 pub type DesiredEndpoints = BTreeMap<Ports, BTreeMap<String, Endpoint>>;
 
-fn wanted<'a>(
+fn desired_endpoints<'a>(
     service: &Service,
     family: Family,
     pods: impl Iterator<Item = &'a Pod>,
     zones: &BTreeMap<String, String>,
 ) -> DesiredEndpoints {
-    let mut wanted = DesiredEndpoints::new();
+    let mut desired = DesiredEndpoints::new();
     for pod in pods {
         let Some(ip) = address(pod, family).filter(|_| !pod_util::is_finished(pod)) else { continue };
         let node = pod_util::node(pod);
@@ -112,9 +113,9 @@ fn wanted<'a>(
             ..Endpoint::default()
         };
         endpoint.hints = hints(service, &endpoint);
-        wanted.entry(ports(service, pod)).or_default().insert(object::uid(pod).to_owned(), endpoint);
+        desired.entry(ports(service, pod)).or_default().insert(object::uid(pod).to_owned(), endpoint);
     }
-    wanted
+    desired
 }
 
 /// Returns the zone and node hints for the Service's `trafficDistribution`.
@@ -166,89 +167,90 @@ fn ports_of(slice: &EndpointSlice) -> Ports {
 
 /// Reconciles the slices of one owner and address family.
 pub struct SliceReconciler<'a> {
-    pub of: &'a ObjectMeta,
+    pub owner_meta: &'a ObjectMeta,
     pub owner: &'a OwnerReference,
     pub family: Family,
     pub labels: &'a Labels,
 }
 
 /// An existing slice with its planned endpoints.
-struct Draft<'a> {
-    read: &'a EndpointSlice,
+struct PlannedSlice<'a> {
+    observed: &'a EndpointSlice,
     endpoints: Vec<Endpoint>,
     changed: bool,
 }
 
 impl SliceReconciler<'_> {
-    pub fn plan(&self, mut wanted: DesiredEndpoints, existing: Vec<&Arc<EndpointSlice>>) -> Vec<Write> {
+    pub fn plan(&self, mut desired: DesiredEndpoints, existing: Vec<&Arc<EndpointSlice>>) -> Vec<Write> {
         let mut by_ports: BTreeMap<Ports, Vec<&EndpointSlice>> = BTreeMap::new();
         // Slices of a deleted owner with the same name will be garbage-collected, so do not reuse them.
-        let is_ours = |slice: &&Arc<EndpointSlice>| {
+        let is_owned = |slice: &&Arc<EndpointSlice>| {
             object::controller(&***slice).is_some_and(|owner| owner.uid == self.owner.uid)
         };
-        let (existing, former): (Vec<_>, Vec<_>) = existing.into_iter().partition(is_ours);
+        let (existing, stale): (Vec<_>, Vec<_>) = existing.into_iter().partition(is_owned);
         for slice in existing {
             by_ports.entry(ports_of(slice)).or_default().push(slice);
         }
         // A Service without endpoints keeps one placeholder slice, so that readers can tell empty from unknown.
-        if wanted.is_empty() {
-            wanted.insert(Ports::new(), BTreeMap::new());
+        if desired.is_empty() {
+            desired.insert(Ports::new(), BTreeMap::new());
         }
-        let mut writes: Vec<Write> = former.into_iter().map(|slice| delete(slice)).collect();
-        for (ports, endpoints) in wanted {
+        let mut writes: Vec<Write> = stale.into_iter().map(|slice| delete(slice)).collect();
+        for (ports, endpoints) in desired {
             let slices = by_ports.remove(&ports).unwrap_or_default();
-            writes.extend(self.one_group(&ports, endpoints, slices));
+            writes.extend(self.reconcile_port_group(&ports, endpoints, slices));
         }
         writes.extend(by_ports.into_values().flatten().map(delete));
         writes
     }
 
-    fn one_group(
+    fn reconcile_port_group(
         &self,
         ports: &Ports,
-        mut left: BTreeMap<String, Endpoint>,
+        mut unplaced: BTreeMap<String, Endpoint>,
         slices: Vec<&EndpointSlice>,
     ) -> Vec<Write> {
-        let placeholder = left.is_empty();
-        let mut drafts: Vec<Draft<'_>> = slices.into_iter().map(|slice| keep(slice, &mut left)).collect();
-        self.place(&mut drafts, &mut left);
+        let placeholder = unplaced.is_empty();
+        let mut planned_slices: Vec<PlannedSlice<'_>> =
+            slices.into_iter().map(|slice| retain_desired(slice, &mut unplaced)).collect();
+        self.place(&mut planned_slices, &mut unplaced);
         // Keep one empty slice, and only if the Service has no endpoints.
         let mut keep_empty = placeholder;
         let mut writes = Vec::new();
-        for draft in drafts {
-            if draft.endpoints.is_empty() && !std::mem::take(&mut keep_empty) {
-                writes.push(delete(draft.read));
+        for planned in planned_slices {
+            if planned.endpoints.is_empty() && !std::mem::take(&mut keep_empty) {
+                writes.push(delete(planned.observed));
                 continue;
             }
-            if draft.changed || draft.read.metadata.labels.as_ref() != Some(self.labels) {
-                let mut slice = draft.read.clone();
-                slice.endpoints = Some(draft.endpoints);
+            if planned.changed || planned.observed.metadata.labels.as_ref() != Some(self.labels) {
+                let mut slice = planned.observed.clone();
+                slice.endpoints = Some(planned.endpoints);
                 slice.metadata.labels = Some(self.labels.clone());
                 writes.push(Write::replace(&slice));
             }
         }
-        let mut rest: Vec<Endpoint> = left.into_values().collect();
+        let mut rest: Vec<Endpoint> = unplaced.into_values().collect();
         while !rest.is_empty() || keep_empty {
             keep_empty = false;
-            let more = rest.split_off(rest.len().min(MAX_ENDPOINTS));
-            writes.push(Write::create(&self.new_slice(ports, std::mem::replace(&mut rest, more))));
+            let overflow = rest.split_off(rest.len().min(MAX_ENDPOINTS));
+            writes.push(Write::create(&self.new_slice(ports, std::mem::replace(&mut rest, overflow))));
         }
         writes
     }
 
     /// Places new endpoints in slices that change anyway, then in the fullest slice that fits all the rest. Any
     /// remainder gets new slices.
-    fn place(&self, drafts: &mut [Draft<'_>], left: &mut BTreeMap<String, Endpoint>) {
-        for draft in drafts.iter_mut().filter(|d| d.changed) {
-            fill(draft, left);
+    fn place(&self, planned_slices: &mut [PlannedSlice<'_>], unplaced: &mut BTreeMap<String, Endpoint>) {
+        for planned in planned_slices.iter_mut().filter(|d| d.changed) {
+            fill(planned, unplaced);
         }
-        if left.is_empty() || left.len() >= MAX_ENDPOINTS {
+        if unplaced.is_empty() || unplaced.len() >= MAX_ENDPOINTS {
             return;
         }
-        let need = left.len();
-        let fits = drafts.iter_mut().filter(|d| d.endpoints.len() + need <= MAX_ENDPOINTS);
-        if let Some(draft) = fits.max_by_key(|d| d.endpoints.len()) {
-            fill(draft, left);
+        let needed = unplaced.len();
+        let fits = planned_slices.iter_mut().filter(|d| d.endpoints.len() + needed <= MAX_ENDPOINTS);
+        if let Some(planned) = fits.max_by_key(|d| d.endpoints.len()) {
+            fill(planned, unplaced);
         }
     }
 
@@ -263,8 +265,8 @@ impl SliceReconciler<'_> {
             address_type: self.family.name().to_owned(),
             endpoints: Some(endpoints),
             metadata: ObjectMeta {
-                generate_name: Some(format!("{}-", self.of.name.as_deref().unwrap_or_default())),
-                namespace: self.of.namespace.clone(),
+                generate_name: Some(format!("{}-", self.owner_meta.name.as_deref().unwrap_or_default())),
+                namespace: self.owner_meta.namespace.clone(),
                 labels: Some(self.labels.clone()),
                 owner_references: Some(vec![self.owner.clone()]),
                 ..ObjectMeta::default()
@@ -274,29 +276,29 @@ impl SliceReconciler<'_> {
     }
 }
 
-/// Keeps and updates a slice's endpoints that are still desired, and removes them from `left`.
-fn keep<'a>(slice: &'a EndpointSlice, left: &mut BTreeMap<String, Endpoint>) -> Draft<'a> {
+/// Keeps and updates a slice's endpoints that are still desired, and removes them from `unplaced`.
+fn retain_desired<'a>(slice: &'a EndpointSlice, unplaced: &mut BTreeMap<String, Endpoint>) -> PlannedSlice<'a> {
     let mut changed = false;
     let before = slice.endpoints.as_deref().unwrap_or_default();
     let mut endpoints = Vec::with_capacity(before.len());
-    for had in before {
-        let uid = had.target_ref.as_ref().and_then(|t| t.uid.as_deref()).unwrap_or_default();
-        match left.remove(uid) {
-            Some(wanted) => {
-                changed |= wanted != *had;
-                endpoints.push(wanted);
+    for existing in before {
+        let uid = existing.target_ref.as_ref().and_then(|t| t.uid.as_deref()).unwrap_or_default();
+        match unplaced.remove(uid) {
+            Some(desired) => {
+                changed |= desired != *existing;
+                endpoints.push(desired);
             }
             None => changed = true,
         }
     }
-    Draft { read: slice, endpoints, changed }
+    PlannedSlice { observed: slice, endpoints, changed }
 }
 
-fn fill(draft: &mut Draft<'_>, left: &mut BTreeMap<String, Endpoint>) {
-    while draft.endpoints.len() < MAX_ENDPOINTS {
-        let Some((_, endpoint)) = left.pop_first() else { return };
-        draft.endpoints.push(endpoint);
-        draft.changed = true;
+fn fill(planned: &mut PlannedSlice<'_>, unplaced: &mut BTreeMap<String, Endpoint>) {
+    while planned.endpoints.len() < MAX_ENDPOINTS {
+        let Some((_, endpoint)) = unplaced.pop_first() else { return };
+        planned.endpoints.push(endpoint);
+        planned.changed = true;
     }
 }
 

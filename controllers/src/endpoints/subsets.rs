@@ -30,16 +30,16 @@ pub struct Input<'a> {
 }
 
 /// Returns whether this controller manages the Endpoints.
-fn is_ours(endpoints: &Endpoints) -> bool {
+fn is_managed(endpoints: &Endpoints) -> bool {
     object::label(endpoints, MANAGED_BY.0) == Some(MANAGED_BY.1)
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
     let Some(service) = input.service else {
         // Keep user-created Endpoints, whose Service may not exist yet.
-        let ours = input.current.filter(|e| is_ours(e));
-        let gone = ours.map(|e| Write::delete(ObjectRef::of(e), DeleteOptions::uid(object::uid(e))));
-        return Plan::nothing().then(Step::parallel(gone.into_iter().collect()));
+        let managed = input.current.filter(|e| is_managed(e));
+        let delete = managed.map(|e| Write::delete(ObjectRef::of(e), DeleteOptions::uid(object::uid(e))));
+        return Plan::nothing().then(Step::parallel(delete.into_iter().collect()));
     };
     let Some(selector) = selector(service) else { return Plan::nothing() };
     if object::is_deleting(service) {
@@ -47,32 +47,32 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
     let pods = input.pods.iter().filter(|p| selector.matches(p.metadata.labels.as_ref()));
     let Subsets { subsets, is_truncated } = subsets(service, pods.map(|p| &**p));
-    let wanted_labels = labels(service, &[MANAGED_BY]);
+    let desired_labels = labels(service, &[MANAGED_BY]);
     let write = match input.current {
         None => Some(Write::create(&Endpoints {
             metadata: ObjectMeta {
                 name: service.metadata.name.clone(),
                 namespace: service.metadata.namespace.clone(),
-                labels: Some(wanted_labels),
+                labels: Some(desired_labels),
                 annotations: is_truncated.then(|| [(OVER_CAPACITY.to_owned(), "truncated".to_owned())].into()),
                 ..ObjectMeta::default()
             },
             subsets,
         })),
         Some(current) => {
-            let mut wanted = current.clone();
-            wanted.metadata.labels = Some(wanted_labels);
-            wanted.subsets = subsets;
+            let mut desired = current.clone();
+            desired.metadata.labels = Some(desired_labels);
+            desired.subsets = subsets;
             if is_truncated {
-                let annotations = wanted.metadata.annotations.get_or_insert_default();
+                let annotations = desired.metadata.annotations.get_or_insert_default();
                 annotations.insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
-            } else if let Some(annotations) = &mut wanted.metadata.annotations {
+            } else if let Some(annotations) = &mut desired.metadata.annotations {
                 annotations.remove(OVER_CAPACITY);
             }
             let empty = |e: &Endpoints| e.subsets.as_ref().is_none_or(Vec::is_empty);
-            let same = (wanted.subsets == current.subsets || empty(&wanted) && empty(current))
-                && wanted.metadata == current.metadata;
-            (!same).then(|| Write::replace(&wanted))
+            let same = (desired.subsets == current.subsets || empty(&desired) && empty(current))
+                && desired.metadata == current.metadata;
+            (!same).then(|| Write::replace(&desired))
         }
     };
     Plan::nothing().then(Step::parallel(write.into_iter().collect()))
@@ -187,10 +187,10 @@ mod tests {
         Arc::new(pod)
     }
 
-    fn made(plan: &Plan) -> Endpoints {
+    fn written(plan: &Plan) -> Endpoints {
         let object = match &plan.steps[0].writes[0].action {
             Action::Create { object, .. } | Action::Replace { object, .. } => object.clone(),
-            other => panic!("an object: {other:?}"),
+            other => panic!("expected a create or replace: {other:?}"),
         };
         serde_json::from_value(object).expect("endpoints")
     }
@@ -207,16 +207,16 @@ mod tests {
         ];
         let service = service();
         let plan = plan(&Input { service: Some(&service), pods: &pods, current: None });
-        let made = made(&plan);
-        let subset = value(&made.subsets.as_ref().expect("subsets")[0]);
+        let written = written(&plan);
+        let subset = value(&written.subsets.as_ref().expect("subsets")[0]);
         let ips = |key: &str| -> Vec<String> {
             subset[key].as_array().expect("a list").iter().map(|a| a["ip"].as_str().expect("an ip").into()).collect()
         };
         assert_eq!(ips("addresses"), ["10.0.0.1", "10.0.0.2"]);
         assert_eq!(ips("notReadyAddresses"), ["10.0.0.3"]);
         assert_eq!(subset["ports"], json!([{"port": 80, "protocol": "TCP"}]));
-        assert_eq!(made.metadata.labels, Some(pairs(&[MANAGED_BY])));
-        let again = super::plan(&Input { service: Some(&service), pods: &pods, current: Some(&made) });
+        assert_eq!(written.metadata.labels, Some(pairs(&[MANAGED_BY])));
+        let again = super::plan(&Input { service: Some(&service), pods: &pods, current: Some(&written) });
         assert_eq!(again, Plan::nothing());
     }
 
@@ -225,11 +225,11 @@ mod tests {
         let mut service = service();
         service.spec.as_mut().expect("a spec").selector = None;
         assert_eq!(plan(&Input { service: Some(&service), pods: &[], current: None }), Plan::nothing());
-        let by_hand = Endpoints { metadata: meta("web"), subsets: None };
-        assert_eq!(plan(&Input { service: None, pods: &[], current: Some(&by_hand) }), Plan::nothing());
-        let mut ours = by_hand;
-        ours.metadata.labels = Some(pairs(&[MANAGED_BY]));
-        assert_eq!(plan(&Input { service: None, pods: &[], current: Some(&ours) }).steps.len(), 1);
+        let manual = Endpoints { metadata: meta("web"), subsets: None };
+        assert_eq!(plan(&Input { service: None, pods: &[], current: Some(&manual) }), Plan::nothing());
+        let mut managed = manual;
+        managed.metadata.labels = Some(pairs(&[MANAGED_BY]));
+        assert_eq!(plan(&Input { service: None, pods: &[], current: Some(&managed) }).steps.len(), 1);
     }
 
     #[test]
@@ -237,9 +237,9 @@ mod tests {
         let pods: Vec<Arc<Pod>> =
             (0..1200).map(|i| web(&format!("p{i}"), &format!("10.1.{}.{}", i / 250, i % 250), true)).collect();
         let service = service();
-        let made = made(&plan(&Input { service: Some(&service), pods: &pods, current: None }));
-        let subsets = made.subsets.expect("subsets");
+        let written = written(&plan(&Input { service: Some(&service), pods: &pods, current: None }));
+        let subsets = written.subsets.expect("subsets");
         assert_eq!(subsets[0].addresses.as_ref().map(Vec::len), Some(MAX_ADDRESSES));
-        assert_eq!(made.metadata.annotations, Some(pairs(&[(OVER_CAPACITY, "truncated")])));
+        assert_eq!(written.metadata.annotations, Some(pairs(&[(OVER_CAPACITY, "truncated")])));
     }
 }

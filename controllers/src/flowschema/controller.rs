@@ -26,8 +26,12 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             if change.old.is_some() && change.new.is_some() {
                 return Ok(Vec::new());
             }
-            let all = for_levels.flow_schemas.read()?.list();
-            Ok(all.iter().filter(|it| flowschema::level(it) == change.key.name).map(|it| Key::of(&**it)).collect())
+            let schemas = for_levels.flow_schemas.read()?.list();
+            Ok(schemas
+                .iter()
+                .filter(|schema| flowschema::level(schema) == change.key.name)
+                .map(|schema| Key::of(&**schema))
+                .collect())
         });
     builder.run(Arc::new(FlowSchemaController { caches }), triggers);
 }

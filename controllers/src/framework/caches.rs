@@ -114,7 +114,10 @@ impl CacheFactory<'_> {
     }
 
     fn named<K: Object>(&mut self, name: &'static str) -> CheckedCache<K> {
-        self.track(Some(name), self.client.checked_cache_where(ListParams::fields(format!("metadata.name={name}"))))
+        self.track(
+            Some(name),
+            self.client.checked_cache_with_selectors(ListParams::fields(format!("metadata.name={name}"))),
+        )
     }
 
     fn track<K: Object>(&mut self, name: Option<&'static str>, cache: CheckedCache<K>) -> CheckedCache<K> {
@@ -188,8 +191,10 @@ impl Caches {
         caches.services.add_index(BY_ADDRESS, ip_address::names);
         caches.slices.add_index(BY_OWNER, owner_term);
         caches.slices.add_index(BY_SERVICE, |slice| slice_service(slice).map(|k| k.to_string()).into_iter().collect());
-        caches.slices.add_index(BY_MIRRORED, |slice| mirrored(slice).map(|k| k.to_string()).into_iter().collect());
-        caches.crds.add_index(BY_GROUP, |definition| vec![definition.spec.group.clone()]);
+        caches
+            .slices
+            .add_index(BY_MIRRORED, |slice| mirrored_service(slice).map(|k| k.to_string()).into_iter().collect());
+        caches.crds.add_index(BY_GROUP, |crd| vec![crd.spec.group.clone()]);
         caches
     }
 
@@ -248,7 +253,7 @@ impl Caches {
     pub async fn wait_for_write(&self, written: &Written) {
         let ObjectRef { resource, namespace, name } = &written.target;
         for tracked in &*self.tracked {
-            if tracked.resource == *resource && tracked.name.is_none_or(|only| only == name) {
+            if tracked.resource == *resource && tracked.name.is_none_or(|cached_name| cached_name == name) {
                 match &written.expectation {
                     Expectation::At(revision) => tracked.cache.wait_for(*revision).await,
                     Expectation::Deleted(uid) => tracked.cache.wait_for_deletion(&Key::new(namespace, name), uid).await,
@@ -300,17 +305,17 @@ pub fn matching<K: Object>(cache: &Cache<K>, namespace: &str, selector: &Selecto
 
 /// Returns the Service of a slice that the EndpointSlice controller manages.
 pub fn slice_service(slice: &EndpointSlice) -> Option<Key> {
-    service_under(slice, endpoints::slices::MANAGER)
+    service_if_managed_by(slice, endpoints::slices::MANAGER)
 }
 
 /// The service whose `Endpoints` a slice is a copy of.
-pub fn mirrored(slice: &EndpointSlice) -> Option<Key> {
-    service_under(slice, endpoints::mirror::MANAGER)
+pub fn mirrored_service(slice: &EndpointSlice) -> Option<Key> {
+    service_if_managed_by(slice, endpoints::mirror::MANAGER)
 }
 
-fn service_under(slice: &EndpointSlice, manager: &str) -> Option<Key> {
-    let ours = object::label(slice, endpoints::slices::MANAGED_BY) == Some(manager);
-    let name = object::label(slice, endpoints::slices::SERVICE_NAME).filter(|_| ours)?;
+fn service_if_managed_by(slice: &EndpointSlice, manager: &str) -> Option<Key> {
+    let is_managed = object::label(slice, endpoints::slices::MANAGED_BY) == Some(manager);
+    let name = object::label(slice, endpoints::slices::SERVICE_NAME).filter(|_| is_managed)?;
     Some(Key::new(object::namespace(slice), name))
 }
 
@@ -322,7 +327,7 @@ fn claim_terms(pod: &Pod) -> Vec<String> {
     pod.claims().map(|name| Key::new(object::namespace(pod), name).to_string()).collect()
 }
 
-/// No driver's name has a slash.
+/// Unambiguous, because a driver name cannot contain a slash.
 fn pool_term(driver: &str, pool: &str) -> String {
     format!("{driver}/{pool}")
 }

@@ -22,11 +22,11 @@ pub enum Claim {
 }
 
 pub fn claim(owner: &ObjectMeta, selector: &Selector, candidate: &impl Object) -> Claim {
-    let ours = owner.uid.as_deref().unwrap_or_default();
+    let owner_uid = owner.uid.as_deref().unwrap_or_default();
     let deleting = owner.deletion_timestamp.is_some();
     let matches = selector.matches(candidate.meta().labels.as_ref());
     match object::controller(candidate) {
-        Some(reference) if reference.uid != ours => Claim::Foreign,
+        Some(reference) if reference.uid != owner_uid => Claim::Foreign,
         Some(_) if matches => Claim::Owned,
         // A terminating owner neither adopts nor releases: the garbage collector handles its dependents.
         Some(_) if deleting => Claim::Foreign,
@@ -69,8 +69,8 @@ pub fn adopt<O: Object, K: Object>(owner: &O, candidate: &K) -> Write {
 /// Removes the reference to `owner`.
 pub fn release<O: Object, K: Object>(owner: &O, candidate: &K) -> Write {
     let references = candidate.meta().owner_references.clone().unwrap_or_default();
-    let kept: Vec<OwnerReference> = references.into_iter().filter(|r| r.uid != object::uid(owner)).collect();
-    set_references(candidate, &kept)
+    let remaining: Vec<OwnerReference> = references.into_iter().filter(|r| r.uid != object::uid(owner)).collect();
+    set_references(candidate, &remaining)
 }
 
 fn set_references<K: Object>(candidate: &K, references: &[OwnerReference]) -> Write {
@@ -98,10 +98,10 @@ mod tests {
             deletion_timestamp: deleting.then(|| crate::testing::time(1)),
             ..ObjectMeta::default()
         };
-        let candidate = |app: &str, by: Option<&str>, deleting: bool| -> Pod {
+        let candidate = |app: &str, controller_uid: Option<&str>, deleting: bool| -> Pod {
             let mut p = pod("p");
             p.metadata.labels = Some(labels(&[("app", app)]));
-            p.metadata.owner_references = by.map(|uid| {
+            p.metadata.owner_references = controller_uid.map(|uid| {
                 vec![OwnerReference { uid: uid.into(), controller: Some(true), ..OwnerReference::default() }]
             });
             p.metadata.deletion_timestamp = deleting.then(|| crate::testing::time(1));
@@ -119,8 +119,8 @@ mod tests {
             (owner(true), candidate("web", None, false), Claim::Foreign),
             (owner(false), candidate("other", None, false), Claim::Foreign),
         ];
-        for (i, (owner, candidate, wanted)) in cases.into_iter().enumerate() {
-            assert_eq!(claim(&owner, &selector, &candidate), wanted, "case {i}");
+        for (i, (owner, candidate, expected)) in cases.into_iter().enumerate() {
+            assert_eq!(claim(&owner, &selector, &candidate), expected, "case {i}");
         }
     }
 }

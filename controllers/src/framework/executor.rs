@@ -36,17 +36,17 @@ impl Executor {
     /// Executes a controller's plan up to the first failing step. Also returns the completed writes.
     pub async fn execute(&self, controller: &'static str, plan: Plan) -> (Outcome, Vec<Written>) {
         let mut written = Vec::new();
-        let mut end = Ok(());
+        let mut result = Ok(());
         for events in &plan.events {
             self.record_event(controller, events, events.on_success.as_ref(), "");
         }
         for step in &plan.steps {
-            end = self.step(controller, step, &mut written).await;
-            if end.is_err() {
+            result = self.step(controller, step, &mut written).await;
+            if result.is_err() {
                 break;
             }
         }
-        let outcome = match end {
+        let outcome = match result {
             Ok(()) => Outcome::Done { after: plan.after },
             Err(WriteError::Stale) => Outcome::Stale,
             Err(WriteError::Failed(text)) => Outcome::Failed(text),
@@ -54,9 +54,9 @@ impl Executor {
         (outcome, written)
     }
 
-    fn record_event(&self, controller: &'static str, events: &EventSpec, note: Option<&EventNote>, what: &str) {
+    fn record_event(&self, controller: &'static str, events: &EventSpec, note: Option<&EventNote>, substitution: &str) {
         if let Some(EventNote { kind, reason, message }) = note {
-            let note = EventNote { kind: *kind, reason, message: message.replace("{}", what) };
+            let note = EventNote { kind: *kind, reason, message: message.replace("{}", substitution) };
             self.recorder.record(controller, events.regarding.clone(), note);
         }
     }
@@ -68,22 +68,22 @@ impl Executor {
             Batching::SlowStart => 1,
         };
         while !writes.is_empty() {
-            let (now, later) = writes.split_at(batch.min(writes.len()));
+            let (current, rest) = writes.split_at(batch.min(writes.len()));
             // Boxed one by one: the compiler cannot see that a stream of borrowing futures may move between threads.
-            let mut pending: Vec<BoxFuture<'_, _>> = Vec::with_capacity(now.len());
-            for write in now {
+            let mut pending: Vec<BoxFuture<'_, _>> = Vec::with_capacity(current.len());
+            for write in current {
                 pending.push(Box::pin(self.write(controller, write)));
             }
             let mut results = stream::iter(pending).buffer_unordered(MAX_PARALLEL);
-            let mut end = Ok(());
+            let mut result = Ok(());
             while let Some(response) = results.next().await {
                 match response {
-                    Ok(done) => written.extend(done),
-                    Err(write_error) => end = Err(write_error),
+                    Ok(completed) => written.extend(completed),
+                    Err(write_error) => result = Err(write_error),
                 }
             }
-            end?;
-            (writes, batch) = (later, batch.saturating_mul(2));
+            result?;
+            (writes, batch) = (rest, batch.saturating_mul(2));
         }
         Ok(())
     }
@@ -133,9 +133,9 @@ impl Executor {
             Ok(owner) => owner,
             Err(error) => return Err(write_error(&error)),
         };
-        let lives = owner.pointer("/metadata/deletionTimestamp").is_none()
+        let is_alive = owner.pointer("/metadata/deletionTimestamp").is_none()
             && owner.pointer("/metadata/uid").and_then(Value::as_str) == Some(guard.uid.as_str());
-        if lives { Ok(()) } else { Err(WriteError::Stale) }
+        if is_alive { Ok(()) } else { Err(WriteError::Stale) }
     }
 
     async fn send(&self, action: &Action) -> client::Result<Value> {
@@ -194,14 +194,14 @@ fn write_error(error: &client::Error) -> WriteError {
 
 pub fn written(action: &Action, response: &Value) -> Option<Written> {
     let text = |pointer: &str| response.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let at = || Expectation::At(text("/metadata/resourceVersion").parse().unwrap_or(0));
+    let at_response_revision = || Expectation::At(text("/metadata/resourceVersion").parse().unwrap_or(0));
     match action {
         Action::Create { resource, .. } => {
             let target = ObjectRef::named(resource.clone(), text("/metadata/namespace"), text("/metadata/name"));
-            Some(Written { target, expectation: at() })
+            Some(Written { target, expectation: at_response_revision() })
         }
         Action::Replace { target, .. } | Action::Merge { target, .. } => {
-            Some(Written { target: target.clone(), expectation: at() })
+            Some(Written { target: target.clone(), expectation: at_response_revision() })
         }
         Action::Delete { target, options } => {
             let uid = options.preconditions.as_ref()?.uid.clone()?;

@@ -51,7 +51,7 @@ pub trait Revisioned: Object {
 /// The revisions of one set.
 pub struct History {
     /// Oldest first.
-    all: Vec<Arc<ControllerRevision>>,
+    revisions: Vec<Arc<ControllerRevision>>,
     /// The revision with the current template, possibly not yet created.
     pub current: ControllerRevision,
     /// The writes that adopt, create or renumber revisions.
@@ -61,15 +61,15 @@ pub struct History {
 impl History {
     pub fn of<S: Revisioned>(set: &S, revisions: &[Arc<ControllerRevision>]) -> History {
         let selector = Selector::from_typed(set.selector());
-        let (mut all, mut writes) = controller_ref::claim_all(set, &selector, revisions, |_| true);
-        all.sort_by_key(|revision| (revision.revision, revision.metadata.creation_timestamp.clone()));
+        let (mut owned, mut writes) = controller_ref::claim_all(set, &selector, revisions, |_| true);
+        owned.sort_by_key(|revision| (revision.revision, revision.metadata.creation_timestamp.clone()));
         let data = data(set.template());
-        let last = all.last().and_then(|revision| revision.revision).unwrap_or(0);
+        let last = owned.last().and_then(|revision| revision.revision).unwrap_or(0);
         let next = last.saturating_add(1);
         // Among equal revisions, use the newest.
-        let known = all.iter().rfind(|revision| revision.data.0 == data).map(|revision| (**revision).clone());
-        let mut current = known.unwrap_or_else(|| {
-            let new = new(set, data, next);
+        let existing = owned.iter().rfind(|revision| revision.data.0 == data).map(|revision| (**revision).clone());
+        let mut current = existing.unwrap_or_else(|| {
+            let new = new_revision(set, data, next);
             writes.push(Write::create(&new));
             new
         });
@@ -78,7 +78,7 @@ impl History {
             current.revision = Some(next);
             writes.push(Write::merge(ObjectRef::of(&current), Subresource::Main, json!({"revision": next})));
         }
-        History { all, current, writes: Step::parallel(writes) }
+        History { revisions: owned, current, writes: Step::parallel(writes) }
     }
 
     pub fn name(&self) -> &str {
@@ -87,22 +87,22 @@ impl History {
 
     /// Returns the template of the named revision.
     pub fn template(&self, name: &str) -> Option<PodTemplateSpec> {
-        let revision = self.all.iter().find(|revision| object::name(&***revision) == name)?;
+        let revision = self.revisions.iter().find(|revision| object::name(&***revision) == name)?;
         object::from_value(revision.data.0.pointer("/spec/template")?).ok()
     }
 
     /// Deletes the oldest unused revisions beyond the limit.
     pub fn prune<S: Revisioned>(&self, set: &S, is_used: impl Fn(&ControllerRevision) -> bool) -> Step {
         let limit = set.limit().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(DEFAULT_HISTORY_LIMIT);
-        let free =
+        let is_unused =
             |revision: &&Arc<ControllerRevision>| object::name(&***revision) != self.name() && !is_used(revision);
-        let mut old: Vec<&Arc<ControllerRevision>> = self.all.iter().filter(free).collect();
+        let mut old: Vec<&Arc<ControllerRevision>> = self.revisions.iter().filter(is_unused).collect();
         old.sort_by_key(|revision| Reverse(revision.revision));
-        let gone = old
+        let deletes = old
             .into_iter()
             .skip(limit)
             .map(|revision| Write::delete(ObjectRef::of(&**revision), DeleteOptions::uid(object::uid(&**revision))));
-        Step::parallel(gone.collect())
+        Step::parallel(deletes.collect())
     }
 }
 
@@ -113,7 +113,7 @@ fn data(template: &PodTemplateSpec) -> Value {
     json!({"spec": {"template": template}})
 }
 
-fn new<S: Revisioned>(set: &S, data: Value, number: i64) -> ControllerRevision {
+fn new_revision<S: Revisioned>(set: &S, data: Value, number: i64) -> ControllerRevision {
     let hash = hash(set.template(), set.collisions());
     let mut labels = set.template().metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
     labels.insert(S::LABEL.to_owned(), hash.clone());
@@ -135,11 +135,11 @@ mod tests {
 
     #[test]
     fn hash_is_stable_and_distinguishes_templates() {
-        let one = hash(&template("web", "nginx:1"), 0);
-        assert_eq!(one, hash(&template("web", "nginx:1"), 0));
-        assert_ne!(one, hash(&template("web", "nginx:2"), 0));
-        assert_ne!(one, hash(&template("web", "nginx:1"), 1));
-        assert_eq!(one.len(), HASH_LENGTH);
-        assert!(one.bytes().all(|b| ALPHABET.contains(&b)));
+        let first = hash(&template("web", "nginx:1"), 0);
+        assert_eq!(first, hash(&template("web", "nginx:1"), 0));
+        assert_ne!(first, hash(&template("web", "nginx:2"), 0));
+        assert_ne!(first, hash(&template("web", "nginx:1"), 1));
+        assert_eq!(first.len(), HASH_LENGTH);
+        assert!(first.bytes().all(|b| ALPHABET.contains(&b)));
     }
 }

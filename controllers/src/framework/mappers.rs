@@ -14,14 +14,15 @@ pub fn potential_adopters<O: Object, K: Object>(
     change: &Change<K>,
     selector: impl Fn(&O) -> Selector,
 ) -> Result<Vec<Key>, NotSynced> {
-    let is_orphan = |it: &&Arc<K>| object::controller(&***it).is_none() && !object::is_deleting(&***it);
-    let is_candidate = |it: &&Arc<K>| {
-        let before = change.old.as_ref().filter(is_orphan);
-        before.is_none_or(|old| old.meta().labels != it.meta().labels)
+    let is_orphan =
+        |candidate: &&Arc<K>| object::controller(&***candidate).is_none() && !object::is_deleting(&***candidate);
+    let is_candidate = |candidate: &&Arc<K>| {
+        let old_orphan = change.old.as_ref().filter(is_orphan);
+        old_orphan.is_none_or(|old| old.meta().labels != candidate.meta().labels)
     };
     let Some(orphan) = change.new.as_ref().filter(is_orphan).filter(is_candidate) else { return Ok(Vec::new()) };
-    let all = cache.read()?.list_in(&change.key.namespace);
-    let matching = all.iter().filter(|owner| {
+    let namespace_owners = cache.read()?.list_in(&change.key.namespace);
+    let matching = namespace_owners.iter().filter(|owner| {
         let selector = selector(owner);
         !selector.is_everything() && selector.matches(orphan.meta().labels.as_ref())
     });

@@ -110,19 +110,19 @@ impl Resource {
         }
     }
 
-    pub fn of_kind(of_kind: &Kind) -> Resource {
+    pub fn of_kind(kind: &Kind) -> Resource {
         Resource {
-            group: of_kind.group.clone(),
-            version: of_kind.version.clone(),
-            kind: of_kind.kind.clone(),
-            plural: of_kind.plural.clone(),
-            namespaced: of_kind.namespaced(),
+            group: kind.group.clone(),
+            version: kind.version.clone(),
+            kind: kind.kind.clone(),
+            plural: kind.plural.clone(),
+            namespaced: kind.namespaced(),
         }
     }
 
     /// Returns whether a catalog entry is the same resource, in any version.
-    pub fn is_of(&self, row: &Kind) -> bool {
-        self.group == row.group && self.plural == row.plural
+    pub fn is_of(&self, kind: &Kind) -> bool {
+        self.group == kind.group && self.plural == kind.plural
     }
 
     pub fn api_version(&self) -> String {
@@ -308,8 +308,8 @@ pub fn merge_diff(old: &Value, new: &Value) -> Option<Value> {
     for name in old.keys().filter(|n| !new.contains_key(*n)) {
         patch.insert(name.clone(), Value::Null);
     }
-    for (name, wanted) in new {
-        let change = old.get(name).map_or_else(|| Some(wanted.clone()), |existing| merge_diff(existing, wanted));
+    for (name, desired) in new {
+        let change = old.get(name).map_or_else(|| Some(desired.clone()), |existing| merge_diff(existing, desired));
         if let Some(change) = change {
             patch.insert(name.clone(), change);
         }
@@ -333,8 +333,8 @@ mod tests {
             (json!({"a": [1]}), json!({"a": [1, 2]}), Some(json!({"a": [1, 2]}))),
             (Value::Null, json!({"a": 1}), Some(json!({"a": 1}))),
         ];
-        for (old, new, wanted) in cases {
-            assert_eq!(merge_diff(&old, &new), wanted, "{old} -> {new}");
+        for (old, new, expected) in cases {
+            assert_eq!(merge_diff(&old, &new), expected, "{old} -> {new}");
         }
     }
 
@@ -346,8 +346,8 @@ mod tests {
             (ObjectRef::named(Resource::of::<Node>(), "", "a"), "/api/v1/nodes/a"),
             (ObjectRef::named(Resource::of::<Node>(), "", "system:a/b"), "/api/v1/nodes/system%3Aa%2Fb"),
         ];
-        for (target, wanted) in cases {
-            assert_eq!(target.path(), wanted);
+        for (target, expected) in cases {
+            assert_eq!(target.path(), expected);
         }
     }
 }

@@ -40,9 +40,9 @@ pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
 /// Returns when the pod was scheduled, falling back to its creation time.
 pub fn scheduled_at(pod: &Pod) -> Option<Timestamp> {
     let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
-    let placed = conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "True");
-    let at = placed.and_then(|c| c.last_transition_time.as_ref()).or(pod.metadata.creation_timestamp.as_ref());
-    at.map(|t| t.0)
+    let scheduled = conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "True");
+    let time = scheduled.and_then(|c| c.last_transition_time.as_ref()).or(pod.metadata.creation_timestamp.as_ref());
+    time.map(|t| t.0)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,16 +66,16 @@ pub fn availability(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> Availa
     };
     match remaining(since, Duration::from_secs(min_ready_seconds.unsigned_abs().into()), now) {
         None => Availability::Available,
-        Some(left) => Availability::In(left),
+        Some(time_left) => Availability::In(time_left),
     }
 }
 
 /// Returns the time left of a span that began at `since`, or `None` if it has elapsed.
 pub fn remaining(since: Timestamp, span: Duration, now: Timestamp) -> Option<Duration> {
-    let passed = now.duration_since(since);
+    let elapsed = now.duration_since(since);
     let span = jiff::SignedDuration::try_from(span).unwrap_or(jiff::SignedDuration::MAX);
-    let left = span.saturating_sub(passed);
-    Duration::try_from(left).ok().filter(|d| !d.is_zero())
+    let time_left = span.saturating_sub(elapsed);
+    Duration::try_from(time_left).ok().filter(|d| !d.is_zero())
 }
 
 /// Returns the pod's conditions with `DisruptionTarget` set.
@@ -116,7 +116,7 @@ mod tests {
         pod.metadata.generation = Some(3);
         for now in [5, 6] {
             let conditions = with_disruption_target(&pod, "DeletionByPodGC", "its node is gone", testing::at(now));
-            let kinds: Vec<&str> = conditions.iter().map(|it| it.type_.as_str()).collect();
+            let kinds: Vec<&str> = conditions.iter().map(|condition| condition.type_.as_str()).collect();
             assert_eq!((kinds, conditions[1].observed_generation), (vec!["Ready", "DisruptionTarget"], Some(3)));
             pod.status.get_or_insert_default().conditions = Some(conditions.into());
         }

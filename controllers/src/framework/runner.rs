@@ -99,20 +99,20 @@ pub enum Enqueue {
 
 /// The sources of a controller's keys.
 pub struct Triggers {
-    to: mpsc::Sender<Enqueue>,
-    from: mpsc::Receiver<Enqueue>,
+    sender: mpsc::Sender<Enqueue>,
+    receiver: mpsc::Receiver<Enqueue>,
     tasks: JoinSet<()>,
 }
 
 impl Triggers {
     pub fn new() -> Triggers {
-        let (to, from) = mpsc::channel(CHANNEL_CAPACITY);
-        Triggers { to, from, tasks: JoinSet::new() }
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+        Triggers { sender, receiver, tasks: JoinSet::new() }
     }
 
     /// Returns a sender for sources other than caches.
     pub fn sender(&self) -> mpsc::Sender<Enqueue> {
-        self.to.clone()
+        self.sender.clone()
     }
 
     /// Subscribes to a cache immediately. `keys` maps each change to the keys to reconcile.
@@ -136,7 +136,7 @@ impl Triggers {
         let informer = Arc::clone(cache.informer());
         let changes = informer.subscribe();
         let keys = Box::new(move |change: &AnyChange| keys(change.downcast()));
-        self.tasks.spawn(Trigger { informer, changes, reason, keys }.run(self.to.clone()));
+        self.tasks.spawn(Trigger { informer, changes, reason, keys }.run(self.sender.clone()));
         self
     }
 }
@@ -153,7 +153,7 @@ struct Trigger {
 }
 
 impl Trigger {
-    async fn run(self, to: mpsc::Sender<Enqueue>) {
+    async fn run(self, sender: mpsc::Sender<Enqueue>) {
         // Keeps the cache alive while it is watched.
         let Trigger { informer: _informer, mut changes, reason, keys } = self;
         while let Some(next) = changes.next().await {
@@ -170,7 +170,7 @@ impl Trigger {
                 Err(Lagged) => vec![Enqueue::All],
             };
             for request in requests {
-                if to.send(request).await.is_err() {
+                if sender.send(request).await.is_err() {
                     return;
                 }
             }
@@ -184,24 +184,24 @@ const RECONCILE_TIMEOUT: SignedDuration = SignedDuration::from_mins(15);
 /// Runs one controller until dropped. It waits only for the caches that it reads to sync.
 pub async fn run_controller(controller: Arc<dyn DynController>, executor: Executor, triggers: Triggers) {
     // Held here, so that the triggers stop with the controller, as do running reconciles.
-    let Triggers { to: _to, from, tasks: _tasks } = triggers;
-    let heartbeats = executor.client.watchdog().clone();
-    let heartbeat = heartbeats.register(format!("controller/{}", controller.name()), CONTROLLER_STALL_TIMEOUT);
-    let depth = heartbeats.gauge("workqueue_depth", ("name", controller.name()));
+    let Triggers { sender: _sender, receiver, tasks: _tasks } = triggers;
+    let client_watchdog = executor.client.watchdog().clone();
+    let heartbeat = client_watchdog.register(format!("controller/{}", controller.name()), CONTROLLER_STALL_TIMEOUT);
+    let depth = client_watchdog.gauge("workqueue_depth", ("name", controller.name()));
     // Never contended: a restarted run begins after the previous one is dropped.
-    let from = tokio::sync::Mutex::new(from);
-    let begin = || async {
-        let mut from = from.lock().await;
-        process_queue(&controller, &executor, &mut from, &heartbeat, &depth).await;
+    let receiver = tokio::sync::Mutex::new(receiver);
+    let run_queue = || async {
+        let mut receiver = receiver.lock().await;
+        process_queue(&controller, &executor, &mut receiver, &heartbeat, &depth).await;
     };
-    client::supervise(&heartbeat, begin).await;
+    client::supervise(&heartbeat, run_queue).await;
 }
 
 /// Enqueues all keys, then processes the work queue.
 async fn process_queue(
     controller: &Arc<dyn DynController>,
     executor: &Executor,
-    from: &mut mpsc::Receiver<Enqueue>,
+    receiver: &mut mpsc::Receiver<Enqueue>,
     heartbeat: &Heartbeat,
     depth: &Gauge,
 ) {
@@ -222,8 +222,8 @@ async fn process_queue(
         depth.store(queue.depth() as i64, Ordering::Relaxed);
         let deadline = queue.next_deadline();
         tokio::select! {
-            taken = from.recv_many(&mut requests, RECV_BATCH) => {
-                if taken == 0 {
+            received = receiver.recv_many(&mut requests, RECV_BATCH) => {
+                if received == 0 {
                     return;
                 }
                 for request in requests.drain(..) {
@@ -235,8 +235,8 @@ async fn process_queue(
                     }
                 }
             }
-            Some(end) = reconciles.running.join_next_with_id() => {
-                let Some((key, Reconciled { outcome, written })) = reconciles.finish(end) else { continue };
+            Some(joined) = reconciles.running.join_next_with_id() => {
+                let Some((key, Reconciled { outcome, written })) = reconciles.finish(joined) else { continue };
                 let caches = executor.caches.clone();
                 reconciles.settling.spawn(async move {
                     for write in &written {
@@ -250,7 +250,7 @@ async fn process_queue(
                     queue.done(key, outcome, now());
                 }
             }
-            () = until(deadline), if deadline.is_some() => queue.wake(now()),
+            () = sleep_until_deadline(deadline), if deadline.is_some() => queue.wake(now()),
             _ = tick.tick() => reconciles.abort_stuck(controller.name(), now()),
         }
     }
@@ -272,7 +272,7 @@ struct Reconciled {
 
 struct InFlight {
     key: Key,
-    at: Timestamp,
+    started: Timestamp,
     handle: AbortHandle,
 }
 
@@ -287,12 +287,14 @@ impl Reconciles {
             tracing::debug_span!("reconcile", controller = controller.name(), key = %item.key, reason = item.reason);
         let task = async move { reconcile(&*controller, &executor, &item).await };
         let handle = self.running.spawn(task.instrument(span));
-        self.keys.insert(handle.id(), InFlight { key, at: now(), handle });
+        self.keys.insert(handle.id(), InFlight { key, started: now(), handle });
     }
 
     /// Aborts stuck reconciles, so that their keys are retried.
     fn abort_stuck(&self, controller: &'static str, now: Timestamp) {
-        for in_flight in self.keys.values().filter(|in_flight| now.duration_since(in_flight.at) > RECONCILE_TIMEOUT) {
+        for in_flight in
+            self.keys.values().filter(|in_flight| now.duration_since(in_flight.started) > RECONCILE_TIMEOUT)
+        {
             tracing::warn!(controller, key = %in_flight.key, "reconcile timed out; aborting it");
             in_flight.handle.abort();
         }
@@ -358,11 +360,11 @@ pub fn now() -> Timestamp {
     now
 }
 
-async fn until(deadline: Option<Timestamp>) {
-    let left = deadline.map(|d| d.duration_since(now())).unwrap_or_default();
+async fn sleep_until_deadline(deadline: Option<Timestamp>) {
+    let delay = deadline.map(|d| d.duration_since(now())).unwrap_or_default();
     // Timers have millisecond resolution. One more ensures that the deadline has passed on wakeup.
-    let left = Duration::try_from(left).unwrap_or(Duration::ZERO) + Duration::from_millis(1);
-    tokio::time::sleep(left).await;
+    let delay = Duration::try_from(delay).unwrap_or(Duration::ZERO) + Duration::from_millis(1);
+    tokio::time::sleep(delay).await;
 }
 
 #[cfg(test)]

@@ -109,7 +109,7 @@ impl WorkQueue {
         };
         if entry.reason.is_some() {
             self.waiting.push_back(key);
-        } else if let Some(due) = after.map(|after| later(now, after)) {
+        } else if let Some(due) = after.map(|after| saturating_add(now, after)) {
             entry.due = Some(due);
             self.deadlines.push(Reverse((due, key)));
         } else if entry.failures == 0 {
@@ -154,7 +154,7 @@ fn back_off(failures: u32) -> Duration {
     INITIAL_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(MAX_BACKOFF)
 }
 
-fn later(now: Timestamp, after: Duration) -> Timestamp {
+fn saturating_add(now: Timestamp, after: Duration) -> Timestamp {
     let after = jiff::SignedDuration::try_from(after).unwrap_or(jiff::SignedDuration::MAX);
     now.checked_add(after).unwrap_or(Timestamp::MAX)
 }
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(queue.take().map(|t| (t.key, t.reason)), Some((key("a"), "one")));
         queue.enqueue(key("a"), "meanwhile");
         assert_eq!(queue.take().map(|t| t.key), Some(key("b")));
-        assert_eq!(queue.take(), None, "a runs");
+        assert_eq!(queue.take(), None, "key a is still running");
         queue.done(key("a"), DONE, at(0));
         assert_eq!(queue.take().map(|t| (t.key, t.reason)), Some((key("a"), "meanwhile")));
         queue.done(key("a"), DONE, at(0));
@@ -194,7 +194,7 @@ mod tests {
         let mut waits = Vec::new();
         let mut now = at(0);
         for i in 0..16 {
-            let item = queue.take().expect("a turn");
+            let item = queue.take().expect("a work item");
             assert_eq!(item.failure.as_deref(), (i > 0).then_some("refused"));
             queue.done(item.key, Outcome::Failed("refused".into()), now);
             assert_eq!(queue.take(), None);
@@ -205,7 +205,7 @@ mod tests {
         }
         assert_eq!(waits[..4], [5, 10, 20, 40]);
         assert_eq!(waits[15], 60_000);
-        let item = queue.take().expect("a turn");
+        let item = queue.take().expect("a work item");
         queue.done(item.key, DONE, now);
         assert!(queue.entries.is_empty());
     }
@@ -215,7 +215,7 @@ mod tests {
         let mut queue = WorkQueue::default();
         for i in 0..9 {
             queue.enqueue(key("a"), "again");
-            let item = queue.take().expect("a turn");
+            let item = queue.take().expect("a work item");
             assert_eq!(item.failure.is_some(), i > MAX_STALE_RETRIES, "{i}");
             queue.done(item.key, Outcome::Stale, at(0));
         }

@@ -46,21 +46,21 @@ pub struct Subscribers {
 
 pub fn start(builder: &mut ControllerBuilder<'_>, graph: Arc<Mutex<Graph>>, subscribers: Subscribers) {
     let events = Arc::new(Mutex::new(Events::default()));
-    let (collector_triggers, surplus_triggers) = (Triggers::new(), Triggers::new());
+    let (collector_triggers, event_limit_triggers) = (Triggers::new(), Triggers::new());
     let watch = MetadataWatcher {
         client: builder.executor.client.clone(),
         caches: builder.caches().clone(),
         graph: Arc::clone(&graph),
         events: Arc::clone(&events),
-        garbage: collector_triggers.sender(),
-        surplus: surplus_triggers.sender(),
+        collector_queue: collector_triggers.sender(),
+        event_limit_queue: event_limit_triggers.sender(),
         subscribers,
     };
     let heartbeat = builder.executor.client.watchdog().register("loop/metadata", watchdog::CONTROLLER_STALL_TIMEOUT);
     builder.tasks.spawn(async move { client::supervise(&heartbeat, || watch.run(&heartbeat)).await });
     let client = builder.executor.client.clone();
     builder.run(Arc::new(GarbageCollector { client, graph }), collector_triggers);
-    builder.run(Arc::new(EventLimitController { events }), surplus_triggers);
+    builder.run(Arc::new(EventLimitController { events }), event_limit_triggers);
 }
 
 fn is_event(kind: &Kind) -> bool {
@@ -85,12 +85,12 @@ impl WatchedKinds {
         let before = self.kinds.len();
         self.kinds.retain(|resource, (kind, task)| {
             let served = catalog.by_plural(&kind.group, &kind.version, &kind.plural);
-            let stays = served.is_some_and(|served| Arc::ptr_eq(served, kind));
-            if !stays {
+            let is_unchanged = served.is_some_and(|served| Arc::ptr_eq(served, kind));
+            if !is_unchanged {
                 task.abort();
                 self.unsynced.remove(resource);
             }
-            stays
+            is_unchanged
         });
         while self.tasks.try_join_next().is_some() {}
         self.kinds.len() < before
@@ -100,15 +100,15 @@ impl WatchedKinds {
     fn start_watches<F: Future<Output = ()> + Send + 'static>(
         &mut self,
         catalog: &Catalog,
-        follow: impl Fn(Arc<Kind>) -> F,
+        start_watch: impl Fn(Arc<Kind>) -> F,
     ) -> Vec<Arc<Kind>> {
         self.generation = Some(catalog.generation);
         let mut added = Vec::new();
         // Skip aliases of a stored kind, which would report every object twice.
         for kind in catalog.iter().filter(|kind| kind.alias.is_none() && kind.verbs.contains(&"watch")) {
-            if let Entry::Vacant(place) = self.kinds.entry(kind.resource()) {
-                self.unsynced.insert(place.key().clone());
-                place.insert((kind.clone(), self.tasks.spawn(follow(kind.clone()))));
+            if let Entry::Vacant(slot) = self.kinds.entry(kind.resource()) {
+                self.unsynced.insert(slot.key().clone());
+                slot.insert((kind.clone(), self.tasks.spawn(start_watch(kind.clone()))));
                 added.push(kind.clone());
             }
         }
@@ -116,9 +116,10 @@ impl WatchedKinds {
     }
 
     /// Filters out late events from stopped watches.
-    fn has(&self, kind: &Arc<Kind>) -> bool {
-        let is_followed = || self.kinds.get(&kind.resource()).is_some_and(|(it, _)| Arc::ptr_eq(it, kind));
-        kind.schema.crd_schema.is_none() || is_followed()
+    fn is_watched(&self, kind: &Arc<Kind>) -> bool {
+        let is_current =
+            || self.kinds.get(&kind.resource()).is_some_and(|(watched_kind, _)| Arc::ptr_eq(watched_kind, kind));
+        kind.schema.crd_schema.is_none() || is_current()
     }
 }
 
@@ -129,43 +130,43 @@ struct MetadataWatcher {
     caches: Caches,
     graph: Arc<Mutex<Graph>>,
     events: Arc<Mutex<Events>>,
-    garbage: mpsc::Sender<Enqueue>,
-    surplus: mpsc::Sender<Enqueue>,
+    collector_queue: mpsc::Sender<Enqueue>,
+    event_limit_queue: mpsc::Sender<Enqueue>,
     subscribers: Subscribers,
 }
 
 impl MetadataWatcher {
     /// A restart relists every kind, which the graph handles like the initial list.
     async fn run(&self, heartbeat: &Heartbeat) {
-        let (to, mut from) = mpsc::channel(EVENT_BUFFER);
+        let (event_sender, mut event_receiver) = mpsc::channel(EVENT_BUFFER);
         let mut catalog = self.client.catalog();
         let mut watched = WatchedKinds::default();
         loop {
             heartbeat.beat();
             let kinds = catalog.borrow_and_update().clone();
             if watched.generation != Some(kinds.generation) {
-                let follow = |kind: Arc<Kind>| {
-                    let (client, to) = (self.client.clone(), to.clone());
-                    async move { client.watch_kind(kind, to).await }
+                let start_watch = |kind: Arc<Kind>| {
+                    let (client, event_sender) = (self.client.clone(), event_sender.clone());
+                    async move { client.watch_kind(kind, event_sender).await }
                 };
-                let has_left = watched.stop_removed(&kinds);
-                let mut added = watched.start_watches(&kinds, follow);
+                let kinds_removed = watched.stop_removed(&kinds);
+                let mut added = watched.start_watches(&kinds, start_watch);
                 added.retain(|kind| !is_event(kind));
                 lock(&self.graph).set_catalog(kinds, &added);
                 // Objects of a removed kind no longer block deletions or count against quotas.
-                if has_left && watched.unsynced.is_empty() {
-                    for sender in [&self.garbage, &self.subscribers.namespaces, &self.subscribers.quotas] {
+                if kinds_removed && watched.unsynced.is_empty() {
+                    for sender in [&self.collector_queue, &self.subscribers.namespaces, &self.subscribers.quotas] {
                         self.enqueue(sender, vec![Enqueue::All]).await;
                     }
                 }
             }
             let (kind, event) = tokio::select! {
-                Some(event) = from.recv() => event,
+                Some(event) = event_receiver.recv() => event,
                 Ok(()) = catalog.changed() => continue,
                 () = tokio::time::sleep(watchdog::HEARTBEAT_INTERVAL) => continue,
             };
             let kind = &kind;
-            if !watched.has(kind) {
+            if !watched.is_watched(kind) {
                 continue;
             }
             self.notify_namespace(kind, &event).await;
@@ -175,18 +176,18 @@ impl MetadataWatcher {
                 self.track_event(&event).await;
             }
             let listed = matches!(event, MetadataEvent::Listed(_));
-            let first =
+            let is_first_list =
                 (listed || matches!(event, MetadataEvent::ListFailed)) && watched.unsynced.remove(&kind.resource());
-            let touched = if is_event(kind) && !first { Vec::new() } else { self.update_graph(kind, event) };
+            let touched = if is_event(kind) && !is_first_list { Vec::new() } else { self.update_graph(kind, event) };
             self.notify_crd(kind).await;
             // Until every kind has synced, an unseen owner means nothing. A kind that cannot be listed does not block
             // the others, because the collector queries the API server for unknown owners. Once it can be listed,
             // requeue everything that may have waited for it.
-            match (watched.unsynced.is_empty(), first || listed) {
-                (true, true) => self.enqueue(&self.garbage, vec![Enqueue::All]).await,
+            match (watched.unsynced.is_empty(), is_first_list || listed) {
+                (true, true) => self.enqueue(&self.collector_queue, vec![Enqueue::All]).await,
                 (true, false) => {
                     let requests = touched.into_iter().map(|uid| Enqueue::Key(Key::new("", uid), "ownership changed"));
-                    self.enqueue(&self.garbage, requests.collect()).await;
+                    self.enqueue(&self.collector_queue, requests.collect()).await;
                 }
                 _ => {}
             }
@@ -271,15 +272,15 @@ impl MetadataWatcher {
             }
             MetadataEvent::Put(metadata) => lock(&self.events).put(key(metadata)).into_iter().collect(),
             MetadataEvent::ListFailed => Vec::new(),
-            MetadataEvent::Listed(all) => {
+            MetadataEvent::Listed(objects) => {
                 let mut events = lock(&self.events);
-                events.retain(&all.iter().map(key).collect::<HashSet<Key>>());
-                all.iter().for_each(|m| drop(events.put(key(m))));
+                events.retain(&objects.iter().map(key).collect::<HashSet<Key>>());
+                objects.iter().for_each(|m| drop(events.put(key(m))));
                 events.surplus().cloned().collect()
             }
         };
         let requests = touched.into_iter().map(|key| Enqueue::Key(key, "event limit exceeded")).collect();
-        self.enqueue(&self.surplus, requests).await;
+        self.enqueue(&self.event_limit_queue, requests).await;
     }
 }
 
@@ -306,12 +307,15 @@ impl Controller for GarbageCollector {
         for owner in &metadata.owner_references {
             owners.push(self.owner(owner, &metadata.namespace).await?);
         }
-        let fate = DeletionState::of(&metadata);
-        if fate == DeletionState::Alive && owners == [Owner::Gone] && self.is_mirror_pod(&target, &metadata).await? {
+        let deletion_state = DeletionState::of(&metadata);
+        if deletion_state == DeletionState::Alive
+            && owners == [Owner::Gone]
+            && self.is_mirror_pod(&target, &metadata).await?
+        {
             return Ok(Plan::nothing());
         }
-        let needs_dependents =
-            matches!(fate, DeletionState::Foreground | DeletionState::Orphaning) || owners.contains(&Owner::Waiting);
+        let needs_dependents = matches!(deletion_state, DeletionState::Foreground | DeletionState::Orphaning)
+            || owners.contains(&Owner::Waiting);
         let dependents = if needs_dependents { self.dependents(uid, &target.namespace).await? } else { Vec::new() };
         let wait_graph = if lock(&self.graph).waits_for_itself(uid) { WaitGraph::Cyclic } else { WaitGraph::Acyclic };
         Ok(garbagecollector::plan(&garbagecollector::Input {
@@ -349,7 +353,9 @@ impl GarbageCollector {
                 Ok((metadata.uid == uid).then_some(Dependent { target, metadata }))
             }
             // A version that was removed in the meantime also returns 404.
-            Err(error) if error.is_not_found() && served().is_some_and(|now| Arc::ptr_eq(&now, &kind)) => Ok(None),
+            Err(error) if error.is_not_found() && served().is_some_and(|current| Arc::ptr_eq(&current, &kind)) => {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }
@@ -357,28 +363,30 @@ impl GarbageCollector {
     /// Resolves an owner. Only the API server can confirm that it is gone. The graph suffices to show that it is alive:
     /// if the graph is stale, the pending deletion requeues this object.
     async fn owner(&self, reference: &OwnerReference, namespace: &str) -> client::Result<Owner> {
-        let waits = |fate: DeletionState| if fate == DeletionState::Foreground { Owner::Waiting } else { Owner::Alive };
+        let owner_state = |deletion_state: DeletionState| {
+            if deletion_state == DeletionState::Foreground { Owner::Waiting } else { Owner::Alive }
+        };
         let catalog = self.client.catalog().borrow().clone();
         let unserved = || if lock(&self.graph).is_deleted(&reference.uid) { Owner::Gone } else { Owner::Unknown };
         let Some(kind) = kind_of(&catalog, &reference.api_version, &reference.kind) else { return Ok(unserved()) };
         if kind.namespaced() && namespace.is_empty() {
             return Ok(Owner::Unresolvable);
         }
-        let out_of_reach = {
+        let in_other_namespace = {
             let graph = lock(&self.graph);
             if graph.lookup_owner(reference, namespace) == OwnerLookup::Matches {
-                return Ok(graph.node(&reference.uid).map_or(Owner::Alive, |n| waits(n.state)));
+                return Ok(graph.node(&reference.uid).map_or(Owner::Alive, |n| owner_state(n.state)));
             }
-            graph.is_out_of_reach(&reference.uid, namespace)
+            graph.is_in_other_namespace(&reference.uid, namespace)
         };
         let namespace = if kind.namespaced() { namespace } else { "" };
         let target = ObjectRef::named(Resource::of_kind(kind), namespace, &reference.name);
         Ok(match self.fetch(target, &reference.uid).await? {
-            Some(owner) => waits(DeletionState::of(&owner.metadata)),
+            Some(owner) => owner_state(DeletionState::of(&owner.metadata)),
             None if kind_of(&self.client.catalog().borrow(), &reference.api_version, &reference.kind).is_none() => {
                 unserved()
             }
-            None if out_of_reach => Owner::OtherNamespace,
+            None if in_other_namespace => Owner::OtherNamespace,
             None => Owner::Gone,
         })
     }
@@ -386,7 +394,7 @@ impl GarbageCollector {
     /// Returns all dependents of an object. Fails if a kind cannot be listed, because a dependent that should have been
     /// orphaned would later be collected.
     async fn dependents(&self, uid: &str, namespace: &str) -> client::Result<Vec<Dependent>> {
-        let (known, hidden): (Vec<(String, ObjectRef)>, _) = {
+        let (known_dependents, unlisted_kinds): (Vec<(String, ObjectRef)>, _) = {
             let graph = lock(&self.graph);
             let nodes = graph.dependents(uid).into_iter().filter_map(|d| Some((graph.node(&d)?.clone(), d)));
             (
@@ -394,13 +402,13 @@ impl GarbageCollector {
                 graph.unlisted(),
             )
         };
-        let mut dependents = Vec::with_capacity(known.len());
-        for (uid, target) in known {
+        let mut dependents = Vec::with_capacity(known_dependents.len());
+        for (uid, target) in known_dependents {
             dependents.extend(self.fetch(target, &uid).await?);
         }
-        for kind in hidden {
-            let all = self.client.list_metadata(&kind, namespace).await?.items;
-            let unknown = all.into_iter().filter(|m| dependents.iter().all(|d| d.metadata.uid != m.uid));
+        for kind in unlisted_kinds {
+            let objects = self.client.list_metadata(&kind, namespace).await?.items;
+            let unknown = objects.into_iter().filter(|m| dependents.iter().all(|d| d.metadata.uid != m.uid));
             let owned = unknown.filter(|m| m.owner_references.iter().any(|o| o.uid == uid));
             let found: Vec<Dependent> = owned
                 .map(|m| Dependent {

@@ -16,16 +16,16 @@ const MAX_EVENTS: usize = 50_000;
 pub struct Events {
     sequences: HashMap<Key, u64>,
     by_sequence: BTreeMap<u64, Key>,
-    last: u64,
+    last_sequence: u64,
 }
 
 impl Events {
     /// Records a write. Returns an old event to delete if the limit is exceeded.
     pub fn put(&mut self, key: Key) -> Option<Key> {
         self.remove(&key);
-        self.last += 1;
-        self.by_sequence.insert(self.last, key.clone());
-        self.sequences.insert(key, self.last);
+        self.last_sequence += 1;
+        self.by_sequence.insert(self.last_sequence, key.clone());
+        self.sequences.insert(key, self.last_sequence);
         self.surplus().last().cloned()
     }
 
@@ -37,8 +37,8 @@ impl Events {
 
     /// Forgets all events except these.
     pub fn retain(&mut self, keys: &HashSet<Key>) {
-        let lost: Vec<Key> = self.sequences.keys().filter(|key| !keys.contains(key)).cloned().collect();
-        lost.iter().for_each(|key| self.remove(key));
+        let missing: Vec<Key> = self.sequences.keys().filter(|key| !keys.contains(key)).cloned().collect();
+        missing.iter().for_each(|key| self.remove(key));
     }
 
     /// Returns the oldest events beyond the limit.

@@ -42,11 +42,11 @@ pub enum DeletionState {
 
 impl DeletionState {
     pub fn of(metadata: &Metadata) -> DeletionState {
-        let has = |finalizer: &str| metadata.finalizers.iter().any(|f| f == finalizer);
+        let has_finalizer = |finalizer: &str| metadata.finalizers.iter().any(|f| f == finalizer);
         match metadata.deletion_timestamp {
             None => DeletionState::Alive,
-            Some(_) if has(ORPHAN) => DeletionState::Orphaning,
-            Some(_) if has(FOREGROUND) => DeletionState::Foreground,
+            Some(_) if has_finalizer(ORPHAN) => DeletionState::Orphaning,
+            Some(_) if has_finalizer(FOREGROUND) => DeletionState::Foreground,
             Some(_) => DeletionState::Terminating,
         }
     }
@@ -121,10 +121,15 @@ impl Graph {
     /// Switches to a new catalog, in which the `added` kinds are not yet listed. Objects of versions that are no longer
     /// watched are forgotten but not treated as deleted.
     pub fn set_catalog(&mut self, catalog: Arc<Catalog>, added: &[Arc<Kind>]) {
-        let is_served = |it: &Resource| catalog.by_plural(&it.group, &it.version, &it.plural).is_some();
-        let is_replaced = |it: &Resource| added.iter().any(|kind| it.is_of(kind) && Resource::of_kind(kind) != *it);
-        let over: Vec<_> = self.present.extract_if(|it, _| !is_served(it) || is_replaced(it)).collect();
-        for uid in over.iter().flat_map(|(_, known)| known.keys()) {
+        let is_served = |present_kind: &Resource| {
+            catalog.by_plural(&present_kind.group, &present_kind.version, &present_kind.plural).is_some()
+        };
+        let is_replaced = |present_kind: &Resource| {
+            added.iter().any(|kind| present_kind.is_of(kind) && Resource::of_kind(kind) != *present_kind)
+        };
+        let dropped: Vec<_> =
+            self.present.extract_if(|present_kind, _| !is_served(present_kind) || is_replaced(present_kind)).collect();
+        for uid in dropped.iter().flat_map(|(_, digests)| digests.keys()) {
             self.unlink(uid);
         }
         self.unlisted.retain(|kind| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some());
@@ -142,9 +147,12 @@ impl Graph {
 
     /// Returns whether the graph has exactly these objects of a kind.
     pub fn has_exactly(&self, kind: &Resource, objects: &[Metadata]) -> bool {
-        let versions = self.present.iter().filter(|(it, _)| it.group == kind.group && it.plural == kind.plural);
-        let known: HashSet<&String> = versions.flat_map(|(_, known)| known.keys()).collect();
-        known == objects.iter().map(|object| &object.uid).collect::<HashSet<_>>()
+        let versions = self
+            .present
+            .iter()
+            .filter(|(present_kind, _)| present_kind.group == kind.group && present_kind.plural == kind.plural);
+        let digests: HashSet<&String> = versions.flat_map(|(_, digests)| digests.keys()).collect();
+        digests == objects.iter().map(|object| &object.uid).collect::<HashSet<_>>()
     }
 
     pub fn node(&self, uid: &str) -> Option<&Node> {
@@ -153,39 +161,40 @@ impl Graph {
 
     /// Looks up the owner that an object in `namespace` references.
     pub fn lookup_owner(&self, owner: &OwnerReference, namespace: &str) -> OwnerLookup {
-        let found = self.present.iter().find_map(|(resource, known)| Some((resource, *known.get(&owner.uid)?)));
-        let Some((resource, place)) = found else { return OwnerLookup::Absent };
-        let named = kind_of(&self.catalog, &owner.api_version, &owner.kind).map(Kind::stored);
-        let at = |kind: &Kind| NameDigest::of(if kind.namespaced() { namespace } else { "" }, &owner.name);
-        match named {
-            Some(kind) if resource.is_of(kind) && at(kind) == place => OwnerLookup::Matches,
+        let found = self.present.iter().find_map(|(resource, digests)| Some((resource, *digests.get(&owner.uid)?)));
+        let Some((resource, name_digest)) = found else { return OwnerLookup::Absent };
+        let referenced_kind = kind_of(&self.catalog, &owner.api_version, &owner.kind).map(Kind::stored);
+        let expected_digest = |kind: &Kind| NameDigest::of(if kind.namespaced() { namespace } else { "" }, &owner.name);
+        match referenced_kind {
+            Some(kind) if resource.is_of(kind) && expected_digest(kind) == name_digest => OwnerLookup::Matches,
             _ => OwnerLookup::Mismatch,
         }
     }
 
     /// Returns whether the UID belongs to an object in another namespace.
-    pub fn is_out_of_reach(&self, uid: &str, namespace: &str) -> bool {
-        let here = digest(namespace);
-        let mut holders = self.present.iter().filter(|(resource, _)| resource.namespaced);
-        holders.any(|(_, known)| known.get(uid).is_some_and(|place| place.namespace != here))
+    pub fn is_in_other_namespace(&self, uid: &str, namespace: &str) -> bool {
+        let namespace_digest = digest(namespace);
+        let mut namespaced = self.present.iter().filter(|(resource, _)| resource.namespaced);
+        namespaced
+            .any(|(_, digests)| digests.get(uid).is_some_and(|name_digest| name_digest.namespace != namespace_digest))
     }
 
     /// Returns whether a foreground deletion transitively waits for itself.
     pub fn waits_for_itself(&self, uid: &str) -> bool {
-        let mut ahead = vec![uid];
-        let mut passed: HashSet<&str> = HashSet::new();
-        while let Some(at) = ahead.pop() {
-            for dependent in self.dependents.get(at).into_iter().flatten() {
+        let mut stack = vec![uid];
+        let mut visited: HashSet<&str> = HashSet::new();
+        while let Some(current) = stack.pop() {
+            for dependent in self.dependents.get(current).into_iter().flatten() {
                 let Some(node) = self.nodes.get(dependent) else { continue };
-                let blocks = node.owners.iter().any(|o| o.uid == at && o.block_owner_deletion == Some(true));
+                let blocks = node.owners.iter().any(|o| o.uid == current && o.block_owner_deletion == Some(true));
                 if !blocks || node.state != DeletionState::Foreground {
                     continue;
                 }
                 if dependent == uid {
                     return true;
                 }
-                if passed.insert(dependent) {
-                    ahead.push(dependent);
+                if visited.insert(dependent) {
+                    stack.push(dependent);
                 }
             }
         }
@@ -212,13 +221,13 @@ impl Graph {
                 Vec::new()
             }
             MetadataEvent::Put(metadata) => self.put(kind, metadata),
-            MetadataEvent::Deleted(metadata) => self.gone(kind, &metadata.uid),
-            MetadataEvent::Listed(all) => {
-                let uids: HashSet<&str> = all.iter().map(|m| m.uid.as_str()).collect();
-                let known = self.present.entry(Resource::of_kind(kind)).or_default();
-                let lost: Vec<String> = known.keys().filter(|u| !uids.contains(u.as_str())).cloned().collect();
-                let mut touched: Vec<String> = lost.iter().flat_map(|uid| self.gone(kind, uid)).collect();
-                touched.extend(all.into_iter().flat_map(|m| self.put(kind, m)));
+            MetadataEvent::Deleted(metadata) => self.remove(kind, &metadata.uid),
+            MetadataEvent::Listed(listed) => {
+                let uids: HashSet<&str> = listed.iter().map(|m| m.uid.as_str()).collect();
+                let digests = self.present.entry(Resource::of_kind(kind)).or_default();
+                let missing: Vec<String> = digests.keys().filter(|u| !uids.contains(u.as_str())).cloned().collect();
+                let mut touched: Vec<String> = missing.iter().flat_map(|uid| self.remove(kind, uid)).collect();
+                touched.extend(listed.into_iter().flat_map(|m| self.put(kind, m)));
                 touched
             }
         }
@@ -226,31 +235,34 @@ impl Graph {
 
     /// Returns all UIDs that may need a reconcile, for startup and after missed changes.
     pub fn candidates(&self) -> Vec<String> {
-        let suspect = |(_, node): &(&String, &Node)| {
-            self.has_doubtful_owner(node) || matches!(node.state, DeletionState::Foreground | DeletionState::Orphaning)
+        let needs_reconcile = |(_, node): &(&String, &Node)| {
+            self.has_missing_or_deleting_owner(node)
+                || matches!(node.state, DeletionState::Foreground | DeletionState::Orphaning)
         };
-        self.nodes.iter().filter(suspect).map(|(uid, _)| uid.clone()).collect()
+        self.nodes.iter().filter(needs_reconcile).map(|(uid, _)| uid.clone()).collect()
     }
 
-    fn waits(&self, uid: &str) -> bool {
+    fn is_deleting_in_foreground(&self, uid: &str) -> bool {
         self.nodes.get(uid).is_some_and(|n| n.state == DeletionState::Foreground)
     }
 
     /// Returns whether an owner may be gone or is in foreground deletion.
-    fn has_doubtful_owner(&self, node: &Node) -> bool {
-        node.owners.iter().any(|o| self.lookup_owner(o, &node.namespace) != OwnerLookup::Matches || self.waits(&o.uid))
+    fn has_missing_or_deleting_owner(&self, node: &Node) -> bool {
+        node.owners.iter().any(|o| {
+            self.lookup_owner(o, &node.namespace) != OwnerLookup::Matches || self.is_deleting_in_foreground(&o.uid)
+        })
     }
 
     fn put(&mut self, kind: &Arc<Kind>, metadata: Metadata) -> Vec<String> {
-        let place = NameDigest::of(&metadata.namespace, &metadata.name);
-        self.present.entry(Resource::of_kind(kind)).or_default().insert(metadata.uid.clone(), place);
+        let name_digest = NameDigest::of(&metadata.namespace, &metadata.name);
+        self.present.entry(Resource::of_kind(kind)).or_default().insert(metadata.uid.clone(), name_digest);
         let state = DeletionState::of(&metadata);
         let uid = metadata.uid;
-        let matters = !metadata.owner_references.is_empty()
+        let needs_node = !metadata.owner_references.is_empty()
             || matches!(state, DeletionState::Foreground | DeletionState::Orphaning);
         let (name, namespace, mut owners) = (metadata.name, metadata.namespace, metadata.owner_references);
         owners.shrink_to_fit();
-        let new = matters.then_some(Node { resource: Resource::of_kind(kind), namespace, name, owners, state });
+        let new = needs_node.then_some(Node { resource: Resource::of_kind(kind), namespace, name, owners, state });
         let old = self.nodes.get(&uid);
         if old == new.as_ref() {
             return Vec::new();
@@ -258,12 +270,16 @@ impl Graph {
         let old = self.unlink(&uid);
         let mut touched = Vec::new();
         // A waiting owner may have lost a blocking dependent.
-        touched.extend(old.iter().flat_map(|n| &n.owners).map(|o| o.uid.clone()).filter(|o| self.waits(o)));
+        touched.extend(
+            old.iter().flat_map(|n| &n.owners).map(|o| o.uid.clone()).filter(|o| self.is_deleting_in_foreground(o)),
+        );
         let Some(new) = new else { return touched };
         for owner in &new.owners {
             self.dependents.entry(owner.uid.clone()).or_default().insert(uid.clone());
         }
-        if self.has_doubtful_owner(&new) || matches!(state, DeletionState::Foreground | DeletionState::Orphaning) {
+        if self.has_missing_or_deleting_owner(&new)
+            || matches!(state, DeletionState::Foreground | DeletionState::Orphaning)
+        {
             touched.push(uid.clone());
         }
         if state == DeletionState::Foreground && old.is_none_or(|n| n.state != state) {
@@ -273,7 +289,7 @@ impl Graph {
         touched
     }
 
-    fn gone(&mut self, kind: &Arc<Kind>, uid: &str) -> Vec<String> {
+    fn remove(&mut self, kind: &Arc<Kind>, uid: &str) -> Vec<String> {
         if let Some(uids) = self.present.get_mut(&Resource::of_kind(kind)) {
             uids.remove(uid);
         }
@@ -285,7 +301,9 @@ impl Graph {
         }
         let old = self.unlink(uid);
         let mut touched = self.dependents(uid);
-        touched.extend(old.into_iter().flat_map(|n| n.owners).map(|o| o.uid).filter(|o| self.waits(o)));
+        touched.extend(
+            old.into_iter().flat_map(|n| n.owners).map(|o| o.uid).filter(|o| self.is_deleting_in_foreground(o)),
+        );
         touched
     }
 
@@ -378,7 +396,7 @@ mod tests {
         graph.apply(kind("replicasets"), MetadataEvent::Put(object("set", &[], None)));
         let node = Metadata { namespace: String::new(), ..object("node", &[], None) };
         graph.apply(kind("nodes"), MetadataEvent::Put(node));
-        for (owner, from, seen, out_of_reach) in [
+        for (owner, from, expected_lookup, in_other_namespace) in [
             (reference("apps/v1", "ReplicaSet", "set", "set"), "x", OwnerLookup::Matches, false),
             (reference("apps/v1", "ReplicaSet", "set", "set"), "y", OwnerLookup::Mismatch, true),
             (reference("apps/v1", "ReplicaSet", "set", "set"), "", OwnerLookup::Mismatch, true),
@@ -389,24 +407,24 @@ mod tests {
             (reference("v1", "Node", "node", "node"), "", OwnerLookup::Matches, false),
             (reference("v1", "Node", "node", "other"), "", OwnerLookup::Absent, false),
         ] {
-            let got = (graph.lookup_owner(&owner, from), graph.is_out_of_reach(&owner.uid, from));
-            assert_eq!(got, (seen, out_of_reach), "{owner:?} from {from:?}");
+            let got = (graph.lookup_owner(&owner, from), graph.is_in_other_namespace(&owner.uid, from));
+            assert_eq!(got, (expected_lookup, in_other_namespace), "{owner:?} from {from:?}");
         }
         // A cross-namespace reference is enqueued immediately.
-        let astray = Metadata { namespace: "y".into(), ..object("a", &["set"], None) };
-        assert_eq!(graph.apply(kind("pods"), MetadataEvent::Put(astray)), ["a"]);
+        let cross_namespace = Metadata { namespace: "y".into(), ..object("a", &["set"], None) };
+        assert_eq!(graph.apply(kind("pods"), MetadataEvent::Put(cross_namespace)), ["a"]);
         assert_eq!(graph.candidates(), ["a"]);
     }
 
     fn widgets(version: &'static str) -> Arc<Kind> {
-        let defined = api::schema::CrdSchema::new(Default::default(), version);
-        let schema = api::schema::Message::for_crd(&format!("example.org/{version}"), "Widget", defined);
+        let crd_schema = api::schema::CrdSchema::new(Default::default(), version);
+        let schema = api::schema::Message::for_crd(&format!("example.org/{version}"), "Widget", crd_schema);
         Arc::new(Kind { version: version.into(), ..Kind::new("example.org", "Widget", "widgets", schema) })
     }
 
     /// Serves and watches only these custom resources.
     fn serve(graph: &mut Graph, kinds: &[Arc<Kind>]) {
-        graph.set_catalog(Arc::new(api::catalog::built_in().with(kinds.to_vec())), kinds);
+        graph.set_catalog(Arc::new(api::catalog::built_in().with_crd_kinds(kinds.to_vec())), kinds);
     }
 
     #[test]
@@ -449,21 +467,25 @@ mod tests {
     #[test]
     fn detects_foreground_deletion_cycles() {
         let sets = kind("replicasets");
-        let ring = |fates: [Option<&str>; 3]| {
+        let ring = |finalizers: [Option<&str>; 3]| {
             let mut graph = Graph::new(api::catalog::built_in().clone());
-            for (uid, owner, state) in [("a", "c", fates[0]), ("b", "a", fates[1]), ("c", "b", fates[2])] {
+            for (uid, owner, state) in [("a", "c", finalizers[0]), ("b", "a", finalizers[1]), ("c", "b", finalizers[2])]
+            {
                 graph.apply(sets, MetadataEvent::Put(object(uid, &[owner], state)));
             }
             graph
         };
-        let waits = Some(FOREGROUND);
-        let closed = ring([waits; 3]);
-        assert!(["a", "b", "c"].iter().all(|uid| closed.waits_for_itself(uid)));
-        assert!(!ring([waits, waits, None]).waits_for_itself("a"), "c is still to be asked to leave");
-        assert!(!ring([waits, Some(""), waits]).waits_for_itself("a"), "b leaves by itself");
-        let mut line = Graph::new(api::catalog::built_in().clone());
-        line.apply(sets, MetadataEvent::Put(object("a", &["a"], waits)));
-        line.apply(sets, MetadataEvent::Put(object("b", &["a"], waits)));
-        assert!(line.waits_for_itself("a") && !line.waits_for_itself("b"));
+        let foreground = Some(FOREGROUND);
+        let cycle = ring([foreground; 3]);
+        assert!(["a", "b", "c"].iter().all(|uid| cycle.waits_for_itself(uid)));
+        assert!(!ring([foreground, foreground, None]).waits_for_itself("a"), "c is not being deleted yet");
+        assert!(
+            !ring([foreground, Some(""), foreground]).waits_for_itself("a"),
+            "b is terminating without the foreground finalizer"
+        );
+        let mut self_owned = Graph::new(api::catalog::built_in().clone());
+        self_owned.apply(sets, MetadataEvent::Put(object("a", &["a"], foreground)));
+        self_owned.apply(sets, MetadataEvent::Put(object("b", &["a"], foreground)));
+        assert!(self_owned.waits_for_itself("a") && !self_owned.waits_for_itself("b"));
     }
 }

@@ -49,22 +49,25 @@ fn policy(actions: &[Action]) -> Option<Propagation> {
 fn patched<'a>(action: &'a Action, field: &str) -> &'a Value {
     match action {
         Action::Merge { patch, .. } => &patch["metadata"][field],
-        other => panic!("a patch: {other:?}"),
+        other => panic!("expected a patch: {other:?}"),
     }
 }
 
 #[test]
 fn deletes_objects_without_live_owner() {
-    let alone = metadata(&["o"], None, false);
-    assert!(run(&alone, &[Owner::Alive], &[]).is_empty());
-    assert_eq!(policy(&run(&alone, &[Owner::Gone], &[])), Some(Propagation::Background));
-    assert_eq!(policy(&run(&alone, &[Owner::Waiting], &[])), Some(Propagation::Background));
-    assert_eq!(policy(&run(&alone, &[Owner::Waiting], &[dependent("me")])), Some(Propagation::Foreground));
+    let single_owner = metadata(&["o"], None, false);
+    assert!(run(&single_owner, &[Owner::Alive], &[]).is_empty());
+    assert_eq!(policy(&run(&single_owner, &[Owner::Gone], &[])), Some(Propagation::Background));
+    assert_eq!(policy(&run(&single_owner, &[Owner::Waiting], &[])), Some(Propagation::Background));
+    assert_eq!(policy(&run(&single_owner, &[Owner::Waiting], &[dependent("me")])), Some(Propagation::Foreground));
     assert_eq!(policy(&run(&metadata(&["o"], Some(ORPHAN), false), &[Owner::Gone], &[])), Some(Propagation::Orphan));
     let shared = run(&metadata(&["gone", "lives"], None, false), &[Owner::Gone, Owner::Alive], &[]);
     assert_eq!(patched(&shared[0], "ownerReferences")[0]["uid"], "lives");
     assert_eq!(patched(&shared[0], "resourceVersion"), "5");
-    assert!(run(&metadata(&["o"], None, true), &[Owner::Gone], &[]).is_empty(), "leaves already");
+    assert!(
+        run(&metadata(&["o"], None, true), &[Owner::Gone], &[]).is_empty(),
+        "a terminating object is not deleted again"
+    );
 }
 
 /// The outcome in Kubernetes for each combination of owner states.
@@ -78,15 +81,15 @@ fn mixed_owner_states() {
             [] => "stays".to_owned(),
             [Action::Delete { options, .. }] => format!("{:?}", options.propagation_policy.expect("a policy")),
             [Action::Merge { patch, .. }] => {
-                let kept = patch["metadata"]["ownerReferences"].as_array().expect("a list");
-                let kept: Vec<&str> = kept.iter().filter_map(|o| o["uid"].as_str()).collect();
-                format!("keeps {}", kept.join(","))
+                let remaining = patch["metadata"]["ownerReferences"].as_array().expect("a list");
+                let remaining: Vec<&str> = remaining.iter().filter_map(|o| o["uid"].as_str()).collect();
+                format!("keeps {}", remaining.join(","))
             }
-            other => panic!("one write: {other:?}"),
+            other => panic!("expected at most one write: {other:?}"),
         }
     };
     let child = [dependent("me")];
-    for (owners, dependents, wanted) in [
+    for (owners, dependents, expected) in [
         (&[Alive, Alive][..], &[][..], "stays"),
         (&[Gone, Gone], &[], "Background"),
         (&[Gone, OtherNamespace], &[], "Background"),
@@ -102,7 +105,7 @@ fn mixed_owner_states() {
         (&[Unknown], &[], "stays"),
         (&[Unknown, Gone, Waiting], &child, "stays"),
     ] {
-        assert_eq!(outcome(owners, dependents), wanted, "{owners:?}, {} dependents", dependents.len());
+        assert_eq!(outcome(owners, dependents), expected, "{owners:?}, {} dependents", dependents.len());
     }
 }
 
@@ -133,12 +136,12 @@ fn breaks_foreground_deletion_cycle() {
         let plan = plan_for(metadata, &[Owner::Waiting], &[dependent("me")], WaitGraph::Cyclic);
         plan.writes().map(|w| w.action.clone()).collect()
     };
-    let opened = actions(&waiting);
-    assert_eq!(patched(&opened[0], "ownerReferences")[0]["blockOwnerDeletion"], false);
-    assert_eq!(patched(&opened[0], "ownerReferences")[0]["uid"], "o");
-    let mut open = waiting;
-    open.owner_references[0].block_owner_deletion = Some(false);
-    assert!(actions(&open).is_empty(), "once is enough");
+    let unblock_writes = actions(&waiting);
+    assert_eq!(patched(&unblock_writes[0], "ownerReferences")[0]["blockOwnerDeletion"], false);
+    assert_eq!(patched(&unblock_writes[0], "ownerReferences")[0]["uid"], "o");
+    let mut unblocked = waiting;
+    unblocked.owner_references[0].block_owner_deletion = Some(false);
+    assert!(actions(&unblocked).is_empty(), "an unblocked object is not patched again");
 }
 
 #[test]
@@ -146,12 +149,12 @@ fn foreground_waits_for_blocking_dependents() {
     let waiting = metadata(&[], Some(FOREGROUND), true);
     assert!(run(&waiting, &[], &[dependent("me")]).is_empty());
     assert_eq!(patched(&run(&waiting, &[], &[])[0], "finalizers"), &json!([]));
-    let mut loose = dependent("me");
-    loose.metadata.owner_references[0].block_owner_deletion = None;
-    assert_eq!(run(&waiting, &[], &[loose]).len(), 1);
-    let mut abroad = dependent("me");
-    abroad.metadata.namespace = "y".into();
-    assert_eq!(run(&waiting, &[], &[abroad]).len(), 1, "it means no object of this namespace");
+    let mut non_blocking = dependent("me");
+    non_blocking.metadata.owner_references[0].block_owner_deletion = None;
+    assert_eq!(run(&waiting, &[], &[non_blocking]).len(), 1);
+    let mut other_namespace = dependent("me");
+    other_namespace.metadata.namespace = "y".into();
+    assert_eq!(run(&waiting, &[], &[other_namespace]).len(), 1, "a dependent in another namespace does not block");
 }
 
 #[test]

@@ -41,7 +41,7 @@ const MAX_LABEL_LEN: usize = 63;
 pub struct AddressInput<'a> {
     pub nodes: &'a [Arc<Node>],
     /// Node ports in use by something other than a Gateway or Ingress.
-    pub taken: &'a BTreeSet<i32>,
+    pub reserved_ports: &'a BTreeSet<i32>,
     /// Each Gateway's Service and its slices, by Gateway UID.
     pub services: &'a BTreeMap<String, (Arc<Service>, Vec<Arc<EndpointSlice>>)>,
 }
@@ -56,8 +56,8 @@ struct PortClaim<'a> {
 
 impl PortClaim<'_> {
     fn conflicts_with(&self, other: &PortClaim<'_>) -> bool {
-        let speaks_other = self.protocol.is_secure() != other.protocol.is_secure();
-        self.port == other.port && (speaks_other || hostnames_intersect(self.host, other.host))
+        let tls_differs = self.protocol.is_secure() != other.protocol.is_secure();
+        self.port == other.port && (tls_differs || hostnames_intersect(self.host, other.host))
     }
 
     /// Returns whether this conflicts with Ingresses, which serve all unclaimed hostnames on ports 80 and 443.
@@ -86,12 +86,12 @@ pub fn plan(gateways: &[&Value], cluster: &AddressInput<'_>) -> (BTreeMap<String
     let kind = |gateway: &Value| {
         cluster.services.get(meta::uid(gateway)).and_then(|(service, _)| service.spec.as_ref()?.type_.clone())
     };
-    let (settled, others): (Vec<&Value>, Vec<&Value>) =
+    let (already_shared, others): (Vec<&Value>, Vec<&Value>) =
         gateways.iter().partition(|gateway| kind(gateway).as_deref() == Some(Exposure::Shared.service_type()));
-    for gateway in settled.into_iter().chain(others) {
+    for gateway in already_shared.into_iter().chain(others) {
         let claims = claims(gateway);
         let is_taken = |claim: &PortClaim<'_>| {
-            cluster.taken.contains(&i32::from(claim.port))
+            cluster.reserved_ports.contains(&i32::from(claim.port))
                 || claim.conflicts_with_ingresses()
                 || shared.iter().any(|other: &PortClaim<'_>| other.conflicts_with(claim))
         };
@@ -107,14 +107,15 @@ pub fn plan(gateways: &[&Value], cluster: &AddressInput<'_>) -> (BTreeMap<String
         };
         writes.extend(update_service(service, gateway, &ports, exposure));
         writes.extend(sync_node_slices(service, slices, cluster.nodes));
-        let own = || service.spec.as_ref().and_then(|spec| spec.cluster_ips.clone()).unwrap_or_default();
-        let all = if exposure == Exposure::Dedicated { own() } else { loadbalancer::node_addresses(cluster.nodes) };
-        addresses.insert(uid.to_owned(), all);
+        let cluster_ips = || service.spec.as_ref().and_then(|spec| spec.cluster_ips.clone()).unwrap_or_default();
+        let ips =
+            if exposure == Exposure::Dedicated { cluster_ips() } else { loadbalancer::node_addresses(cluster.nodes) };
+        addresses.insert(uid.to_owned(), ips);
     }
     let is_served = |uid: &str| gateways.iter().any(|gateway| meta::uid(gateway) == uid);
-    let rest = cluster.services.iter().filter(|(uid, _)| !is_served(uid)).map(|(_, (service, _))| service);
+    let unused = cluster.services.iter().filter(|(uid, _)| !is_served(uid)).map(|(_, (service, _))| service);
     writes.extend(
-        rest.map(|service| Write::delete(ObjectRef::of(&**service), DeleteOptions::uid(object::uid(&**service)))),
+        unused.map(|service| Write::delete(ObjectRef::of(&**service), DeleteOptions::uid(object::uid(&**service)))),
     );
     (addresses, writes)
 }
@@ -137,26 +138,27 @@ impl Exposure {
 }
 
 /// Returns the desired Service fields, keeping already allocated node ports.
-fn wanted(gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure, had: &[ServicePort]) -> Value {
+fn desired_service(gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure, existing: &[ServicePort]) -> Value {
     let port = |port: &u16| {
-        let before = had.iter().find(|had| had.port == i32::from(*port)).and_then(|had| had.node_port);
-        let at_nodes = before.filter(|_| exposure == Exposure::Dedicated);
-        json!({"name": format!("port-{port}"), "port": port, "protocol": "TCP", "nodePort": at_nodes})
+        let previous_node_port =
+            existing.iter().find(|existing| existing.port == i32::from(*port)).and_then(|existing| existing.node_port);
+        let node_port = previous_node_port.filter(|_| exposure == Exposure::Dedicated);
+        json!({"name": format!("port-{port}"), "port": port, "protocol": "TCP", "nodePort": node_port})
     };
     let infrastructure = &gateway["spec"]["infrastructure"];
     let mut labels: BTreeMap<&str, &str> = entries(infrastructure, "labels").collect();
     labels.extend(Some((GATEWAY_NAME_LABEL, meta::name(gateway))).filter(|(_, name)| name.len() <= MAX_LABEL_LEN));
     let annotations: BTreeMap<&str, &str> = entries(infrastructure, "annotations").collect();
-    let outside = (exposure == Exposure::Dedicated).then_some("Local");
+    let external_traffic_policy = (exposure == Exposure::Dedicated).then_some("Local");
     let ports: Vec<Value> = ports.iter().map(port).collect();
     json!({
         "metadata": {"labels": labels, "annotations": annotations},
-        "spec": {"type": exposure.service_type(), "externalTrafficPolicy": outside, "ports": ports},
+        "spec": {"type": exposure.service_type(), "externalTrafficPolicy": external_traffic_policy, "ports": ports},
     })
 }
 
 fn new_service(gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure) -> Value {
-    let mut service = wanted(gateway, ports, exposure, &[]);
+    let mut service = desired_service(gateway, ports, exposure, &[]);
     let uid = meta::uid(gateway);
     meta::set_name(&mut service, &format!("gateway-{}", uid.split('-').next().unwrap_or_default()));
     meta::set_namespace(&mut service, meta::namespace(gateway));
@@ -170,21 +172,23 @@ fn new_service(gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure) -> Va
 }
 
 fn update_service(service: &Service, gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure) -> Option<Write> {
-    let had = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
-    let mut wanted = wanted(gateway, ports, exposure, had);
+    let existing = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
+    let mut desired = desired_service(gateway, ports, exposure, existing);
     let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
-    let has_ports = had.iter().map(|port| port.port).eq(ports.iter().map(|port| i32::from(*port)));
-    let has = |metadata: &Value, field: &str, had: Option<&BTreeMap<String, String>>| {
-        entries(metadata, field).all(|(key, value)| had.and_then(|had| had.get(key)).is_some_and(|had| had == value))
+    let has_ports = existing.iter().map(|port| port.port).eq(ports.iter().map(|port| i32::from(*port)));
+    let contains_all = |metadata: &Value, field: &str, existing: Option<&BTreeMap<String, String>>| {
+        entries(metadata, field).all(|(key, value)| {
+            existing.and_then(|existing| existing.get(key)).is_some_and(|existing| existing == value)
+        })
     };
-    let (metadata, own) = (&wanted["metadata"], &service.metadata);
-    let has_metadata =
-        has(metadata, "labels", own.labels.as_ref()) && has(metadata, "annotations", own.annotations.as_ref());
+    let (metadata, current_meta) = (&desired["metadata"], &service.metadata);
+    let has_metadata = contains_all(metadata, "labels", current_meta.labels.as_ref())
+        && contains_all(metadata, "annotations", current_meta.annotations.as_ref());
     if kind == Some(exposure.service_type()) && has_ports && has_metadata {
         return None;
     }
-    meta::set(&mut wanted, "resourceVersion", own.resource_version.clone());
-    Some(Write::merge(ObjectRef::of(service), Subresource::Main, wanted))
+    meta::set(&mut desired, "resourceVersion", current_meta.resource_version.clone());
+    Some(Write::merge(ObjectRef::of(service), Subresource::Main, desired))
 }
 
 /// Reconciles the slices that point a Gateway's Service at the node proxies.
@@ -201,8 +205,8 @@ fn sync_node_slices(service: &Service, slices: &[Arc<EndpointSlice>], nodes: &[A
     let mut writes = Vec::new();
     for family in endpoints::families(service) {
         let endpoint = |node: &Arc<Node>| {
-            let all = node.status.as_ref()?.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
-            let ip = all.map(|address| &address.address).find(|ip| endpoints::family_of(ip) == family)?;
+            let ips = node.status.as_ref()?.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
+            let ip = ips.map(|address| &address.address).find(|ip| endpoints::family_of(ip) == family)?;
             let uid = node.metadata.uid.clone();
             let target = ObjectReference {
                 kind: Some("Node".to_owned()),
@@ -219,10 +223,10 @@ fn sync_node_slices(service: &Service, slices: &[Arc<EndpointSlice>], nodes: &[A
             };
             Some((uid.unwrap_or_default(), endpoint))
         };
-        let wanted = DesiredEndpoints::from([(ports.clone(), nodes.iter().filter_map(endpoint).collect())]);
+        let desired = DesiredEndpoints::from([(ports.clone(), nodes.iter().filter_map(endpoint).collect())]);
         let existing = slices.iter().filter(|slice| slice.address_type == family.name()).collect();
-        let change = SliceReconciler { of: &service.metadata, owner: &owner, family, labels: &labels };
-        writes.extend(change.plan(wanted, existing));
+        let reconciler = SliceReconciler { owner_meta: &service.metadata, owner: &owner, family, labels: &labels };
+        writes.extend(reconciler.plan(desired, existing));
     }
     writes
 }

@@ -38,20 +38,20 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     builder.tasks.spawn(async move {
         let mut catalog = executor.client.catalog();
         loop {
-            let now = served(&catalog.borrow_and_update());
-            let others = async {
-                if catalog.wait_for(|catalog| served(catalog) != now).await.is_err() {
+            let served_kinds = served(&catalog.borrow_and_update());
+            let kinds_changed = async {
+                if catalog.wait_for(|catalog| served(catalog) != served_kinds).await.is_err() {
                     // The catalog no longer changes.
                     std::future::pending::<()>().await;
                 }
             };
-            if !now.starts_with(&["gatewayclasses", "gateways"]) {
-                others.await;
+            if !served_kinds.starts_with(&["gatewayclasses", "gateways"]) {
+                kinds_changed.await;
                 continue;
             }
             tokio::select! {
-                () = run(&executor, &now, pool.clone()) => {}
-                () = others => {}
+                () = run(&executor, &served_kinds, pool.clone()) => {}
+                () = kinds_changed => {}
             }
         }
     });
@@ -70,8 +70,8 @@ fn single_key() -> Vec<Key> {
 
 /// Returns the key if a part of the object changed.
 fn key_if_changed<K, T: PartialEq>(change: &Change<K>, part: impl Fn(&K) -> T) -> Vec<Key> {
-    let of = |object: &Option<Arc<K>>| object.as_deref().map(&part);
-    if of(&change.old) == of(&change.new) { Vec::new() } else { single_key() }
+    let part_of = |object: &Option<Arc<K>>| object.as_deref().map(&part);
+    if part_of(&change.old) == part_of(&change.new) { Vec::new() } else { single_key() }
 }
 
 async fn run(executor: &Executor, served: &[&str], pool: Pool) {
@@ -88,13 +88,13 @@ async fn run(executor: &Executor, served: &[&str], pool: Pool) {
             });
     let (client, referenced) = (executor.client.clone(), Mutex::default());
     let controller = Arc::new(GatewayController { client, caches, gateways, pool, referenced });
-    let (to, mut files) = mpsc::channel::<(Arc<Kind>, MetadataEvent<Metadata>)>(EVENT_BUFFER);
-    let (sender, names) = (triggers.sender(), Arc::clone(&controller));
+    let (event_sender, mut certificate_events) = mpsc::channel::<(Arc<Kind>, MetadataEvent<Metadata>)>(EVENT_BUFFER);
+    let (sender, forward_controller) = (triggers.sender(), Arc::clone(&controller));
     let forward = async move {
         loop {
             let reason = tokio::select! {
                 () = objects.changed() => "an object of the API changed",
-                Some((kind, event)) = files.recv() => match names.is_referenced(&kind, &event) {
+                Some((kind, event)) = certificate_events.recv() => match forward_controller.is_referenced(&kind, &event) {
                     true => "a certificate changed",
                     false => continue,
                 },
@@ -106,8 +106,8 @@ async fn run(executor: &Executor, served: &[&str], pool: Pool) {
         }
     };
     tokio::join!(
-        executor.client.watch_kind(Arc::clone(core("secrets")), to.clone()),
-        executor.client.watch_kind(Arc::clone(core("configmaps")), to),
+        executor.client.watch_kind(Arc::clone(core("secrets")), event_sender.clone()),
+        executor.client.watch_kind(Arc::clone(core("configmaps")), event_sender),
         runner::run_controller(controller, executor.clone(), triggers),
         forward,
     );
@@ -127,9 +127,9 @@ impl GatewayController {
     fn is_referenced(&self, kind: &Kind, event: &MetadataEvent<Metadata>) -> bool {
         let referenced = lock(&self.referenced);
         let is_named = |object: &Metadata| {
-            referenced
-                .iter()
-                .any(|(of, namespace, name)| (*of, namespace, name) == (&*kind.kind, &object.namespace, &object.name))
+            referenced.iter().any(|(ref_kind, namespace, name)| {
+                (*ref_kind, namespace, name) == (&*kind.kind, &object.namespace, &object.name)
+            })
         };
         match event {
             MetadataEvent::Put(object) | MetadataEvent::Deleted(object) => is_named(object),
@@ -139,17 +139,20 @@ impl GatewayController {
     }
 
     /// Returns the references that exist and contain certificates.
-    async fn valid_refs(&self, files: &BTreeSet<CertificateRef>) -> client::Result<BTreeSet<CertificateRef>> {
-        let mut good = BTreeSet::new();
-        for file in files {
-            let (kind, namespace, name) = file;
+    async fn valid_refs(
+        &self,
+        certificate_refs: &BTreeSet<CertificateRef>,
+    ) -> client::Result<BTreeSet<CertificateRef>> {
+        let mut valid = BTreeSet::new();
+        for certificate_ref in certificate_refs {
+            let (kind, namespace, name) = certificate_ref;
             let is_valid = match *kind {
                 "Secret" => self.client.get::<Secret>(namespace, name).await.map(|secret| {
-                    let has = |key: &str, what: &str| {
+                    let contains = |key: &str, marker: &str| {
                         let data = secret.data.as_ref().and_then(|data| data.get(key));
-                        data.is_some_and(|data| String::from_utf8_lossy(&data.0).contains(what))
+                        data.is_some_and(|data| String::from_utf8_lossy(&data.0).contains(marker))
                     };
-                    has("tls.crt", "-----BEGIN CERTIFICATE-----") && has("tls.key", "PRIVATE KEY-----")
+                    contains("tls.crt", "-----BEGIN CERTIFICATE-----") && contains("tls.key", "PRIVATE KEY-----")
                 }),
                 _ => self.client.get::<ConfigMap>(namespace, name).await.map(|map| {
                     let data = map.data.as_ref().and_then(|data| data.get("ca.crt"));
@@ -157,13 +160,13 @@ impl GatewayController {
                 }),
             };
             match is_valid {
-                Ok(true) => drop(good.insert(file.clone())),
+                Ok(true) => drop(valid.insert(certificate_ref.clone())),
                 Ok(false) => {}
                 Err(error) if error.is_not_found() => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(good)
+        Ok(valid)
     }
 }
 
@@ -179,19 +182,20 @@ impl Controller for GatewayController {
         let Some(objects) = self.gateways.snapshot() else { return Ok(Plan::nothing()) };
         let (caches, namespaces) = (&self.caches, self.caches.namespaces.read()?.list());
         let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
-        let files = gateway::certificate_refs(graph);
+        let certificate_refs = gateway::certificate_refs(graph);
         // Record the references before reading them, so that no change is missed.
-        *lock(&self.referenced) = files.clone();
-        let good = self.valid_refs(&files).await?;
+        *lock(&self.referenced) = certificate_refs.clone();
+        let valid = self.valid_refs(&certificate_refs).await?;
         let (service_cache, slice_cache) = (caches.services.read()?, caches.slices.read()?);
         let (nodes, services) = (caches.nodes.read()?.list(), service_cache.list());
         let servers = slice_cache.get("default", "kubernetes");
-        let mut taken = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
+        let mut reserved_ports = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
         for service in &services {
             let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
             for port in ports.filter(|port| port.protocol.as_deref() != Some("UDP")) {
-                taken.extend(port.node_port);
-                taken.extend(Some(port.port).filter(|_| loadbalancer::uses_node_addresses(service, &self.pool)));
+                reserved_ports.extend(port.node_port);
+                reserved_ports
+                    .extend(Some(port.port).filter(|_| loadbalancer::uses_node_addresses(service, &self.pool)));
             }
         }
         let by_gateway = services.iter().filter_map(|service| {
@@ -205,8 +209,8 @@ impl Controller for GatewayController {
         let by_gateway: BTreeMap<_, _> = by_gateway.collect();
         Ok(gateway::plan(&Input {
             graph,
-            cluster: addresses::AddressInput { nodes: &nodes, taken: &taken, services: &by_gateway },
-            valid_certificates: &good,
+            cluster: addresses::AddressInput { nodes: &nodes, reserved_ports: &reserved_ports, services: &by_gateway },
+            valid_certificates: &valid,
             service: &|namespace, name| service_cache.get(namespace, name),
             now,
         }))

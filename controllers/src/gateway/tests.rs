@@ -8,11 +8,13 @@ use serde_json::from_value;
 use super::*;
 use crate::{framework::plan::Action, testing::at};
 
-fn objects(all: &Value) -> Objects {
-    let named = |object: &Value| (meta::namespace(object).to_owned(), meta::name(object).to_owned());
-    let list = |all: &Value| items(all, "all").iter().map(|object| (named(object), Arc::new(object.clone()))).collect();
-    let kinds = all.as_object().expect("kinds").iter();
-    kinds.map(|(plural, all)| (plural.clone(), list(&json!({"all": all})))).collect()
+fn objects(manifests: &Value) -> Objects {
+    let key_of = |object: &Value| (meta::namespace(object).to_owned(), meta::name(object).to_owned());
+    let list = |manifests: &Value| {
+        items(manifests, "all").iter().map(|object| (key_of(object), Arc::new(object.clone()))).collect()
+    };
+    let kinds = manifests.as_object().expect("kinds").iter();
+    kinds.map(|(plural, manifests)| (plural.clone(), list(&json!({"all": manifests})))).collect()
 }
 
 fn gateway(name: &str, created: u32, listeners: Value) -> Value {
@@ -33,16 +35,21 @@ fn service(uid: &str, kind: &str, ip: &str, ports: Value) -> (String, (Arc<Servi
     (uid.to_owned(), (Arc::new(from_value(service).expect("a service")), Vec::new()))
 }
 
-type Known = (String, (Arc<Service>, Vec<Arc<EndpointSlice>>));
+type GatewayService = (String, (Arc<Service>, Vec<Arc<EndpointSlice>>));
 
 /// Reconciles once, in a cluster with one node and a Service `web`.
-fn reconcile(all: &Value, services: &[Known], good: &[CertificateRef]) -> Plan {
-    reconcile_with_ips(&["10.0.0.1".to_owned()], all, services, good)
+fn reconcile(manifests: &Value, services: &[GatewayService], valid_refs: &[CertificateRef]) -> Plan {
+    reconcile_with_ips(&["10.0.0.1".to_owned()], manifests, services, valid_refs)
 }
 
 /// Like `reconcile`, with these node addresses.
-fn reconcile_with_ips(ips: &[String], all: &Value, services: &[Known], good: &[CertificateRef]) -> Plan {
-    let (objects, good) = (objects(all), good.iter().cloned().collect());
+fn reconcile_with_ips(
+    ips: &[String],
+    manifests: &Value,
+    services: &[GatewayService],
+    valid_refs: &[CertificateRef],
+) -> Plan {
+    let (objects, valid_refs) = (objects(manifests), valid_refs.iter().cloned().collect());
     let ips: Vec<Value> = ips.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
     let node = json!({"metadata": {"name": "a", "uid": "a"},
         "status": {"conditions": [{"type": "Ready", "status": "True"}], "addresses": ips}});
@@ -52,8 +59,8 @@ fn reconcile_with_ips(ips: &[String], all: &Value, services: &[Known], good: &[C
     let web = Arc::new(from_value(json!({"metadata": {}, "spec": {"ports": [{"port": 80}]}})).expect("a service"));
     let input = Input {
         graph: GatewayGraph { objects: &objects, namespaces: &namespaces },
-        cluster: AddressInput { nodes: &nodes, taken: &taken, services: &services },
-        valid_certificates: &good,
+        cluster: AddressInput { nodes: &nodes, reserved_ports: &taken, services: &services },
+        valid_certificates: &valid_refs,
         service: &|_, name| Some(Arc::clone(&web)).filter(|_| name == "web"),
         now: at(0),
     };
@@ -62,22 +69,22 @@ fn reconcile_with_ips(ips: &[String], all: &Value, services: &[Known], good: &[C
 
 /// Returns the status that a plan writes for an object.
 fn status_of(plan: &Plan, name: &str) -> Value {
-    let mut all = plan.writes().filter_map(|write| match &write.action {
+    let mut statuses = plan.writes().filter_map(|write| match &write.action {
         Action::Merge { target, subresource: Subresource::Status, patch } if target.name == name => {
             Some(patch["status"].clone())
         }
         _ => None,
     });
-    all.next().unwrap_or_default()
+    statuses.next().unwrap_or_default()
 }
 
 /// Formats true conditions as `Accepted` and false ones as `!Accepted:Reason`.
-fn short(conditions: &Value) -> String {
-    let one = |condition: &Value| match str_field(condition, "status") {
+fn summarize(conditions: &Value) -> String {
+    let format_condition = |condition: &Value| match str_field(condition, "status") {
         "True" => str_field(condition, "type").to_owned(),
         _ => format!("!{}:{}", str_field(condition, "type"), str_field(condition, "reason")),
     };
-    conditions.as_array().into_iter().flatten().map(one).collect::<Vec<_>>().join(" ")
+    conditions.as_array().into_iter().flatten().map(format_condition).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -86,47 +93,48 @@ fn sets_route_and_listener_conditions() {
     let tls = json!({"name": "https", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "s"}]},
         "allowedRoutes": {"kinds": [{"kind": "HTTPRoute"}, {"kind": "Other"}]}});
     let route = |name: &str, parent: Value, backend: Value| {
-        let mut to = json!({"name": "g"});
-        to.as_object_mut().expect("a parent").extend(parent.as_object().expect("words").clone());
-        let spec = json!({"parentRefs": [to, {"name": "somebody's"}], "rules": [{"backendRefs": [backend]}]});
+        let mut parent_ref = json!({"name": "g"});
+        parent_ref.as_object_mut().expect("a parent").extend(parent.as_object().expect("parentRef fields").clone());
+        let spec = json!({"parentRefs": [parent_ref, {"name": "somebody's"}], "rules": [{"backendRefs": [backend]}]});
         json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})
     };
-    let all = json!({"gatewayclasses": [class()], "gateways": [gateway("g", 30, json!([http, tls]))], "httproutes": [
+    let manifests = json!({"gatewayclasses": [class()], "gateways": [gateway("g", 30, json!([http, tls]))], "httproutes": [
         route("good", json!({}), json!({"name": "web", "port": 80})),
         route("lost", json!({"sectionName": "x"}), json!({"name": "web", "port": 81})),
         route("far", json!({"port": 80}), json!({"name": "web", "port": 80, "namespace": "m"})),
         route("odd", json!({"port": 80}), json!({"name": "web", "kind": "Bucket"})),
     ]});
     let secret = ("Secret", "n".to_owned(), "s".to_owned());
-    for (good, programmed) in [(vec![secret], "Programmed"), (vec![], "!Programmed:Invalid")] {
-        let plan = reconcile(&all, &[], &good);
-        for (name, wanted) in [
+    for (valid_refs, programmed) in [(vec![secret], "Programmed"), (vec![], "!Programmed:Invalid")] {
+        let plan = reconcile(&manifests, &[], &valid_refs);
+        for (name, expected) in [
             ("good", "Accepted ResolvedRefs"),
             ("lost", "!Accepted:NoMatchingParent !ResolvedRefs:BackendNotFound"),
             ("far", "Accepted !ResolvedRefs:RefNotPermitted"),
             ("odd", "Accepted !ResolvedRefs:InvalidKind"),
         ] {
-            let said = status_of(&plan, name);
-            assert_eq!(short(&said["parents"][0]["conditions"]), wanted, "{name}");
-            assert_eq!(items(&said, "parents").len(), 1, "only this controller's parents are reported");
+            let status = status_of(&plan, name);
+            assert_eq!(summarize(&status["parents"][0]["conditions"]), expected, "{name}");
+            assert_eq!(items(&status, "parents").len(), 1, "only this controller's parents are reported");
         }
         let listeners = &status_of(&plan, "g")["listeners"];
-        let of = |at: usize| (listeners[at]["attachedRoutes"].as_u64(), short(&listeners[at]["conditions"]));
-        assert_eq!(of(0), (Some(3), "Accepted !Conflicted:NoConflicts Programmed ResolvedRefs".into()));
-        let wanted = format!("Accepted !Conflicted:NoConflicts {programmed} !ResolvedRefs:InvalidRouteKinds");
-        assert_eq!(of(1), (Some(1), wanted));
+        let listener_status =
+            |index: usize| (listeners[index]["attachedRoutes"].as_u64(), summarize(&listeners[index]["conditions"]));
+        assert_eq!(listener_status(0), (Some(3), "Accepted !Conflicted:NoConflicts Programmed ResolvedRefs".into()));
+        let expected = format!("Accepted !Conflicted:NoConflicts {programmed} !ResolvedRefs:InvalidRouteKinds");
+        assert_eq!(listener_status(1), (Some(1), expected));
         assert_eq!(listeners[1]["supportedKinds"], json!([{"group": GROUP, "kind": "HTTPRoute"}]));
     }
-    assert_eq!(certificate_refs(GatewayGraph { objects: &objects(&all), namespaces: &[] }).len(), 1);
+    assert_eq!(certificate_refs(GatewayGraph { objects: &objects(&manifests), namespaces: &[] }).len(), 1);
 }
 
 #[test]
 fn status_fits_crd_limits() {
-    let all = json!({"gatewayclasses": [class()],
+    let manifests = json!({"gatewayclasses": [class()],
         "gateways": [gateway("g", 30, json!([{"name": "http", "port": 80, "protocol": "HTTP"}]))]});
     let services = [service("g-1", "ClusterIP", "10.96.0.7", json!([{"name": "port-80", "port": 80}]))];
     let ips: Vec<String> = (1..=20).map(|n| format!("10.0.0.{n}")).collect();
-    let plan = reconcile_with_ips(&ips, &all, &services, &[]);
+    let plan = reconcile_with_ips(&ips, &manifests, &services, &[]);
     assert_eq!(items(&status_of(&plan, "g"), "addresses").len(), 16, "a longer list would invalidate the whole status");
     assert!(FEATURES.is_sorted() && FEATURES.len() <= 64, "{FEATURES:?}");
 }
@@ -134,19 +142,19 @@ fn status_fits_crd_limits() {
 #[test]
 fn status_is_idempotent_and_keeps_foreign_entries() {
     let foreign = json!({"controllerName": "x/y", "parentRef": {"name": "z"}, "conditions": []});
-    let mut all = json!({"gatewayclasses": [class()],
+    let mut manifests = json!({"gatewayclasses": [class()],
         "gateways": [gateway("g", 30, json!([{"name": "http", "port": 80, "protocol": "HTTP"}]))],
         "httproutes": [{"metadata": {"name": "r", "namespace": "n"}, "spec": {"parentRefs": [{"name": "g"}]},
             "status": {"parents": [foreign]}}]});
     let services = [service("g-1", "ClusterIP", "10.96.0.7", json!([{"name": "port-80", "port": 80}]))];
-    let plan = reconcile(&all, &services, &[]);
-    assert_eq!(short(&status_of(&plan, "g")["conditions"]), "Accepted Programmed");
+    let plan = reconcile(&manifests, &services, &[]);
+    assert_eq!(summarize(&status_of(&plan, "g")["conditions"]), "Accepted Programmed");
     assert_eq!(status_of(&plan, "g")["addresses"], json!([{"type": "IPAddress", "value": "10.0.0.1"}]));
     for (plural, name) in [("gatewayclasses", CLASS), ("gateways", "g"), ("httproutes", "r")] {
-        crate::testing::merge(&mut all[plural][0]["status"], &status_of(&plan, name));
+        crate::testing::merge(&mut manifests[plural][0]["status"], &status_of(&plan, name));
     }
-    assert_eq!(all["httproutes"][0]["status"]["parents"][0], foreign);
-    let again = reconcile(&all, &services, &[]);
+    assert_eq!(manifests["httproutes"][0]["status"]["parents"][0], foreign);
+    let again = reconcile(&manifests, &services, &[]);
     let statuses =
         again.writes().filter(|write| matches!(write.action, Action::Merge { subresource: Subresource::Status, .. }));
     assert_eq!(statuses.count(), 0, "{again:?}");
@@ -155,74 +163,81 @@ fn status_is_idempotent_and_keeps_foreign_entries() {
 #[test]
 fn gateways_share_addresses_until_hostnames_conflict() {
     let listener = |port: u16, host: &str| json!([{"name": "l", "port": port, "protocol": "HTTP", "hostname": host}]);
-    let all = json!({"gatewayclasses": [class()], "gateways": [
+    let manifests = json!({"gatewayclasses": [class()], "gateways": [
         gateway("late", 33, listener(80, "a.org")), gateway("first", 30, listener(80, "*.org")),
         gateway("other", 31, listener(80, "a.com")), gateway("own", 32, listener(6443, "")),
     ]});
-    let made = reconcile(&all, &[], &[]);
-    let made = made.writes().filter_map(|write| match &write.action {
+    let created = reconcile(&manifests, &[], &[]);
+    let created = created.writes().filter_map(|write| match &write.action {
         Action::Create { object, .. } => Some((meta::name(object), str_field(&object["spec"], "type"))),
         _ => None,
     });
-    let wanted = [("first", "ClusterIP"), ("other", "ClusterIP"), ("own", "NodePort"), ("late", "NodePort")];
-    let wanted = wanted.map(|(name, kind)| (format!("gateway-{name}"), kind));
-    assert!(made.eq(wanted.iter().map(|(name, kind)| (&**name, *kind))));
+    let expected = [("first", "ClusterIP"), ("other", "ClusterIP"), ("own", "NodePort"), ("late", "NodePort")];
+    let expected = expected.map(|(name, kind)| (format!("gateway-{name}"), kind));
+    assert!(created.eq(expected.iter().map(|(name, kind)| (&**name, *kind))));
 
-    let ports = |port: i32, at_nodes: Option<i32>| json!([{"name": "web", "port": port, "nodePort": at_nodes}]);
+    let ports = |port: i32, node_port: Option<i32>| json!([{"name": "web", "port": port, "nodePort": node_port}]);
     let services = [
         service("first-1", "ClusterIP", "10.96.0.1", ports(80, None)),
         service("late-1", "NodePort", "10.96.0.2", ports(80, Some(30001))),
         service("gone-1", "ClusterIP", "10.96.0.3", ports(80, None)),
     ];
-    let plan = reconcile(&all, &services, &[]);
+    let plan = reconcile(&manifests, &services, &[]);
     for (name, address) in [("first", "10.0.0.1"), ("late", "10.96.0.2")] {
         assert_eq!(status_of(&plan, name)["addresses"][0]["value"], address);
     }
     let mut slices = BTreeMap::new();
-    let mut gone = Vec::new();
+    let mut deleted = Vec::new();
     for write in plan.writes() {
         match &write.action {
             Action::Create { resource, object } if resource.kind == "EndpointSlice" => {
-                let place = (&object["endpoints"][0]["addresses"][0], &object["ports"][0]["port"]);
-                slices.insert(object["metadata"]["generateName"].as_str(), place);
+                let endpoint = (&object["endpoints"][0]["addresses"][0], &object["ports"][0]["port"]);
+                slices.insert(object["metadata"]["generateName"].as_str(), endpoint);
             }
-            Action::Delete { target, .. } => gone.push(&*target.name),
+            Action::Delete { target, .. } => deleted.push(&*target.name),
             _ => {}
         }
     }
-    let (node, own) = (json!("10.0.0.1"), json!(30001));
-    assert_eq!(slices, BTreeMap::from([(Some("first-1-"), (&node, &json!(80))), (Some("late-1-"), (&node, &own))]));
-    assert_eq!(gone, ["gone-1"]);
+    let (node, dedicated_port) = (json!("10.0.0.1"), json!(30001));
+    assert_eq!(
+        slices,
+        BTreeMap::from([(Some("first-1-"), (&node, &json!(80))), (Some("late-1-"), (&node, &dedicated_port))])
+    );
+    assert_eq!(deleted, ["gone-1"]);
 
-    let plan = reconcile(&all, &[service("late-1", "ClusterIP", "10.96.0.2", ports(80, None))], &[]);
-    assert_eq!(status_of(&plan, "late")["addresses"][0]["value"], "10.0.0.1", "it was there before the older one");
+    let plan = reconcile(&manifests, &[service("late-1", "ClusterIP", "10.96.0.2", ports(80, None))], &[]);
+    assert_eq!(
+        status_of(&plan, "late")["addresses"][0]["value"],
+        "10.0.0.1",
+        "a Gateway already on the node addresses keeps them"
+    );
 }
 
 #[test]
 fn policy_status_lists_ancestors() {
-    let policy = |name: &str, authority: &str| {
+    let policy = |name: &str, ca_kind: &str| {
         json!({"metadata": {"name": name, "namespace": "n"}, "spec": {
         "targetRefs": [{"group": "", "kind": "Service", "name": name.trim_end_matches(char::is_numeric)}],
-        "validation": {"caCertificateRefs": [{"group": "", "kind": authority, "name": "ca"}]}}})
+        "validation": {"caCertificateRefs": [{"group": "", "kind": ca_kind, "name": "ca"}]}}})
     };
     let backends = json!([{"name": "web", "port": 80}, {"name": "odd", "port": 80}]);
-    let all = json!({"gatewayclasses": [class()],
+    let manifests = json!({"gatewayclasses": [class()],
         "gateways": [gateway("g", 30, json!([{"name": "http", "port": 80, "protocol": "HTTP"}]))],
         "httproutes": [{"metadata": {"name": "r", "namespace": "n"},
             "spec": {"parentRefs": [{"name": "g"}], "rules": [{"backendRefs": backends}]}}],
         "backendtlspolicies": [policy("web1", "ConfigMap"), policy("web2", "ConfigMap"), policy("odd", "Bucket"),
             policy("idle", "ConfigMap")]});
     let ca = ("ConfigMap", "n".to_owned(), "ca".to_owned());
-    for (good, name, wanted) in [
+    for (valid_refs, name, expected) in [
         (true, "web1", "Accepted ResolvedRefs"),
         (true, "web2", "!Accepted:Conflicted ResolvedRefs"),
         (false, "web1", "!Accepted:NoValidCACertificate !ResolvedRefs:InvalidCACertificateRef"),
         (true, "odd", "!Accepted:NoValidCACertificate !ResolvedRefs:InvalidKind"),
         (true, "idle", ""),
     ] {
-        let good = Some(ca.clone()).filter(|_| good);
-        let said = status_of(&reconcile(&all, &[], good.as_slice()), name);
-        assert_eq!(short(&said["ancestors"][0]["conditions"]), wanted, "{name}");
-        assert!(wanted.is_empty() || said["ancestors"][0]["ancestorRef"]["name"] == "g");
+        let valid_refs = Some(ca.clone()).filter(|_| valid_refs);
+        let status = status_of(&reconcile(&manifests, &[], valid_refs.as_slice()), name);
+        assert_eq!(summarize(&status["ancestors"][0]["conditions"]), expected, "{name}");
+        assert!(expected.is_empty() || status["ancestors"][0]["ancestorRef"]["name"] == "g");
     }
 }

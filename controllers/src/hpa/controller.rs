@@ -59,29 +59,30 @@ impl Controller for HpaController {
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
-        let forget = || lock(&self.histories).remove(&item.key);
+        let take_history = || lock(&self.histories).remove(&item.key);
         let Some(autoscaler) = self.caches.autoscalers.read()?.by_key(&item.key) else {
-            drop(forget());
+            drop(take_history());
             lock(&self.selectors).remove(&item.key);
             return Ok(Plan::nothing());
         };
         let namespace = &item.key.namespace;
-        let (target, named) = match self.target(&autoscaler).await? {
+        let (target, target_selector) = match self.target(&autoscaler).await? {
             Ok((target, selector)) => (Ok(target), selector),
             Err(message) => (Err(message), None),
         };
-        let has_selector = named.is_some();
-        let selector = named.unwrap_or(Selector::nothing());
+        let has_selector = target_selector.is_some();
+        let selector = target_selector.unwrap_or(Selector::nothing());
         let pods = matching(self.caches.pods.read()?, namespace, &selector);
-        let shared = self.find_overlap(&item.key, &selector, &pods).map(|message| ("AmbiguousSelector", message));
+        let overlap = self.find_overlap(&item.key, &selector, &pods).map(|message| ("AmbiguousSelector", message));
         let selector_error = match has_selector {
-            true => shared,
+            true => overlap,
             false => Some(("InvalidSelector", "the HPA target's scale is missing a selector".to_owned())),
         };
-        let used = if has_selector { self.fetch_usage(namespace, &selector).await } else { Ok(HashMap::new()) };
-        let mut others = Vec::new();
+        let resource_usage =
+            if has_selector { self.fetch_usage(namespace, &selector).await } else { Ok(HashMap::new()) };
+        let mut custom_metrics = Vec::new();
         for metric in autoscaler.spec.metrics.iter().flatten().filter(|_| has_selector) {
-            others.push(match self.metric_path(namespace, metric, &selector) {
+            custom_metrics.push(match self.metric_path(namespace, metric, &selector) {
                 Some((group, path)) => Some(self.fetch_metric(group, &path).await),
                 None => None,
             });
@@ -91,9 +92,16 @@ impl Controller for HpaController {
             Ok(_) => self.target(&autoscaler).await?.map(|(target, _)| target),
             Err(message) => Err(message),
         };
-        let mut history = forget().unwrap_or_default();
-        let input =
-            Input { hpa: &autoscaler, target, pods: &pods, selector_error, usage: used, custom_metrics: others, now };
+        let mut history = take_history().unwrap_or_default();
+        let input = Input {
+            hpa: &autoscaler,
+            target,
+            pods: &pods,
+            selector_error,
+            usage: resource_usage,
+            custom_metrics: custom_metrics,
+            now,
+        };
         let plan = hpa::plan(&input, &mut history);
         lock(&self.histories).insert(item.key.clone(), history);
         Ok(plan)
@@ -106,23 +114,25 @@ impl HpaController {
         &self,
         autoscaler: &HorizontalPodAutoscaler,
     ) -> client::Result<Result<(Target, Option<Selector>), String>> {
-        let named = &autoscaler.spec.scale_target_ref;
-        let version = named.api_version.as_deref().unwrap_or("v1");
-        let (resource, found) =
-            match get_scale(&self.client, object::namespace(autoscaler), version, &named.kind, &named.name).await? {
+        let target_ref = &autoscaler.spec.scale_target_ref;
+        let version = target_ref.api_version.as_deref().unwrap_or("v1");
+        let (resource, response) =
+            match get_scale(&self.client, object::namespace(autoscaler), version, &target_ref.kind, &target_ref.name)
+                .await?
+            {
                 ScaleLookup::Found { target, scale } => (target, scale),
                 ScaleLookup::NotFound(Resource { group, plural, .. }) => {
                     let dot = if group.is_empty() { "" } else { "." };
-                    return Ok(Err(format!("{plural}{dot}{group} {:?} not found", named.name)));
+                    return Ok(Err(format!("{plural}{dot}{group} {:?} not found", target_ref.name)));
                 }
                 ScaleLookup::NotScalable => {
-                    let kind = &named.kind;
+                    let kind = &target_ref.kind;
                     return Ok(Err(format!("kind {kind:?} in {version:?} does not exist or has no scale subresource")));
                 }
             };
-        let replicas = found["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0);
-        let selector = Selector::parse(found["status"]["selector"].as_str().unwrap_or_default());
-        let version = found["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
+        let replicas = response["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0);
+        let selector = Selector::parse(response["status"]["selector"].as_str().unwrap_or_default());
+        let version = response["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
         let target = Target { resource, version, replicas };
         Ok(Ok((target, selector.ok().filter(|selector| !selector.is_everything()))))
     }
@@ -131,55 +141,58 @@ impl HpaController {
     fn find_overlap(&self, key: &Key, selector: &Selector, pods: &[Arc<Pod>]) -> Option<String> {
         let mut selectors = lock(&self.selectors);
         selectors.insert(key.clone(), selector.clone());
-        let counts = |selector: &Selector| pods.iter().any(|pod| selector.matches(pod.metadata.labels.as_ref()));
-        let others = selectors.iter().filter(|(other, _)| other.namespace == key.namespace && *other != key);
-        let other = others.filter(|(_, selector)| counts(selector)).map(|(other, _)| other).min()?;
-        let [own, other] = [key, other].map(|key| format!("{{{} {}}}", key.name, key.namespace));
-        Some(format!("pods by selector {selector} are controlled by more than one HPA (e.g. [{own} {other}])"))
+        let selects_any = |selector: &Selector| pods.iter().any(|pod| selector.matches(pod.metadata.labels.as_ref()));
+        let namespace_peers = selectors.iter().filter(|(other, _)| other.namespace == key.namespace && *other != key);
+        let other = namespace_peers.filter(|(_, selector)| selects_any(selector)).map(|(other, _)| other).min()?;
+        let [this_hpa, other] = [key, other].map(|key| format!("{{{} {}}}", key.name, key.namespace));
+        Some(format!("pods by selector {selector} are controlled by more than one HPA (e.g. [{this_hpa} {other}])"))
     }
 
     /// Returns the API group of a custom or external metric, and its path after the version.
     fn metric_path(&self, namespace: &str, metric: &MetricSpec, pods: &Selector) -> Option<(&'static str, String)> {
         const CUSTOM: &str = "custom.metrics.k8s.io";
-        let selected = |metric: &MetricIdentifier| {
+        let metric_selector = |metric: &MetricIdentifier| {
             metric.selector.as_ref().map(|selector| Selector::from_typed(selector).to_string()).unwrap_or_default()
         };
-        if let Some(it) = &metric.external {
-            let path = format!("namespaces/{namespace}/{}", it.metric.name);
-            return Some(("external.metrics.k8s.io", with_query(path, &[("labelSelector", selected(&it.metric))])));
+        if let Some(source) = &metric.external {
+            let path = format!("namespaces/{namespace}/{}", source.metric.name);
+            return Some((
+                "external.metrics.k8s.io",
+                with_query(path, &[("labelSelector", metric_selector(&source.metric))]),
+            ));
         }
-        if let Some(it) = &metric.pods {
-            let path = format!("namespaces/{namespace}/pods/*/{}", it.metric.name);
-            let query = [("labelSelector", pods.to_string()), ("metricLabelSelector", selected(&it.metric))];
+        if let Some(source) = &metric.pods {
+            let path = format!("namespaces/{namespace}/pods/*/{}", source.metric.name);
+            let query = [("labelSelector", pods.to_string()), ("metricLabelSelector", metric_selector(&source.metric))];
             return Some((CUSTOM, with_query(path, &query)));
         }
-        let it = metric.object.as_ref()?;
-        let (of, name) = (&it.described_object, &it.metric.name);
+        let source = metric.object.as_ref()?;
+        let (described, name) = (&source.described_object, &source.metric.name);
         let catalog = self.client.catalog().borrow().clone();
-        let kind = catalog.by_kind(of.api_version.as_deref().unwrap_or("v1"), &of.kind);
-        let resource = kind.map_or_else(|| format!("{}s", of.kind.to_lowercase()), |kind| kind.resource());
-        let path = format!("namespaces/{namespace}/{resource}/{}/{name}", of.name);
-        Some((CUSTOM, with_query(path, &[("metricLabelSelector", selected(&it.metric))])))
+        let kind = catalog.by_kind(described.api_version.as_deref().unwrap_or("v1"), &described.kind);
+        let resource = kind.map_or_else(|| format!("{}s", described.kind.to_lowercase()), |kind| kind.resource());
+        let path = format!("namespaces/{namespace}/{resource}/{}/{name}", described.name);
+        Some((CUSTOM, with_query(path, &[("metricLabelSelector", metric_selector(&source.metric))])))
     }
 
     /// Fetches metric values in thousandths, each with the name of the described object.
     async fn fetch_metric(&self, group: &str, path: &str) -> Result<Vec<(String, f64)>, String> {
-        let mut found: client::Result<Value> = Ok(Value::Null);
+        let mut response: client::Result<Value> = Ok(Value::Null);
         for version in ["v1beta2", "v1beta1"] {
-            found = self.client.call(Method::GET, format!("/apis/{group}/{version}/{path}"), None).await;
-            if !found.as_ref().is_err_and(client::Error::is_not_found) {
+            response = self.client.call(Method::GET, format!("/apis/{group}/{version}/{path}"), None).await;
+            if !response.as_ref().is_err_and(client::Error::is_not_found) {
                 break;
             }
         }
-        let list = found.map_err(|error| format!("unable to get metrics of {group}: {error}"))?;
+        let list = response.map_err(|error| format!("unable to get metrics of {group}: {error}"))?;
         let items = list["items"].as_array().into_iter().flatten();
-        let number = |item: &Value| {
+        let parse_item = |item: &Value| {
             let value: Quantity = item["value"].as_str()?.parse().ok()?;
             let object = item["describedObject"]["name"].as_str().unwrap_or_default();
             Some((object.to_owned(), value.milli() as f64))
         };
-        let numbers: Vec<(String, f64)> = items.filter_map(number).collect();
-        if numbers.is_empty() { Err(format!("no metrics returned from {group}")) } else { Ok(numbers) }
+        let values: Vec<(String, f64)> = items.filter_map(parse_item).collect();
+        if values.is_empty() { Err(format!("no metrics returned from {group}")) } else { Ok(values) }
     }
 
     /// Fetches container usage by pod.
@@ -198,18 +211,18 @@ impl HpaController {
         let pods = items.filter_map(|pod| {
             let containers = pod["containers"].as_array()?.iter().filter_map(|container| {
                 let usage = &container["usage"];
-                let used = (amount(usage, "cpu").milli() as f64, amount(usage, "memory").units() as f64);
-                Some((container["name"].as_str()?.to_owned(), used))
+                let resource_usage = (amount(usage, "cpu").milli() as f64, amount(usage, "memory").units() as f64);
+                Some((container["name"].as_str()?.to_owned(), resource_usage))
             });
-            let used = PodUsage { containers: containers.collect(), since: since(pod) };
-            Some((pod["metadata"]["name"].as_str()?.to_owned(), used))
+            let resource_usage = PodUsage { containers: containers.collect(), since: window_start(pod) };
+            Some((pod["metadata"]["name"].as_str()?.to_owned(), resource_usage))
         });
         Ok(pods.collect())
     }
 }
 
 /// Returns the start of a sample's measurement window.
-fn since(measured: &Value) -> Option<Timestamp> {
-    let end: Timestamp = measured["timestamp"].as_str()?.parse().ok()?;
-    end.checked_sub(SignedDuration::from_nanos(time::duration(measured["window"].as_str()?)?)).ok()
+fn window_start(sample: &Value) -> Option<Timestamp> {
+    let end: Timestamp = sample["timestamp"].as_str()?.parse().ok()?;
+    end.checked_sub(SignedDuration::from_nanos(time::duration(sample["window"].as_str()?)?)).ok()
 }

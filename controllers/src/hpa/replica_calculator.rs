@@ -37,15 +37,15 @@ struct Tolerance {
 }
 
 impl Tolerance {
-    fn of(hpa: &HorizontalPodAutoscaler) -> Tolerance {
-        let given = |rules: Option<&HPAScalingRules>| {
+    fn suffix(hpa: &HorizontalPodAutoscaler) -> Tolerance {
+        let configured = |rules: Option<&HPAScalingRules>| {
             let tolerance = rules.and_then(|rules| rules.tolerance.as_ref());
             tolerance.map_or(TOLERANCE, |tolerance| resources::parse(tolerance).milli() as f64 / 1000.0)
         };
         let behavior = hpa.spec.behavior.as_ref();
         Tolerance {
-            up: given(behavior.and_then(|behavior| behavior.scale_up.as_ref())),
-            down: given(behavior.and_then(|behavior| behavior.scale_down.as_ref())),
+            up: configured(behavior.and_then(|behavior| behavior.scale_up.as_ref())),
+            down: configured(behavior.and_then(|behavior| behavior.scale_down.as_ref())),
         }
     }
 
@@ -90,19 +90,19 @@ struct PodMetric<'a> {
 type Failure = (&'static str, String);
 
 pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &MetricSpec) -> Result<Proposal, Failure> {
-    let (tolerance, now) = (Tolerance::of(input.hpa), input.now);
+    let (tolerance, now) = (Tolerance::suffix(input.hpa), input.now);
     let resource = |name: &str, container: Option<&str>, metric_target: &MetricTarget| {
         let reason = if container.is_some() { "FailedGetContainerResourceMetric" } else { "FailedGetResourceMetric" };
-        let failed = |why: String| (reason, format!("failed to get {name} utilization: {why}"));
-        let used = input.usage.as_ref().map_err(|why| failed(why.clone()))?;
-        let measured =
+        let failed = |cause: String| (reason, format!("failed to get {name} utilization: {cause}"));
+        let used = input.usage.as_ref().map_err(|cause| failed(cause.clone()))?;
+        let pod_metric =
             PodMetric { source: MetricSource::Resource(name, container), target: metric_target, tolerance, now };
-        measured.propose(used, input.pods, target.replicas).map_err(failed)
+        pod_metric.propose(used, input.pods, target.replicas).map_err(failed)
     };
-    let numbers = |reason: &'static str| {
+    let metric_values = |reason: &'static str| {
         let found = input.custom_metrics.get(index).and_then(Option::as_ref);
         let found = found.ok_or_else(|| "the metric was not fetched".to_owned());
-        found.and_then(|found| found.as_ref().map_err(Clone::clone)).map_err(|why| (reason, why))
+        found.and_then(|found| found.as_ref().map_err(Clone::clone)).map_err(|cause| (reason, cause))
     };
     if let Some(source) = &metric.resource {
         resource(&source.name, None, &source.target)
@@ -110,16 +110,16 @@ pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &Metric
         resource(&source.name, Some(&source.container), &source.target)
     } else if let Some(source) = &metric.pods {
         let reason = "FailedGetPodsMetric";
-        let used = numbers(reason)?.iter().map(|(pod, value)| {
+        let used = metric_values(reason)?.iter().map(|(pod, value)| {
             let containers = [(String::new(), (*value, 0.0))].into();
             (pod.clone(), PodUsage { containers, since: None })
         });
-        let measured =
+        let pod_metric =
             PodMetric { source: MetricSource::Custom(&source.metric), target: &source.target, tolerance, now };
-        measured.propose(&used.collect(), input.pods, target.replicas).map_err(|why| (reason, why))
+        pod_metric.propose(&used.collect(), input.pods, target.replicas).map_err(|cause| (reason, cause))
     } else if let Some(source) = &metric.object {
         let (replicas, current) = replicas_for_total(
-            numbers("FailedGetObjectMetric")?,
+            metric_values("FailedGetObjectMetric")?,
             &source.target,
             input.pods,
             target.replicas,
@@ -135,7 +135,7 @@ pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &Metric
         })
     } else if let Some(source) = &metric.external {
         let (replicas, current) = replicas_for_total(
-            numbers("FailedGetExternalMetric")?,
+            metric_values("FailedGetExternalMetric")?,
             &source.target,
             input.pods,
             target.replicas,
@@ -155,31 +155,31 @@ pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &Metric
 
 /// Returns the replica count and current value for an object or external metric.
 fn replicas_for_total(
-    numbers: &[(String, f64)],
+    metric_values: &[(String, f64)],
     target: &MetricTarget,
     pods: &[Arc<Pod>],
     current: i32,
     tolerance: Tolerance,
 ) -> (i32, MetricValueStatus) {
-    let sum: f64 = numbers.iter().map(|(_, value)| value).sum();
-    let wanted = |quantity: &Quantity| (resources::parse(quantity).milli() as f64).max(f64::MIN_POSITIVE);
-    let needed = |pods: f64| (pods - 1e-9).ceil() as i32;
+    let sum: f64 = metric_values.iter().map(|(_, value)| value).sum();
+    let target_milli = |quantity: &Quantity| (resources::parse(quantity).milli() as f64).max(f64::MIN_POSITIVE);
+    let round_up = |pods: f64| (pods - 1e-9).ceil() as i32;
     let milli_quantity = |value: f64| Some(Quantity(format!("{value:.0}m")));
     match (&target.average_value, &target.value) {
         (Some(average), _) => {
-            let (each, count) = (wanted(average), f64::from(current.max(1)));
-            let is_right = current > 0 && tolerance.contains(sum / (each * count));
-            let replicas = if is_right { current } else { needed(sum / each) };
+            let (per_pod_target, count) = (target_milli(average), f64::from(current.max(1)));
+            let is_within_tolerance = current > 0 && tolerance.contains(sum / (per_pod_target * count));
+            let replicas = if is_within_tolerance { current } else { round_up(sum / per_pod_target) };
             (replicas, MetricValueStatus { average_value: milli_quantity(sum / count), ..MetricValueStatus::default() })
         }
         (None, value) => {
-            let ratio = sum / value.as_ref().map_or(f64::MAX, wanted);
+            let ratio = sum / value.as_ref().map_or(f64::MAX, target_milli);
             let ready = pods.iter().filter(|pod| pod_util::is_active(pod) && pod_util::is_ready(pod)).count();
             // With zero replicas, the ratio itself is the replica count.
             let replicas = match current {
-                0 => needed(ratio),
+                0 => round_up(ratio),
                 _ if tolerance.contains(ratio) => current,
-                _ => needed(ratio * ready as f64),
+                _ => round_up(ratio * ready as f64),
             };
             (replicas, MetricValueStatus { value: milli_quantity(sum), ..MetricValueStatus::default() })
         }
@@ -188,14 +188,14 @@ fn replicas_for_total(
 
 /// Usage, target and requests, summed over pods.
 #[derive(Clone, Copy, Default)]
-struct Sum {
+struct UsageTotals {
     used: f64,
     desired: f64,
     requested: f64,
 }
 
 /// One pod's request and target usage.
-struct Share {
+struct PodTarget {
     requested: f64,
     desired: f64,
     /// The usage assumed on scale-down if the pod has no metrics.
@@ -207,99 +207,104 @@ struct Share {
 fn is_initializing(pod: &Pod, measured_since: Option<Timestamp>, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
     let (Some(started), Some(ready)) = (started, pod_util::ready_condition(pod)) else { return true };
-    let turned = ready.last_transition_time.as_ref().map_or(started, |time| time.0);
+    let transitioned_at = ready.last_transition_time.as_ref().map_or(started, |time| time.0);
     let is_unready = ready.status == "False";
     if now.duration_since(started) < CPU_INITIALIZATION_PERIOD {
-        is_unready || measured_since.is_some_and(|since| since < turned)
+        is_unready || measured_since.is_some_and(|since| since < transitioned_at)
     } else {
-        is_unready && turned.duration_since(started) < INITIAL_READINESS_DELAY
+        is_unready && transitioned_at.duration_since(started) < INITIAL_READINESS_DELAY
     }
 }
 
 impl PodMetric<'_> {
     fn propose(&self, used: &HashMap<String, PodUsage>, pods: &[Arc<Pod>], current: i32) -> Result<Proposal, String> {
-        let (mut known, mut count, mut unknown, mut unready) = (Sum::default(), 0, Vec::new(), Vec::new());
+        let (mut totals, mut count, mut missing_metrics, mut unready) =
+            (UsageTotals::default(), 0, Vec::new(), Vec::new());
         let is_cpu = matches!(self.source, MetricSource::Resource("cpu", _));
         for pod in pods.iter().filter(|pod| pod_util::is_active(pod)) {
-            let share = self.share(pod)?;
+            let pod_target = self.pod_target(pod)?;
             let used = used.get(object::name(&**pod));
-            match used.and_then(|used| self.of(used)) {
-                _ if pod_util::phase(pod) == "Pending" => unready.push(share.desired),
-                None => unknown.push(share),
+            match used.and_then(|used| self.usage_of(used)) {
+                _ if pod_util::phase(pod) == "Pending" => unready.push(pod_target.desired),
+                None => missing_metrics.push(pod_target),
                 Some(_) if is_cpu && is_initializing(pod, used.and_then(|used| used.since), self.now) => {
-                    unready.push(share.desired)
+                    unready.push(pod_target.desired)
                 }
                 Some(usage) => {
                     count += 1;
-                    (known.used, known.desired) = (known.used + usage, known.desired + share.desired);
-                    known.requested += share.requested;
+                    (totals.used, totals.desired) = (totals.used + usage, totals.desired + pod_target.desired);
+                    totals.requested += pod_target.requested;
                 }
             }
         }
         if count == 0 {
             return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
         }
-        let ratio = known.used / known.desired.max(f64::MIN_POSITIVE);
-        let (grows, shrinks) = (ratio > 1.0, ratio < 1.0);
-        let wanted = |ratio: f64, pods: usize| (ratio * pods as f64 - 1e-9).ceil() as i32;
-        let replicas = if unknown.is_empty() && (unready.is_empty() || !grows) {
-            if self.tolerance.contains(ratio) { current } else { wanted(ratio, count) }
+        let ratio = totals.used / totals.desired.max(f64::MIN_POSITIVE);
+        let (scales_up, scales_down) = (ratio > 1.0, ratio < 1.0);
+        let replicas_for = |ratio: f64, pods: usize| (ratio * pods as f64 - 1e-9).ceil() as i32;
+        let replicas = if missing_metrics.is_empty() && (unready.is_empty() || !scales_up) {
+            if self.tolerance.contains(ratio) { current } else { replicas_for(ratio, count) }
         } else {
             // Assume the usage that minimizes the change for pods without metrics.
-            let (mut all, mut pods) = (known, count);
-            for share in unknown.iter().filter(|_| grows || shrinks) {
-                (all.desired, pods) = (all.desired + share.desired, pods + 1);
-                all.used += if shrinks { share.fallback } else { 0.0 };
+            let (mut adjusted_totals, mut pods) = (totals, count);
+            for pod_target in missing_metrics.iter().filter(|_| scales_up || scales_down) {
+                (adjusted_totals.desired, pods) = (adjusted_totals.desired + pod_target.desired, pods + 1);
+                adjusted_totals.used += if scales_down { pod_target.fallback } else { 0.0 };
             }
-            if grows {
+            if scales_up {
                 pods += unready.len();
-                all.desired += unready.iter().sum::<f64>();
+                adjusted_totals.desired += unready.iter().sum::<f64>();
             }
-            let adjusted = all.used / all.desired.max(f64::MIN_POSITIVE);
-            let replicas = wanted(adjusted, pods);
-            let reverses =
-                grows && (adjusted < 1.0 || replicas < current) || shrinks && (adjusted > 1.0 || replicas > current);
+            let adjusted = adjusted_totals.used / adjusted_totals.desired.max(f64::MIN_POSITIVE);
+            let replicas = replicas_for(adjusted, pods);
+            let reverses = scales_up && (adjusted < 1.0 || replicas < current)
+                || scales_down && (adjusted > 1.0 || replicas > current);
             if self.tolerance.contains(adjusted) || reverses { current } else { replicas }
         };
-        Ok(self.proposal(replicas, known, count))
+        Ok(self.proposal(replicas, totals, count))
     }
 
-    fn share(&self, pod: &Pod) -> Result<Share, String> {
+    fn pod_target(&self, pod: &Pod) -> Result<PodTarget, String> {
         if let Some(value) = &self.target.average_value {
-            let desired = self.number(value);
-            return Ok(Share { requested: 0.0, desired, fallback: desired });
+            let desired = self.to_metric_units(value);
+            return Ok(PodTarget { requested: 0.0, desired, fallback: desired });
         }
         let MetricSource::Resource(resource, container) = self.source else {
             return Err("the target must set averageValue".to_owned());
         };
         let requested = self.requests(pod, resource, container)?;
-        let part = f64::from(self.target.average_utilization.unwrap_or(80)) / 100.0;
-        Ok(Share { requested, desired: requested * part, fallback: requested * part.max(1.0) })
+        let utilization = f64::from(self.target.average_utilization.unwrap_or(80)) / 100.0;
+        Ok(PodTarget { requested, desired: requested * utilization, fallback: requested * utilization.max(1.0) })
     }
 
     /// Returns the request of a pod or of one of its containers.
     fn requests(&self, pod: &Pod, resource: &str, container: Option<&str>) -> Result<f64, String> {
         let Some(spec) = &pod.spec else { return Ok(0.0) };
         let amount = |resources: Option<&ResourceRequirements>| {
-            resources.and_then(|resources| resources.requests.as_ref()?.get(resource)).map(|amount| self.number(amount))
+            resources
+                .and_then(|resources| resources.requests.as_ref()?.get(resource))
+                .map(|amount| self.to_metric_units(amount))
         };
-        if let (None, Some(asked)) = (container, amount(spec.resources.as_deref())) {
-            return Ok(asked);
+        if let (None, Some(total_request)) = (container, amount(spec.resources.as_deref())) {
+            return Ok(total_request);
         }
         let sidecars =
             spec.init_containers.iter().flatten().filter(|candidate| is_sidecar(candidate.restart_policy.as_deref()));
-        let all = spec.containers.iter().chain(sidecars);
-        let mut selected = all.filter(|candidate| container.is_none_or(|wanted| wanted == candidate.name)).peekable();
+        let containers = spec.containers.iter().chain(sidecars);
+        let mut selected = containers
+            .filter(|candidate| container.is_none_or(|container_name| container_name == candidate.name))
+            .peekable();
         if let (None, Some(container)) = (selected.peek(), container) {
             return Err(format!("container {container} not found in Pod {}", object::name(pod)));
         }
-        let asked = selected.map(|candidate| {
+        let total_request = selected.map(|candidate| {
             let missing = || {
                 format!("missing request for {resource} in container {} of Pod {}", candidate.name, object::name(pod))
             };
             amount(candidate.resources.as_ref()).ok_or_else(missing)
         });
-        asked.sum()
+        total_request.sum()
     }
 
     /// Returns whether values are in thousandths. Memory is in bytes.
@@ -307,39 +312,46 @@ impl PodMetric<'_> {
         !matches!(self.source, MetricSource::Resource(resource, _) if resource != "cpu")
     }
 
-    fn number(&self, quantity: &Quantity) -> f64 {
+    fn to_metric_units(&self, quantity: &Quantity) -> f64 {
         let amount = resources::parse(quantity);
         if self.is_milli() { amount.milli() as f64 } else { amount.units() as f64 }
     }
 
-    fn of(&self, used: &PodUsage) -> Option<f64> {
+    fn usage_of(&self, used: &PodUsage) -> Option<f64> {
         let container = if let MetricSource::Resource(_, container) = self.source { container } else { None };
-        let containers = used.containers.iter().filter(|(name, _)| container.is_none_or(|wanted| wanted == *name));
-        let all: Vec<f64> = containers.map(|(_, (fine, whole))| if self.is_milli() { *fine } else { *whole }).collect();
-        (!all.is_empty()).then(|| all.iter().sum())
+        let containers =
+            used.containers.iter().filter(|(name, _)| container.is_none_or(|container_name| container_name == *name));
+        let values: Vec<f64> =
+            containers.map(|(_, (millicores, bytes))| if self.is_milli() { *millicores } else { *bytes }).collect();
+        (!values.is_empty()).then(|| values.iter().sum())
     }
 
-    fn proposal(&self, replicas: i32, Sum { used, requested: asked, .. }: Sum, count: usize) -> Proposal {
+    fn proposal(
+        &self,
+        replicas: i32,
+        UsageTotals { used, requested: total_request, .. }: UsageTotals,
+        count: usize,
+    ) -> Proposal {
         let average = used / count as f64;
-        let is_share = self.target.average_value.is_none();
+        let is_utilization = self.target.average_value.is_none();
         let current = MetricValueStatus {
-            average_utilization: is_share.then(|| (used / asked.max(f64::MIN_POSITIVE) * 100.0) as i32),
+            average_utilization: is_utilization.then(|| (used / total_request.max(f64::MIN_POSITIVE) * 100.0) as i32),
             average_value: Some(Quantity(format!("{average:.0}{}", if self.is_milli() { "m" } else { "" }))),
             value: None,
         };
-        let of = if is_share { "utilization (percentage of request)" } else { "" };
+        let suffix = if is_utilization { "utilization (percentage of request)" } else { "" };
         let mut status = MetricStatus::default();
         let description = match self.source {
             MetricSource::Resource(resource, None) => {
                 status.type_ = "Resource".to_owned();
                 status.resource = Some(ResourceMetricStatus { current, name: resource.to_owned() });
-                format!("{resource} resource {of}")
+                format!("{resource} resource {suffix}")
             }
             MetricSource::Resource(resource, Some(container)) => {
                 let (container, name) = (container.to_owned(), resource.to_owned());
                 status.type_ = "ContainerResource".to_owned();
                 status.container_resource = Some(ContainerResourceMetricStatus { container, current, name });
-                format!("{resource} container resource {of}")
+                format!("{resource} container resource {suffix}")
             }
             MetricSource::Custom(metric) => {
                 status.type_ = "Pods".to_owned();

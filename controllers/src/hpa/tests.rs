@@ -9,10 +9,10 @@ use crate::{
     testing::{at, meta, running, time},
 };
 
-fn autoscaler(more: Value) -> HorizontalPodAutoscaler {
+fn autoscaler(overrides: Value) -> HorizontalPodAutoscaler {
     let mut spec = json!({"scaleTargetRef": {"kind": "Deployment", "name": "web"}, "minReplicas": 1, "maxReplicas": 9,
         "metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}}]});
-    spec.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+    spec.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
     let spec: HorizontalPodAutoscalerSpec = from_value(spec).expect("a spec");
     HorizontalPodAutoscaler { metadata: meta("web"), spec, status: None }
 }
@@ -20,22 +20,23 @@ fn autoscaler(more: Value) -> HorizontalPodAutoscaler {
 /// Builds pods that request 100m CPU, every other one at pod level. Zero usage means no metrics, and `None` means
 /// unready.
 fn pods(used: &[Option<f64>]) -> (Vec<Arc<Pod>>, HashMap<String, PodUsage>) {
-    let (mut pods, mut known) = (Vec::new(), HashMap::new());
+    let (mut pods, mut usage) = (Vec::new(), HashMap::new());
     for (number, used) in used.iter().enumerate() {
         let name = format!("p{number}");
         let mut pod = running(&name, "n", used.map(|_| 0));
-        let tenth = json!({"requests": {"cpu": "100m"}});
-        let (own, whole) = if number % 2 == 0 { (tenth, Value::Null) } else { (Value::Null, tenth) };
+        let cpu_request = json!({"requests": {"cpu": "100m"}});
+        let (container_resources, pod_resources) =
+            if number % 2 == 0 { (cpu_request, Value::Null) } else { (Value::Null, cpu_request) };
         let spec = pod.spec.get_or_insert_default();
-        spec.containers = from_value(json!([{"name": "c", "resources": own}])).expect("containers");
-        spec.resources = from_value(whole).expect("resources");
+        spec.containers = from_value(json!([{"name": "c", "resources": container_resources}])).expect("containers");
+        spec.resources = from_value(pod_resources).expect("resources");
         pod.status.get_or_insert_default().start_time = Some(time(0));
         pods.push(Arc::new(pod));
         if let Some(used) = used.filter(|used| *used > 0.0) {
-            known.insert(name, PodUsage { containers: [("c".to_owned(), (used, 0.0))].into(), since: None });
+            usage.insert(name, PodUsage { containers: [("c".to_owned(), (used, 0.0))].into(), since: None });
         }
     }
-    (pods, known)
+    (pods, usage)
 }
 
 /// Returns the new target size, if it changes.
@@ -58,12 +59,12 @@ fn size(written: &[(Subresource, Value)]) -> Option<i64> {
 fn reconcile_with_metrics(
     autoscaler: &HorizontalPodAutoscaler,
     used: &[Option<f64>],
-    others: Vec<Option<MetricValues>>,
+    custom_metrics: Vec<Option<MetricValues>>,
     history: &mut History,
     now: i64,
 ) -> Vec<(Subresource, Value)> {
     let (pods, used) = pods(used);
-    let replicas = i32::try_from(pods.len()).expect("a few");
+    let replicas = i32::try_from(pods.len()).expect("a small pod count");
     let resource = ObjectRef::named(Resource::of::<Deployment>(), "default", "web");
     let target = Ok(Target { resource, version: "7".into(), replicas });
     let input = Input {
@@ -72,42 +73,42 @@ fn reconcile_with_metrics(
         pods: &pods,
         selector_error: None,
         usage: Ok(used),
-        custom_metrics: others,
+        custom_metrics: custom_metrics,
         now: at(now),
     };
     let plan = plan(&input, history);
     assert_eq!(plan.after, Some(Duration::from_secs(15)));
     let merge = |write: &Write| match &write.action {
         Action::Merge { subresource, patch, .. } => (*subresource, patch.clone()),
-        other => panic!("no merge: {other:?}"),
+        other => panic!("expected a merge patch: {other:?}"),
     };
     plan.writes().map(merge).collect()
 }
 
 /// Returns a condition's status.
 fn condition_is(status: &Value, kind: &str) -> Option<bool> {
-    let all = status["status"]["conditions"].as_array()?;
-    all.iter().find(|condition| condition["type"] == kind).map(|condition| condition["status"] == "True")
+    let conditions = status["status"]["conditions"].as_array()?;
+    conditions.iter().find(|condition| condition["type"] == kind).map(|condition| condition["status"] == "True")
 }
 
 #[test]
 fn scales_with_cpu_usage() {
-    let usual = autoscaler(json!({}));
-    let restless = autoscaler(json!({"behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}}));
-    let patient = autoscaler(json!({"behavior": {"scaleUp": {"tolerance": "1.5"}}}));
+    let default_hpa = autoscaler(json!({}));
+    let no_window = autoscaler(json!({"behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}}));
+    let high_tolerance = autoscaler(json!({"behavior": {"scaleUp": {"tolerance": "1.5"}}}));
     for (autoscaler, used, expected) in [
-        (&usual, &[Some(50.0), Some(52.0)][..], None),
-        (&usual, &[Some(100.0), Some(100.0)], Some(4)),
+        (&default_hpa, &[Some(50.0), Some(52.0)][..], None),
+        (&default_hpa, &[Some(100.0), Some(100.0)], Some(4)),
         // At most four more, or twice as many.
-        (&usual, &[Some(900.0)], Some(5)),
-        (&usual, &[Some(900.0), Some(900.0), Some(900.0), Some(900.0), Some(900.0)], Some(9)),
+        (&default_hpa, &[Some(900.0)], Some(5)),
+        (&default_hpa, &[Some(900.0), Some(900.0), Some(900.0), Some(900.0), Some(900.0)], Some(9)),
         // An initializing pod is assumed to use nothing.
-        (&usual, &[Some(100.0), None], None),
+        (&default_hpa, &[Some(100.0), None], None),
         // A pod without metrics is assumed to use its request on scale-down.
-        (&restless, &[Some(10.0), Some(0.0)], None),
-        (&usual, &[Some(10.0), Some(10.0)], None),
-        (&patient, &[Some(100.0), Some(100.0)], None),
-        (&restless, &[Some(10.0), Some(10.0), Some(10.0)], Some(1)),
+        (&no_window, &[Some(10.0), Some(0.0)], None),
+        (&default_hpa, &[Some(10.0), Some(10.0)], None),
+        (&high_tolerance, &[Some(100.0), Some(100.0)], None),
+        (&no_window, &[Some(10.0), Some(10.0), Some(10.0)], Some(1)),
     ] {
         assert_eq!(reconcile(autoscaler, used, &mut History::default(), 1000), expected, "{used:?}");
     }
@@ -118,7 +119,7 @@ fn rescale_has_resource_version_precondition() {
     let written =
         reconcile_with_metrics(&autoscaler(json!({})), &[Some(900.0)], Vec::new(), &mut History::default(), 1000);
     let (_, rescale) =
-        written.iter().find(|(subresource, _)| *subresource == Subresource::Scale).expect("another size");
+        written.iter().find(|(subresource, _)| *subresource == Subresource::Scale).expect("a scale write");
     assert_eq!(rescale["metadata"]["resourceVersion"], "7");
 }
 
@@ -132,22 +133,22 @@ fn failed_rescale_does_not_count_against_limit() {
 #[test]
 fn scales_on_custom_and_external_metrics() {
     let two = [Some(50.0), Some(50.0)];
-    let of = |metric: Value, numbers: &[(&str, f64)]| {
-        let numbers = numbers.iter().map(|(pod, value)| ((*pod).to_owned(), *value)).collect();
+    let desired_size = |metric: Value, metric_values: &[(&str, f64)]| {
+        let metric_values = metric_values.iter().map(|(pod, value)| ((*pod).to_owned(), *value)).collect();
         let autoscaler = autoscaler(json!({"metrics": [metric]}));
-        size(&reconcile_with_metrics(&autoscaler, &two, vec![Some(Ok(numbers))], &mut History::default(), 1000))
+        size(&reconcile_with_metrics(&autoscaler, &two, vec![Some(Ok(metric_values))], &mut History::default(), 1000))
     };
     let external =
         |target: Value| json!({"type": "External", "external": {"metric": {"name": "queue"}, "target": target}});
     let average = || json!({"type": "AverageValue", "averageValue": "10"});
-    assert_eq!(of(external(average()), &[("", 20_000.0), ("", 13_000.0)]), Some(4));
-    assert_eq!(of(external(average()), &[("", 21_000.0)]), None, "near enough");
-    assert_eq!(of(external(json!({"type": "Value", "value": "10"})), &[("", 15_000.0)]), Some(3));
+    assert_eq!(desired_size(external(average()), &[("", 20_000.0), ("", 13_000.0)]), Some(4));
+    assert_eq!(desired_size(external(average()), &[("", 21_000.0)]), None, "within the tolerance");
+    assert_eq!(desired_size(external(json!({"type": "Value", "value": "10"})), &[("", 15_000.0)]), Some(3));
     let object =
         json!({"describedObject": {"kind": "Ingress", "name": "i"}, "metric": {"name": "hits"}, "target": average()});
-    assert_eq!(of(json!({"type": "Object", "object": object}), &[("i", 30_000.0)]), Some(3));
+    assert_eq!(desired_size(json!({"type": "Object", "object": object}), &[("i", 30_000.0)]), Some(3));
     let pods = json!({"type": "Pods", "pods": {"metric": {"name": "hits"}, "target": average()}});
-    assert_eq!(of(pods, &[("p0", 10_000.0), ("p1", 20_000.0)]), Some(3));
+    assert_eq!(desired_size(pods, &[("p0", 10_000.0), ("p1", 20_000.0)]), Some(3));
 }
 
 #[test]
@@ -177,24 +178,30 @@ fn scales_from_zero_only_after_own_scale_down() {
     let metrics = json!([{"type": "External", "external": external}]);
     let mut autoscaler = autoscaler(json!({"minReplicas": 0, "metrics": metrics,
         "behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}}));
-    let numbers = |queue: f64| vec![Some(Ok(vec![(String::new(), queue)]))];
+    let metric_values = |queue: f64| vec![Some(Ok(vec![(String::new(), queue)]))];
     let reconcile = |autoscaler: &HorizontalPodAutoscaler, pods: usize, queue: f64| {
-        size(&reconcile_with_metrics(autoscaler, &vec![Some(1.0); pods], numbers(queue), &mut History::default(), 1000))
+        size(&reconcile_with_metrics(
+            autoscaler,
+            &vec![Some(1.0); pods],
+            metric_values(queue),
+            &mut History::default(),
+            1000,
+        ))
     };
-    let written = reconcile_with_metrics(&autoscaler, &[Some(1.0)], numbers(0.0), &mut History::default(), 1000);
-    let [(Subresource::Status, status), (Subresource::Scale, done)] = &written[..] else {
+    let written = reconcile_with_metrics(&autoscaler, &[Some(1.0)], metric_values(0.0), &mut History::default(), 1000);
+    let [(Subresource::Status, status), (Subresource::Scale, scale_patch)] = &written[..] else {
         panic!("expected status before scale: {written:?}")
     };
-    assert_eq!((&done["spec"]["replicas"], condition_is(status, SCALED_TO_ZERO)), (&json!(0), Some(true)));
+    assert_eq!((&scale_patch["spec"]["replicas"], condition_is(status, SCALED_TO_ZERO)), (&json!(0), Some(true)));
     assert_eq!(reconcile(&autoscaler, 0, 20_000.0), None, "a user scaled it to zero");
-    let asleep = json!({"conditions": [{"type": "ScaledToZero", "status": "True"}], "desiredReplicas": 0});
-    autoscaler.status = Some(from_value(asleep).expect("a status"));
+    let scaled_to_zero = json!({"conditions": [{"type": "ScaledToZero", "status": "True"}], "desiredReplicas": 0});
+    autoscaler.status = Some(from_value(scaled_to_zero).expect("a status"));
     assert_eq!((reconcile(&autoscaler, 0, 20_000.0), reconcile(&autoscaler, 0, 0.0)), (Some(2), None));
     // A status without the `ScaledToZero` condition.
     for (reason, expected) in [("ValidMetricFound", Some(2)), ("ScalingDisabled", None)] {
-        let before = json!({"conditions": [{"type": "ScalingActive", "status": "True", "reason": reason}],
+        let legacy_status = json!({"conditions": [{"type": "ScalingActive", "status": "True", "reason": reason}],
             "desiredReplicas": 0});
-        autoscaler.status = Some(from_value(before).expect("a status"));
+        autoscaler.status = Some(from_value(legacy_status).expect("a status"));
         assert_eq!(reconcile(&autoscaler, 0, 20_000.0), expected, "{reason}");
     }
 }
@@ -206,8 +213,8 @@ fn missing_metric_blocks_scale_down() {
     let mut both = autoscaler(json!({}));
     both.spec.metrics.get_or_insert_default().push(from_value(missing).expect("a metric"));
     for (used, expected) in [(50.0, true), (10.0, false)] {
-        let others = vec![None, Some(Err("no adapter".to_owned()))];
-        let written = reconcile_with_metrics(&both, &[Some(used); 2], others, &mut History::default(), 1000);
+        let custom_metrics = vec![None, Some(Err("no adapter".to_owned()))];
+        let written = reconcile_with_metrics(&both, &[Some(used); 2], custom_metrics, &mut History::default(), 1000);
         let [(Subresource::Status, status)] = &written[..] else { panic!("expected only a status write: {written:?}") };
         assert_eq!(condition_is(status, "ScalingActive"), Some(expected), "{used}");
     }
@@ -243,16 +250,16 @@ fn records_events_for_failures() {
     assert_eq!(reasons(&input), ["FailedGetScale"]);
     let resource = ObjectRef::named(Resource::of::<Deployment>(), "default", "web");
     let target = |replicas| Ok(Target { resource: resource.clone(), version: "7".into(), replicas });
-    let unclear = Some(("AmbiguousSelector", "two count them".to_owned()));
-    let mut unclear = Input { target: target(2), selector_error: unclear, ..input };
-    assert_eq!(reasons(&unclear), ["AmbiguousSelector"]);
+    let ambiguous = Some(("AmbiguousSelector", "two count them".to_owned()));
+    let mut ambiguous = Input { target: target(2), selector_error: ambiguous, ..input };
+    assert_eq!(reasons(&ambiguous), ["AmbiguousSelector"]);
     // The replica bounds apply regardless of metrics.
-    unclear.target = target(1000);
-    let bounded = plan(&unclear, &mut History::default());
+    ambiguous.target = target(1000);
+    let bounded = plan(&ambiguous, &mut History::default());
     let is_scaled = |write: &Write| matches!(write.action, Action::Merge { subresource: Subresource::Scale, .. });
     assert!(bounded.writes().any(is_scaled), "{bounded:?}");
-    let unknown = Input { target: target(2), selector_error: None, ..unclear };
-    assert_eq!(reasons(&unknown), ["FailedGetResourceMetric", "FailedComputeMetricsReplicas"]);
+    let no_metrics = Input { target: target(2), selector_error: None, ..ambiguous };
+    assert_eq!(reasons(&no_metrics), ["FailedGetResourceMetric", "FailedComputeMetricsReplicas"]);
 }
 
 #[test]

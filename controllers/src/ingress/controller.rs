@@ -26,7 +26,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         .on(&caches.ingresses, "the ingress changed", |change| vec![change.key.clone()])
         .try_on(&caches.services, "a load balancer or an auth-protected service changed", move |change| {
             let mut services = change.old.iter().chain(&change.new);
-            Ok(if services.any(|it| is_managed(it) || !service_guards(it).is_empty()) {
+            Ok(if services.any(|service| is_managed(service) || !service_guards(service).is_empty()) {
                 all_keys(&for_services.ingresses)?
             } else {
                 Vec::new()
@@ -55,13 +55,13 @@ impl Controller for IngressController {
     async fn plan(&self, item: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(ingress) = self.caches.ingresses.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let classes = self.caches.ingress_classes.read()?.list();
-        let holder = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ingress::PORTS);
+        let port_owner = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ingress::PORTS);
         let (ingresses, addresses) =
             (&self.caches.ingresses.read()?.list(), &loadbalancer::node_addresses(&self.caches.nodes.read()?.list()));
         let services = &self.caches.services.read()?.list_in(&item.key.namespace);
         Ok(ingress::plan(
             &ingress,
-            &ingress::IngressContext { ingresses, classes: &classes, services, addresses, port_owner: holder },
+            &ingress::IngressContext { ingresses, classes: &classes, services, addresses, port_owner: port_owner },
         ))
     }
 }

@@ -42,8 +42,8 @@ fn selector(job: &Job) -> Selector {
 /// Returns the Jobs that own, owned or could adopt a pod. Includes deleted Jobs, whose pods' finalizers must be
 /// removed.
 fn affected_keys(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
-    let named = [&change.old, &change.new].into_iter().flatten().filter_map(|pod| job::name_of(pod));
-    let mut keys: Vec<Key> = named.map(|name| Key::new(&change.key.namespace, name)).collect();
+    let job_names = [&change.old, &change.new].into_iter().flatten().filter_map(|pod| job::name_of(pod));
+    let mut keys: Vec<Key> = job_names.map(|name| Key::new(&change.key.namespace, name)).collect();
     keys.dedup();
     keys.extend(potential_adopters(&caches.jobs, change, selector)?);
     Ok(keys)
@@ -58,15 +58,15 @@ struct JobController {
 impl JobController {
     fn backoff(&self, job: &Job, pods: &[Arc<Pod>]) -> PodBackoff {
         let (key, uid) = (Key::of(job), object::uid(job));
-        let mut all = lock(&self.backoffs);
-        let known = all.remove(&key).filter(|(of, _)| of == uid);
-        let mut ends = known.map(|(_, ends)| ends).unwrap_or_default();
+        let mut backoffs = lock(&self.backoffs);
+        let stored = backoffs.remove(&key).filter(|(stored_uid, _)| stored_uid == uid);
+        let mut backoff = stored.map(|(_, backoff)| backoff).unwrap_or_default();
         let controlled = pods.iter().filter(|pod| object::controller(&***pod).is_some_and(|owner| owner.uid == uid));
-        controlled.for_each(|pod| ends.observe(pod));
-        if ends.has_failures() {
-            all.insert(key, (uid.to_owned(), ends.clone()));
+        controlled.for_each(|pod| backoff.observe(pod));
+        if backoff.has_failures() {
+            backoffs.insert(key, (uid.to_owned(), backoff.clone()));
         }
-        ends
+        backoff
     }
 }
 
@@ -91,22 +91,22 @@ impl Controller for JobController {
         let uid = job.as_ref().map(|job| object::uid(&**job));
         // Release the pods of earlier Jobs with this name. They may lack the name label, but only a deleted Job
         // justifies a full scan.
-        let mut left = match &job {
-            Some(_) => matching(self.caches.pods.read()?, namespace, &job::named(&item.key.name)),
+        let mut leftover_pods = match &job {
+            Some(_) => matching(self.caches.pods.read()?, namespace, &job::name_selector(&item.key.name)),
             None => self.caches.pods.read()?.list_in(namespace),
         };
-        left.retain(|pod| job::name_of(pod) == Some(&*item.key.name));
-        left.retain(|pod| match object::controller(&**pod) {
+        leftover_pods.retain(|pod| job::name_of(pod) == Some(&*item.key.name));
+        leftover_pods.retain(|pod| match object::controller(&**pod) {
             Some(owner) => Some(owner.uid.as_str()) != uid,
             None => !selector.matches(pod.metadata.labels.as_ref()),
         });
-        let plan = Plan::nothing().then(job::remove_finalizers(&left));
+        let plan = Plan::nothing().then(job::remove_finalizers(&leftover_pods));
         let Some(job) = &job else {
             lock(&self.backoffs).remove(&item.key);
             return Ok(plan);
         };
         let pods = owned_or_matching(self.caches.pods.read()?, namespace, object::uid(&**job), &selector);
-        let (ends, failure) = (self.backoff(job, &pods), item.failure.as_deref());
-        Ok(job::plan(plan, &job::Input { job, pods: &pods, backoff: &ends, failure, now }))
+        let (backoff, failure) = (self.backoff(job, &pods), item.failure.as_deref());
+        Ok(job::plan(plan, &job::Input { job, pods: &pods, backoff: &backoff, failure, now }))
     }
 }

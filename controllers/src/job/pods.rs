@@ -55,9 +55,14 @@ pub fn has_ended(spec: &JobSpec, pod: &Pod) -> bool {
 
 /// Returns when a pod terminated.
 fn ended_at(pod: &Pod) -> Option<Timestamp> {
-    let ends = pod_util::containers(pod).filter_map(|it| it.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
+    let finish_times =
+        pod_util::containers(pod).filter_map(|status| status.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
     let condition = || pod_util::ready_condition(pod)?.last_transition_time.as_ref().map(|time| time.0);
-    ends.map(|time| time.0).max().or_else(condition).or_else(|| Some(pod.metadata.creation_timestamp.as_ref()?.0))
+    finish_times
+        .map(|time| time.0)
+        .max()
+        .or_else(condition)
+        .or_else(|| Some(pod.metadata.creation_timestamp.as_ref()?.0))
 }
 
 /// A Job's recent pod results. Includes deleted pods, so that deleting one does not reset the backoff.
@@ -73,16 +78,16 @@ const MAX_FAILURES: usize = 7;
 
 impl PodBackoff {
     pub fn observe(&mut self, pod: &Pod) {
-        let Some(at) = ended_at(pod) else { return };
+        let Some(ended) = ended_at(pod) else { return };
         match pod_util::phase(pod) {
-            "Succeeded" => self.success = self.success.max(Some(at)),
+            "Succeeded" => self.success = self.success.max(Some(ended)),
             "Failed" => {
-                self.failures.insert(object::uid(pod).to_owned(), at);
+                self.failures.insert(object::uid(pod).to_owned(), ended);
             }
             _ => {}
         }
         if self.failures.len() > MAX_FAILURES
-            && let Some(first) = self.failures.iter().min_by_key(|(_, at)| **at).map(|(uid, _)| uid.clone())
+            && let Some(first) = self.failures.iter().min_by_key(|(_, ended)| **ended).map(|(uid, _)| uid.clone())
         {
             self.failures.remove(&first);
         }
@@ -94,9 +99,9 @@ impl PodBackoff {
 
     /// Returns the remaining backoff.
     pub fn wait(&self, now: Timestamp) -> Option<Duration> {
-        let recent = self.failures.values().filter(|at| self.success.is_none_or(|success| **at > success));
-        let doubled = u32::try_from(recent.clone().count()).ok()?.checked_sub(1)?;
-        pod_util::remaining(*recent.max()?, (INITIAL_BACKOFF * 2_u32.pow(doubled)).min(MAX_BACKOFF), now)
+        let recent = self.failures.values().filter(|ended| self.success.is_none_or(|success| **ended > success));
+        let doublings = u32::try_from(recent.clone().count()).ok()?.checked_sub(1)?;
+        pod_util::remaining(*recent.max()?, (INITIAL_BACKOFF * 2_u32.pow(doublings)).min(MAX_BACKOFF), now)
     }
 }
 
@@ -109,46 +114,47 @@ pub fn surplus(
     failed: &Indexes,
     now: Timestamp,
 ) -> Vec<Arc<Pod>> {
-    let (all, mut seen) = (i64::from(spec.completions.unwrap_or(i32::MAX)), HashSet::new());
+    let (completions, mut seen) = (i64::from(spec.completions.unwrap_or(i32::MAX)), HashSet::new());
     let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
-    let mut is_of_use = |pod: &Arc<Pod>| {
-        let free = |index: &i64| *index < all && !completed.contains(*index) && !failed.contains(*index);
-        !is_indexed || index(pod).filter(free).is_some_and(|index| seen.insert(index))
+    let mut is_needed = |pod: &Arc<Pod>| {
+        let is_pending_index =
+            |index: &i64| *index < completions && !completed.contains(*index) && !failed.contains(*index);
+        !is_indexed || index(pod).filter(is_pending_index).is_some_and(|index| seen.insert(index))
     };
-    let (useful, mut surplus): (Vec<Arc<Pod>>, Vec<Arc<Pod>>) = active.iter().cloned().partition(|pod| is_of_use(pod));
-    surplus.extend(deletion_order::to_delete(&useful, useful.len().saturating_sub(desired), &PodsPerNode::new(), now));
+    let (needed, mut surplus): (Vec<Arc<Pod>>, Vec<Arc<Pod>>) = active.iter().cloned().partition(|pod| is_needed(pod));
+    surplus.extend(deletion_order::to_delete(&needed, needed.len().saturating_sub(desired), &PodsPerNode::new(), now));
     surplus
 }
 
-/// Builds a pod. `former` supplies the failure count of its index.
-pub fn new(job: &Job, job_spec: &JobSpec, index: Option<i64>, former: &[Arc<Pod>]) -> WholePod {
+/// Builds a pod. `previous_pods` supplies the failure count of its index.
+pub fn new(job: &Job, job_spec: &JobSpec, index: Option<i64>, previous_pods: &[Arc<Pod>]) -> WholePod {
     let template = job_spec.template.clone();
-    let from = template.metadata.unwrap_or_default();
+    let template_meta = template.metadata.unwrap_or_default();
     let name = object::name(job);
     let mut metadata = ObjectMeta {
         generate_name: Some(format!("{name}-")),
         namespace: job.metadata.namespace.clone(),
-        labels: from.labels,
-        annotations: from.annotations,
-        finalizers: Some(from.finalizers.into_iter().flatten().chain([FINALIZER.to_owned()]).collect()),
+        labels: template_meta.labels,
+        annotations: template_meta.annotations,
+        finalizers: Some(template_meta.finalizers.into_iter().flatten().chain([FINALIZER.to_owned()]).collect()),
         owner_references: Some(vec![object::controller_reference(job)]),
         ..ObjectMeta::default()
     };
     let mut spec = template.spec.unwrap_or_default();
     if let Some(index) = index {
         let number = index.to_string();
-        let end = format!("-{number}-");
-        let begin: String = name.chars().take(NAME_BASE - end.len()).collect();
-        metadata.generate_name = Some(begin + &end);
+        let suffix = format!("-{number}-");
+        let prefix: String = name.chars().take(NAME_BASE - suffix.len()).collect();
+        metadata.generate_name = Some(prefix + &suffix);
         metadata.labels.get_or_insert_default().insert(INDEX.to_owned(), number.clone());
         let annotations = metadata.annotations.get_or_insert_default();
         annotations.insert(INDEX.to_owned(), number);
         if job_spec.backoff_limit_per_index.is_some() {
-            let of_index =
-                former.iter().filter(|pod| self::index(pod) == Some(index) && pod_util::phase(pod) == "Failed");
-            let counted = of_index
+            let failed_with_index =
+                previous_pods.iter().filter(|pod| self::index(pod) == Some(index) && pod_util::phase(pod) == "Failed");
+            let failure_counts = failed_with_index
                 .map(|pod| failures(pod).saturating_add(i32::from(policy::failure_action(job_spec, pod).counts())));
-            annotations.insert(FAILURES.to_owned(), counted.max().unwrap_or(0).to_string());
+            annotations.insert(FAILURES.to_owned(), failure_counts.max().unwrap_or(0).to_string());
         }
         spec.hostname = Some(format!("{name}-{index}"));
         spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(add_index_env);

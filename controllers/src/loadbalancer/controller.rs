@@ -25,9 +25,9 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     let caches = builder.caches().clone();
-    let balancers =
+    let controller =
         Arc::new(LoadBalancerController { caches: caches.clone(), pool: config.load_balancer_pool.clone() });
-    let (for_services, for_slices, for_nodes) = (Arc::clone(&balancers), caches.clone(), Arc::clone(&balancers));
+    let (for_services, for_slices, for_nodes) = (Arc::clone(&controller), caches.clone(), Arc::clone(&controller));
     let triggers = Triggers::new()
         .try_on(&caches.services, "the service changed", move |change| {
             Ok(std::iter::once(change.key.clone()).chain(for_services.affected_others(change)?).collect())
@@ -39,12 +39,13 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
             Ok(services.filter(is_local).collect::<BTreeSet<Key>>().into_iter().collect())
         })
         .try_on(&caches.nodes, "a node changed", move |change| {
-            let taken =
+            let host_ips_in_pool =
                 |node: &Option<Arc<Node>>| for_nodes.in_pool(loadbalancer::host_addresses(None, node.as_slice()));
-            let changed = node_addresses_changed(change) || taken(&change.old) != taken(&change.new);
+            let changed =
+                node_addresses_changed(change) || host_ips_in_pool(&change.old) != host_ips_in_pool(&change.new);
             Ok(if changed { for_nodes.keys_where(is_managed)? } else { Vec::new() })
         });
-    builder.run(balancers, triggers);
+    builder.run(controller, triggers);
 }
 
 /// Returns whether a node's load balancer addresses changed.
@@ -77,9 +78,11 @@ impl Controller for LoadBalancerController {
         }
         let (mut nodes, services) = (self.caches.nodes.read()?.list(), self.caches.services.read()?.list());
         let servers = self.caches.slices.read()?.get("default", "kubernetes");
-        let machines = loadbalancer::host_addresses(servers.as_deref(), &nodes);
-        input.allocations =
-            pool::allocate(&service, &PoolState { pool: &self.pool, services: &services, host_addresses: &machines });
+        let host_addresses = loadbalancer::host_addresses(servers.as_deref(), &nodes);
+        input.allocations = pool::allocate(
+            &service,
+            &PoolState { pool: &self.pool, services: &services, host_addresses: &host_addresses },
+        );
         if loadbalancer::uses_node_addresses(&service, &self.pool) {
             let reserved = loadbalancer::reserved_ports(servers.as_deref(), &nodes);
             input.port_conflict = loadbalancer::port_conflict(&service, &services, &reserved, &self.pool);
@@ -96,18 +99,19 @@ impl Controller for LoadBalancerController {
 impl LoadBalancerController {
     /// Returns the other Services that a change affects.
     fn affected_others(&self, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
-        let has = |service: &Option<Arc<Service>>| self.in_pool(service.iter().flat_map(|it| ingress_ips(it)));
-        let (had, has) = (has(&change.old), has(&change.new));
+        let pool_ips_of =
+            |service: &Option<Arc<Service>>| self.in_pool(service.iter().flat_map(|cached| ingress_ips(cached)));
+        let (old_ips, new_ips) = (pool_ips_of(&change.old), pool_ips_of(&change.new));
         let request_changed = change.old.as_ref().filter(|old| is_managed(old)).is_some_and(|old| {
             change.new.as_ref().is_none_or(|new| {
                 new.spec != old.spec || pool::requested_addresses(new) != pool::requested_addresses(old)
             })
         });
-        Ok(if request_changed || !had.is_subset(&has) {
+        Ok(if request_changed || !old_ips.is_subset(&new_ips) {
             // Another Service may be waiting for what this one released.
             self.keys_where(is_managed)?
-        } else if had != has {
-            self.keys_where(|other| ingress_ips(other).any(|ip| has.contains(&ip)))?
+        } else if old_ips != new_ips {
+            self.keys_where(|other| ingress_ips(other).any(|ip| new_ips.contains(&ip)))?
         } else {
             Vec::new()
         })
@@ -118,6 +122,14 @@ impl LoadBalancerController {
     }
 
     fn keys_where(&self, predicate: impl Fn(&Service) -> bool) -> Result<Vec<Key>, NotSynced> {
-        Ok(self.caches.services.read()?.list().iter().filter(|it| predicate(it)).map(|it| Key::of(&**it)).collect())
+        Ok(self
+            .caches
+            .services
+            .read()?
+            .list()
+            .iter()
+            .filter(|service| predicate(service))
+            .map(|service| Key::of(&**service))
+            .collect())
     }
 }

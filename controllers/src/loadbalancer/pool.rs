@@ -12,7 +12,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Family, OfFamily},
+    ip_family::{Family, HasIpFamily},
 };
 use client::{Key, object};
 use k8s_openapi::api::core::v1::Service;
@@ -55,20 +55,22 @@ pub struct PoolState<'a> {
 /// its request is invalid, or if this server has no pool: the next leader could not restore it.
 pub fn allocate(service: &Service, state: &PoolState<'_>) -> Allocations {
     let allocation = |family: Family| {
-        if !state.pool.has(family) {
+        if !state.pool.ingress_addresses(family) {
             return pool_ips(service).into_iter().find(|ip| ip.family() == family).map(Ok);
         }
-        let kept = || {
+        let current = || {
             ingress_ips(service)
                 .filter(|ip| ip.family() == family)
                 .find_map(|ip| state.check_available(service, ip).ok())
         };
-        let full = || format!("the pool has no free {} address", family.name());
-        Some(match requested_addresses(service).map(|asked| asked.into_iter().find(|ip| ip.family() == family)) {
-            Ok(Some(ip)) => state.check_available(service, ip),
-            Ok(None) => kept().or_else(|| state.first_free(family)).ok_or_else(full),
-            Err(error) => kept().ok_or(error),
-        })
+        let exhausted = || format!("the pool has no free {} address", family.name());
+        Some(
+            match requested_addresses(service).map(|requested| requested.into_iter().find(|ip| ip.family() == family)) {
+                Ok(Some(ip)) => state.check_available(service, ip),
+                Ok(None) => current().or_else(|| state.first_free(family)).ok_or_else(exhausted),
+                Err(error) => current().ok_or(error),
+            },
+        )
     };
     let families =
         endpoints::families(service).into_iter().filter(|_| is_managed(service) && !object::is_deleting(service));
@@ -79,15 +81,15 @@ pub fn allocate(service: &Service, state: &PoolState<'_>) -> Allocations {
 pub fn requested_addresses(service: &Service) -> Result<Vec<IpAddr>, String> {
     let annotated = REQUEST_ANNOTATIONS.into_iter().find_map(|name| Some((name, object::annotation(service, name)?)));
     let specified = || Some(("spec.loadBalancerIP", service.spec.as_ref()?.load_balancer_ip.as_deref()?));
-    let Some((place, text)) = annotated.or_else(specified) else { return Ok(Vec::new()) };
+    let Some((source, text)) = annotated.or_else(specified) else { return Ok(Vec::new()) };
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
     let requested =
-        parts.map(|part| part.parse().map_err(|_| format!("{part:?} in {place} is not a valid IP address")));
+        parts.map(|part| part.parse().map_err(|_| format!("{part:?} in {source} is not a valid IP address")));
     let requested: Vec<IpAddr> = requested.collect::<Result<_, _>>()?;
     match requested[..] {
         [] | [_] => Ok(requested),
-        [one, other] if one.family() != other.family() => Ok(requested),
-        _ => Err(format!("{place} names more than one address of a family")),
+        [first, second] if first.family() != second.family() => Ok(requested),
+        _ => Err(format!("{source} names more than one address of a family")),
     }
 }
 
@@ -101,8 +103,8 @@ impl PoolState<'_> {
         if self.host_addresses.contains(&ip) {
             return Err(format!("{ip} is the address of a node or server"));
         }
-        let has = |service: &Service| ingress_ips(service).any(|given| given == ip);
-        match self.services.iter().find(|other| has(other) && (!has(service) || age(other) < age(service))) {
+        let holds_ip = |service: &Service| ingress_ips(service).any(|assigned| assigned == ip);
+        match self.services.iter().find(|other| holds_ip(other) && (!holds_ip(service) || age(other) < age(service))) {
             Some(other) => Err(format!("{ip} is in use by Service {}", Key::of(&**other))),
             None => Ok(ip),
         }
@@ -111,17 +113,20 @@ impl PoolState<'_> {
     /// Returns the first address that is neither assigned nor requested. The cost depends on the number of taken
     /// addresses, not on the pool size.
     fn first_free(&self, family: Family) -> Option<IpAddr> {
-        let had = self.services.iter().flat_map(|service| ingress_ips(service));
-        let wanted =
-            self.services.iter().filter(|it| is_managed(it)).flat_map(|it| requested_addresses(it).unwrap_or_default());
-        let taken: BTreeSet<IpAddr> = had.chain(wanted).chain(self.host_addresses.iter().copied()).collect();
+        let assigned = self.services.iter().flat_map(|service| ingress_ips(service));
+        let requested = self
+            .services
+            .iter()
+            .filter(|candidate| is_managed(candidate))
+            .flat_map(|candidate| requested_addresses(candidate).unwrap_or_default());
+        let taken: BTreeSet<IpAddr> = assigned.chain(requested).chain(self.host_addresses.iter().copied()).collect();
         let ranges = self.pool.ranges.iter().filter(|range| range.first.family() == family);
         ranges.flat_map(|range| range.addresses()).find(|ip| !taken.contains(ip))
     }
 }
 
 impl Pool {
-    pub fn has(&self, family: Family) -> bool {
+    pub fn ingress_addresses(&self, family: Family) -> bool {
         self.ranges.iter().any(|range| range.first.family() == family)
     }
 
@@ -141,12 +146,12 @@ impl Range {
         if first == last {
             return Range { first, last };
         }
-        let usual = |ip: IpAddr| Cidr::containing(ip, if ip.is_ipv4() { 24 } else { 64 });
-        if usual(first).is_some_and(|subnet| subnet.base() == first) {
+        let subnet_of = |ip: IpAddr| Cidr::containing(ip, if ip.is_ipv4() { 24 } else { 64 });
+        if subnet_of(first).is_some_and(|subnet| subnet.base() == first) {
             first = next(first);
         }
         if let IpAddr::V4(ip) = last
-            && usual(last).is_some_and(|subnet| subnet.last() == last)
+            && subnet_of(last).is_some_and(|subnet| subnet.last() == last)
         {
             last = Ipv4Addr::from_bits(ip.to_bits() - 1).into();
         }
@@ -208,7 +213,7 @@ mod tests {
 
     #[test]
     fn parses_ranges() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("10.0.0.5", Some("10.0.0.5")),
             ("10.0.0.5 - 10.0.1.7", Some("10.0.0.5-10.0.1.7")),
             ("10.0.0.8/29", Some("10.0.0.8-10.0.0.15")),
@@ -224,36 +229,38 @@ mod tests {
             ("fe80::1", None),
             ("", None),
         ] {
-            assert_eq!(text.parse::<Range>().ok().map(|range| range.to_string()).as_deref(), wanted, "{text}");
+            assert_eq!(text.parse::<Range>().ok().map(|range| range.to_string()).as_deref(), expected, "{text}");
         }
     }
 
     /// An IPv4 Service with this creation time and these addresses.
-    fn service(name: &str, created: i64, has: &[&str], more: Value) -> Arc<Service> {
-        let ingress: Vec<Value> = has.iter().map(|ip| json!({"ip": ip})).collect();
+    fn service(name: &str, created: i64, ingress_addresses: &[&str], patch: Value) -> Arc<Service> {
+        let ingress: Vec<Value> = ingress_addresses.iter().map(|ip| json!({"ip": ip})).collect();
         let mut service = json!({
             "metadata": {"name": name, "namespace": "n", "creationTimestamp": time(created)},
             "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"]},
             "status": {"loadBalancer": {"ingress": ingress}},
         });
-        merge(&mut service, &more);
+        merge(&mut service, &patch);
         Arc::new(serde_json::from_value(service).expect("a service"))
     }
 
     /// Returns a Service's allocations. 10.0.0.3 is a node.
-    fn allocated(it: &Arc<Service>, pool: &str, others: &[Arc<Service>]) -> String {
+    fn allocated(candidate: &Arc<Service>, pool: &str, others: &[Arc<Service>]) -> String {
         let pool = Pool { ranges: pool.split(',').map(|range| range.parse().expect("a range")).collect() };
-        let services = [others, std::slice::from_ref(it)].concat();
+        let services = [others, std::slice::from_ref(candidate)].concat();
         let host_addresses = BTreeSet::from([IpAddr::from([10, 0, 0, 3])]);
-        let shares = allocate(it, &PoolState { pool: &pool, services: &services, host_addresses: &host_addresses });
-        let words = shares.into_values().map(|allocation| allocation.map_or_else(|error| error, |ip| ip.to_string()));
-        words.collect::<Vec<_>>().join("; ")
+        let allocations =
+            allocate(candidate, &PoolState { pool: &pool, services: &services, host_addresses: &host_addresses });
+        let results =
+            allocations.into_values().map(|allocation| allocation.map_or_else(|error| error, |ip| ip.to_string()));
+        results.collect::<Vec<_>>().join("; ")
     }
 
     #[test]
     fn allocates_and_keeps_addresses() {
         let requests = |ip: &str| json!({"spec": {"loadBalancerIP": ip}});
-        let both = |annotations: Value| json!({"metadata": {"annotations": annotations}, "spec": {"ipFamilies": ["IPv6", "IPv4"]}});
+        let dual_stack = |annotations: Value| json!({"metadata": {"annotations": annotations}, "spec": {"ipFamilies": ["IPv6", "IPv4"]}});
         let others = [
             service("old", 1, &["10.0.0.1"], json!({})),
             service("young", 9, &["10.0.0.2"], json!({})),
@@ -263,7 +270,7 @@ mod tests {
         let from_pool = json!({"type": shared::load_balancer::FROM_POOL, "status": "True", "reason": "Allocated",
             "message": "10.0.0.8", "lastTransitionTime": time(1)});
         let (wide, narrow) = ("10.0.0.1-10.0.0.9,fd77::/64", "10.0.0.1-10.0.0.5");
-        for (pool, has, more, wanted) in [
+        for (pool, ingress_addresses, patch, expected) in [
             (wide, &[][..], json!({}), "10.0.0.6"),
             (wide, &["10.0.0.8"], json!({}), "10.0.0.8"),
             (narrow, &[], json!({}), "the pool has no free IPv4 address"),
@@ -286,15 +293,19 @@ mod tests {
             // This server has no pool for that family.
             ("fd77::/64", &["10.0.0.8"], json!({"status": {"conditions": [from_pool]}}), "10.0.0.8"),
             ("fd77::/64", &["10.0.0.3"], json!({}), ""),
-            (wide, &[], both(json!({})), "10.0.0.6; fd77::1"),
-            (narrow, &["10.0.0.2"], both(json!({})), "10.0.0.2"),
-            (wide, &[], both(json!({"metallb.io/loadBalancerIPs": "fd77::7, 10.0.0.7"})), "10.0.0.7; fd77::7"),
-            (wide, &[], both(json!({"metallb.universe.tf/loadBalancerIPs": "fd77::7"})), "10.0.0.6; fd77::7"),
+            (wide, &[], dual_stack(json!({})), "10.0.0.6; fd77::1"),
+            (narrow, &["10.0.0.2"], dual_stack(json!({})), "10.0.0.2"),
+            (wide, &[], dual_stack(json!({"metallb.io/loadBalancerIPs": "fd77::7, 10.0.0.7"})), "10.0.0.7; fd77::7"),
+            (wide, &[], dual_stack(json!({"metallb.universe.tf/loadBalancerIPs": "fd77::7"})), "10.0.0.6; fd77::7"),
             (wide, &["10.0.0.8"], json!({"spec": {"type": "NodePort"}}), ""),
             (wide, &["10.0.0.8"], json!({"metadata": {"deletionTimestamp": time(6)}}), ""),
             (wide, &[], json!({"spec": {"loadBalancerClass": "other"}}), ""),
         ] {
-            assert_eq!(allocated(&service("it", 5, has, more.clone()), pool, &others), wanted, "{pool} {has:?} {more}");
+            assert_eq!(
+                allocated(&service("it", 5, ingress_addresses, patch.clone()), pool, &others),
+                expected,
+                "{pool} {ingress_addresses:?} {patch}"
+            );
         }
     }
 }

@@ -46,8 +46,8 @@ impl Controller for NamespaceController {
     const WORKERS: usize = 4;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        let all = self.caches.namespaces.read()?.list();
-        Ok(all.iter().filter(|n| object::is_deleting(&***n)).map(|n| Key::of(&**n)).collect())
+        let namespaces = self.caches.namespaces.read()?.list();
+        Ok(namespaces.iter().filter(|n| object::is_deleting(&***n)).map(|n| Key::of(&**n)).collect())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
@@ -68,11 +68,11 @@ impl Controller for NamespaceController {
         let (aggregated, mut errors) =
             (namespace::aggregated_resources(&catalog), namespace::undiscovered_apis(&catalog));
         for resource in &aggregated {
-            let all = ObjectRef::named(resource.clone(), &item.key.name, "");
-            match self.client.call::<Value>(Method::GET, all.path(), None).await {
+            let collection = ObjectRef::named(resource.clone(), &item.key.name, "");
+            match self.client.call::<Value>(Method::GET, collection.path(), None).await {
                 Ok(list) => {
-                    let about = |object: &Value| Metadata::deserialize(&object["metadata"]).unwrap_or_default();
-                    let objects: Vec<Metadata> = items(&list, "items").iter().map(about).collect();
+                    let metadata_of = |object: &Value| Metadata::deserialize(&object["metadata"]).unwrap_or_default();
+                    let objects: Vec<Metadata> = items(&list, "items").iter().map(metadata_of).collect();
                     if !objects.is_empty() {
                         remaining.push(namespace::RemainingObjects { resource: resource.clone(), objects });
                     }

@@ -34,7 +34,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         .try_on(&caches.pods, "a pod changed", move |change| policies_selecting(&for_pods, change))
         .try_on(&caches.namespaces, "a namespace changed", move |change| {
             let labels =
-                |namespace: &Option<Arc<Namespace>>| namespace.as_ref().and_then(|it| it.metadata.labels.clone());
+                |namespace: &Option<Arc<Namespace>>| namespace.as_ref().and_then(|item| item.metadata.labels.clone());
             Ok(if labels(&change.old) == labels(&change.new) {
                 Vec::new()
             } else {
@@ -47,29 +47,31 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
 
 /// Returns the NetworkPolicy that owns a peer slice.
 fn policy_of(slice: &EndpointSlice) -> Option<Key> {
-    let is_ours = object::label(slice, slices::MANAGED_BY) == Some(network_policy::MANAGER);
-    let owner = object::controller(slice).filter(|_| is_ours)?;
+    let is_managed = object::label(slice, slices::MANAGED_BY) == Some(network_policy::MANAGER);
+    let owner = object::controller(slice).filter(|_| is_managed)?;
     Some(Key::new(object::namespace(slice), &owner.name))
 }
 
 /// Returns the policies that select a pod as a peer, before or after the change.
 fn policies_selecting(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
     if let (Some(old), Some(new)) = (&change.old, &change.new)
-        && !endpoints::differs(old, new)
+        && !endpoints::affects_endpoints(old, new)
     {
         return Ok(Vec::new());
     }
     let namespace = caches.namespaces.read()?.get("", &change.key.namespace);
-    let place = (&*change.key.namespace, namespace.as_ref().and_then(|it| it.metadata.labels.as_ref()));
-    let is_named = |policy: &Arc<NetworkPolicy>| {
-        let named = network_policy::peer_selectors(policy);
+    let pod_namespace = (&*change.key.namespace, namespace.as_ref().and_then(|item| item.metadata.labels.as_ref()));
+    let selects_pod = |policy: &Arc<NetworkPolicy>| {
+        let selectors = network_policy::peer_selectors(policy);
         let mut pods = change.old.iter().chain(&change.new);
         pods.any(|pod| {
-            named.iter().any(|it| it.matches(object::namespace(&**policy), place, pod.metadata.labels.as_ref()))
+            selectors
+                .iter()
+                .any(|item| item.matches(object::namespace(&**policy), pod_namespace, pod.metadata.labels.as_ref()))
         })
     };
     let policies = caches.network_policies.read()?.list();
-    Ok(policies.iter().filter(|policy| is_named(policy)).map(|policy| Key::of(&**policy)).collect())
+    Ok(policies.iter().filter(|policy| selects_pod(policy)).map(|policy| Key::of(&**policy)).collect())
 }
 
 /// Publishes the addresses of NetworkPolicy peers for the nodes.
@@ -97,8 +99,9 @@ impl Controller for NetworkPolicyController {
             let pods = match &peer.namespaces {
                 None => matching(cache, &item.key.namespace, &peer.pods),
                 Some(selector) => {
-                    let all = self.caches.namespaces.read()?.list();
-                    let selected = all.iter().filter(|namespace| selector.matches(namespace.metadata.labels.as_ref()));
+                    let namespaces = self.caches.namespaces.read()?.list();
+                    let selected =
+                        namespaces.iter().filter(|namespace| selector.matches(namespace.metadata.labels.as_ref()));
                     selected.flat_map(|namespace| matching(cache, object::name(&**namespace), &peer.pods)).collect()
                 }
             };

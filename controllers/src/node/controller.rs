@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     let caches = builder.caches().clone();
@@ -56,32 +56,32 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     builder.run(Arc::clone(&health), lifecycle_triggers(&health));
     let evictions = Arc::new(TaintEvictionController {
         caches: caches.clone(),
-        seen: Mutex::new(taint_eviction::TaintTimes::new(started)),
+        taint_times: Mutex::new(taint_eviction::TaintTimes::new(started)),
     });
     let for_nodes = Arc::clone(&evictions);
-    let triggers = Triggers::new().on(&caches.pods, "a pod was placed", pod_placement_changed).try_on(
+    let triggers = Triggers::new().on(&caches.pods, "a pod was scheduled", pod_placement_changed).try_on(
         &caches.nodes,
         "a node's taints changed",
         move |change| for_nodes.taints_changed(change),
     );
     builder.run(evictions, triggers);
-    let orphans = Arc::new(PodGcController {
+    let pod_gc_controller = Arc::new(PodGcController {
         client: builder.executor.client.clone(),
         caches: caches.clone(),
-        gone: Mutex::default(),
+        missing_since: Mutex::default(),
     });
-    let for_nodes = Arc::clone(&orphans);
+    let for_nodes = Arc::clone(&pod_gc_controller);
     let triggers = Triggers::new().on(&caches.pods, "a pod changed", pod_placement_changed).try_on(
         &caches.nodes,
-        "a node came or went",
+        "a node was added or deleted",
         move |change| for_nodes.node_changed(change),
     );
-    builder.run(orphans, triggers);
-    let of_pods = caches.pods.clone();
-    let triggers = Triggers::new().try_on(&caches.pods, "a pod has ended", move |change| {
-        let is_over = |pod: &Option<Arc<Pod>>| pod.as_ref().is_some_and(|pod| pod_util::is_finished(pod));
-        let just_finished = is_over(&change.new) && !is_over(&change.old);
-        Ok(if just_finished && of_pods.read()?.len() > pod_gc::TERMINATED_POD_THRESHOLD {
+    builder.run(pod_gc_controller, triggers);
+    let pod_cache = caches.pods.clone();
+    let triggers = Triggers::new().try_on(&caches.pods, "a pod terminated", move |change| {
+        let is_terminated = |pod: &Option<Arc<Pod>>| pod.as_ref().is_some_and(|pod| pod_util::is_finished(pod));
+        let just_finished = is_terminated(&change.new) && !is_terminated(&change.old);
+        Ok(if just_finished && pod_cache.read()?.len() > pod_gc::TERMINATED_POD_THRESHOLD {
             vec![all_pods()]
         } else {
             Vec::new()
@@ -92,7 +92,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
 
 /// Returns the node of a newly created Lease.
 fn lease_created(change: &Change<Lease>) -> Vec<Key> {
-    let new = change.key.namespace == LEASES && change.old.is_none();
+    let new = change.key.namespace == LEASE_NAMESPACE && change.old.is_none();
     if new { vec![Key::new("", &change.key.name)] } else { Vec::new() }
 }
 
@@ -121,7 +121,7 @@ impl Controller for NodeIpamController {
             return Ok(Plan::nothing());
         }
         // Allocate only for nodes with a Lease, to avoid conflicting with clients that create Node objects manually.
-        if self.caches.leases.read()?.get(LEASES, &item.key.name).is_none() {
+        if self.caches.leases.read()?.get(LEASE_NAMESPACE, &item.key.name).is_none() {
             return Ok(Plan::nothing());
         }
         let nodes = self.caches.nodes.read()?.list();
@@ -149,13 +149,20 @@ impl Controller for NodeLifecycleController {
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(node) = self.caches.nodes.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        let (heard, grace) = (self.last_heartbeat(&item.key.name), self.grace(&item.key.name)?);
-        let silent = pod_util::remaining(heard, grace, now).is_none();
-        let pods = if silent { self.caches.pods_on(&item.key.name)? } else { Vec::new() };
+        let (last_heartbeat, grace) = (self.last_heartbeat(&item.key.name), self.grace(&item.key.name)?);
+        let is_unresponsive = pod_util::remaining(last_heartbeat, grace, now).is_none();
+        let pods = if is_unresponsive { self.caches.pods_on(&item.key.name)? } else { Vec::new() };
         // The zone check scans all nodes, and matters only for unhealthy ones.
-        let is_healthy = !silent && node::readiness(&node) == "True";
+        let is_healthy = !is_unresponsive && node::readiness(&node) == "True";
         let drain = if is_healthy { Drain::Now } else { self.drain(&node, now)? };
-        Ok(lifecycle::plan(&lifecycle::Input { node: &node, last_heartbeat: heard, grace, drain, pods: &pods, now }))
+        Ok(lifecycle::plan(&lifecycle::Input {
+            node: &node,
+            last_heartbeat: last_heartbeat,
+            grace,
+            drain,
+            pods: &pods,
+            now,
+        }))
     }
 }
 
@@ -165,19 +172,19 @@ impl NodeLifecycleController {
     }
 
     fn grace(&self, node: &str) -> Result<Duration, NotSynced> {
-        Ok(lifecycle::grace(self.grace, self.caches.leases.read()?.get(LEASES, node).as_deref()))
+        Ok(lifecycle::grace(self.grace, self.caches.leases.read()?.get(LEASE_NAMESPACE, node).as_deref()))
     }
 
     fn drain(&self, node: &Node, now: Timestamp) -> Result<Drain, NotSynced> {
         let nodes = self.caches.nodes.read()?.list();
-        let mut all = Vec::with_capacity(nodes.len());
+        let mut peers = Vec::with_capacity(nodes.len());
         for node in &nodes {
             let name = object::name(&**node);
             let is_healthy = node::readiness(node) == "True"
                 && pod_util::remaining(self.last_heartbeat(name), self.grace(name)?, now).is_some();
-            all.push(Peer { node, is_healthy });
+            peers.push(Peer { node, is_healthy });
         }
-        Ok(zones::drain(node, &all, now))
+        Ok(zones::drain(node, &peers, now))
     }
 
     fn unhealthy_keys(&self) -> Result<Vec<Key>, NotSynced> {
@@ -187,7 +194,7 @@ impl NodeLifecycleController {
 
     /// Records a Lease renewal. Enqueues the node only if it was marked `Unknown`.
     fn renewed(&self, change: &Change<Lease>) -> Result<Vec<Key>, NotSynced> {
-        if change.key.namespace != LEASES || change.new.is_none() {
+        if change.key.namespace != LEASE_NAMESPACE || change.new.is_none() {
             return Ok(Vec::new());
         }
         let renewal = |l: &Option<Arc<Lease>>| l.as_ref().and_then(|l| l.spec.as_ref()?.renew_time.clone());
@@ -205,10 +212,11 @@ impl NodeLifecycleController {
             lock(&self.last_heartbeats).remove(&change.key.name);
             return self.unhealthy_keys();
         };
-        let beat = |n: &Node| node::condition(n, "Ready").and_then(|c| c.last_heartbeat_time.clone());
+        let heartbeat_time = |n: &Node| node::condition(n, "Ready").and_then(|c| c.last_heartbeat_time.clone());
         let readiness = change.old.as_ref().map(|n| node::readiness(n).to_owned());
         let readiness_changed = readiness.as_deref() != Some(node::readiness(new));
-        let reported = change.old.as_ref().is_none_or(|old| beat(old) != beat(new)) || readiness_changed;
+        let reported =
+            change.old.as_ref().is_none_or(|old| heartbeat_time(old) != heartbeat_time(new)) || readiness_changed;
         // This controller's own write is not a heartbeat.
         if reported && node::readiness(new) != "Unknown" {
             lock(&self.last_heartbeats).insert(change.key.name.clone(), runner::now());
@@ -249,8 +257,8 @@ fn lifecycle_triggers(health: &Arc<NodeLifecycleController>) -> Triggers {
 
 /// Enqueues a pod when it is scheduled, first seen on a node, deleted, or its tolerations change.
 fn pod_placement_changed(change: &Change<Pod>) -> Vec<Key> {
-    let matters = |pod: &&Arc<Pod>| !pod_util::node(pod).is_empty() || object::is_deleting(&***pod);
-    let Some(new) = change.new.as_ref().filter(matters) else { return Vec::new() };
+    let is_relevant = |pod: &&Arc<Pod>| !pod_util::node(pod).is_empty() || object::is_deleting(&***pod);
+    let Some(new) = change.new.as_ref().filter(is_relevant) else { return Vec::new() };
     let same = change.old.as_ref().is_some_and(|old| {
         pod_util::node(old) == pod_util::node(new)
             && object::is_deleting(&**old) == object::is_deleting(&**new)
@@ -261,7 +269,7 @@ fn pod_placement_changed(change: &Change<Pod>) -> Vec<Key> {
 
 struct TaintEvictionController {
     caches: Caches,
-    seen: Mutex<taint_eviction::TaintTimes>,
+    taint_times: Mutex<taint_eviction::TaintTimes>,
 }
 
 impl Controller for TaintEvictionController {
@@ -284,7 +292,7 @@ impl Controller for TaintEvictionController {
         let Some(node) = self.caches.nodes.read()?.get("", name) else { return Ok(Plan::nothing()) };
         let mut taints = Vec::new();
         for taint in node::no_execute_taints(&node) {
-            taints.push((taint, lock(&self.seen).since(name, taint, now)));
+            taints.push((taint, lock(&self.taint_times).since(name, taint, now)));
         }
         Ok(taint_eviction::plan(&taint_eviction::Input { pod: &pod, taints: &taints, now }))
     }
@@ -300,7 +308,7 @@ impl TaintEvictionController {
         if old == new {
             return Ok(Vec::new());
         }
-        lock(&self.seen).retain(&change.key.name, &new);
+        lock(&self.taint_times).retain(&change.key.name, &new);
         Ok(self.caches.pods_on(&change.key.name)?.iter().map(|p| Key::of(&**p)).collect())
     }
 }
@@ -309,7 +317,7 @@ struct PodGcController {
     client: Client,
     caches: Caches,
     /// When each missing node was first found missing.
-    gone: Mutex<HashMap<String, Timestamp>>,
+    missing_since: Mutex<HashMap<String, Timestamp>>,
 }
 
 impl Controller for PodGcController {
@@ -329,8 +337,8 @@ impl Controller for PodGcController {
             return Ok(mirror_pods::plan(&pod, &self.client.get::<Node>("", node).await?));
         }
         let is_out_of_service = cached.is_some_and(|node| node::is_out_of_service(&node));
-        let there = node.is_empty() || self.caches.nodes.read()?.exists(&Key::new("", node));
-        let node_gone = (!there).then(|| *lock(&self.gone).entry(node.to_owned()).or_insert(now));
+        let node_exists = node.is_empty() || self.caches.nodes.read()?.exists(&Key::new("", node));
+        let node_gone = (!node_exists).then(|| *lock(&self.missing_since).entry(node.to_owned()).or_insert(now));
         Ok(pod_gc::plan(&pod_gc::Input { pod: &pod, node_gone, is_out_of_service, now }))
     }
 }
@@ -345,8 +353,8 @@ impl PodGcController {
                 return Ok(Vec::new());
             }
             (Some(_), Some(_)) => None,
-            (_, None) => lock(&self.gone).insert(change.key.name.clone(), runner::now()),
-            (None, _) => lock(&self.gone).remove(&change.key.name),
+            (_, None) => lock(&self.missing_since).insert(change.key.name.clone(), runner::now()),
+            (None, _) => lock(&self.missing_since).remove(&change.key.name),
         };
         Ok(self.caches.pods_on(&change.key.name)?.iter().map(|p| Key::of(&**p)).collect())
     }

@@ -8,7 +8,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family, OfFamily},
+    ip_family::{Dual, Family, HasIpFamily},
 };
 use client::object;
 use k8s_openapi::api::core::v1::Node;
@@ -37,22 +37,22 @@ pub fn cidrs_in_use<'a>(
     pods: impl IntoIterator<Item = &'a Pod>,
     cluster: Dual<Cidr>,
 ) -> BTreeMap<String, BTreeSet<Cidr>> {
-    let mut shares = BTreeMap::<String, BTreeSet<Cidr>>::new();
+    let mut cidrs_by_node = BTreeMap::<String, BTreeSet<Cidr>>::new();
     for pod in pods.into_iter().filter(|pod| !pod_util::is_finished(pod)) {
         // A `hostNetwork` pod's address is outside the cluster CIDR.
         let status = pod.status.iter();
         let ips = status.flat_map(|s| s.pod_ip.iter().chain(s.pod_ips.iter().flatten().map(|ip| &ip.ip)));
-        for share in ips.filter_map(|ip| node_cidr_of(ip.parse().ok()?, cluster)) {
-            shares.entry(pod_util::node(pod).to_owned()).or_default().insert(share);
+        for node_cidr in ips.filter_map(|ip| node_cidr_of(ip.parse().ok()?, cluster)) {
+            cidrs_by_node.entry(pod_util::node(pod).to_owned()).or_default().insert(node_cidr);
         }
     }
-    shares
+    cidrs_by_node
 }
 
 /// Returns the node-sized CIDR that contains a pod address.
 fn node_cidr_of(ip: IpAddr, cluster: Dual<Cidr>) -> Option<Cidr> {
     let cluster = cluster.get(Family::of(ip))?;
-    Cidr::containing(ip, node_prefix(cluster)).filter(|share| share.overlaps(cluster))
+    Cidr::containing(ip, node_prefix(cluster)).filter(|node_cidr| node_cidr.overlaps(cluster))
 }
 
 /// The existing allocations.
@@ -61,7 +61,7 @@ pub struct CidrUsage {
     /// Unavailable CIDRs: those of other nodes, and those used by pods of a deleted node.
     pub taken: BTreeSet<Cidr>,
     /// The CIDRs of this node's existing pods, from an earlier registration.
-    pub own: BTreeSet<Cidr>,
+    pub previous: BTreeSet<Cidr>,
 }
 
 impl CidrUsage {
@@ -72,25 +72,27 @@ impl CidrUsage {
         cluster: Dual<Cidr>,
     ) -> CidrUsage {
         let mut taken = taken(nodes.clone());
-        let settled = |n: &&Node| n.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some());
-        let settled: BTreeSet<&str> = nodes.into_iter().filter(settled).map(object::name).collect();
+        let allocated_nodes = |n: &&Node| n.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some());
+        let allocated_nodes: BTreeSet<&str> = nodes.into_iter().filter(allocated_nodes).map(object::name).collect();
         let mut cidrs_in_use = cidrs_in_use(pods, cluster);
-        let own = cidrs_in_use.remove(object::name(node)).unwrap_or_default();
-        let orphaned = cidrs_in_use.into_iter().filter(|(name, _)| !settled.contains(&name[..]));
-        taken.extend(orphaned.flat_map(|(_, shares)| shares));
-        CidrUsage { cluster, taken, own }
+        let previous = cidrs_in_use.remove(object::name(node)).unwrap_or_default();
+        let orphaned = cidrs_in_use.into_iter().filter(|(name, _)| !allocated_nodes.contains(&name[..]));
+        taken.extend(orphaned.flat_map(|(_, cidrs)| cidrs));
+        CidrUsage { cluster, taken, previous }
     }
 }
 
-pub fn plan(node: &Node, shares: &CidrUsage) -> Plan {
-    let has = node.spec.as_ref().and_then(|s| s.pod_cidr.as_deref()).is_some_and(|c| !c.is_empty());
-    if has || object::is_deleting(node) {
+pub fn plan(node: &Node, usage: &CidrUsage) -> Plan {
+    let has_cidr = node.spec.as_ref().and_then(|s| s.pod_cidr.as_deref()).is_some_and(|c| !c.is_empty());
+    if has_cidr || object::is_deleting(node) {
         return Plan::nothing();
     }
-    let is_free = |own: &Cidr| !shares.taken.iter().any(|taken| taken.overlaps(*own));
-    let own = |cluster: Cidr| shares.own.iter().copied().find(|own| own.overlaps(cluster) && is_free(own));
-    let share = |cluster| own(cluster).or_else(|| first_free(cluster, &shares.taken)).ok_or(cluster);
-    let allocated: Result<Vec<Cidr>, Cidr> = shares.cluster.iter().map(share).collect();
+    let is_free = |candidate: &Cidr| !usage.taken.iter().any(|taken| taken.overlaps(*candidate));
+    let previous_cidr = |cluster: Cidr| {
+        usage.previous.iter().copied().find(|previous_cidr| previous_cidr.overlaps(cluster) && is_free(previous_cidr))
+    };
+    let node_cidr = |cluster| previous_cidr(cluster).or_else(|| first_free(cluster, &usage.taken)).ok_or(cluster);
+    let allocated: Result<Vec<Cidr>, Cidr> = usage.cluster.iter().map(node_cidr).collect();
     let allocated: Vec<String> = match allocated {
         Ok(allocated) => allocated.iter().map(Cidr::to_string).collect(),
         Err(full) => return report_exhausted(node, full),
@@ -116,10 +118,10 @@ fn report_exhausted(node: &Node, full: Cidr) -> Plan {
 fn first_free(cluster: Cidr, taken: &BTreeSet<Cidr>) -> Option<Cidr> {
     let foreign: Vec<Cidr> = taken.iter().copied().filter(|c| c.overlaps(cluster)).collect();
     let mut next = foreign.iter().peekable();
-    cluster.subnets(node_prefix(cluster)).find(|share| {
+    cluster.subnets(node_prefix(cluster)).find(|node_cidr| {
         // Both are sorted, so a CIDR that ends below this candidate cannot overlap a later one.
-        while next.next_if(|c| c.last() < share.base()).is_some() {}
-        !next.peek().is_some_and(|c| c.overlaps(*share))
+        while next.next_if(|c| c.last() < node_cidr.base()).is_some() {}
+        !next.peek().is_some_and(|c| c.overlaps(*node_cidr))
     })
 }
 
@@ -153,11 +155,11 @@ mod tests {
             ("fd00::/112", &[], Some("fd00::/112")),
             ("fd00::/63", &["fd00::/64", "fd00:0:0:1::/64"], None),
         ];
-        for (cluster, taken, wanted) in cases {
+        for (cluster, taken, expected) in cases {
             let taken = taken.iter().map(|t| cidr(t)).collect();
             assert_eq!(
                 first_free(cidr(cluster), &taken).map(|c| c.to_string()).as_deref(),
-                wanted,
+                expected,
                 "{cluster} {taken:?}"
             );
         }
@@ -172,16 +174,16 @@ mod tests {
 
     #[test]
     fn re_registered_node_keeps_cidr_of_its_pods() {
-        let on = |node: &str, ip: &str| {
+        let pod_on = |node: &str, ip: &str| {
             let mut pod = crate::testing::running("p", node, None);
             pod.status.get_or_insert_default().pod_ip = Some(ip.to_owned());
             pod
         };
         let nodes = [node("a", Some("10.244.1.0/24"))];
-        let mut done = on("b", "10.244.7.9");
+        let mut done = pod_on("b", "10.244.7.9");
         done.status.get_or_insert_default().phase = Some("Succeeded".to_owned());
-        let pods = [on("a", "10.244.1.3"), on("b", "10.244.0.4"), on("c", "10.244.3.4"), done];
-        // (node, nodes, share)
+        let pods = [pod_on("a", "10.244.1.3"), pod_on("b", "10.244.0.4"), pod_on("c", "10.244.3.4"), done];
+        // (node name, existing nodes, expected CIDR)
         let table: [(&str, &[Node], &str); 5] = [
             ("b", &nodes, "10.244.0.0/24"),
             ("c", &nodes, "10.244.3.0/24"),
@@ -191,8 +193,8 @@ mod tests {
             ("b", &[node("a", Some("10.244.0.0/24"))], "10.244.1.0/24"),
             ("new", &[node("b", Some("10.244.5.0/24")), node("a", Some("10.244.1.0/24"))], "10.244.0.0/24"),
         ];
-        for (name, nodes, share) in table {
-            assert_eq!(allocated(name, nodes, &pods).as_deref(), Some(share), "{name} {nodes:?}");
+        for (name, nodes, node_cidr) in table {
+            assert_eq!(allocated(name, nodes, &pods).as_deref(), Some(node_cidr), "{name} {nodes:?}");
         }
     }
 
@@ -208,17 +210,17 @@ mod tests {
     #[test]
     fn all_nodes_get_distinct_cidrs() {
         let mut nodes = Vec::new();
-        let shares = |node: &Node, nodes: &[Node]| CidrUsage::of(node, nodes, &[], cidr("10.244.0.0/16").into());
+        let usage = |node: &Node, nodes: &[Node]| CidrUsage::of(node, nodes, &[], cidr("10.244.0.0/16").into());
         for i in 0..256 {
             let new = node(&format!("n{i}"), None);
-            let plan = plan(&new, &shares(&new, &nodes));
+            let plan = plan(&new, &usage(&new, &nodes));
             let Action::Merge { patch, .. } = &plan.steps[0].writes[0].action else { panic!("a patch: {plan:?}") };
             nodes.push(node(&format!("n{i}"), patch["spec"]["podCIDR"].as_str()));
         }
         assert_eq!(taken(&nodes).len(), 256);
-        let late = node("late", None);
-        let full = plan(&late, &shares(&late, &nodes));
+        let extra_node = node("late", None);
+        let full = plan(&extra_node, &usage(&extra_node, &nodes));
         assert!(full.steps[0].writes[0].events.is_some());
-        assert_eq!(plan(&nodes[0], &shares(&nodes[0], &nodes)), Plan::nothing());
+        assert_eq!(plan(&nodes[0], &usage(&nodes[0], &nodes)), Plan::nothing());
     }
 }

@@ -37,10 +37,10 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 const MONITORED_CONDITIONS: &[&str] = &["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// Returns a node's grace period. A node with a longer Lease duration renews less often and gets longer.
-pub fn grace(usual: Duration, lease: Option<&Lease>) -> Duration {
-    let lasts = lease.and_then(|lease| u64::try_from(lease.spec.as_ref()?.lease_duration_seconds?).ok());
-    let lasts = Duration::from_secs(lasts.unwrap_or_default()).min(MAX_LEASE_DURATION);
-    usual + lasts.saturating_sub(NODE_MONITOR_GRACE)
+pub fn grace(base: Duration, lease: Option<&Lease>) -> Duration {
+    let lease_duration = lease.and_then(|lease| u64::try_from(lease.spec.as_ref()?.lease_duration_seconds?).ok());
+    let lease_duration = Duration::from_secs(lease_duration.unwrap_or_default()).min(MAX_LEASE_DURATION);
+    base + lease_duration.saturating_sub(NODE_MONITOR_GRACE)
 }
 
 pub struct Input<'a> {
@@ -58,14 +58,14 @@ pub struct Input<'a> {
 
 pub fn plan(input: &Input<'_>) -> Plan {
     let node = input.node;
-    let left = remaining(input.last_heartbeat, input.grace, input.now);
-    let silent = left.is_none();
-    if silent && (readiness(node) != "Unknown" || condition(node, "Ready").is_none()) {
+    let grace_left = remaining(input.last_heartbeat, input.grace, input.now);
+    let is_unresponsive = grace_left.is_none();
+    if is_unresponsive && (readiness(node) != "Unknown" || condition(node, "Ready").is_none()) {
         // The other writes need the resource version that this one produces. They follow in the reconcile that it
         // triggers.
         return Plan::nothing().then(Step::parallel(vec![mark_unknown(node, input.now)]));
     }
-    let pods = input.pods.iter().filter(|p| silent && pod_util::is_ready(p));
+    let pods = input.pods.iter().filter(|p| is_unresponsive && pod_util::is_ready(p));
     let mut writes: Vec<Write> = pods.map(|p| mark_pod_not_ready(p, input.now)).collect();
     // Leave a node without a `Ready` condition alone, to avoid conflicting with the client that is creating it.
     if condition(node, "Ready").is_some() {
@@ -76,7 +76,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         Drain::In(delay) => Some(delay),
         Drain::ZoneUnhealthy | Drain::ClusterDown => Some(RECHECK_INTERVAL),
     };
-    Plan::nothing().then(Step::parallel(writes)).requeue_after(left).requeue_after(delay)
+    Plan::nothing().then(Step::parallel(writes)).requeue_after(grace_left).requeue_after(delay)
 }
 
 /// Sets the node's conditions to `Unknown`.
@@ -84,12 +84,12 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Write {
     let old = node.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
     let mut conditions = old.clone();
     for kind in MONITORED_CONDITIONS {
-        let never = !conditions.iter().any(|c| c.type_ == *kind);
-        if never {
+        let never_reported = !conditions.iter().any(|c| c.type_ == *kind);
+        if never_reported {
             conditions.push(NodeCondition { type_: (*kind).to_owned(), ..NodeCondition::default() });
         }
         for c in conditions.iter_mut().filter(|c| c.type_ == *kind && c.status != "Unknown") {
-            let (reason, message) = if never {
+            let (reason, message) = if never_reported {
                 ("NodeStatusNeverUpdated", "Kubelet never posted node status.")
             } else {
                 ("NodeStatusUnknown", "Kubelet stopped posting node status.")
@@ -133,27 +133,28 @@ fn sync_taints(input: &Input<'_>, ready: &str) -> Option<Write> {
         "False" => Some(NOT_READY),
         _ => Some(UNREACHABLE),
     };
-    let had = taints(node);
-    let keeps_off = |key: &str| key == CORDONED || CONDITION_TAINTS.iter().any(|(_, taint)| *taint == key);
-    let ours = |t: &Taint| t.key == NOT_READY || t.key == UNREACHABLE || t.effect == NO_SCHEDULE && keeps_off(&t.key);
+    let existing = taints(node);
+    let is_condition_taint = |key: &str| key == CORDONED || CONDITION_TAINTS.iter().any(|(_, taint)| *taint == key);
+    let is_managed =
+        |t: &Taint| t.key == NOT_READY || t.key == UNREACHABLE || t.effect == NO_SCHEDULE && is_condition_taint(&t.key);
     // Keep an existing taint's `timeAdded`, from which tolerations count.
-    let had_or_new = |key: &str, effect: &str| {
+    let existing_or_new = |key: &str, effect: &str| {
         let new =
             || Taint { key: key.to_owned(), effect: effect.to_owned(), time_added: Some(Time(input.now)), value: None };
-        had.iter().find(|t| t.key == key && t.effect == effect).cloned().unwrap_or_else(new)
+        existing.iter().find(|t| t.key == key && t.effect == effect).cloned().unwrap_or_else(new)
     };
-    let mut wanted: Vec<Taint> = had.iter().filter(|t| !ours(t)).cloned().collect();
+    let mut desired: Vec<Taint> = existing.iter().filter(|t| !is_managed(t)).cloned().collect();
     for effect in [NO_SCHEDULE, NO_EXECUTE] {
         let Some(key) = cause else { continue };
         if effect == NO_SCHEDULE || input.drain == Drain::Now {
-            wanted.push(had_or_new(key, effect));
+            desired.push(existing_or_new(key, effect));
         }
     }
-    wanted.extend(condition_taints(node).into_iter().map(|key| had_or_new(key, NO_SCHEDULE)));
-    let same = had.len() == wanted.len() && had.iter().all(|t| wanted.contains(t));
+    desired.extend(condition_taints(node).into_iter().map(|key| existing_or_new(key, NO_SCHEDULE)));
+    let same = existing.len() == desired.len() && existing.iter().all(|t| desired.contains(t));
     let patch = json!({
         "metadata": { "resourceVersion": node.metadata.resource_version },
-        "spec": { "taints": if wanted.is_empty() { serde_json::Value::Null } else { json!(wanted) } },
+        "spec": { "taints": if desired.is_empty() { serde_json::Value::Null } else { json!(desired) } },
     });
     (!same).then(|| Write::merge(ObjectRef::of(node), Subresource::Main, patch))
 }
@@ -217,7 +218,7 @@ mod tests {
         let taints = patch["spec"]["taints"].as_array().cloned().unwrap_or_default();
         taints
             .iter()
-            .map(|t| format!("{}:{}", t["key"].as_str().expect("a key"), t["effect"].as_str().expect("one")))
+            .map(|t| format!("{}:{}", t["key"].as_str().expect("a key"), t["effect"].as_str().expect("an effect")))
             .collect()
     }
 
@@ -236,17 +237,17 @@ mod tests {
         assert_eq!(plan, Plan::nothing().requeue_after(Some(Duration::from_secs(30))));
         let plan = run(&node("True", &[]), 990, Drain::Now, &[]);
         assert_eq!(plan.steps, vec![], "nothing to undo once it reports");
-        let silent = patches(&run(&new, 900, Drain::Now, &[]));
-        assert_eq!(silent[0].2["status"]["conditions"][0]["reason"], "NodeStatusNeverUpdated");
+        let status_patches = patches(&run(&new, 900, Drain::Now, &[]));
+        assert_eq!(status_patches[0].2["status"]["conditions"][0]["reason"], "NodeStatusNeverUpdated");
     }
 
     #[test]
     fn marks_unresponsive_node_and_its_pods() {
         let pods = [Arc::new(running("a", "n", Some(1))), Arc::new(running("b", "n", None))];
-        let silent = patches(&run(&node("True", &[]), 960, Drain::Now, &pods));
-        assert_eq!(silent.len(), 1, "{silent:?}");
-        assert_eq!(silent[0].2["status"]["conditions"][0]["reason"], "NodeStatusUnknown");
-        assert_eq!(silent[0].2["status"]["conditions"][1]["reason"], "NodeStatusNeverUpdated");
+        let status_patches = patches(&run(&node("True", &[]), 960, Drain::Now, &pods));
+        assert_eq!(status_patches.len(), 1, "{status_patches:?}");
+        assert_eq!(status_patches[0].2["status"]["conditions"][0]["reason"], "NodeStatusUnknown");
+        assert_eq!(status_patches[0].2["status"]["conditions"][1]["reason"], "NodeStatusNeverUpdated");
         let plan = run(&node("Unknown", &[]), 960, Drain::Now, &pods);
         let patches = patches(&plan);
         assert_eq!(patches.len(), 2, "{patches:?}");
@@ -272,11 +273,11 @@ mod tests {
             (node("False", &both(NOT_READY)), Drain::ClusterDown, Some(vec!["not-ready:NoSchedule"])),
             (node("False", &[]), Drain::ZoneUnhealthy, Some(vec!["not-ready:NoSchedule"])),
         ];
-        for (i, (node, drain, wanted)) in cases.into_iter().enumerate() {
+        for (i, (node, drain, desired)) in cases.into_iter().enumerate() {
             let patches = patches(&run(&node, 990, drain, &[]));
             let keys = patches.first().map(|p| taint_keys(&p.2));
             let keys = keys.map(|k| k.iter().map(|t| t.replace("node.kubernetes.io/", "")).collect::<Vec<_>>());
-            assert_eq!(keys, wanted.map(|w| w.iter().map(|t| (*t).to_owned()).collect()), "case {i}");
+            assert_eq!(keys, desired.map(|w| w.iter().map(|t| (*t).to_owned()).collect()), "case {i}");
         }
     }
 

@@ -26,7 +26,8 @@ pub fn stale_owner<'a>(pod: &'a Pod, node: &Node) -> Option<&'a OwnerReference> 
     owner(pod).filter(|owner| owner.uid != object::uid(node) && !object::is_deleting(pod))
 }
 
-/// Hands the pod to a Node that continues its owner. Any other Node may be another machine, which must not run it.
+/// Transfers the pod to a Node that re-registered as its owner. Any other Node may be another machine, which must not
+/// run it.
 pub fn plan(pod: &Pod, node: &Node) -> Plan {
     let Some(owner) = stale_owner(pod, node) else { return Plan::nothing() };
     let write = if object::annotation(node, PREVIOUS_UID) == Some(owner.uid.as_str()) {
@@ -47,7 +48,7 @@ mod tests {
     use crate::framework::plan::Action;
 
     #[test]
-    fn only_a_node_that_continues_the_owner_adopts_a_mirror_pod() {
+    fn only_a_re_registered_node_adopts_a_mirror_pod() {
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "old"});
         for (annotation, uid, previous, expected) in [
             (MIRROR, "old", "older", ""),
@@ -59,12 +60,12 @@ mod tests {
             let pod: Pod = from_value(json!({"metadata": metadata, "spec": {"nodeName": "n"}})).expect("a pod");
             let metadata = json!({"name": "n", "uid": uid, "annotations": {PREVIOUS_UID: previous}});
             let plan = plan(&pod, &from_value(json!({"metadata": metadata})).expect("a node"));
-            let done = plan.writes().next().map_or("", |write| match &write.action {
+            let action = plan.writes().next().map_or("", |write| match &write.action {
                 Action::Merge { patch, .. } if patch["metadata"]["ownerReferences"][0]["uid"] == uid => "adopt",
                 Action::Delete { .. } => "delete",
                 other => panic!("unexpected write: {other:?}"),
             });
-            assert_eq!(done, expected, "{annotation} {uid} {previous}");
+            assert_eq!(action, expected, "{annotation} {uid} {previous}");
         }
     }
 }

@@ -32,15 +32,15 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let pod = input.pod;
     if pod_util::node(pod).is_empty() {
         // No kubelet will ever finish this deletion.
-        let go = object::is_deleting(pod).then(|| delete(pod));
-        return Plan::nothing().then(Step::parallel(go.into_iter().collect()));
+        let deletion = object::is_deleting(pod).then(|| delete(pod));
+        return Plan::nothing().then(Step::parallel(deletion.into_iter().collect()));
     }
     let message = match input.node_gone {
         None if input.is_out_of_service && object::is_deleting(pod) => "PodGC: node is out of service",
         None => return Plan::nothing(),
-        Some(gone) => {
-            if let Some(left) = remaining(gone, QUARANTINE, input.now) {
-                return Plan::nothing().requeue_after(Some(left));
+        Some(missing_since) => {
+            if let Some(delay) = remaining(missing_since, QUARANTINE, input.now) {
+                return Plan::nothing().requeue_after(Some(delay));
             }
             "PodGC: node no longer exists"
         }
@@ -51,15 +51,15 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
 /// Deletes the oldest terminated pods beyond `max`.
 pub fn delete_excess_terminated(pods: &[Arc<Pod>], max: usize) -> Plan {
-    let is_kept = |pod: &&Pod| pod_util::is_finished(pod) && !object::is_deleting(*pod);
-    let mut ended: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(is_kept).collect();
-    let surplus = ended.len().saturating_sub(max);
+    let is_terminated = |pod: &&Pod| pod_util::is_finished(pod) && !object::is_deleting(*pod);
+    let mut terminated: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(is_terminated).collect();
+    let surplus = terminated.len().saturating_sub(max);
     if surplus == 0 {
         return Plan::nothing();
     }
-    let age = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|at| at.0);
-    ended.sort_by(|a, b| (age(a), object::name(*a)).cmp(&(age(b), object::name(*b))));
-    Plan::nothing().then(Step::parallel(ended.into_iter().take(surplus).map(delete).collect()))
+    let age = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    terminated.sort_by(|a, b| (age(a), object::name(*a)).cmp(&(age(b), object::name(*b))));
+    Plan::nothing().then(Step::parallel(terminated.into_iter().take(surplus).map(delete).collect()))
 }
 
 fn delete(pod: &Pod) -> Write {
@@ -91,16 +91,17 @@ mod tests {
         let mut finished = running("a", "n", None);
         finished.status.as_mut().expect("a status").phase = Some("Succeeded".into());
         let cases = [
-            ("waits for a node", pod("a"), None, (0, None)),
-            ("to go before it had a node", terminating, None, (1, None)),
+            ("unscheduled", pod("a"), None, (0, None)),
+            ("terminating and unscheduled", terminating, None, (1, None)),
             ("on a node", running("a", "n", None), None, (0, None)),
             ("node just gone", running("a", "n", None), Some(990), (0, Some(Duration::from_secs(30)))),
             ("node long gone", running("a", "n", None), Some(900), (2, None)),
             ("finished, node long gone", finished, Some(900), (1, None)),
         ];
-        for (what, pod, gone, wanted) in cases {
-            let plan = plan(&Input { pod: &pod, node_gone: gone.map(at), is_out_of_service: false, now: at(1000) });
-            assert_eq!((plan.steps.len(), plan.after), wanted, "{what}");
+        for (case, pod, missing_since, expected) in cases {
+            let plan =
+                plan(&Input { pod: &pod, node_gone: missing_since.map(at), is_out_of_service: false, now: at(1000) });
+            assert_eq!((plan.steps.len(), plan.after), expected, "{case}");
         }
         let mut pod = running("a", "n", None);
         for steps in [0, 2] {
@@ -112,26 +113,26 @@ mod tests {
 
     #[test]
     fn deletes_oldest_terminated_pods() {
-        let one = |name: &str, phase: &str, created: i64| {
+        let pod_in_phase = |name: &str, phase: &str, created: i64| {
             let mut pod = running(name, "n", None);
             pod.status.as_mut().expect("a status").phase = Some(phase.into());
             pod.metadata.creation_timestamp = Some(time(created));
             Arc::new(pod)
         };
         let pods = [
-            one("runs", "Running", 1),
-            one("d", "Failed", 4),
-            one("b", "Succeeded", 3),
-            one("c", "Failed", 3),
-            one("a", "Succeeded", 5),
+            pod_in_phase("runs", "Running", 1),
+            pod_in_phase("d", "Failed", 4),
+            pod_in_phase("b", "Succeeded", 3),
+            pod_in_phase("c", "Failed", 3),
+            pod_in_phase("a", "Succeeded", 5),
         ];
         let name = |write: &Write| match &write.action {
             Action::Delete { target, .. } => target.name.clone(),
             other => panic!("unexpected write: {other:?}"),
         };
-        for (max, gone) in [(4, vec![]), (3, vec!["b"]), (2, vec!["b", "c"])] {
+        for (max, deleted) in [(4, vec![]), (3, vec!["b"]), (2, vec!["b", "c"])] {
             let names: Vec<String> = delete_excess_terminated(&pods, max).writes().map(name).collect();
-            assert_eq!(names, gone, "{max} at most");
+            assert_eq!(names, deleted, "{max} at most");
         }
     }
 }

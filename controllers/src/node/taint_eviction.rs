@@ -61,7 +61,7 @@ impl TaintTimes {
         if let Some(added) = &taint.time_added {
             return added.0.max(self.started);
         }
-        match self.undated.iter().find(|(of, known, _)| of == node && known == taint) {
+        match self.undated.iter().find(|(node_name, seen_taint, _)| node_name == node && seen_taint == taint) {
             Some((_, _, since)) => *since,
             None => {
                 self.undated.push((node.to_owned(), taint.clone(), now));
@@ -72,7 +72,7 @@ impl TaintTimes {
 
     /// Forgets taints that the node no longer has.
     pub fn retain(&mut self, node: &str, taints: &[Taint]) {
-        self.undated.retain(|(of, known, _)| of != node || taints.contains(known));
+        self.undated.retain(|(node_name, seen_taint, _)| node_name != node || taints.contains(seen_taint));
     }
 }
 
@@ -93,12 +93,12 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
     let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
     // A pod scheduled onto an already tainted node gets its full toleration time.
-    let placed = pod_util::scheduled_at(pod).unwrap_or(Timestamp::MIN);
-    match stay(input.taints, tolerations, placed) {
+    let scheduled_at = pod_util::scheduled_at(pod).unwrap_or(Timestamp::MIN);
+    match tolerated_until(input.taints, tolerations, scheduled_at) {
         Tolerated::Forever => Plan::nothing(),
         Tolerated::Never => evict(pod, &NODE_EVICTOR, input.now),
         Tolerated::Until(end) => match remaining(input.now, duration(end, input.now), input.now) {
-            Some(left) => Plan::nothing().requeue_after(Some(left)),
+            Some(delay) => Plan::nothing().requeue_after(Some(delay)),
             None => evict(pod, &NODE_EVICTOR, input.now),
         },
     }
@@ -108,36 +108,38 @@ fn duration(end: Timestamp, now: Timestamp) -> Duration {
     Duration::try_from(end.duration_since(now)).unwrap_or(Duration::ZERO)
 }
 
-/// Returns the shortest stay that any taint allows a pod scheduled at `placed`.
-fn stay(taints: &[(&Taint, Timestamp)], tolerations: &[Toleration], placed: Timestamp) -> Tolerated {
+/// Returns the shortest toleration that any taint allows a pod scheduled at `scheduled_at`.
+fn tolerated_until(taints: &[(&Taint, Timestamp)], tolerations: &[Toleration], scheduled_at: Timestamp) -> Tolerated {
     let mut end: Option<Timestamp> = None;
     for (taint, since) in taints {
         // The first matching toleration applies.
         let Some(toleration) = tolerations.iter().find(|t| tolerates(t, taint)) else { return Tolerated::Never };
         let Some(seconds) = toleration.toleration_seconds else { continue };
-        let until =
-            placed.max(*since).checked_add(jiff::SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX);
+        let until = scheduled_at
+            .max(*since)
+            .checked_add(jiff::SignedDuration::from_secs(seconds.max(0)))
+            .unwrap_or(Timestamp::MAX);
         end = Some(end.map_or(until, |e| e.min(until)));
     }
     end.map_or(Tolerated::Forever, Tolerated::Until)
 }
 
 /// Returns whether this evictor is deleting the pod.
-pub fn is_evicted(pod: &Pod, by: &Evictor) -> bool {
+pub fn is_evicted(pod: &Pod, evictor: &Evictor) -> bool {
     let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
-    object::is_deleting(pod) && conditions.iter().any(|c| c.reason.as_deref() == Some(by.reason))
+    object::is_deleting(pod) && conditions.iter().any(|c| c.reason.as_deref() == Some(evictor.reason))
 }
 
 /// Sets `DisruptionTarget` and deletes the pod.
-pub fn evict(pod: &Pod, by: &Evictor, now: Timestamp) -> Plan {
-    let conditions = pod_util::with_disruption_target(pod, by.reason, by.message, now);
+pub fn evict(pod: &Pod, evictor: &Evictor, now: Timestamp) -> Plan {
+    let conditions = pod_util::with_disruption_target(pod, evictor.reason, evictor.message, now);
     let meta = &pod.metadata;
     let patch = json!({
         "metadata": { "uid": meta.uid, "resourceVersion": meta.resource_version },
         "status": { "conditions": conditions },
     });
     let name = format!("{}/{}", object::namespace(pod), object::name(pod));
-    let event = EventNote::normal(by.event, format!("Marking for deletion Pod {name}"));
+    let event = EventNote::normal(evictor.event, format!("Marking for deletion Pod {name}"));
     let delete = Write::delete(ObjectRef::of(pod), DeleteOptions::uid(object::uid(pod))).with_events(
         reference(pod),
         Some(event),
@@ -174,21 +176,21 @@ mod tests {
 
     #[test]
     fn evicts_when_toleration_expires() {
-        let usual = [exists(NOT_READY, Some(300)), exists(UNREACHABLE, Some(300))];
-        let expel = (UNREACHABLE, 900);
+        let default_tolerations = [exists(NOT_READY, Some(300)), exists(UNREACHABLE, Some(300))];
+        let unreachable = (UNREACHABLE, 900);
         let wait = |s| (0, Some(Duration::from_secs(s)));
         let cases = [
-            ("not tolerated", &[expel][..], vec![], (2, None)),
+            ("not tolerated", &[unreachable][..], vec![], (2, None)),
             ("no taint", &[], vec![], (0, None)),
-            ("tolerated for a while", &[expel], usual.to_vec(), wait(200)),
-            ("tolerated long enough", &[(UNREACHABLE, 700)], usual.to_vec(), (2, None)),
-            ("tolerated for ever", &[expel], vec![exists(UNREACHABLE, None)], (0, None)),
-            ("another is tolerated", &[expel], vec![exists(NOT_READY, None)], (2, None)),
-            ("the shortest counts", &[expel, (NOT_READY, 800)], usual.to_vec(), wait(100)),
-            ("not for a moment", &[expel], vec![exists(UNREACHABLE, Some(-1))], (2, None)),
+            ("tolerated for a while", &[unreachable], default_tolerations.to_vec(), wait(200)),
+            ("tolerated long enough", &[(UNREACHABLE, 700)], default_tolerations.to_vec(), (2, None)),
+            ("tolerated for ever", &[unreachable], vec![exists(UNREACHABLE, None)], (0, None)),
+            ("another is tolerated", &[unreachable], vec![exists(NOT_READY, None)], (2, None)),
+            ("the shortest counts", &[unreachable, (NOT_READY, 800)], default_tolerations.to_vec(), wait(100)),
+            ("negative tolerationSeconds", &[unreachable], vec![exists(UNREACHABLE, Some(-1))], (2, None)),
             (
-                "for ever, it says first",
-                &[expel],
+                "the first matching toleration wins",
+                &[unreachable],
                 vec![exists(UNREACHABLE, None), exists(UNREACHABLE, Some(5))],
                 (0, None),
             ),
@@ -199,16 +201,16 @@ mod tests {
             let plan = plan(&Input { pod, taints: &taints, now: at(1000) });
             (plan.steps.len(), plan.after)
         };
-        for (what, taints, tolerations, wanted) in cases {
+        for (case, taints, tolerations, expected) in cases {
             let mut pod = running("a", "n", Some(1));
             pod.spec.as_mut().expect("a spec").tolerations = Some(tolerations.into());
-            assert_eq!(reconcile(&pod, taints), wanted, "{what}");
+            assert_eq!(reconcile(&pod, taints), expected, "{case}");
         }
-        let mut late = running("a", "n", Some(1));
-        late.spec.as_mut().expect("a spec").tolerations = Some(usual.to_vec().into());
-        late.metadata.creation_timestamp = Some(time(950));
-        assert_eq!(reconcile(&late, &[(UNREACHABLE, 1)]), wait(250), "its time begins when it comes");
-        late.status.get_or_insert_default().conditions = Some(
+        let mut late_pod = running("a", "n", Some(1));
+        late_pod.spec.as_mut().expect("a spec").tolerations = Some(default_tolerations.to_vec().into());
+        late_pod.metadata.creation_timestamp = Some(time(950));
+        assert_eq!(reconcile(&late_pod, &[(UNREACHABLE, 1)]), wait(250), "tolerations count from the pod's creation");
+        late_pod.status.get_or_insert_default().conditions = Some(
             [PodCondition {
                 type_: "PodScheduled".to_owned(),
                 status: "True".to_owned(),
@@ -217,18 +219,26 @@ mod tests {
             }]
             .into(),
         );
-        assert_eq!(reconcile(&late, &[(UNREACHABLE, 1)]), wait(290), "and not when it is made");
+        assert_eq!(
+            reconcile(&late_pod, &[(UNREACHABLE, 1)]),
+            wait(290),
+            "the scheduling time overrides the creation time"
+        );
     }
 
     #[test]
     fn taints_without_a_time_count_from_when_they_are_seen() {
-        let mut seen = TaintTimes::new(at(0));
+        let mut taint_times = TaintTimes::new(at(0));
         let (dated, plain) = (Taint { time_added: Some(time(5)), ..taint("a") }, taint("a"));
-        let mut since = |node: &str, taint: &Taint, now: i64| seen.since(node, taint, at(now));
+        let mut since = |node: &str, taint: &Taint, now: i64| taint_times.since(node, taint, at(now));
         assert_eq!((since("n", &dated, 10), since("n", &plain, 10), since("n", &plain, 20)), (at(5), at(10), at(10)));
-        assert_eq!((since("m", &plain, 30), since("n", &taint("b"), 30)), (at(30), at(30)), "each has its own");
-        seen.retain("n", &[taint("b")]);
-        let mut since = |node: &str, key: &str| seen.since(node, &taint(key), at(40));
+        assert_eq!(
+            (since("m", &plain, 30), since("n", &taint("b"), 30)),
+            (at(30), at(30)),
+            "times are tracked per node and taint"
+        );
+        taint_times.retain("n", &[taint("b")]);
+        let mut since = |node: &str, key: &str| taint_times.since(node, &taint(key), at(40));
         assert_eq!((since("n", "a"), since("n", "b"), since("m", "a")), (at(40), at(30), at(30)));
     }
 
@@ -247,8 +257,8 @@ mod tests {
 
     #[test]
     fn tolerations_count_from_the_controller_start_at_the_earliest() {
-        let mut seen = TaintTimes::new(at(100));
-        let mut since = |added| seen.since("n", &Taint { time_added: Some(time(added)), ..taint("a") }, at(200));
+        let mut taint_times = TaintTimes::new(at(100));
+        let mut since = |added| taint_times.since("n", &Taint { time_added: Some(time(added)), ..taint("a") }, at(200));
         assert_eq!([since(5), since(150)], [at(100), at(150)]);
     }
 }

@@ -17,10 +17,10 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval in a large unhealthy zone. In a small one, evictions stop.
 const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
 /// A zone with more nodes is large.
-const SMALL_ZONE: usize = 50;
-/// A zone is unhealthy if this percentage of its nodes is down, and more than `FEW` nodes.
+const MAX_SMALL_ZONE_NODES: usize = 50;
+/// A zone is unhealthy if this percentage of its nodes is down, and more than `MAX_DOWN_IN_HEALTHY_ZONE` nodes.
 const UNHEALTHY_ZONE_PERCENT: usize = 55;
-const FEW: usize = 2;
+const MAX_DOWN_IN_HEALTHY_ZONE: usize = 2;
 /// Excludes a node from its zone's health.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 
@@ -43,36 +43,36 @@ pub struct Peer<'a> {
     pub is_healthy: bool,
 }
 
-/// `all` includes `node`.
-pub fn drain(node: &Node, all: &[Peer<'_>], now: Timestamp) -> Drain {
-    let counts = |peer: &&Peer<'_>| label(peer.node, EXCLUDED).is_none();
-    if all.iter().any(|peer| counts(&peer)) && !all.iter().filter(counts).any(|peer| peer.is_healthy) {
+/// Decides whether to evict the pods of `node`. `peers` includes `node`.
+pub fn drain(node: &Node, peers: &[Peer<'_>], now: Timestamp) -> Drain {
+    let is_counted = |peer: &&Peer<'_>| label(peer.node, EXCLUDED).is_none();
+    if peers.iter().any(|peer| is_counted(&peer)) && !peers.iter().filter(is_counted).any(|peer| peer.is_healthy) {
         return Drain::ClusterDown;
     }
     if drain_taint(node).is_some() {
         return Drain::Now;
     }
-    let own = zone(node);
-    let in_zone: Vec<&Peer<'_>> = all.iter().filter(|peer| zone(peer.node) == own).collect();
-    let counted = || in_zone.iter().copied().filter(counts);
+    let node_zone = zone(node);
+    let in_zone: Vec<&Peer<'_>> = peers.iter().filter(|peer| zone(peer.node) == node_zone).collect();
+    let counted = || in_zone.iter().copied().filter(is_counted);
     let Some(interval) = eviction_interval(counted().count(), counted().filter(|peer| !peer.is_healthy).count()) else {
         return Drain::ZoneUnhealthy;
     };
     let latest = in_zone.iter().filter_map(|peer| Some(drain_taint(peer.node)?.time_added.as_ref()?.0)).max();
-    let first = latest.and_then(|latest| remaining(latest, interval, now)).unwrap_or_default().min(interval);
+    let first_delay = latest.and_then(|latest| remaining(latest, interval, now)).unwrap_or_default().min(interval);
     // Order by name, so that concurrent reconciles agree on the next node.
-    let waits = |peer: &Peer<'_>| {
+    let is_waiting = |peer: &Peer<'_>| {
         !peer.is_healthy && condition(peer.node, "Ready").is_some() && drain_taint(peer.node).is_none()
     };
-    let ahead = in_zone.iter().filter(|peer| waits(peer) && name(peer.node) < name(node)).count();
-    let wait = first + interval * ahead as u32;
+    let ahead = in_zone.iter().filter(|peer| is_waiting(peer) && name(peer.node) < name(node)).count();
+    let wait = first_delay + interval * ahead as u32;
     if wait.is_zero() { Drain::Now } else { Drain::In(wait) }
 }
 
 /// Returns the eviction interval. A zone that is entirely down while others work has really failed.
 fn eviction_interval(nodes: usize, down: usize) -> Option<Duration> {
-    match down > FEW && down < nodes && down * 100 >= nodes * UNHEALTHY_ZONE_PERCENT {
-        true => (nodes > SMALL_ZONE).then_some(SECONDARY_EVICTION_INTERVAL),
+    match down > MAX_DOWN_IN_HEALTHY_ZONE && down < nodes && down * 100 >= nodes * UNHEALTHY_ZONE_PERCENT {
+        true => (nodes > MAX_SMALL_ZONE_NODES).then_some(SECONDARY_EVICTION_INTERVAL),
         false => Some(EVICTION_INTERVAL),
     }
 }
@@ -94,9 +94,12 @@ mod tests {
 
     /// Spaces separate zones, and each character is a node: `u` up, `d` down, `x` down and excluded, a digit tainted
     /// that many seconds ago. `D` is the node under test, or `T` if it is already tainted.
-    fn decided(cluster: &str) -> Drain {
-        let letters = cluster.split(' ').enumerate().flat_map(|(zone, nodes)| nodes.chars().map(move |it| (zone, it)));
-        let node = |(nth, (zone, letter)): (usize, (usize, char))| {
+    fn decide(cluster: &str) -> Drain {
+        let letters = cluster
+            .split(' ')
+            .enumerate()
+            .flat_map(|(zone, nodes)| nodes.chars().map(move |state_letter| (zone, state_letter)));
+        let node = |(index, (zone, letter)): (usize, (usize, char))| {
             let mut labels = json!({"topology.kubernetes.io/zone": zone.to_string()});
             if letter == 'x' {
                 labels[EXCLUDED] = "".into();
@@ -104,15 +107,15 @@ mod tests {
             let since = letter.to_digit(10).or((letter == 'T').then_some(0));
             let taint = |since| json!({"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": time(100 - since)});
             let node = json!({
-                "metadata": {"name": format!("n{nth:03}"), "labels": labels},
+                "metadata": {"name": format!("n{index:03}"), "labels": labels},
                 "spec": {"taints": Vec::from_iter(since.map(i64::from).map(taint))},
                 "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]},
             });
             (letter, serde_json::from_value::<Node>(node).expect("a node"))
         };
         let nodes: Vec<_> = letters.enumerate().map(node).collect();
-        let all: Vec<_> = nodes.iter().map(|(letter, node)| Peer { node, is_healthy: *letter == 'u' }).collect();
-        drain(&nodes.iter().find(|(letter, _)| letter.is_uppercase()).expect("one is asked about").1, &all, at(100))
+        let peers: Vec<_> = nodes.iter().map(|(letter, node)| Peer { node, is_healthy: *letter == 'u' }).collect();
+        drain(&nodes.iter().find(|(letter, _)| letter.is_uppercase()).expect("a node under test").1, &peers, at(100))
     }
 
     #[test]
@@ -136,7 +139,7 @@ mod tests {
             ("D", Drain::ClusterDown),
             ("Td dd", Drain::ClusterDown),
         ] {
-            assert_eq!(decided(cluster), expected, "{cluster}");
+            assert_eq!(decide(cluster), expected, "{cluster}");
         }
     }
 }

@@ -21,38 +21,38 @@ use crate::{
         workqueue::WorkItem,
     },
     persistentvolume::{
-        ClaimInput, PodUse, VolumeInput, default_class_name, is_for, plan_claim, plan_pod, plan_volume,
+        ClaimInput, PodUse, VolumeInput, default_class_name, matches_claim_ref, plan_claim, plan_pod, plan_volume,
     },
 };
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let [of_pods, of_claims] = [(); 2].map(|()| caches.clone());
+    let [for_pods, for_claims] = [(); 2].map(|()| caches.clone());
     let triggers = Triggers::new()
         .try_on(&caches.pods, "a pod needs an ephemeral volume", move |change| {
             let Some(pod) = &change.new else { return Ok(Vec::new()) };
-            Ok(if needs_ephemeral_claim(&of_pods, pod)? { vec![change.key.clone()] } else { Vec::new() })
+            Ok(if needs_ephemeral_claim(&for_pods, pod)? { vec![change.key.clone()] } else { Vec::new() })
         })
         // Any deleted claim may free the name that an ephemeral volume needs.
         .try_on(&caches.claims, "a claim is gone", move |change| {
-            Ok(if change.new.is_none() { ephemeral_owners(&of_claims, &change.key)? } else { Vec::new() })
+            Ok(if change.new.is_none() { ephemeral_owners(&for_claims, &change.key)? } else { Vec::new() })
         });
     builder.run(
         Arc::new(EphemeralVolumeController { caches: caches.clone(), client: builder.executor.client.clone() }),
         triggers,
     );
-    let [of_claims, of_volumes, of_classes, of_nodes, of_pods] = [(); 5].map(|()| caches.clone());
+    let [for_claims, for_volumes, for_classes, for_nodes, for_pods] = [(); 5].map(|()| caches.clone());
     let triggers = Triggers::new()
-        .try_on(&caches.claims, "the claim changed", move |change| keys_for_claim(&of_claims, change))
-        .try_on(&caches.volumes, "a volume changed", move |change| keys_for_volume(&of_volumes, change))
+        .try_on(&caches.claims, "the claim changed", move |change| keys_for_claim(&for_claims, change))
+        .try_on(&caches.volumes, "a volume changed", move |change| keys_for_volume(&for_volumes, change))
         .try_on(&caches.storage_classes, "a class changed", move |change| {
             // Claims without a class may get this one as the default.
-            pending_claims(&of_classes, |claim| [change.key.name.as_str(), ""].contains(&class(claim)))
+            pending_claims(&for_classes, |claim| [change.key.name.as_str(), ""].contains(&class(claim)))
         })
         .try_on(&caches.nodes, "a node was added or deleted", move |change: &Change<Node>| {
-            Ok(if change.old.is_some() == change.new.is_some() { Vec::new() } else { claims_and_volumes(&of_nodes)? })
+            Ok(if change.old.is_some() == change.new.is_some() { Vec::new() } else { claims_and_volumes(&for_nodes)? })
         })
-        .try_on(&caches.pods, "a pod started or stopped using claims", move |change| keys_for_pod(&of_pods, change));
+        .try_on(&caches.pods, "a pod started or stopped using claims", move |change| keys_for_pod(&for_pods, change));
     builder.run(Arc::new(PersistentVolumeController { caches, client: builder.executor.client.clone() }), triggers);
 }
 
@@ -64,22 +64,26 @@ fn pending_claims(caches: &Caches, predicate: impl Fn(&PersistentVolumeClaim) ->
 fn keys_for_claim(caches: &Caches, change: &Change<PersistentVolumeClaim>) -> Result<Vec<Key>, NotSynced> {
     // A deleted claim releases its volume.
     let volumes = if change.new.is_none() { claimed_by(caches.volumes.read()?, &change.key) } else { Vec::new() };
-    let named = change.new.iter().filter_map(|claim| Some(Key::new("", volume_name(claim)?)));
-    Ok([change.key.clone()].into_iter().chain(named).chain(volumes.iter().map(|volume| Key::of(&**volume))).collect())
+    let bound_volume = change.new.iter().filter_map(|claim| Some(Key::new("", volume_name(claim)?)));
+    Ok([change.key.clone()]
+        .into_iter()
+        .chain(bound_volume)
+        .chain(volumes.iter().map(|volume| Key::of(&**volume)))
+        .collect())
 }
 
 fn keys_for_volume(caches: &Caches, change: &Change<PersistentVolume>) -> Result<Vec<Key>, NotSynced> {
-    let holder = change.new.iter().chain(&change.old).find_map(|volume| claim_ref(volume));
+    let claim_key = change.new.iter().chain(&change.old).find_map(|volume| claim_ref(volume));
     // A claim may name a volume before it exists, and any pending claim may bind a free one.
-    let waiting = if holder.is_none() { caches.claims_with("")? } else { Vec::new() };
+    let waiting = if claim_key.is_none() { caches.claims_with("")? } else { Vec::new() };
     let others = caches.claims_with(&change.key.name)?.into_iter().chain(waiting).map(|claim| Key::of(&*claim));
-    Ok([change.key.clone()].into_iter().chain(holder).chain(others).collect())
+    Ok([change.key.clone()].into_iter().chain(claim_key).chain(others).collect())
 }
 
 /// Returns the claims of a changed pod, whose `Unused` condition and protection depend on it.
 fn keys_for_pod(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
-    let uses = |pod: &Option<Arc<Pod>>| pod.as_ref().map(|pod| (object::uid(&**pod).to_owned(), PodUse::of(pod)));
-    if uses(&change.old) == uses(&change.new) {
+    let usage = |pod: &Option<Arc<Pod>>| pod.as_ref().map(|pod| (object::uid(&**pod).to_owned(), PodUse::of(pod)));
+    if usage(&change.old) == usage(&change.new) {
         return Ok(Vec::new());
     }
     let mut keys = Vec::new();
@@ -99,7 +103,7 @@ fn claims_and_volumes(caches: &Caches) -> Result<Vec<Key>, NotSynced> {
 /// Returns the pods with an ephemeral claim of this name, which starts with the pod name and a hyphen.
 fn ephemeral_owners(caches: &Caches, claim: &Key) -> Result<Vec<Key>, NotSynced> {
     let cache = caches.pods.read()?;
-    let names = claim.name.match_indices('-').map(|(at, _)| &claim.name[..at]);
+    let names = claim.name.match_indices('-').map(|(index, _)| &claim.name[..index]);
     let pods = names.filter_map(|name| cache.get(&claim.namespace, name));
     Ok(pods.filter(|pod| pod.ephemeral_claims().any(|name| name == claim.name)).map(|pod| Key::of(&*pod)).collect())
 }
@@ -142,14 +146,14 @@ impl Controller for EphemeralVolumeController {
             return Ok(Plan::nothing());
         }
         // The cached pod omits the claim templates.
-        let whole = match self.client.get::<WholePod>(&item.key.namespace, &item.key.name).await {
-            Ok(whole) if object::uid(&whole) == object::uid(&*pod) => whole,
+        let full_pod = match self.client.get::<WholePod>(&item.key.namespace, &item.key.name).await {
+            Ok(full_pod) if object::uid(&full_pod) == object::uid(&*pod) => full_pod,
             Err(error) if !error.is_not_found() => return Err(error.into()),
             _ => return Ok(Plan::nothing()),
         };
         let claims = self.caches.claims.read()?;
         let exists = |name: &str| claims.exists(&Key::new(&item.key.namespace, name));
-        Ok(plan_pod(&whole, exists))
+        Ok(plan_pod(&full_pod, exists))
     }
 }
 
@@ -204,7 +208,7 @@ impl PersistentVolumeController {
         volume: &PersistentVolume,
         key: &Key,
     ) -> Result<Option<Arc<PersistentVolumeClaim>>, ReconcileError> {
-        if let Some(claim) = self.caches.claims.read()?.by_key(key).filter(|claim| is_for(volume, claim)) {
+        if let Some(claim) = self.caches.claims.read()?.by_key(key).filter(|claim| matches_claim_ref(volume, claim)) {
             return Ok(Some(claim));
         }
         match self.client.get(&key.namespace, &key.name).await {

@@ -35,11 +35,11 @@ pub fn to_delete(pods: &[Arc<Pod>], count: usize, pods_per_node: &PodsPerNode, n
     let mut ranked: Vec<(Rank, &Arc<Pod>)> = pods.iter().map(|p| (rank(p, pods_per_node, now), p)).collect();
     ranked.sort_by(compare);
     // Each deletion lowers its node's count. Otherwise all survivors might be on one node.
-    let mut gone: BTreeMap<String, usize> = BTreeMap::new();
+    let mut deleted_per_node: BTreeMap<String, usize> = BTreeMap::new();
     for (rank, pod) in &mut ranked {
-        let gone = gone.entry(pod_util::node(pod).to_owned()).or_default();
-        rank.crowded.0 = rank.crowded.0.saturating_sub(*gone);
-        *gone += 1;
+        let deleted_per_node = deleted_per_node.entry(pod_util::node(pod).to_owned()).or_default();
+        rank.colocated.0 = rank.colocated.0.saturating_sub(*deleted_per_node);
+        *deleted_per_node += 1;
     }
     ranked.sort_by(compare);
     ranked.into_iter().take(count).map(|(_, p)| Arc::clone(p)).collect()
@@ -52,7 +52,7 @@ struct Rank {
     phase: u8,
     ready: bool,
     cost: i64,
-    crowded: Reverse<usize>,
+    colocated: Reverse<usize>,
     /// Ages are compared on a log2 scale, so that the choice among pods of similar age does not always hit the newest
     /// node.
     ready_age: u32,
@@ -72,14 +72,14 @@ fn rank(pod: &Pod, pods_per_node: &PodsPerNode, now: Timestamp) -> Rank {
         },
         ready: pod_util::is_ready(pod),
         cost,
-        crowded: Reverse(pods_per_node.get(node).copied().unwrap_or(0)),
-        ready_age: pod_util::ready_since(pod).map_or(0, |t| magnitude(t, now)),
+        colocated: Reverse(pods_per_node.get(node).copied().unwrap_or(0)),
+        ready_age: pod_util::ready_since(pod).map_or(0, |t| log2_age(t, now)),
         restarts: Reverse(pod_util::restarts(pod)),
-        age: pod.metadata.creation_timestamp.as_ref().map_or(0, |t| magnitude(t.0, now)),
+        age: pod.metadata.creation_timestamp.as_ref().map_or(0, |t| log2_age(t.0, now)),
     }
 }
 
-fn magnitude(since: Timestamp, now: Timestamp) -> u32 {
+fn log2_age(since: Timestamp, now: Timestamp) -> u32 {
     let seconds = now.duration_since(since).as_secs().max(0).unsigned_abs();
     seconds.checked_ilog2().map_or(0, |m| m + 1)
 }
@@ -131,19 +131,19 @@ mod tests {
         .into_iter()
         .map(Arc::new)
         .collect();
-        let crowding = PodsPerNode::from([("a".to_owned(), 1), ("b".to_owned(), 2)]);
-        let order = to_delete(&pods, pods.len(), &crowding, at(1000));
+        let pods_per_node = PodsPerNode::from([("a".to_owned(), 1), ("b".to_owned(), 2)]);
+        let order = to_delete(&pods, pods.len(), &pods_per_node, at(1000));
         assert_eq!(
             names(&order),
             ["unassigned", "pending", "unready", "cheap", "crowded", "just-ready", "restarted", "new", "old"]
         );
-        assert_eq!(names(&to_delete(&pods, 2, &crowding, at(1000))), ["unassigned", "pending"]);
+        assert_eq!(names(&to_delete(&pods, 2, &pods_per_node, at(1000))), ["unassigned", "pending"]);
     }
 
     #[test]
     fn survivors_stay_spread_over_nodes() {
-        let on = |name: &str, node: &str| Arc::new(running(name, node, Some(1)));
-        let pods = [on("a", "x"), on("b", "x"), on("c", "x"), on("d", "y"), on("e", "y")];
+        let pod_on = |name: &str, node: &str| Arc::new(running(name, node, Some(1)));
+        let pods = [pod_on("a", "x"), pod_on("b", "x"), pod_on("c", "x"), pod_on("d", "y"), pod_on("e", "y")];
         let order = to_delete(&pods, 3, &count_per_node(&pods), at(1000));
         assert_eq!(names(&order), ["a", "b", "d"]);
     }

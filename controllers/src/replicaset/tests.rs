@@ -23,7 +23,7 @@ fn set(replicas: i32) -> ReplicaSet {
     }
 }
 
-fn of(set: &impl Object, mut pod: Pod) -> Arc<Pod> {
+fn owned_pod(set: &impl Object, mut pod: Pod) -> Arc<Pod> {
     pod.metadata.labels = Some(labels(&[("app", "web")]));
     Arc::new(owned(pod, object::controller_reference(set)))
 }
@@ -51,16 +51,16 @@ fn merged(plan: &Plan) -> Vec<(&str, &serde_json::Value)> {
 #[test]
 fn backs_off_when_pods_fail_immediately() {
     let set = set(2);
-    let failed = |made: &[i64]| -> Vec<Arc<Pod>> {
-        let one = |(i, made): (usize, &i64)| {
+    let failed = |created_at: &[i64]| -> Vec<Arc<Pod>> {
+        let failed_pod = |(i, created_at): (usize, &i64)| {
             let mut pod = pod(&format!("p{i}"));
-            pod.metadata.creation_timestamp = Some(time(*made));
+            pod.metadata.creation_timestamp = Some(time(*created_at));
             pod.status = Some(shared::views::pod::PodStatus { phase: Some("Failed".into()), ..Default::default() });
-            of(&set, pod)
+            owned_pod(&set, pod)
         };
-        made.iter().enumerate().map(one).collect()
+        created_at.iter().enumerate().map(failed_pod).collect()
     };
-    for (made, creates, again) in [
+    for (created_at, creates, requeue_secs) in [
         (&[1000][..], 2, None),
         (&[1000, 1000], 0, Some(1)),
         (&[998, 998], 2, None),
@@ -68,16 +68,16 @@ fn backs_off_when_pods_fail_immediately() {
         (&[900; 40], 0, Some(200)),
         (&[300; 40], 2, None),
     ] {
-        let plan = run(&set, &failed(made), None);
+        let plan = run(&set, &failed(created_at), None);
         let created = plan.writes().filter(|w| matches!(w.action, Action::Create { .. })).count();
-        assert_eq!((created, plan.after), (creates, again.map(Duration::from_secs)), "{made:?}");
+        assert_eq!((created, plan.after), (creates, requeue_secs.map(Duration::from_secs)), "{created_at:?}");
     }
 }
 
 #[test]
 fn creates_missing_pods() {
     let set = set(3);
-    let plan = run(&set, &[of(&set, running("a", "n", Some(1)))], None);
+    let plan = run(&set, &[owned_pod(&set, running("a", "n", Some(1)))], None);
     let [create, status] = plan.steps.as_slice() else { panic!("two steps: {plan:?}") };
     assert_eq!((create.batching, create.writes.len()), (Batching::SlowStart, 2));
     let Action::Create { object, .. } = &create.writes[0].action else { panic!("a create: {create:?}") };
@@ -99,7 +99,11 @@ fn creates_missing_pods() {
 #[test]
 fn deletes_surplus_pods_and_converges() {
     let mut set = set(1);
-    let pods = [of(&set, running("a", "n", Some(1))), of(&set, running("b", "n", None)), of(&set, pod("c"))];
+    let pods = [
+        owned_pod(&set, running("a", "n", Some(1))),
+        owned_pod(&set, running("b", "n", None)),
+        owned_pod(&set, pod("c")),
+    ];
     assert_eq!(deleted(&run(&set, &pods, None)), ["c", "b"]);
     set.status = Some(ReplicaSetStatus {
         replicas: 1,
@@ -120,7 +124,7 @@ fn ignores_finished_and_terminating_pods() {
     finished.status.as_mut().expect("a status").phase = Some("Failed".into());
     let mut terminating = running("leaving", "n", Some(1));
     terminating.metadata.deletion_timestamp = Some(time(999));
-    let plan = run(&set, &[of(&set, finished), of(&set, terminating)], None);
+    let plan = run(&set, &[owned_pod(&set, finished), owned_pod(&set, terminating)], None);
     assert_eq!(plan.steps[0].writes.len(), 1);
     assert_eq!(merged(&plan)[0].1["status"]["terminatingReplicas"], 1);
     assert_eq!(merged(&plan)[0].1["status"]["replicas"], 0);
@@ -153,7 +157,7 @@ fn terminating_set_creates_no_pods() {
 fn requeues_for_min_ready_seconds() {
     let mut set = set(2);
     set.spec.min_ready_seconds = Some(30);
-    let pods = [of(&set, running("a", "n", Some(990))), of(&set, running("b", "n", Some(900)))];
+    let pods = [owned_pod(&set, running("a", "n", Some(990))), owned_pod(&set, running("b", "n", Some(900)))];
     let plan = run(&set, &pods, None);
     assert_eq!(plan.after, Some(Duration::from_secs(20)));
     assert_eq!(merged(&plan)[0].1["status"]["availableReplicas"], 1);
@@ -175,7 +179,7 @@ fn sets_and_clears_replica_failure() {
     failed.replicas = 0;
     set.status = Some(failed);
     assert!(merged(&run(&set, &[], Some("another text"))).is_empty());
-    let pods = [of(&set, running("a", "n", Some(1)))];
+    let pods = [owned_pod(&set, running("a", "n", Some(1)))];
     assert_eq!(merged(&run(&set, &pods, None))[0].1["status"]["conditions"], serde_json::Value::Null);
 }
 
@@ -191,7 +195,7 @@ fn replication_controllers_share_the_plan() {
         }),
         status: None,
     };
-    let plan = run(&rc, &[of(&rc, running("a", "n", Some(1)))], None);
+    let plan = run(&rc, &[owned_pod(&rc, running("a", "n", Some(1)))], None);
     let Action::Create { object, .. } = &plan.steps[0].writes[0].action else { panic!("a create: {plan:?}") };
     assert_eq!(object["metadata"]["ownerReferences"][0]["kind"], "ReplicationController");
     assert_eq!(object["metadata"]["ownerReferences"][0]["apiVersion"], "v1");
@@ -205,7 +209,7 @@ fn one_plan_is_bounded() {
 
 #[test]
 fn large_template_shrinks_the_batch() {
-    let mut stage = TestCluster::with(&set(20));
-    stage.change::<ReplicaSet>("web", &large_template());
-    assert_eq!(created(&run(&*stage.one::<ReplicaSet>(), &[], None), "Pod"), 3);
+    let mut cluster = TestCluster::with(&set(20));
+    cluster.change::<ReplicaSet>("web", &large_template());
+    assert_eq!(created(&run(&*cluster.one::<ReplicaSet>(), &[], None), "Pod"), 3);
 }

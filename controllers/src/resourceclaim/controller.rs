@@ -21,18 +21,18 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let of_templates = caches.clone();
+    let template_caches = caches.clone();
     let triggers = Triggers::new()
         .on(&caches.pods, "the pod changed", |change: &Change<Pod>| {
             change.new.as_ref().filter(|pod| uses_templates(pod)).map(|_| change.key.clone()).into_iter().collect()
         })
-        .on(&caches.resource_claims, "a claim of the pod's changed", |change| {
+        .on(&caches.resource_claims, "one of the pod's claims changed", |change| {
             let owner = change.new.iter().chain(&change.old).find_map(|claim| object::controller(&**claim));
             let owner = owner.filter(|owner| owner.kind == "Pod");
             owner.map(|owner| Key::new(&change.key.namespace, &owner.name)).into_iter().collect()
         })
         .try_on(&caches.resource_claim_templates, "a template changed", move |change| {
-            let pods = of_templates.pods.read()?.list_in(&change.key.namespace);
+            let pods = template_caches.pods.read()?.list_in(&change.key.namespace);
             Ok(pods.iter().filter(|pod| uses_templates(pod)).map(|pod| Key::of(&**pod)).collect())
         });
     builder.run(Arc::new(ClaimTemplateController(caches.clone())), triggers);
@@ -100,11 +100,11 @@ impl ResourceClaimController {
             let uid = object::uid(&**pod);
             references_claim(pod, name)
                 || owner.is_some_and(|owner| owner == uid)
-                || consumers(claim).iter().any(|user| user.uid == uid)
+                || consumers(claim).iter().any(|consumer| consumer.uid == uid)
         });
-        for user in consumers(claim) {
-            if pods.iter().all(|pod| object::uid(&**pod) != user.uid) {
-                match self.client.get::<Pod>(namespace, &user.name).await {
+        for consumer in consumers(claim) {
+            if pods.iter().all(|pod| object::uid(&**pod) != consumer.uid) {
+                match self.client.get::<Pod>(namespace, &consumer.name).await {
                     Ok(pod) => pods.push(Arc::new(pod)),
                     Err(error) if error.is_not_found() => {}
                     Err(error) => return Err(error.into()),

@@ -26,7 +26,7 @@ use crate::{
 /// Starts the controller. The returned channel enqueues quotas after a deletion.
 pub fn start(builder: &mut ControllerBuilder<'_>) -> mpsc::Sender<Enqueue> {
     let caches = builder.caches().clone();
-    let (of_pods, of_others) = (caches.clone(), caches.clone());
+    let (termination_caches, resize_caches) = (caches.clone(), caches.clone());
     let triggers = Triggers::new()
         // Ignore usage updates from admission, which are already correct.
         .on(&caches.quotas, "the limits changed", |change| match &change.new {
@@ -34,17 +34,20 @@ pub fn start(builder: &mut ControllerBuilder<'_>) -> mpsc::Sender<Enqueue> {
             _ => Vec::new(),
         })
         .try_on(&caches.pods, "a pod has ended", move |change| {
-            let is_over = |pod: &Arc<_>| pod_util::is_finished(pod) || object::is_deleting(&**pod);
-            let ends = change.new.as_ref().is_some_and(is_over) && !change.old.as_ref().is_some_and(is_over);
-            Ok(if ends { of_pods.quotas_in(&change.key.namespace)? } else { Vec::new() })
+            let is_terminated = |pod: &Arc<_>| pod_util::is_finished(pod) || object::is_deleting(&**pod);
+            let just_terminated =
+                change.new.as_ref().is_some_and(is_terminated) && !change.old.as_ref().is_some_and(is_terminated);
+            Ok(if just_terminated { termination_caches.quotas_in(&change.key.namespace)? } else { Vec::new() })
         })
         .try_on(&caches.pods, "a pod was resized", move |change| {
-            let had = |pod: &Option<Arc<Pod>>| {
+            let resources_of = |pod: &Option<Arc<Pod>>| {
                 let status = pod.as_ref()?.status.as_ref()?;
-                Some((status.allocated_resources, status.resources)).filter(|had| *had != (None, None))
+                Some((status.allocated_resources, status.resources))
+                    .filter(|resources_of| *resources_of != (None, None))
             };
-            let gives = had(&change.old).is_some_and(|old| had(&change.new).is_some_and(|new| new != old));
-            Ok(if gives { of_others.quotas_in(&change.key.namespace)? } else { Vec::new() })
+            let is_resized =
+                resources_of(&change.old).is_some_and(|old| resources_of(&change.new).is_some_and(|new| new != old));
+            Ok(if is_resized { resize_caches.quotas_in(&change.key.namespace)? } else { Vec::new() })
         });
     let sender = triggers.sender();
     builder.run(Arc::new(ResourceQuotaController { client: builder.executor.client.clone(), caches }), triggers);

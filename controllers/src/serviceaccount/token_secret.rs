@@ -17,7 +17,7 @@ pub fn step(account: Option<&ServiceAccount>, secrets: &[Secret]) -> Step {
     let writes = secrets.iter().filter_map(|secret| {
         match (object::annotation(secret, ACCOUNT_UID), account.map(object::uid)) {
             // The token's account was deleted. A new account with the same name does not inherit it.
-            (Some(of), uid) if uid != Some(of) => {
+            (Some(annotated_uid), uid) if uid != Some(annotated_uid) => {
                 Some(Write::delete(ObjectRef::of(secret), DeleteOptions::uid(object::uid(secret))))
             }
             // The API server adds the token on write.
@@ -44,7 +44,7 @@ mod tests {
             metadata.uid = Some(uid.to_owned());
             ServiceAccount { metadata, ..ServiceAccount::default() }
         };
-        for (of, uid, expected) in [
+        for (annotated_uid, uid, expected) in [
             (Some("1"), Some("1"), ""),
             (Some("1"), Some("2"), "delete"),
             (Some("1"), None, "delete"),
@@ -52,16 +52,16 @@ mod tests {
             (None, Some("1"), "write"),
         ] {
             let mut metadata = testing::meta("s");
-            let uids = of.map(|uid: &str| (ACCOUNT_UID.to_owned(), uid.to_owned()));
+            let uids = annotated_uid.map(|uid: &str| (ACCOUNT_UID.to_owned(), uid.to_owned()));
             metadata.annotations = Some(uids.into_iter().collect());
             let secret = Secret { metadata, ..Secret::default() };
             let step = step(uid.map(account).as_ref(), &[secret]);
-            let done = step.writes.iter().map(|write| match write.action {
+            let actions = step.writes.iter().map(|write| match write.action {
                 Action::Delete { .. } => "delete",
                 Action::Merge { .. } => "write",
                 _ => "else",
             });
-            assert_eq!(done.collect::<String>(), expected, "{of:?} {uid:?}");
+            assert_eq!(actions.collect::<String>(), expected, "{annotated_uid:?} {uid:?}");
         }
     }
 }

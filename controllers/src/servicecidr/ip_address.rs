@@ -19,17 +19,17 @@ const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 
 /// The names of a service's IPAddresses.
 pub fn names(service: &Service) -> Vec<String> {
-    let all = service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten());
-    all.filter_map(|ip| Some(ip.parse::<IpAddr>().ok()?.to_string())).collect()
+    let cluster_ips = service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten());
+    cluster_ips.filter_map(|ip| Some(ip.parse::<IpAddr>().ok()?.to_string())).collect()
 }
 
 /// `holder` is the Service with the address `name`, and `existing` the IPAddress of that name.
 pub fn plan(name: &str, holder: Option<&Service>, existing: Option<&IPAddress>) -> Plan {
-    let wanted = holder.map(|service| address(name, service));
-    let write = match (existing, wanted) {
-        (None, wanted) => wanted.map(|wanted| Write::create(&wanted)),
+    let desired = holder.map(|service| address(name, service));
+    let write = match (existing, desired) {
+        (None, desired) => desired.map(|desired| Write::create(&desired)),
         (Some(existing), _) if object::label(existing, MANAGED_BY.0) != Some(MANAGED_BY.1) => None,
-        (Some(existing), Some(wanted)) if existing.spec == wanted.spec => None,
+        (Some(existing), Some(desired)) if existing.spec == desired.spec => None,
         (Some(existing), _) if existing.metadata.deletion_timestamp.is_some() => None,
         // `parentRef` is immutable. The deletion triggers another reconcile.
         (Some(existing), _) => Some(Write::delete(ObjectRef::of(existing), DeleteOptions::uid(object::uid(existing)))),
@@ -67,14 +67,14 @@ mod tests {
         };
         let (a, b, name) = (service("a"), service("b"), "fd00::1");
         assert_eq!(names(&a), [name]);
-        let of_a = address(name, &a);
-        let foreign = IPAddress { metadata: ObjectMeta::default(), ..of_a.clone() };
-        let delete = || vec![Write::delete(ObjectRef::of(&of_a), DeleteOptions::uid(""))];
+        let address_a = address(name, &a);
+        let foreign = IPAddress { metadata: ObjectMeta::default(), ..address_a.clone() };
+        let delete = || vec![Write::delete(ObjectRef::of(&address_a), DeleteOptions::uid(""))];
         for (holder, existing, expected) in [
-            (Some(&a), None, vec![Write::create(&of_a)]),
-            (Some(&a), Some(&of_a), vec![]),
-            (Some(&b), Some(&of_a), delete()),
-            (None, Some(&of_a), delete()),
+            (Some(&a), None, vec![Write::create(&address_a)]),
+            (Some(&a), Some(&address_a), vec![]),
+            (Some(&b), Some(&address_a), delete()),
+            (None, Some(&address_a), delete()),
             (None, Some(&foreign), vec![]),
             (None, None, vec![]),
         ] {

@@ -26,13 +26,13 @@ pub type Id = (String, Key);
 pub struct Event {
     pub id: Id,
     pub object: Arc<Value>,
-    pub is_gone: bool,
+    pub is_deleted: bool,
 }
 
 #[derive(Debug)]
 pub enum SimError {
     /// A conflict with another write.
-    Stale,
+    Conflict,
     Failed(String),
 }
 
@@ -42,12 +42,12 @@ pub struct SimApiServer {
     pub objects: BTreeMap<Id, Arc<Value>>,
     /// An event's revision is its 1-based position.
     pub log: Vec<Event>,
-    pub(super) named: u32,
+    pub(super) name_counter: u32,
 }
 
 pub fn id(plural: &str, name: &str) -> Id {
-    let has_none = matches!(plural, "nodes" | "persistentvolumes" | "storageclasses");
-    (plural.to_owned(), Key::new(if has_none { "" } else { NAMESPACE }, name))
+    let is_cluster_scoped = matches!(plural, "nodes" | "persistentvolumes" | "storageclasses");
+    (plural.to_owned(), Key::new(if is_cluster_scoped { "" } else { NAMESPACE }, name))
 }
 
 fn id_of(target: &ObjectRef) -> Id {
@@ -62,7 +62,7 @@ pub fn is_deleting(object: &Value) -> bool {
     !object["metadata"]["deletionTimestamp"].is_null()
 }
 
-pub fn has_ended(pod: &Value) -> bool {
+pub fn is_terminal(pod: &Value) -> bool {
     matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
@@ -78,18 +78,18 @@ impl SimApiServer {
     }
 
     pub fn get(&self, id: &Id) -> Result<Arc<Value>, SimError> {
-        self.objects.get(id).cloned().ok_or(SimError::Stale)
+        self.objects.get(id).cloned().ok_or(SimError::Conflict)
     }
 
-    pub fn by_uid(&self, wanted: &str) -> Option<&Arc<Value>> {
-        self.objects.values().find(|object| uid(object) == wanted)
+    pub fn by_uid(&self, expected: &str) -> Option<&Arc<Value>> {
+        self.objects.values().find(|object| uid(object) == expected)
     }
 
     pub fn write(&mut self, write: &Write) -> Result<Option<Written>, SimError> {
         if let Some(guard) = &write.guard {
             let owner = self.get(&id_of(&guard.target))?;
             if uid(&owner) != guard.uid || is_deleting(&owner) {
-                return Err(SimError::Stale);
+                return Err(SimError::Conflict);
             }
         }
         let response = match &write.action {
@@ -109,28 +109,28 @@ impl SimApiServer {
     }
 
     pub fn create(&mut self, plural: &str, mut object: Value) -> Result<Value, SimError> {
-        self.named += 1;
-        let (meta, new) = (&object["metadata"], format!("u{}", self.named));
-        let generated = || format!("{}{}", meta["generateName"].as_str().unwrap_or_default(), self.named);
+        self.name_counter += 1;
+        let (meta, new) = (&object["metadata"], format!("u{}", self.name_counter));
+        let generated = || format!("{}{}", meta["generateName"].as_str().unwrap_or_default(), self.name_counter);
         let name = meta["name"].as_str().map_or_else(generated, str::to_owned);
         let id = (plural.to_owned(), Key::new(meta["namespace"].as_str().unwrap_or_default(), name.as_str()));
         if self.objects.contains_key(&id) {
-            return Err(SimError::Stale);
+            return Err(SimError::Conflict);
         }
-        let own = json!({"name": name, "uid": new, "generation": 1, "creationTimestamp": time(self.now)});
-        merge(&mut object["metadata"], &own);
+        let generated_fields = json!({"name": name, "uid": new, "generation": 1, "creationTimestamp": time(self.now)});
+        merge(&mut object["metadata"], &generated_fields);
         match plural {
             "pods" => {
                 object["status"] = json!({"phase": "Pending"});
                 self.charge_quota(&object)?;
             }
             "jobs" => {
-                let own = json!({"batch.kubernetes.io/controller-uid": new});
-                object["spec"]["selector"] = json!({"matchLabels": own});
-                let named = json!({"batch.kubernetes.io/job-name": name});
+                let generated_fields = json!({"batch.kubernetes.io/controller-uid": new});
+                object["spec"]["selector"] = json!({"matchLabels": generated_fields});
+                let name_counter = json!({"batch.kubernetes.io/job-name": name});
                 let labels = &mut object["spec"]["template"]["metadata"]["labels"];
-                merge(labels, &own);
-                merge(labels, &named);
+                merge(labels, &generated_fields);
+                merge(labels, &name_counter);
             }
             "persistentvolumeclaims" => object["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]),
             "persistentvolumes" => object["metadata"]["finalizers"] = json!([PROTECTION_FINALIZER]),
@@ -140,13 +140,13 @@ impl SimApiServer {
     }
 
     fn charge_quota(&mut self, pod: &Value) -> Result<(), SimError> {
-        let takes = usage(core("pods"), pod, self.now);
+        let pod_usage = usage(core("pods"), pod, self.now);
         let quotas: Vec<(Id, Arc<Value>)> =
             self.all("resourcequotas").map(|(id, quota)| (id.clone(), Arc::clone(quota))).collect();
         for (id, quota) in quotas {
-            let taken = apiserver::charge_quota(core("pods"), pod, &quota, &takes);
-            if let Some(taken) = taken.map_err(|status| SimError::Failed(status.message))? {
-                self.put(&id, taken);
+            let updated = apiserver::charge_quota(core("pods"), pod, &quota, &pod_usage);
+            if let Some(updated) = updated.map_err(|status| SimError::Failed(status.message))? {
+                self.put(&id, updated);
             }
         }
         Ok(())
@@ -161,17 +161,17 @@ impl SimApiServer {
         let old = self.get(id)?;
         let mut new = Value::clone(&old);
         change(&mut new);
-        let is_meant =
+        let precondition_holds =
             |field: &str| new["metadata"][field].is_null() || new["metadata"][field] == old["metadata"][field];
-        if !is_meant("uid") || !is_meant("resourceVersion") {
-            return Err(SimError::Stale);
+        if !precondition_holds("uid") || !precondition_holds("resourceVersion") {
+            return Err(SimError::Conflict);
         }
         // A status write keeps the spec, and vice versa.
-        let kept = if subresource == Subresource::Status { "spec" } else { "status" };
+        let preserved_field = if subresource == Subresource::Status { "spec" } else { "status" };
         let fields = new.as_object_mut().expect("an object");
-        match old.get(kept) {
-            Some(part) => fields.insert(kept.to_owned(), part.clone()),
-            None => fields.remove(kept),
+        match old.get(preserved_field) {
+            Some(part) => fields.insert(preserved_field.to_owned(), part.clone()),
+            None => fields.remove(preserved_field),
         };
         if new["spec"] != old["spec"] {
             new["metadata"]["generation"] = json!(old["metadata"]["generation"].as_i64().unwrap_or(0) + 1);
@@ -183,15 +183,17 @@ impl SimApiServer {
         let old = self.get(id)?;
         let mut new = Value::clone(&old);
         let meta = &mut new["metadata"];
-        if let Some(wanted) = &options.preconditions {
-            let differs = |wanted: &Option<String>, has: &Value| wanted.as_ref().is_some_and(|wanted| has != wanted);
-            if differs(&wanted.uid, &meta["uid"]) || differs(&wanted.resource_version, &meta["resourceVersion"]) {
-                return Err(SimError::Stale);
+        if let Some(expected) = &options.preconditions {
+            let differs = |expected: &Option<String>, actual: &Value| {
+                expected.as_ref().is_some_and(|expected| actual != expected)
+            };
+            if differs(&expected.uid, &meta["uid"]) || differs(&expected.resource_version, &meta["resourceVersion"]) {
+                return Err(SimError::Conflict);
             }
         }
         // A running pod is removed only once its node confirms.
-        let runs = id.0 == "pods" && old["spec"]["nodeName"].is_string() && !has_ended(&old);
-        let grace = if runs { options.grace_period_seconds.unwrap_or(30) } else { 0 };
+        let is_running = id.0 == "pods" && old["spec"]["nodeName"].is_string() && !is_terminal(&old);
+        let grace = if is_running { options.grace_period_seconds.unwrap_or(30) } else { 0 };
         let grace = meta["deletionGracePeriodSeconds"].as_i64().map_or(grace, |granted| granted.min(grace));
         if !is_deleting(&old) {
             meta["deletionTimestamp"] = json!(time(self.now + grace));
@@ -210,15 +212,16 @@ impl SimApiServer {
         let pod = self.get(id)?;
         let budgets: Vec<(Id, Arc<Value>)> =
             self.all("poddisruptionbudgets").map(|(id, budget)| (id.clone(), Arc::clone(budget))).collect();
-        let is_free = ignores_budget || has_ended(&pod) || is_deleting(&pod) || pod["status"]["phase"] == "Pending";
-        for (id, budget) in budgets.into_iter().filter(|_| !is_free) {
+        let bypasses_budget =
+            ignores_budget || is_terminal(&pod) || is_deleting(&pod) || pod["status"]["phase"] == "Pending";
+        for (id, budget) in budgets.into_iter().filter(|_| !bypasses_budget) {
             let selector = Selector::from_json(&budget["spec"]["selector"]).expect("a selector");
             if !selector.matches_object(&pod) {
                 continue;
             }
-            let taken = apiserver::consume_budget(&budget, &pod, self.now);
-            if let Some(taken) = taken.map_err(|status| SimError::Failed(status.message))? {
-                self.put(&id, taken);
+            let updated = apiserver::consume_budget(&budget, &pod, self.now);
+            if let Some(updated) = updated.map_err(|status| SimError::Failed(status.message))? {
+                self.put(&id, updated);
             }
         }
         self.delete(id, &DeleteOptions::default())
@@ -227,7 +230,7 @@ impl SimApiServer {
     /// Removes an object regardless of finalizers.
     pub fn erase(&mut self, id: &Id) {
         if let Some(object) = self.objects.remove(id) {
-            self.log.push(Event { id: id.clone(), object, is_gone: true });
+            self.log.push(Event { id: id.clone(), object, is_deleted: true });
         }
     }
 
@@ -235,16 +238,16 @@ impl SimApiServer {
     fn put(&mut self, id: &Id, mut object: Value) -> Value {
         object["metadata"]["resourceVersion"] = json!((self.log.len() + 1).to_string());
         let meta = &object["metadata"];
-        let is_held = meta["finalizers"].as_array().is_some_and(|all| !all.is_empty())
+        let is_blocked = meta["finalizers"].as_array().is_some_and(|all| !all.is_empty())
             || meta["deletionGracePeriodSeconds"].as_i64().is_some_and(|grace| grace > 0);
-        let is_gone = is_deleting(&object) && !is_held;
+        let is_deleted = is_deleting(&object) && !is_blocked;
         let shared = Arc::new(object.clone());
-        if is_gone {
+        if is_deleted {
             self.objects.remove(id);
         } else {
             self.objects.insert(id.clone(), Arc::clone(&shared));
         }
-        self.log.push(Event { id: id.clone(), object: shared, is_gone });
+        self.log.push(Event { id: id.clone(), object: shared, is_deleted });
         object
     }
 }

@@ -37,9 +37,9 @@ fn read<K: Object>(object: &Value) -> Typed {
     Arc::new(object::from_value::<K>(object).unwrap_or_else(|error| panic!("{error}: {object}")))
 }
 
-pub const COUNT: usize = 14;
+pub const KIND_COUNT: usize = 14;
 
-static KINDS: [Kind; COUNT] = [
+static KINDS: [Kind; KIND_COUNT] = [
     Kind::of::<Pod>(),
     Kind::of::<ReplicaSet>(),
     Kind::of::<Deployment>(),
@@ -67,27 +67,27 @@ pub fn target((plural, key): &Id) -> ObjectRef {
 #[derive(Default)]
 pub struct SimCaches {
     /// How many log events each kind has seen.
-    reached: [usize; COUNT],
+    positions: [usize; KIND_COUNT],
     objects: BTreeMap<(usize, Key), (Arc<Value>, Typed)>,
 }
 
 impl SimCaches {
     /// Advances one kind's cache to `until`. It never goes back.
     pub fn advance(&mut self, kind: usize, log: &[Event], until: usize) {
-        let from = self.reached[kind];
+        let from = self.positions[kind];
         for event in log[from..until.max(from)].iter().filter(|event| event.id.0 == KINDS[kind].resource.plural) {
-            let at = (kind, event.id.1.clone());
-            if event.is_gone {
-                self.objects.remove(&at);
+            let cache_key = (kind, event.id.1.clone());
+            if event.is_deleted {
+                self.objects.remove(&cache_key);
             } else {
-                self.objects.insert(at, (Arc::clone(&event.object), (KINDS[kind].read)(&event.object)));
+                self.objects.insert(cache_key, (Arc::clone(&event.object), (KINDS[kind].read)(&event.object)));
             }
         }
-        self.reached[kind] = until.max(from);
+        self.positions[kind] = until.max(from);
     }
 
     pub fn catch_up(&mut self, log: &[Event]) {
-        (0..COUNT).for_each(|kind| self.advance(kind, log, log.len()));
+        (0..KIND_COUNT).for_each(|kind| self.advance(kind, log, log.len()));
     }
 
     /// Returns whether the cache reflects a write.
@@ -95,10 +95,10 @@ impl SimCaches {
         let ObjectRef { resource, namespace, name } = &written.target;
         let kind = kind_index(&resource.plural);
         match &written.expectation {
-            Expectation::At(revision) => self.reached[kind] as u64 >= *revision,
-            Expectation::Deleted(wanted) => {
+            Expectation::At(revision) => self.positions[kind] as u64 >= *revision,
+            Expectation::Deleted(deleted_uid) => {
                 let found = self.objects.get(&(kind, Key::new(namespace.as_str(), name.as_str())));
-                found.is_none_or(|(object, _)| uid(object) != wanted || is_deleting(object))
+                found.is_none_or(|(object, _)| uid(object) != deleted_uid || is_deleting(object))
             }
         }
     }
@@ -116,11 +116,11 @@ impl SimCaches {
 
     /// Returns an owner's objects and the orphans that its selector matches.
     pub fn owned_or_matching<K: Object>(&self, owner: &str, selector: &Selector) -> Vec<Arc<K>> {
-        let mut all = self.all::<K>();
-        all.retain(|object| match object::controller(&**object) {
-            Some(other) => other.uid == owner,
+        let mut objects = self.all::<K>();
+        objects.retain(|object| match object::controller(&**object) {
+            Some(controller) => controller.uid == owner,
             None => selector.matches(object.meta().labels.as_ref()),
         });
-        all
+        objects
     }
 }

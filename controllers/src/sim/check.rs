@@ -10,7 +10,7 @@ use api::{catalog::core, policy::quota::usage};
 use serde_json::Value;
 
 use super::{
-    api_server::{Event, Id, SimApiServer, has_ended, is_deleting, owner, uid},
+    api_server::{Event, Id, SimApiServer, is_deleting, is_terminal, owner, uid},
     reconcile::ControllerKind,
 };
 
@@ -35,40 +35,40 @@ pub const NODE_CAPACITY: usize = 8;
 pub struct Checker {
     seen: usize,
     /// The highest pod count allowed since the last quiescent state, by owner UID.
-    max: BTreeMap<String, i64>,
+    max_pods: BTreeMap<String, i64>,
     /// The total replicas of each Deployment's ReplicaSets.
     requested: BTreeMap<String, i64>,
     /// The UIDs of the `web` pods that are ready and not terminating.
     ready_pods: BTreeSet<String>,
     /// How many of these must exist, absent failures and scaling.
-    min: i64,
+    min_ready: i64,
     replicas: Option<i64>,
     /// Ready pods lost since the last quiescent state other than by scale-down, and below, other than by eviction.
-    not_chosen: i64,
-    not_evicted: i64,
+    lost_outside_scale_down: i64,
+    lost_outside_eviction: i64,
     /// Pods that succeeded before being deleted, by Job UID.
     succeeded: BTreeMap<String, BTreeSet<String>>,
 }
 
-fn number(object: &Value, pointer: &str) -> i64 {
+fn int_at(object: &Value, pointer: &str) -> i64 {
     object.pointer(pointer).and_then(Value::as_i64).unwrap_or(0)
 }
 
-fn has(object: &Value, condition: &str) -> bool {
+fn has_condition(object: &Value, condition: &str) -> bool {
     let conditions = object["status"]["conditions"].as_array();
-    conditions.is_some_and(|all| all.iter().any(|it| it["type"] == condition && it["status"] == "True"))
+    conditions.is_some_and(|entries| entries.iter().any(|it| it["type"] == condition && it["status"] == "True"))
 }
 
 pub fn is_ready(pod: &Value) -> bool {
-    has(pod, "Ready")
+    has_condition(pod, "Ready")
 }
 
 fn is_complete(job: &Value) -> bool {
-    has(job, "Complete")
+    has_condition(job, "Complete")
 }
 
-fn ensure(is_met: bool, what: impl FnOnce() -> String) -> CheckResult {
-    if is_met { Ok(()) } else { Err(what()) }
+fn ensure(is_met: bool, message: impl FnOnce() -> String) -> CheckResult {
+    if is_met { Ok(()) } else { Err(message()) }
 }
 
 impl Checker {
@@ -77,48 +77,48 @@ impl Checker {
         let from = std::mem::replace(&mut self.seen, server.log.len());
         for event in &server.log[from..] {
             match event.id.0.as_str() {
-                "deployments" => self.deployment(event),
-                "jobs" => job(server, event)?,
-                "persistentvolumes" => volume(server, event)?,
-                "pods" => self.pod(server, event, origin)?,
-                "replicasets" => self.replica_set(server, event, origin)?,
+                "deployments" => self.check_deployment(event),
+                "jobs" => check_job(server, event)?,
+                "persistentvolumes" => check_volume(server, event)?,
+                "pods" => self.check_pod(server, event, origin)?,
+                "replicasets" => self.check_replica_set(server, event, origin)?,
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn deployment(&mut self, Event { object, is_gone, .. }: &Event) {
-        let replicas = number(object, "/spec/replicas");
+    fn check_deployment(&mut self, Event { object, is_deleted: is_gone, .. }: &Event) {
+        let replicas = int_at(object, "/spec/replicas");
         let rolling = &object["spec"]["strategy"]["rollingUpdate"];
         let max = replicas + rolling["maxSurge"].as_i64().unwrap_or(0);
-        let before = self.max.entry(uid(object).to_owned()).or_insert(max);
+        let before = self.max_pods.entry(uid(object).to_owned()).or_insert(max);
         *before = max.max(*before);
         // If a rollout starts during scaling, no availability bound applies.
-        let stays = !is_gone && !is_deleting(object) && !rolling.is_null() && self.replicas == Some(replicas);
-        let min = if stays { replicas - rolling["maxUnavailable"].as_i64().unwrap_or(0) } else { 0 };
-        self.min = self.min.min(min);
+        let is_bounded = !is_gone && !is_deleting(object) && !rolling.is_null() && self.replicas == Some(replicas);
+        let min = if is_bounded { replicas - rolling["maxUnavailable"].as_i64().unwrap_or(0) } else { 0 };
+        self.min_ready = self.min_ready.min(min);
     }
 
-    fn replica_set(
+    fn check_replica_set(
         &mut self,
         server: &SimApiServer,
-        Event { object, is_gone, .. }: &Event,
+        Event { object, is_deleted: is_gone, .. }: &Event,
         origin: Origin,
     ) -> CheckResult {
-        let wanted = self.max.entry(uid(object).to_owned()).or_default();
-        *wanted = number(object, "/spec/replicas").max(*wanted);
+        let desired = self.max_pods.entry(uid(object).to_owned()).or_default();
+        *desired = int_at(object, "/spec/replicas").max(*desired);
         let Some(owner) = owner(object).filter(|_| !is_gone) else { return Ok(()) };
         let sets = server.all("replicasets").filter(|(_, set)| super::api_server::owner(set) == Some(owner));
-        let total: i64 = sets.map(|(_, set)| number(set, "/spec/replicas")).sum();
+        let total: i64 = sets.map(|(_, set)| int_at(set, "/spec/replicas")).sum();
         let before = self.requested.insert(owner.to_owned(), total).unwrap_or(0);
-        let max = self.max.get(owner).copied().unwrap_or(0);
+        let max = self.max_pods.get(owner).copied().unwrap_or(0);
         let is_met = origin != Origin::Controller(ControllerKind::Deployments) || total <= max.max(before);
         ensure(is_met, || format!("a Deployment's ReplicaSets request {total} pods; the limit is {max}"))
     }
 
-    fn pod(&mut self, server: &SimApiServer, event: &Event, origin: Origin) -> CheckResult {
-        let Event { id, object: pod, is_gone } = event;
+    fn check_pod(&mut self, server: &SimApiServer, event: &Event, origin: Origin) -> CheckResult {
+        let Event { id, object: pod, is_deleted: is_gone } = event;
         for (_, quota) in server.all("resourcequotas") {
             let is_counted = |pod: &Value| usage(core("pods"), pod, server.now).contains_key("pods");
             let (count, max) = (server.all("pods").filter(|(_, pod)| is_counted(pod)).count(), &quota["spec"]["hard"]);
@@ -126,23 +126,31 @@ impl Checker {
             ensure(count <= max, || format!("{count} pods exceed a quota of {max}"))?;
         }
         if let (Origin::Scheduler, Some(node)) = (origin, pod["spec"]["nodeName"].as_str()) {
-            let there = server.all("pods").filter(|(_, it)| it["spec"]["nodeName"] == node && !has_ended(it)).count();
-            ensure(there <= NODE_CAPACITY, || {
-                format!("{there} pods are on {node}, which has room for {NODE_CAPACITY}")
+            let pod_count =
+                server.all("pods").filter(|(_, it)| it["spec"]["nodeName"] == node && !is_terminal(it)).count();
+            ensure(pod_count <= NODE_CAPACITY, || {
+                format!("{pod_count} pods are on {node}, whose capacity is {NODE_CAPACITY}")
             })?;
         }
         if let Some(owner) = owner(pod) {
-            self.siblings(server, id, pod, owner, origin)?;
+            self.check_siblings(server, id, pod, owner, origin)?;
         }
-        self.readiness(pod, *is_gone, origin)
+        self.check_readiness(pod, *is_gone, origin)
     }
 
     /// Checks the pod count of one owner.
-    fn siblings(&mut self, server: &SimApiServer, id: &Id, pod: &Value, owner: &str, origin: Origin) -> CheckResult {
-        let own = server.all("pods").map(|(_, pod)| pod).filter(|pod| super::api_server::owner(pod) == Some(owner));
-        let active: Vec<&Arc<Value>> = own.filter(|pod| !has_ended(pod) && !is_deleting(pod)).collect();
+    fn check_siblings(
+        &mut self,
+        server: &SimApiServer,
+        id: &Id,
+        pod: &Value,
+        owner: &str,
+        origin: Origin,
+    ) -> CheckResult {
+        let owned = server.all("pods").map(|(_, pod)| pod).filter(|pod| super::api_server::owner(pod) == Some(owner));
+        let active: Vec<&Arc<Value>> = owned.filter(|pod| !is_terminal(pod) && !is_deleting(pod)).collect();
         if origin == Origin::Controller(ControllerKind::ReplicaSets) {
-            let (count, max) = (active.len() as i64, self.max.get(owner).copied().unwrap_or(0));
+            let (count, max) = (active.len() as i64, self.max_pods.get(owner).copied().unwrap_or(0));
             ensure(count <= max, || format!("a ReplicaSet has {count} pods; the limit is {max}"))?;
         }
         if origin == Origin::Controller(ControllerKind::DaemonSets) && !is_deleting(pod) {
@@ -151,34 +159,37 @@ impl Checker {
         }
         let job = server.by_uid(owner).filter(|owner| owner["spec"]["completions"].is_i64());
         if let Some(job) = job.filter(|_| pod["status"]["phase"] == "Succeeded" && !is_deleting(pod)) {
-            let done = self.succeeded.entry(owner.to_owned()).or_default();
-            done.insert(uid(pod).to_owned());
-            let (count, max) = (done.len() as i64, number(job, "/spec/completions"));
+            let completed = self.succeeded.entry(owner.to_owned()).or_default();
+            completed.insert(uid(pod).to_owned());
+            let (count, max) = (completed.len() as i64, int_at(job, "/spec/completions"));
             ensure(count <= max, || format!("{count} pods of a job succeeded; completions is {max}"))?;
         }
         Ok(())
     }
 
     /// Checks who removes a ready pod.
-    fn readiness(&mut self, pod: &Value, is_gone: bool, origin: Origin) -> CheckResult {
+    fn check_readiness(&mut self, pod: &Value, is_gone: bool, origin: Origin) -> CheckResult {
         if pod["metadata"]["labels"]["app"] != "web" {
             return Ok(());
         }
-        if !is_gone && !is_deleting(pod) && is_ready(pod) && !has_ended(pod) {
+        if !is_gone && !is_deleting(pod) && is_ready(pod) && !is_terminal(pod) {
             self.ready_pods.insert(uid(pod).to_owned());
             return Ok(());
         }
         if !self.ready_pods.remove(uid(pod)) {
             return Ok(());
         }
-        let is_chosen = origin == Origin::Controller(ControllerKind::ReplicaSets);
-        self.not_chosen += i64::from(!is_chosen);
-        self.not_evicted += i64::from(origin != Origin::Eviction);
-        let left = self.ready_pods.len() as i64;
-        let (min, spared) = (self.min - self.not_chosen, MIN_AVAILABLE - self.not_evicted);
-        ensure(!is_chosen || left >= min, || format!("a rollout leaves {left} pods ready, the minimum is {min}"))?;
-        ensure(origin != Origin::Eviction || left >= spared, || {
-            format!("an eviction leaves {left} pods, the minimum is {spared}")
+        let is_scale_down = origin == Origin::Controller(ControllerKind::ReplicaSets);
+        self.lost_outside_scale_down += i64::from(!is_scale_down);
+        self.lost_outside_eviction += i64::from(origin != Origin::Eviction);
+        let ready_count = self.ready_pods.len() as i64;
+        let (min, budget_min) =
+            (self.min_ready - self.lost_outside_scale_down, MIN_AVAILABLE - self.lost_outside_eviction);
+        ensure(!is_scale_down || ready_count >= min, || {
+            format!("a rollout leaves {ready_count} pods ready, the minimum is {min}")
+        })?;
+        ensure(origin != Origin::Eviction || ready_count >= budget_min, || {
+            format!("an eviction leaves {ready_count} pods, the minimum is {budget_min}")
         })
     }
 
@@ -187,28 +198,30 @@ impl Checker {
     pub fn check_quiescent(&mut self, server: &SimApiServer, is_done: bool) -> CheckResult {
         let is_done = is_done && server.all("resourcequotas").next().is_none();
         for (id, object) in &server.objects {
-            let is_kept = owner(object).is_none_or(|owner| server.by_uid(owner).is_some());
-            ensure(is_kept, || format!("{} {} was not collected after its owner was deleted", id.0, id.1))?;
+            let has_owner = owner(object).is_none_or(|owner| server.by_uid(owner).is_some());
+            ensure(has_owner, || format!("{} {} was not collected after its owner was deleted", id.0, id.1))?;
         }
-        (self.not_chosen, self.not_evicted, self.min, self.replicas) = (0, 0, 0, None);
-        self.max.clear();
+        (self.lost_outside_scale_down, self.lost_outside_eviction, self.min_ready, self.replicas) = (0, 0, 0, None);
+        self.max_pods.clear();
         self.requested.clear();
         for (id, object) in &server.objects {
-            let (uid, replicas) = (uid(object).to_owned(), number(object, "/spec/replicas"));
+            let (uid, replicas) = (uid(object).to_owned(), int_at(object, "/spec/replicas"));
             match id.0.as_str() {
                 "deployments" => {
                     let rolling = &object["spec"]["strategy"]["rollingUpdate"];
-                    let part = |name: &str| rolling[name].as_i64();
-                    self.max.insert(uid, replicas + part("maxSurge").unwrap_or(0));
+                    let rolling_param = |name: &str| rolling[name].as_i64();
+                    self.max_pods.insert(uid, replicas + rolling_param("maxSurge").unwrap_or(0));
                     let ready = self.ready_pods.len() as i64;
-                    self.min = part("maxUnavailable").map_or(0, |spare| replicas - spare).min(ready);
+                    self.min_ready = rolling_param("maxUnavailable")
+                        .map_or(0, |max_unavailable| replicas - max_unavailable)
+                        .min(ready);
                     self.replicas = Some(replicas);
                     ensure(!is_done || ready == replicas, || {
                         format!("{ready} of {replicas} pods are ready after convergence")
                     })?;
                 }
                 "jobs" => ensure(!is_done || is_complete(object), || format!("the job {} never completes", id.1))?,
-                "replicasets" => drop(self.max.insert(uid, replicas)),
+                "replicasets" => drop(self.max_pods.insert(uid, replicas)),
                 _ => {}
             }
         }
@@ -216,18 +229,18 @@ impl Checker {
     }
 }
 
-fn job(server: &SimApiServer, Event { object: job, .. }: &Event) -> CheckResult {
-    let (done, wanted) = (number(job, "/status/succeeded"), number(job, "/spec/completions"));
-    ensure(!is_complete(job) || done == wanted, || format!("a job is complete with {done} of {wanted}"))?;
+fn check_job(server: &SimApiServer, Event { object: job, .. }: &Event) -> CheckResult {
+    let (completed, desired) = (int_at(job, "/status/succeeded"), int_at(job, "/spec/completions"));
+    ensure(!is_complete(job) || completed == desired, || format!("a job is complete with {completed} of {desired}"))?;
     // The CronJob forbids concurrent Jobs.
     let is_running = |job: &Value| job["status"]["completionTime"].is_null() && !is_deleting(job);
-    let all = server.all("jobs").filter(|(_, other)| owner(other) == owner(job) && is_running(other)).count();
-    ensure(owner(job).is_none() || all <= 1, || format!("{all} jobs of one cron job run"))
+    let running_jobs = server.all("jobs").filter(|(_, other)| owner(other) == owner(job) && is_running(other)).count();
+    ensure(owner(job).is_none() || running_jobs <= 1, || format!("{running_jobs} Jobs of one CronJob are running"))
 }
 
 /// A volume must not be deleted before its claim.
-fn volume(server: &SimApiServer, Event { object, is_gone, .. }: &Event) -> CheckResult {
-    let holder = object["spec"]["claimRef"]["uid"].as_str().and_then(|holder| server.by_uid(holder));
-    let is_lost = *is_gone && holder.is_some_and(|claim| !is_deleting(claim));
+fn check_volume(server: &SimApiServer, Event { object, is_deleted: is_gone, .. }: &Event) -> CheckResult {
+    let bound_claim = object["spec"]["claimRef"]["uid"].as_str().and_then(|bound_claim| server.by_uid(bound_claim));
+    let is_lost = *is_gone && bound_claim.is_some_and(|claim| !is_deleting(claim));
     ensure(!is_lost, || "a claim has lost its volume".to_owned())
 }

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 use serde_json::{Value, json};
-use shared::storage::LOCAL;
+use shared::storage::LOCAL_PROVISIONER;
 
 use super::{
     api_server::{NAMESPACE, uid},
@@ -10,17 +10,17 @@ use super::{
 };
 
 /// The workloads from which each run picks some.
-pub const ALL: [&str; 6] = ["agent", "cron", "db", "disk", "web", "work"];
+pub const WORKLOADS: [&str; 6] = ["agent", "cron", "db", "disk", "web", "work"];
 
 const DRIVER: &str = "driver.example.org";
 
 /// Returns the plural and the object for a name.
 pub fn manifest(name: &str) -> (&'static str, Value) {
-    let workload = |more: Value| {
+    let workload = |overrides: Value| {
         let labels = json!({"app": name});
         let template = json!({"metadata": {"labels": labels}, "spec": {"containers": containers(0)}});
         let mut spec = json!({"selector": {"matchLabels": labels}, "template": template});
-        crate::testing::merge(&mut spec, &more);
+        crate::testing::merge(&mut spec, &overrides);
         spec
     };
     let job = |ttl: Option<i32>| {
@@ -52,7 +52,7 @@ pub fn manifest(name: &str) -> (&'static str, Value) {
         // StorageClasses have no spec and no namespace.
         _ => {
             let (provisioner, mode) =
-                if name == "local" { (LOCAL, "WaitForFirstConsumer") } else { (DRIVER, "Immediate") };
+                if name == "local" { (LOCAL_PROVISIONER, "WaitForFirstConsumer") } else { (DRIVER, "Immediate") };
             let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "reclaimPolicy": "Delete",
                 "volumeBindingMode": mode});
             return ("storageclasses", class);
@@ -96,10 +96,10 @@ pub fn node(name: &str) -> (&'static str, Value) {
 
 /// Returns the volume that a driver provisions for a claim.
 pub fn volume(claim: &Value) -> Value {
-    let (name, wanted) = (format!("pvc-{}", uid(claim)), &claim["spec"]);
-    let holder = json!({"kind": "PersistentVolumeClaim", "namespace": NAMESPACE, "name": claim["metadata"]["name"],
+    let (name, claim_spec) = (format!("pvc-{}", uid(claim)), &claim["spec"]);
+    let claim_ref = json!({"kind": "PersistentVolumeClaim", "namespace": NAMESPACE, "name": claim["metadata"]["name"],
         "uid": uid(claim)});
-    json!({"metadata": {"name": name}, "spec": {"accessModes": wanted["accessModes"], "claimRef": holder,
-        "capacity": wanted["resources"]["requests"], "csi": {"driver": DRIVER, "volumeHandle": name},
+    json!({"metadata": {"name": name}, "spec": {"accessModes": claim_spec["accessModes"], "claimRef": claim_ref,
+        "capacity": claim_spec["resources"]["requests"], "csi": {"driver": DRIVER, "volumeHandle": name},
         "persistentVolumeReclaimPolicy": "Delete", "storageClassName": "driver"}})
 }

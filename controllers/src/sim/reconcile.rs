@@ -57,7 +57,7 @@ pub type Task = (ControllerKind, Id);
 
 /// Returns every task that could run now.
 pub fn tasks(server: &SimApiServer) -> Vec<Task> {
-    let mut all = Vec::new();
+    let mut tasks = Vec::new();
     for (id, object) in &server.objects {
         let controller = match id.0.as_str() {
             "poddisruptionbudgets" => ControllerKind::Budgets,
@@ -72,21 +72,21 @@ pub fn tasks(server: &SimApiServer) -> Vec<Task> {
             "persistentvolumeclaims" | "persistentvolumes" => ControllerKind::Volumes,
             _ => ControllerKind::Garbage,
         };
-        all.push((controller, id.clone()));
+        tasks.push((controller, id.clone()));
         let metadata = &object["metadata"];
         if controller != ControllerKind::Garbage
             && !(metadata["ownerReferences"].is_null() && metadata["finalizers"].is_null())
         {
-            all.push((ControllerKind::Garbage, id.clone()));
+            tasks.push((ControllerKind::Garbage, id.clone()));
         }
         // The pods of a deleted Job are released under its key.
         let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
         let jobs = owners.filter(|owner| owner["kind"] == "Job").filter_map(|owner| owner["name"].as_str());
-        all.extend(jobs.map(|name| (ControllerKind::Jobs, self::id("jobs", name))));
+        tasks.extend(jobs.map(|name| (ControllerKind::Jobs, self::id("jobs", name))));
     }
-    all.sort();
-    all.dedup();
-    all
+    tasks.sort();
+    tasks.dedup();
+    tasks
 }
 
 pub fn reconcile(server: &SimApiServer, caches: &SimCaches, (controller, id): &Task, failure: Option<&str>) -> Plan {
@@ -172,41 +172,51 @@ fn reconcile_budget(server: &SimApiServer, caches: &SimCaches, budget: &PodDisru
     let mut pods = caches.all::<Pod>();
     pods.retain(|pod| selector.matches(pod.metadata.labels.as_ref()));
     // Simulated budgets have an integer `minAvailable`.
-    disruption::plan(&disruption::Input { budget, pods: &pods, wanted: Ok(0), now })
+    disruption::plan(&disruption::Input { budget, pods: &pods, expected_scale: Ok(0), now })
 }
 
 fn reconcile_deployment(caches: &SimCaches, deployment: &Deployment, failure: Option<&str>, now: Timestamp) -> Plan {
     let selector = Selector::from_typed(&deployment.spec.selector);
     let sets = caches.owned_or_matching::<ReplicaSet>(object::uid(deployment), &selector);
-    let of_set = |set: &Arc<ReplicaSet>| caches.owned_or_matching::<Pod>(object::uid(&**set), &Selector::nothing());
-    let pods: Vec<Arc<Pod>> = sets.iter().flat_map(of_set).collect();
-    let namesake = caches.get::<ReplicaSet>(&Key::new(NAMESPACE, deployment::new_name(deployment)));
-    let namesake = namesake.as_deref();
-    deployment::plan(&deployment::Input { deployment, sets: &sets, same_name_set: namesake, pods: &pods, failure, now })
+    let pods_of_set =
+        |set: &Arc<ReplicaSet>| caches.owned_or_matching::<Pod>(object::uid(&**set), &Selector::nothing());
+    let pods: Vec<Arc<Pod>> = sets.iter().flat_map(pods_of_set).collect();
+    let same_name_set = caches.get::<ReplicaSet>(&Key::new(NAMESPACE, deployment::new_name(deployment)));
+    let same_name_set = same_name_set.as_deref();
+    deployment::plan(&deployment::Input {
+        deployment,
+        sets: &sets,
+        same_name_set: same_name_set,
+        pods: &pods,
+        failure,
+        now,
+    })
 }
 
 fn reconcile_job(caches: &SimCaches, key: &Key, failure: Option<&str>, now: Timestamp) -> Plan {
     let job = caches.get::<Job>(key);
     let uid = job.as_ref().map(|job| object::uid(&**job));
-    let mut left = caches.all::<Pod>();
-    left.retain(|pod| job::name_of(pod) == Some(&*key.name));
-    left.retain(|pod| object::controller(&**pod).map(|owner| &*owner.uid) != uid);
-    let plan = Plan::nothing().then(job::remove_finalizers(&left));
+    let mut orphaned = caches.all::<Pod>();
+    orphaned.retain(|pod| job::name_of(pod) == Some(&*key.name));
+    orphaned.retain(|pod| object::controller(&**pod).map(|owner| &*owner.uid) != uid);
+    let plan = Plan::nothing().then(job::remove_finalizers(&orphaned));
     let Some(job) = &job else { return plan };
     let pods = caches.owned_or_matching::<Pod>(object::uid(&**job), &Selector::nothing());
-    let mut ends = job::PodBackoff::default();
-    pods.iter().for_each(|pod| ends.observe(pod));
-    job::plan(plan, &job::Input { job, pods: &pods, backoff: &ends, failure, now })
+    let mut backoff = job::PodBackoff::default();
+    pods.iter().for_each(|pod| backoff.observe(pod));
+    job::plan(plan, &job::Input { job, pods: &pods, backoff: &backoff, failure, now })
 }
 
 fn reconcile_volume(server: &SimApiServer, caches: &SimCaches, volume: &PersistentVolume, now: Timestamp) -> Plan {
     let claim = claim_ref(volume).and_then(|key| {
-        let seen = caches.get::<PersistentVolumeClaim>(&key).filter(|claim| persistentvolume::is_for(volume, claim));
+        let cached = caches
+            .get::<PersistentVolumeClaim>(&key)
+            .filter(|claim| persistentvolume::matches_claim_ref(volume, claim));
         let fetch = || {
             let claim = server.get(&("persistentvolumeclaims".to_owned(), key)).ok()?;
             Some(Arc::new(object::from_value::<PersistentVolumeClaim>(&claim).expect("a claim")))
         };
-        seen.or_else(fetch)
+        cached.or_else(fetch)
     });
     persistentvolume::plan_volume(&persistentvolume::VolumeInput {
         volume,

@@ -14,20 +14,20 @@ use scheduler::{
     csi_nodes::CsiConstraints,
     cycle::{Cursor, Decision, decide},
     node_info::NodeFacts,
-    pod_info::{PodInfo, is_finished, is_waiting},
+    pod_info::{PodInfo, is_finished, needs_scheduling},
     snapshot::Snapshot,
     volume_binding::{ClaimBinding, PodVolumes},
 };
 use serde_json::{Value, json};
 use shared::{
-    storage::{NODE, SELECTED_NODE, is_bound, volume_name},
+    storage::{SELECTED_NODE, VOLUME_NODE_LABEL, is_bound, volume_name},
     views::pod::Pod,
 };
 
 use super::{
     Fault,
-    api_server::{Id, NAMESPACE, SimApiServer, SimError, has_ended, id, is_deleting, uid},
-    caches::{COUNT, SimCaches},
+    api_server::{Id, NAMESPACE, SimApiServer, SimError, id, is_deleting, is_terminal, uid},
+    caches::{KIND_COUNT, SimCaches},
     check::{CheckResult, Checker, Origin, is_ready},
     manifests::{self, manifest},
     reconcile::{ControllerKind, Task, reconcile, tasks},
@@ -63,7 +63,7 @@ pub struct Simulation {
     fault: Option<Fault>,
     server: SimApiServer,
     caches: SimCaches,
-    check: Checker,
+    checker: Checker,
     executing: BTreeMap<Task, Execution>,
     failures: BTreeMap<Task, String>,
     /// Pods with a chosen node that the caches do not show yet.
@@ -79,13 +79,13 @@ pub struct Simulation {
     versions: usize,
     is_converging: bool,
     /// The earliest requeue delay.
-    next: Option<Duration>,
+    next_requeue: Option<Duration>,
     trace: Vec<String>,
 }
 
-fn short(action: &Action) -> String {
+fn describe(action: &Action) -> String {
     match action {
-        Action::Create { resource, .. } => format!("creates one of {}", resource.plural),
+        Action::Create { resource, .. } => format!("creates {}", resource.plural),
         Action::Replace { target, subresource, .. } | Action::Merge { target, subresource, .. } => {
             format!("changes {} {} ({subresource:?})", target.resource.plural, target.name)
         }
@@ -98,9 +98,9 @@ fn short(action: &Action) -> String {
 /// Runs one seed. On failure, returns the violation and the trace before it.
 pub fn simulate(seed: u64, fault: Option<Fault>) -> CheckResult {
     let mut simulation = Simulation::new(seed, fault);
-    simulation.all().map_err(|what| {
+    simulation.run().map_err(|message| {
         let last = &simulation.trace[simulation.trace.len().saturating_sub(TRACE_LINES)..];
-        format!("{what}\n  {}", last.join("\n  "))
+        format!("{message}\n  {}", last.join("\n  "))
     })
 }
 
@@ -109,9 +109,9 @@ impl Simulation {
         let mut rng = Rng::with_seed(seed);
         let mut manifests = fault.map(|fault| fault.workloads().to_vec()).unwrap_or_default();
         if fault.is_none() {
-            let mut all = manifests::ALL.to_vec();
+            let mut candidates = manifests::WORKLOADS.to_vec();
             for _ in 0..2 {
-                manifests.push(all.swap_remove(rng.usize(..all.len())));
+                manifests.push(candidates.swap_remove(rng.usize(..candidates.len())));
             }
             manifests.extend((rng.usize(..10) < 3).then_some("quota"));
         }
@@ -122,7 +122,7 @@ impl Simulation {
             fault,
             server,
             caches: SimCaches::default(),
-            check: Checker::default(),
+            checker: Checker::default(),
             executing: BTreeMap::new(),
             failures: BTreeMap::new(),
             assumed: BTreeMap::new(),
@@ -133,12 +133,12 @@ impl Simulation {
             nodes: 0,
             versions: 0,
             is_converging: false,
-            next: None,
+            next_requeue: None,
             trace: Vec::new(),
         }
     }
 
-    fn all(&mut self) -> CheckResult {
+    fn run(&mut self) -> CheckResult {
         for name in ["local", "driver"] {
             self.create_manifest(name);
         }
@@ -155,15 +155,15 @@ impl Simulation {
         self.converge()
     }
 
-    fn log(&mut self, what: String) {
-        self.trace.push(format!("{}: {what}", self.server.log.len()));
+    fn log(&mut self, message: String) {
+        self.trace.push(format!("{}: {message}", self.server.log.len()));
     }
 
     fn create_manifest(&mut self, name: &str) {
         let (plural, object) = manifest(name);
         // It may still exist, terminating.
         if self.server.create(plural, object).is_ok() {
-            self.log(format!("{name} is made"));
+            self.log(format!("{name} created"));
         }
     }
 
@@ -175,7 +175,7 @@ impl Simulation {
 
     fn step(&mut self) -> CheckResult {
         self.server.now += i64::from(self.rng.usize(..5) < 2);
-        let by = match self.rng.usize(..100) {
+        let origin = match self.rng.usize(..100) {
             0..30 => {
                 if let Some(task) = self.rng.choice(tasks(&self.server)) {
                     self.start_task(task);
@@ -188,7 +188,7 @@ impl Simulation {
             },
             62..76 => {
                 // Most events are about pods.
-                let kind = if self.rng.usize(..5) < 2 { 0 } else { self.rng.usize(..COUNT) };
+                let kind = if self.rng.usize(..5) < 2 { 0 } else { self.rng.usize(..KIND_COUNT) };
                 let until = self.server.log.len() - self.rng.usize(..4).min(self.server.log.len());
                 self.caches.advance(kind, &self.server.log, until);
                 Origin::Others
@@ -214,14 +214,14 @@ impl Simulation {
                 Origin::Others
             }
         };
-        self.check.observe(&self.server, by)
+        self.checker.observe(&self.server, origin)
     }
 
     /// Reconciles a key and starts executing the plan.
     fn start_task(&mut self, task: Task) {
         // The volume controller has one worker, which observes its writes before the next key.
-        let is_busy =
-            self.executing.keys().any(|(who, _)| *who == ControllerKind::Volumes) && task.0 == ControllerKind::Volumes;
+        let is_busy = self.executing.keys().any(|(controller, _)| *controller == ControllerKind::Volumes)
+            && task.0 == ControllerKind::Volumes;
         if is_busy || self.executing.contains_key(&task) {
             return;
         }
@@ -232,7 +232,7 @@ impl Simulation {
         }
         let Plan { steps, after, .. } = plan;
         if task.0 != ControllerKind::CronJobs {
-            self.next = earliest(self.next, after);
+            self.next_requeue = earliest(self.next_requeue, after);
         }
         if steps.is_empty() {
             self.failures.remove(&task);
@@ -243,8 +243,8 @@ impl Simulation {
 
     /// Executes one write of a plan, or completes the plan once the caches reflect all of them.
     fn advance_task(&mut self, task: &Task) -> Origin {
-        let by = Origin::Controller(task.0);
-        let Some(executing) = self.executing.get_mut(task) else { return by };
+        let origin = Origin::Controller(task.0);
+        let Some(executing) = self.executing.get_mut(task) else { return origin };
         let Some(step) = executing.steps.front_mut() else {
             if executing.written.iter().all(|written| self.caches.reflects(written)) {
                 if !executing.has_failed {
@@ -252,7 +252,7 @@ impl Simulation {
                 }
                 self.executing.remove(task);
             }
-            return by;
+            return origin;
         };
         let is_slow = step.batching == Batching::SlowStart;
         let write = step.writes.remove(if is_slow { 0 } else { self.rng.usize(..step.writes.len()) });
@@ -261,8 +261,8 @@ impl Simulation {
             executing.steps.pop_front();
         }
         let is_lost = !self.is_converging && self.rng.usize(..LOSS_RATE) == 0;
-        let result = if is_lost { Err(SimError::Failed("it was lost".to_owned())) } else { self.server.write(&write) };
-        let line = format!("{:?} for {}: {}, {:?}", task.0, task.1.1, short(&write.action), result.as_ref().err());
+        let result = if is_lost { Err(SimError::Failed("write lost".to_owned())) } else { self.server.write(&write) };
+        let line = format!("{:?} for {}: {}, {:?}", task.0, task.1.1, describe(&write.action), result.as_ref().err());
         match result {
             Ok(written) => executing.written.extend(written),
             Err(error) => {
@@ -275,14 +275,14 @@ impl Simulation {
             }
         }
         self.log(line);
-        by
+        origin
     }
 
     /// Schedules one pod or delivers a binding.
     fn schedule(&mut self) -> Result<Origin, String> {
         if !self.bindings.is_empty() && self.rng.bool() {
-            let at = self.rng.usize(..self.bindings.len());
-            let binding = self.bindings.swap_remove(at);
+            let index = self.rng.usize(..self.bindings.len());
+            let binding = self.bindings.swap_remove(index);
             self.bind(&binding)?;
             return Ok(Origin::Scheduler);
         }
@@ -303,12 +303,12 @@ impl Simulation {
             })
         });
         let mut waiting = caches.all::<Pod>();
-        waiting.retain(|pod| is_waiting(pod) && !self.assumed.contains_key(&Key::of(&**pod)));
+        waiting.retain(|pod| needs_scheduling(pod) && !self.assumed.contains_key(&Key::of(&**pod)));
         waiting
     }
 
     fn decide(&mut self, mut pod: PodInfo) {
-        let (mut claims, mut open) = (Vec::new(), Vec::new());
+        let (mut claims, mut unbound_claims) = (Vec::new(), Vec::new());
         for name in &pod.claims {
             let Some(claim) = self.caches.get::<PersistentVolumeClaim>(&Key::new(NAMESPACE, name)) else { return };
             let volume = volume_name(&claim).filter(|_| is_bound(&claim));
@@ -320,7 +320,7 @@ impl Simulation {
             if selected.is_some_and(|node| self.caches.get::<Node>(&Key::new("", node)).is_some()) {
                 return;
             }
-            open.push(id("persistentvolumeclaims", name));
+            unbound_claims.push(id("persistentvolumeclaims", name));
         }
         if !pod.claims.is_empty() {
             pod.volumes =
@@ -335,34 +335,34 @@ impl Simulation {
         }
         self.assumed.values().for_each(|assumed| snapshot.set_pod(assumed.clone()));
         let Decision::Node(node) = decide(&snapshot, &pod, &mut self.cursor) else { return };
-        for claim in &open {
+        for claim in &unbound_claims {
             let patch = json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
             // It may be gone.
             let _ = self.server.update(claim, Subresource::Main, |claim| merge(claim, &patch));
         }
-        if open.is_empty() {
-            let placed = PodInfo { node: Some(node), volumes: None, ..pod };
-            if self.fault != Some(Fault::BindsAgain) {
-                self.assumed.insert(placed.key.clone(), placed.clone());
+        if unbound_claims.is_empty() {
+            let binding = PodInfo { node: Some(node), volumes: None, ..pod };
+            if self.fault != Some(Fault::DoubleBind) {
+                self.assumed.insert(binding.key.clone(), binding.clone());
             }
-            self.bindings.push(placed);
+            self.bindings.push(binding);
         }
     }
 
-    fn bind(&mut self, placed: &PodInfo) -> CheckResult {
-        let pod = id("pods", &placed.key.name);
-        self.log(format!("{} goes to {:?}", placed.key, placed.node));
-        let found = self.server.objects.get(&pod).filter(|pod| uid(pod) == placed.uid && !is_deleting(pod));
+    fn bind(&mut self, binding: &PodInfo) -> CheckResult {
+        let pod = id("pods", &binding.key.name);
+        self.log(format!("{} bound to {:?}", binding.key, binding.node));
+        let found = self.server.objects.get(&pod).filter(|pod| uid(pod) == binding.uid && !is_deleting(pod));
         let Some(found) = found else {
-            if self.assumed.get(&placed.key).is_some_and(|assumed| assumed.uid == placed.uid) {
-                self.assumed.remove(&placed.key);
+            if self.assumed.get(&binding.key).is_some_and(|assumed| assumed.uid == binding.uid) {
+                self.assumed.remove(&binding.key);
             }
             return Ok(());
         };
         if found["spec"]["nodeName"].is_string() {
-            return Err(format!("{} is bound twice", placed.key));
+            return Err(format!("{} is bound twice", binding.key));
         }
-        let bound = self.server.update(&pod, Subresource::Main, |pod| pod["spec"]["nodeName"] = json!(placed.node));
+        let bound = self.server.update(&pod, Subresource::Main, |pod| pod["spec"]["nodeName"] = json!(binding.node));
         bound.map(drop).map_err(|error| format!("{error:?}"))
     }
 
@@ -376,10 +376,10 @@ impl Simulation {
             return Ok(());
         }
         let (uid, name) = (uid(&pod).to_owned(), id.1.name.clone());
-        let is_work = pod["metadata"]["ownerReferences"][0]["kind"] == "Job";
+        let is_job_pod = pod["metadata"]["ownerReferences"][0]["kind"] == "Job";
         if is_deleting(&pod) {
             self.running.remove(&uid);
-            if !has_ended(&pod) {
+            if !is_terminal(&pod) {
                 self.set_pod_status(id, "Failed", false);
             }
             let _ = self
@@ -387,7 +387,7 @@ impl Simulation {
                 .update(id, Subresource::Main, |pod| pod["metadata"]["deletionGracePeriodSeconds"] = json!(0));
             return Ok(());
         }
-        let chance = if self.is_converging { 0 } else { self.rng.usize(..100) };
+        let roll = if self.is_converging { 0 } else { self.rng.usize(..100) };
         match pod["status"]["phase"].as_str() {
             Some("Pending") => {
                 if self.running.values().any(|(other, _)| *other == name) {
@@ -396,12 +396,12 @@ impl Simulation {
                 self.running.insert(uid, (name, node.to_owned()));
                 self.set_pod_status(id, "Running", false);
             }
-            Some("Running") if is_work && chance < 80 => {
+            Some("Running") if is_job_pod && roll < 80 => {
                 self.running.remove(&uid);
-                self.set_pod_status(id, if chance < 60 { "Succeeded" } else { "Failed" }, false);
+                self.set_pod_status(id, if roll < 60 { "Succeeded" } else { "Failed" }, false);
             }
-            Some("Running") if !is_work && !is_ready(&pod) => self.set_pod_status(id, "Running", true),
-            Some("Running") if chance > 90 => self.set_pod_status(id, "Running", false),
+            Some("Running") if !is_job_pod && !is_ready(&pod) => self.set_pod_status(id, "Running", true),
+            Some("Running") if roll > 90 => self.set_pod_status(id, "Running", false),
             _ => {}
         }
         Ok(())
@@ -420,18 +420,18 @@ impl Simulation {
         let volumes: Vec<(Id, Arc<Value>)> =
             self.server.all("persistentvolumes").map(|(id, volume)| (id.clone(), Arc::clone(volume))).collect();
         for (id, volume) in &volumes {
-            let node = volume["metadata"]["labels"][NODE].as_str();
-            let is_there =
+            let node = volume["metadata"]["labels"][VOLUME_NODE_LABEL].as_str();
+            let node_exists =
                 node.is_none_or(|node| self.server.objects.contains_key(&super::api_server::id("nodes", node)));
-            if volume["status"]["phase"] == "Released" && is_there {
-                self.log(format!("{} is cleared", id.1));
+            if volume["status"]["phase"] == "Released" && node_exists {
+                self.log(format!("{} reclaimed", id.1));
                 self.server.erase(id);
             }
         }
         let claims = self.server.all("persistentvolumeclaims").map(|(_, claim)| claim);
         let is_new = |claim: &&Arc<Value>| {
-            let has_one = volumes.iter().any(|(_, volume)| volume["spec"]["claimRef"]["uid"] == uid(claim));
-            claim["spec"]["storageClassName"] == "driver" && !is_deleting(claim) && !has_one
+            let has_volume = volumes.iter().any(|(_, volume)| volume["spec"]["claimRef"]["uid"] == uid(claim));
+            claim["spec"]["storageClassName"] == "driver" && !is_deleting(claim) && !has_volume
         };
         let new: Vec<Value> = claims.filter(is_new).map(|claim| manifests::volume(claim)).collect();
         for volume in new {
@@ -448,7 +448,7 @@ impl Simulation {
                 let nodes: Vec<Id> = self.server.all("nodes").map(|(id, _)| id.clone()).collect();
                 let Some(node) = self.rng.choice(nodes) else { return Ok(()) };
                 self.log(format!("{} is lost", node.1));
-                self.running.retain(|_, (_, on)| *on != node.1.name);
+                self.running.retain(|_, (_, pod_node)| *pod_node != node.1.name);
                 self.server.erase(&node);
                 self.add_node();
             }
@@ -459,9 +459,9 @@ impl Simulation {
             // Like a node drain.
             (2..5, _) => {
                 for pod in pods {
-                    let result = self.server.evict(&pod, self.fault == Some(Fault::EvictsAnyway));
-                    self.log(format!("{} is to be evicted: {}", pod.1, result.is_ok()));
-                    self.check.observe(&self.server, Origin::Eviction)?;
+                    let result = self.server.evict(&pod, self.fault == Some(Fault::IgnoreDisruptionBudget));
+                    self.log(format!("{} evicted: {}", pod.1, result.is_ok()));
+                    self.checker.observe(&self.server, Origin::Eviction)?;
                 }
             }
             (5, _) if !matches!(name, "quota" | "budget") => {
@@ -486,20 +486,20 @@ impl Simulation {
     /// Runs all actors without faults until the cluster converges.
     fn converge(&mut self) -> CheckResult {
         self.is_converging = true;
-        self.check.observe(&self.server, Origin::Others)?;
+        self.checker.observe(&self.server, Origin::Others)?;
         let mut waits = 0;
         for _ in 0..MAX_ROUNDS {
             let before = self.server.log.len();
-            self.next = None;
-            let under_way = self.executing.keys().cloned().collect::<Vec<Task>>();
-            for task in under_way.into_iter().chain(tasks(&self.server)) {
+            self.next_requeue = None;
+            let in_flight = self.executing.keys().cloned().collect::<Vec<Task>>();
+            for task in in_flight.into_iter().chain(tasks(&self.server)) {
                 self.finish(&task)?;
                 self.start_task(task.clone());
                 self.finish(&task)?;
             }
             while let Some(binding) = self.bindings.pop() {
                 self.bind(&binding)?;
-                self.check.observe(&self.server, Origin::Scheduler)?;
+                self.checker.observe(&self.server, Origin::Scheduler)?;
             }
             self.caches.catch_up(&self.server.log);
             for pod in self.waiting() {
@@ -509,11 +509,11 @@ impl Simulation {
                 self.run_kubelet(&pod)?;
             }
             self.run_storage();
-            self.check.observe(&self.server, Origin::Others)?;
+            self.checker.observe(&self.server, Origin::Others)?;
             if self.server.log.len() != before || !self.bindings.is_empty() {
                 continue;
             }
-            match self.next.filter(|_| waits < MAX_WAITS) {
+            match self.next_requeue.filter(|_| waits < MAX_WAITS) {
                 Some(wait) => {
                     waits += 1;
                     self.server.now += i64::try_from(wait.as_secs()).unwrap_or(0) + 1;
@@ -521,7 +521,7 @@ impl Simulation {
                 None => {
                     self.is_converging = false;
                     self.log("converged".to_owned());
-                    return self.check.check_quiescent(&self.server, self.next.is_none());
+                    return self.checker.check_quiescent(&self.server, self.next_requeue.is_none());
                 }
             }
         }
@@ -532,8 +532,8 @@ impl Simulation {
     fn finish(&mut self, task: &Task) -> CheckResult {
         while self.executing.contains_key(task) {
             self.caches.catch_up(&self.server.log);
-            let by = self.advance_task(task);
-            self.check.observe(&self.server, by)?;
+            let origin = self.advance_task(task);
+            self.checker.observe(&self.server, origin)?;
         }
         self.caches.catch_up(&self.server.log);
         Ok(())

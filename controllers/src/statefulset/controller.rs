@@ -22,11 +22,11 @@ use crate::{
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let all = caches.clone();
+    let claim_caches = caches.clone();
     let triggers = Triggers::new()
         .on(&caches.stateful_sets, "the set changed", |change| vec![change.key.clone()])
         .try_on(&caches.pods, "a pod changed", pod_mapper(&caches, |caches| &caches.stateful_sets))
-        .try_on(&caches.claims, "a claim is gone", move |change| owners_of_deleted_claim(&all, change));
+        .try_on(&caches.claims, "a claim is gone", move |change| owners_of_deleted_claim(&claim_caches, change));
     builder.run(Arc::new(StatefulSetController(caches)), triggers);
 }
 

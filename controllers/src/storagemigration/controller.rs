@@ -31,9 +31,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
     let migrations =
         Arc::new(StorageMigrationController { client: builder.executor.client.clone(), caches: caches.clone() });
-    let all = Arc::clone(&migrations);
+    let controller = Arc::clone(&migrations);
     // Another migration of the same resource may be waiting for this one.
-    let triggers = Triggers::new().try_on(&caches.migrations, "a migration changed", move |_| all.keys());
+    let triggers = Triggers::new().try_on(&caches.migrations, "a migration changed", move |_| controller.keys());
     builder.run(migrations, triggers);
 }
 
@@ -47,8 +47,12 @@ impl Controller for StorageMigrationController {
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        let all = self.caches.migrations.read()?.list();
-        Ok(all.iter().filter(|migration| !is_finished(migration)).map(|migration| Key::of(&**migration)).collect())
+        let migrations = self.caches.migrations.read()?.list();
+        Ok(migrations
+            .iter()
+            .filter(|migration| !is_finished(migration))
+            .map(|migration| Key::of(&**migration))
+            .collect())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
@@ -60,14 +64,15 @@ impl Controller for StorageMigrationController {
         let target = resource(&migration);
         let catalog = self.client.catalog().borrow().clone();
         let is_target = |kind: &&Arc<Kind>| {
-            let can = |verb: &'static str| kind.verbs.contains(&verb);
-            *kind.group == *target.group && *kind.plural == *target.resource && can("list") && can("patch")
+            let supports = |verb: &'static str| kind.verbs.contains(&verb);
+            *kind.group == *target.group && *kind.plural == *target.resource && supports("list") && supports("patch")
         };
         let kind = catalog.iter().find(is_target);
-        let definition = self.caches.crds.read()?.get("", &format!("{}.{}", target.resource, target.group));
-        let stored = kind.and_then(|kind| kind.stored_as.as_deref()?.rsplit('/').next());
-        let is_pending = |it: &Version| it.storage && stored.is_some_and(|stored| stored != it.name);
-        if definition.as_ref().is_some_and(|definition| definition.spec.versions.iter().any(is_pending)) {
+        let crd = self.caches.crds.read()?.get("", &format!("{}.{}", target.resource, target.group));
+        let storage_version = kind.and_then(|kind| kind.stored_as.as_deref()?.rsplit('/').next());
+        let is_pending =
+            |it: &Version| it.storage && storage_version.is_some_and(|storage_version| storage_version != it.name);
+        if crd.as_ref().is_some_and(|crd| crd.spec.versions.iter().any(is_pending)) {
             // The API server has not picked up the new storage version yet.
             return Ok(Plan::nothing().requeue_after(Some(RETRY_DELAY)));
         }
@@ -75,8 +80,8 @@ impl Controller for StorageMigrationController {
             Some(kind) => self.migrate(kind, &migration).await?,
             None => Progress::NotServed,
         };
-        let definition = definition.as_deref().zip(stored);
-        Ok(plan(&Input { migration: &migration, progress, definition, now }))
+        let crd = crd.as_deref().zip(storage_version);
+        Ok(plan(&Input { migration: &migration, progress, crd, now }))
     }
 }
 
@@ -84,9 +89,11 @@ impl StorageMigrationController {
     /// Rewrites every object that has not been written since the migration started.
     async fn migrate(&self, kind: &Kind, migration: &Migration) -> client::Result<Progress> {
         let objects = self.client.list_metadata(kind, "").await?;
-        let began = migration.status.as_ref().and_then(|status| status.resource_version.as_ref()?.parse::<u64>().ok());
-        let Some(began) = began else { return Ok(Progress::Starting(objects.revision)) };
-        let is_old = |object: &Metadata| object.resource_version.parse::<u64>().is_ok_and(|version| version <= began);
+        let start_revision =
+            migration.status.as_ref().and_then(|status| status.resource_version.as_ref()?.parse::<u64>().ok());
+        let Some(start_revision) = start_revision else { return Ok(Progress::Starting(objects.revision)) };
+        let is_old =
+            |object: &Metadata| object.resource_version.parse::<u64>().is_ok_and(|version| version <= start_revision);
         let mut old = objects.items.into_iter().filter(is_old).collect::<Vec<_>>().into_iter();
         let mut writes = JoinSet::new();
         loop {
@@ -94,9 +101,10 @@ impl StorageMigrationController {
                 && let Some(Metadata { namespace, name, resource_version, .. }) = old.next()
             {
                 let path = ObjectRef::named(Resource::of_kind(kind), &namespace, &name).path();
-                writes.spawn(write(self.client.clone(), path, resource_version));
+                writes.spawn(rewrite(self.client.clone(), path, resource_version));
             }
-            let failed = |why: String| Ok(Progress::Failed(format!("failed to migrate {}: {why}", kind.resource())));
+            let failed =
+                |reason: String| Ok(Progress::Failed(format!("failed to migrate {}: {reason}", kind.resource())));
             match writes.join_next().await {
                 None => return Ok(Progress::Done),
                 Some(Ok(Ok(()))) => {}
@@ -113,7 +121,7 @@ impl StorageMigrationController {
 }
 
 /// Sends a no-op patch, which makes the API server store the object again.
-async fn write(client: Client, path: String, version: String) -> client::Result<()> {
+async fn rewrite(client: Client, path: String, version: String) -> client::Result<()> {
     let patch = Patch::Merge(json!({"metadata": {"resourceVersion": version}}));
     client.call::<IgnoredAny>(Method::PATCH, path, Some(RequestContent::patch(&patch)?)).await.map(drop)
 }

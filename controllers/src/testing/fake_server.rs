@@ -39,9 +39,9 @@ pub struct State {
     pub log: Vec<(u64, String, &'static str, Value)>,
     /// How many more writes fail with a conflict.
     pub conflicts: u32,
-    named: u32,
+    name_counter: u32,
     /// The resource whose lists cannot be decoded.
-    pub garbled: &'static str,
+    pub undecodable_resource: &'static str,
 }
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
@@ -57,19 +57,19 @@ impl FakeServer {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no test panics in here")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     /// Waits until the state satisfies a condition.
-    pub async fn wait(&self, what: &str, wanted: impl Fn(&State) -> bool) {
+    pub async fn wait(&self, description: &str, condition: impl Fn(&State) -> bool) {
         let mut revision = self.revision.subscribe();
         let reached = async {
-            while !wanted(&self.state()) {
-                revision.changed().await.expect("the fake lives");
+            while !condition(&self.state()) {
+                revision.changed().await.expect("the fake server is running");
             }
         };
         if tokio::time::timeout(DEADLINE, reached).await.is_err() {
-            panic!("timed out waiting for {what}: {:#?}", self.state().objects);
+            panic!("timed out waiting for {description}: {:#?}", self.state().objects);
         }
     }
 
@@ -85,32 +85,33 @@ impl FakeServer {
             |name: &str| query.split('&').find_map(|p| p.strip_prefix(&format!("{name}=")).map(str::to_owned));
         if parameter("watch").is_some() {
             let from = parameter("resourceVersion").and_then(|r| r.parse().ok()).unwrap_or(0);
-            return self.watch(target, from, only(parameter("fieldSelector")));
+            return self.watch(target, from, parse_name_selector(parameter("fieldSelector")));
         }
         let outcome = {
             let mut state = self.state();
-            let outcome = state.serve(&parts.method, &target, body, only(parameter("fieldSelector")));
+            let outcome = state.serve(&parts.method, &target, body, parse_name_selector(parameter("fieldSelector")));
             self.revision.send_replace(state.revision);
             outcome
         };
         respond(outcome)
     }
 
-    fn watch(&self, target: RequestPath, from: u64, only: Option<String>) -> Response<Body> {
+    fn watch(&self, target: RequestPath, from: u64, name_filter: Option<String>) -> Response<Body> {
         let (fake, revision) = (self.clone(), self.revision.subscribe());
         let lines = stream::unfold((fake, revision, from), move |(fake, mut revision, mut seen)| {
-            let only = only.clone();
+            let name_filter = name_filter.clone();
             async move {
                 loop {
                     let lines: String = {
                         let state = fake.state();
-                        let news = state.log.iter().filter(|(r, plural, _, object)| {
+                        let new_events = state.log.iter().filter(|(r, plural, _, object)| {
                             let name = object["metadata"]["name"].as_str();
                             *r > seen
                                 && *plural == target.kind.plural
-                                && only.as_deref().is_none_or(|o| name == Some(o))
+                                && name_filter.as_deref().is_none_or(|o| name == Some(o))
                         });
-                        let lines = news.map(|(_, _, kind, o)| format!("{}\n", json!({ "type": kind, "object": o })));
+                        let lines =
+                            new_events.map(|(_, _, kind, o)| format!("{}\n", json!({ "type": kind, "object": o })));
                         let lines = lines.collect();
                         seen = state.revision;
                         lines
@@ -127,7 +128,7 @@ impl FakeServer {
     }
 }
 
-fn only(selector: Option<String>) -> Option<String> {
+fn parse_name_selector(selector: Option<String>) -> Option<String> {
     selector?.strip_prefix("metadata.name%3D").map(str::to_owned)
 }
 
@@ -167,9 +168,9 @@ impl RequestPath {
             }
             other => ("", other.to_vec()),
         };
-        let text = |i: usize| rest.get(i).copied().unwrap_or_default().to_owned();
+        let segment = |i: usize| rest.get(i).copied().unwrap_or_default().to_owned();
         let kind = built_in().by_plural(group, version, rest.first()?)?;
-        Some(RequestPath { kind, namespace: namespace.to_owned(), name: text(1), subresource: text(2) })
+        Some(RequestPath { kind, namespace: namespace.to_owned(), name: segment(1), subresource: segment(2) })
     }
 
     fn id(&self) -> Id {
@@ -185,16 +186,16 @@ impl State {
         self.objects.iter().filter(|(id, _)| id.0 == plural).map(|(_, o)| o).collect()
     }
 
-    fn serve(&mut self, method: &Method, target: &RequestPath, body: Value, only: Option<String>) -> Reply {
+    fn serve(&mut self, method: &Method, target: &RequestPath, body: Value, name_filter: Option<String>) -> Reply {
         match (method.as_str(), target.name.is_empty()) {
-            ("GET", true) if target.kind.plural == self.garbled => Ok(json!("?")),
-            ("GET", true) => Ok(self.list(target, only)),
+            ("GET", true) if target.kind.plural == self.undecodable_resource => Ok(json!("?")),
+            ("GET", true) => Ok(self.list(target, name_filter)),
             ("GET", false) => self.objects.get(&target.id()).cloned().map_or(MISSING, Ok),
             ("POST", true) => self.create(target, body),
             ("POST", false) => self.update(target, json!({ "spec": { "nodeName": body["target"]["name"] } })),
             ("PUT", _) | ("PATCH", _) => self.update(target, body),
             ("DELETE", true) => {
-                let ids: Vec<Id> = self.objects.keys().filter(|id| self.within(target, id)).cloned().collect();
+                let ids: Vec<Id> = self.objects.keys().filter(|id| self.in_scope(target, id)).cloned().collect();
                 for id in ids {
                     self.delete(&id, &Value::Null)?;
                 }
@@ -205,31 +206,31 @@ impl State {
         }
     }
 
-    fn within(&self, target: &RequestPath, id: &Id) -> bool {
+    fn in_scope(&self, target: &RequestPath, id: &Id) -> bool {
         id.0 == target.kind.plural && (target.namespace.is_empty() || id.1 == target.namespace)
     }
 
-    fn list(&self, target: &RequestPath, only: Option<String>) -> Value {
-        let matching = self.objects.iter().filter(|(id, _)| self.within(target, id));
+    fn list(&self, target: &RequestPath, name_filter: Option<String>) -> Value {
+        let matching = self.objects.iter().filter(|(id, _)| self.in_scope(target, id));
         let items: Vec<&Value> =
-            matching.filter(|(id, _)| only.as_ref().is_none_or(|o| id.2 == *o)).map(|(_, o)| o).collect();
+            matching.filter(|(id, _)| name_filter.as_ref().is_none_or(|o| id.2 == *o)).map(|(_, o)| o).collect();
         json!({ "metadata": { "resourceVersion": self.revision.max(1).to_string() }, "items": items })
     }
 
     fn create(&mut self, target: &RequestPath, mut object: Value) -> Reply {
-        self.named += 1;
+        self.name_counter += 1;
         let name = match object["metadata"]["name"].as_str() {
             Some(name) => name.to_owned(),
-            None => format!("{}{}", object["metadata"]["generateName"].as_str().expect("a name"), self.named),
+            None => format!("{}{}", object["metadata"]["generateName"].as_str().expect("a name"), self.name_counter),
         };
         let id = (target.kind.plural.to_string(), target.namespace.clone(), name.clone());
         if self.objects.contains_key(&id) {
             return Err((StatusCode::CONFLICT, "AlreadyExists"));
         }
-        let own = json!({
-            "name": name, "uid": format!("uid-{}", self.named), "generation": 1, "creationTimestamp": DELETED_AT
+        let generated_fields = json!({
+            "name": name, "uid": format!("uid-{}", self.name_counter), "generation": 1, "creationTimestamp": DELETED_AT
         });
-        merge(&mut object["metadata"], &own);
+        merge(&mut object["metadata"], &generated_fields);
         if target.kind.plural == "namespaces" {
             object["spec"] = json!({ "finalizers": ["kubernetes"] });
         }
@@ -248,9 +249,9 @@ impl State {
         }
         let mut new = old.clone();
         // A status write keeps the spec, and vice versa.
-        let others = if target.subresource == "status" { "spec" } else { "status" };
+        let preserved_field = if target.subresource == "status" { "spec" } else { "status" };
         if let Some(object) = body.as_object_mut() {
-            object.remove(others);
+            object.remove(preserved_field);
         }
         merge(&mut new, &body);
         if new["spec"] != old["spec"] {
@@ -267,9 +268,9 @@ impl State {
 
     pub fn delete(&mut self, id: &Id, options: &Value) -> Reply {
         let Some(mut object) = self.objects.get(id).cloned() else { return MISSING };
-        let differs = |field: &str, own: &str| {
+        let differs = |field: &str, metadata_field: &str| {
             let sent = &options["preconditions"][field];
-            !sent.is_null() && *sent != object["metadata"][own]
+            !sent.is_null() && *sent != object["metadata"][metadata_field]
         };
         if differs("uid", "uid") || differs("resourceVersion", "resourceVersion") {
             return CONFLICT;
@@ -294,9 +295,9 @@ impl State {
 
     fn remove(&mut self, id: &Id) -> Reply {
         let object = self.objects.get(id).cloned().unwrap_or_default();
-        let gone = self.store(id.clone(), object, "DELETED");
+        let deleted = self.store(id.clone(), object, "DELETED");
         self.objects.remove(id);
-        gone
+        deleted
     }
 
     fn store(&mut self, id: Id, mut object: Value, event: &'static str) -> Reply {
@@ -310,6 +311,6 @@ impl State {
 
 /// Returns whether finalizers block the object's deletion.
 fn has_finalizers(object: &Value) -> bool {
-    let any = |pointer: &str| object.pointer(pointer).and_then(Value::as_array).is_some_and(|f| !f.is_empty());
-    any("/metadata/finalizers") || any("/spec/finalizers")
+    let is_non_empty = |pointer: &str| object.pointer(pointer).and_then(Value::as_array).is_some_and(|f| !f.is_empty());
+    is_non_empty("/metadata/finalizers") || is_non_empty("/spec/finalizers")
 }

@@ -14,7 +14,7 @@ use crate::{
         runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    vacprotection::{of_claim, of_volume, plan},
+    vacprotection::{class_of_volume, classes_of_claim, plan},
 };
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
@@ -23,10 +23,10 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let triggers = Triggers::new()
         .on(&caches.volume_attributes_classes, "the class changed", |change| vec![change.key.clone()])
         .on(&caches.volumes, "a volume changed", |change| {
-            change.old.iter().filter_map(|volume| of_volume(volume)).map(|name| Key::new("", name)).collect()
+            change.old.iter().filter_map(|volume| class_of_volume(volume)).map(|name| Key::new("", name)).collect()
         })
         .on(&caches.claims, "a claim changed", |change| {
-            change.old.iter().flat_map(|claim| of_claim(claim)).map(|name| Key::new("", name)).collect()
+            change.old.iter().flat_map(|claim| classes_of_claim(claim)).map(|name| Key::new("", name)).collect()
         });
     builder.run(Arc::new(VacProtectionController { caches }), triggers);
 }

@@ -34,10 +34,10 @@ impl Generator {
 
     /// Returns a valid object with one to three fields changed.
     pub fn object(&mut self, kind: &Kind, name: &str) -> Value {
-        let mut object = plain(kind, name);
+        let mut object = valid_object(kind, name);
         let message = &*kind.schema;
         for _ in 0..=self.below(3) {
-            self.change(message, &mut object);
+            self.mutate(message, &mut object);
         }
         if !object["metadata"].is_object() {
             object["metadata"] = json!({});
@@ -61,23 +61,23 @@ impl Generator {
     }
 
     /// Descends to a random field and sets it.
-    fn change(&mut self, message: &Message, object: &mut Value) {
+    fn mutate(&mut self, message: &Message, object: &mut Value) {
         let fields = message.json_fields();
         let field = fields[self.below(fields.len())];
         if !object.is_object() {
             *object = json!({});
         }
-        let place = &mut object[&*field.name];
+        let slot = &mut object[&*field.name];
         match &field.ty {
-            Type::Message(inner) if inner.form == Form::Object && !self.one_in(3) => self.change(inner, place),
-            Type::List(ty) if !self.one_in(3) => match (&**ty, place.as_array_mut()) {
+            Type::Message(inner) if inner.form == Form::Object && !self.one_in(3) => self.mutate(inner, slot),
+            Type::List(ty) if !self.one_in(3) => match (&**ty, slot.as_array_mut()) {
                 (Type::Message(inner), Some(items)) if !items.is_empty() => {
-                    let at = self.below(items.len());
-                    self.change(inner, &mut items[at]);
+                    let index = self.below(items.len());
+                    self.mutate(inner, &mut items[index]);
                 }
-                _ => *place = self.value(&field.ty, DEPTH),
+                _ => *slot = self.value(&field.ty, DEPTH),
             },
-            ty => *place = self.value(ty, DEPTH),
+            ty => *slot = self.value(ty, DEPTH),
         }
     }
 
@@ -138,18 +138,18 @@ impl Generator {
                 self.pick(&[json!(0), json!(""), json!("http"), json!(-1), json!("25%"), json!("-1%"), json!(i32::MAX)])
             }
             Type::Raw => {
-                self.pick(&[json!({}), json!([]), json!({"f:a": {"f:b": {}}}), deep(60), json!("text"), json!(1e300)])
+                self.pick(&[json!({}), json!([]), json!({"f:a": {"f:b": {}}}), nested(60), json!("text"), json!(1e300)])
             }
             Type::Message(message) => self.message(message, depth),
             Type::List(inner) => {
-                let some = if depth == 0 { 0 } else { self.below(3) };
-                (0..some).map(|_| self.value(inner, depth - 1)).collect()
+                let count = if depth == 0 { 0 } else { self.below(3) };
+                (0..count).map(|_| self.value(inner, depth - 1)).collect()
             }
             Type::Map(inner) => {
-                let some = if depth == 0 { 0 } else { self.below(3) };
+                let count = if depth == 0 { 0 } else { self.below(3) };
                 let keys = ["", "a", "cpu", "memory", "pods", "a.b/c", "kubernetes.io/service-name", "A b"];
                 let entries =
-                    (0..some).map(|_| (keys[self.below(keys.len())].to_owned(), self.value(inner, depth - 1)));
+                    (0..count).map(|_| (keys[self.below(keys.len())].to_owned(), self.value(inner, depth - 1)));
                 Value::Object(entries.collect())
             }
         }
@@ -173,7 +173,7 @@ impl Generator {
     }
 }
 
-fn deep(levels: usize) -> Value {
+fn nested(levels: usize) -> Value {
     (0..levels).fold(json!({}), |inner, _| json!({"f:a": inner}))
 }
 
@@ -199,13 +199,13 @@ fn golden(kind: &Kind) -> Value {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../apiserver/testdata/created.json");
         serde_json::from_slice(&std::fs::read(path).expect(path)).expect(path)
     });
-    let is_one =
+    let matches_kind =
         |case: &&Value| case["given"]["kind"] == *kind.kind && case["given"]["apiVersion"] == kind.api_version();
-    CASES.iter().find(is_one).map(|case| case["given"].clone()).unwrap_or_default()
+    CASES.iter().find(matches_kind).map(|case| case["given"].clone()).unwrap_or_default()
 }
 
 /// Returns a valid object of a kind.
-pub fn plain(kind: &Kind, name: &str) -> Value {
+pub fn valid_object(kind: &Kind, name: &str) -> Value {
     let template =
         json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let set = json!({"replicas": 0, "selector": {"matchLabels": {"app": name}}, "template": template});

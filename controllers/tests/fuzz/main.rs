@@ -107,13 +107,13 @@ impl Harness {
         let request = Request::builder().method(method).uri(uri).header("content-type", kind);
         let request = request.body(Full::new(Bytes::from(body.to_string()))).expect("a request");
         let service = self.server.service(apiserver::Identity::master("fuzz"));
-        let (parts, body) = service.oneshot(request).await.expect("an answer").into_parts();
+        let (parts, body) = service.oneshot(request).await.expect("a response").into_parts();
         let bytes = body.collect().await.expect("a body").to_bytes();
         (parts.status, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
     /// Checks end to end that a new Service gets endpoints.
-    async fn services_work(&self, name: &str) {
+    async fn assert_services_work(&self, name: &str) {
         let service = json!({"metadata": {"name": name, "namespace": "default"}, "spec": {"selector": {"app": name}, "ports": [{"port": 80}]}});
         let pod = json!({"metadata": {"name": name, "namespace": "default", "labels": {"app": name}},
             "spec": {"nodeName": "by-hand", "containers": [{"name": "c", "image": "i"}]}});
@@ -135,13 +135,13 @@ impl Harness {
             }
         };
         if tokio::time::timeout(DEADLINE, served).await.is_err() {
-            let (_, now) = self.send(Method::GET, "/api/v1/endpoints", &Value::Null).await;
-            panic!("no endpoints for {name}: {now}");
+            let (_, current) = self.send(Method::GET, "/api/v1/endpoints", &Value::Null).await;
+            panic!("no endpoints for {name}: {current}");
         }
     }
 
     /// Waits until a kind's cache satisfies a condition.
-    async fn until<K: Object>(&self, what: &str, condition: impl Fn(&Cache<K>) -> bool) {
+    async fn wait_until<K: Object>(&self, description: &str, condition: impl Fn(&Cache<K>) -> bool) {
         let cache = self.client.cache::<K>();
         let mut changes = cache.subscribe();
         cache.synced().await;
@@ -150,11 +150,11 @@ impl Harness {
                 changes.next().await;
             }
         };
-        tokio::time::timeout(DEADLINE, reached).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
+        tokio::time::timeout(DEADLINE, reached).await.unwrap_or_else(|_| panic!("timed out waiting for {description}"));
     }
 
-    async fn gone<K: Object>(&self, name: &str) {
-        self.until::<K>(&format!("the end of {name}"), |cache| cache.get("default", name).is_none()).await;
+    async fn wait_deleted<K: Object>(&self, name: &str) {
+        self.wait_until::<K>(&format!("deletion of {name}"), |cache| cache.get("default", name).is_none()).await;
     }
 }
 
@@ -176,7 +176,7 @@ async fn condition_with_null_time_is_readable() {
     assert!(code.is_success(), "{response}");
     let stored = json!([{"lastTransitionTime": null, "message": "m", "reason": "R", "status": "True", "type": "A"}]);
     assert_eq!(response["status"]["conditions"], stored, "as Kubernetes stores it");
-    harness.services_work("pb").await;
+    harness.assert_services_work("pb").await;
     let services = harness.client.cache::<Service>();
     assert!(services.get("default", "pa").is_some() && services.undecodable().is_empty());
     // A typed client's read and write-back preserves it.
@@ -188,18 +188,18 @@ async fn condition_with_null_time_is_readable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cache_lists_all_pages() {
-    const MANY: usize = 1_100;
+    const COUNT: usize = 1_100;
     let harness = harness().await;
-    let made = (0..MANY).map(|nth| {
-        let map = json!({"metadata": {"name": format!("m{nth}"), "namespace": "many", "uid": nth.to_string()}});
+    let writes = (0..COUNT).map(|index| {
+        let map = json!({"metadata": {"name": format!("m{index}"), "namespace": "many", "uid": index.to_string()}});
         let store = &harness.store;
-        async move { put(store, &format!("/registry/configmaps/many/m{nth}"), &map.to_string()).await }
+        async move { put(store, &format!("/registry/configmaps/many/m{index}"), &map.to_string()).await }
     });
-    futures_util::future::join_all(made).await;
+    futures_util::future::join_all(writes).await;
     let fresh = Client::in_process(harness.server.service(apiserver::Identity::master("fresh")));
     let maps = fresh.cache::<ConfigMap>();
     tokio::time::timeout(DEADLINE, maps.synced()).await.expect("listed");
-    assert_eq!(maps.list_in("many").len(), MANY);
+    assert_eq!(maps.list_in("many").len(), COUNT);
 }
 
 /// An undecodable stored object, from a manual edit or another version, affects only itself and gets an event.
@@ -208,18 +208,21 @@ async fn undecodable_object_affects_only_itself() {
     let harness = harness().await;
     let services = harness.client.cache::<Service>();
     services.synced().await;
-    let odd = json!({"metadata": {"name": "odd", "namespace": "default", "uid": "u-1"}, "spec": {"ports": "many"}});
-    let revision = put(&harness.store, "/registry/services/default/odd", &odd.to_string()).await;
-    tokio::time::timeout(DEADLINE, services.wait_for(revision)).await.expect("the cache goes on");
+    let undecodable =
+        json!({"metadata": {"name": "odd", "namespace": "default", "uid": "u-1"}, "spec": {"ports": "many"}});
+    let revision = put(&harness.store, "/registry/services/default/odd", &undecodable.to_string()).await;
+    tokio::time::timeout(DEADLINE, services.wait_for(revision)).await.expect("the cache advances");
     let found = services.undecodable();
     assert_eq!(found.iter().map(|f| f.key.to_string()).collect::<Vec<_>>(), ["default/odd"]);
-    harness.services_work("even").await;
+    harness.assert_services_work("even").await;
     // A fresh list behaves the same.
     let fresh = Client::in_process(harness.server.service(apiserver::Identity::master("fresh")));
-    let again = fresh.cache::<Service>();
-    tokio::time::timeout(DEADLINE, again.synced()).await.expect("listed");
+    let relisted = fresh.cache::<Service>();
+    tokio::time::timeout(DEADLINE, relisted.synced()).await.expect("listed");
     assert!(
-        again.get("default", "even").is_some() && again.exists(&found[0].key) && again.by_key(&found[0].key).is_none()
+        relisted.get("default", "even").is_some()
+            && relisted.exists(&found[0].key)
+            && relisted.by_key(&found[0].key).is_none()
     );
     let recorded = async {
         loop {
@@ -242,7 +245,7 @@ async fn undecodable_object_affects_only_itself() {
             reached = services.revision();
         }
     };
-    tokio::time::timeout(DEADLINE, gone).await.expect("its end needs no more than its name");
+    tokio::time::timeout(DEADLINE, gone).await.expect("the deletion is observed without decoding the object");
 }
 
 /// A controller that never saw a readable version must not treat the Service as deleted.
@@ -253,8 +256,8 @@ async fn endpoints_of_undecodable_service_are_kept() {
     let subsets = json!([{"addresses": [{"ip": "10.244.9.8"}], "ports": [{"port": 80}]}]);
     let endpoints = json!({"metadata": {"name": "odd", "namespace": "default", "uid": "u-2",
         "labels": {"endpoints.kubernetes.io/managed-by": "endpoint-controller"}}, "subsets": subsets});
-    let slice = |name: &str, by: &str| {
-        let labels = json!({"kubernetes.io/service-name": "odd", "endpointslice.kubernetes.io/managed-by": by});
+    let slice = |name: &str, manager: &str| {
+        let labels = json!({"kubernetes.io/service-name": "odd", "endpointslice.kubernetes.io/managed-by": manager});
         let metadata = json!({"name": name, "namespace": "default", "uid": name, "labels": labels});
         // Stored objects start with their metadata.
         format!(r#"{{"metadata":{metadata},"addressType":"IPv4","endpoints":[],"ports":[]}}"#)
@@ -270,9 +273,9 @@ async fn endpoints_of_undecodable_service_are_kept() {
     ])
     .await;
     // Keys from startup are reconciled before later ones.
-    harness.services_work("even").await;
-    let of_even = |s: &EndpointSlice| object::label(s, "kubernetes.io/service-name") == Some("even");
-    harness.until::<EndpointSlice>("a slice", |slices| slices.list().iter().any(|s| of_even(s))).await;
+    harness.assert_services_work("even").await;
+    let is_for_new_service = |s: &EndpointSlice| object::label(s, "kubernetes.io/service-name") == Some("even");
+    harness.wait_until::<EndpointSlice>("a slice", |slices| slices.list().iter().any(|s| is_for_new_service(s))).await;
     for uri in [
         "/api/v1/namespaces/default/endpoints/odd",
         "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/odd-a",
@@ -284,9 +287,9 @@ async fn endpoints_of_undecodable_service_are_kept() {
     // Its deletion is still noticed.
     let url = "/api/v1/namespaces/default/services/odd".to_owned();
     harness.client.call::<Value>(Method::DELETE, url, None::<RequestContent>).await.expect("deleted");
-    harness.gone::<Endpoints>("odd").await;
-    harness.gone::<EndpointSlice>("odd-a").await;
-    harness.gone::<EndpointSlice>("odd-b").await;
+    harness.wait_deleted::<Endpoints>("odd").await;
+    harness.wait_deleted::<EndpointSlice>("odd-a").await;
+    harness.wait_deleted::<EndpointSlice>("odd-b").await;
 }
 
 /// The watch event for a node's CIDR arrives after the response to the write.
@@ -294,12 +297,12 @@ async fn endpoints_of_undecodable_service_are_kept() {
 async fn concurrent_nodes_get_distinct_cidrs() {
     const NODES: usize = 60;
     let harness = harness().await;
-    for (uri, more) in [
+    for (uri, extra_fields) in [
         ("/api/v1/nodes", json!({})),
         ("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", json!({"leaseDurationSeconds": 40})),
     ] {
         for i in 0..NODES {
-            let object = json!({"metadata": {"name": format!("n{i}")}, "spec": more});
+            let object = json!({"metadata": {"name": format!("n{i}")}, "spec": extra_fields});
             let (code, response) = harness.send(Method::POST, uri, &object).await;
             assert!(code.is_success(), "{response}");
         }
@@ -307,7 +310,9 @@ async fn concurrent_nodes_get_distinct_cidrs() {
     let range = |node: &Node| node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone());
     let has_range = |node: &Arc<Node>| range(node).is_some();
     harness
-        .until::<Node>("a range for each", |nodes| nodes.list().iter().filter(|n| has_range(n)).count() == NODES)
+        .wait_until::<Node>("a pod CIDR for each node", |nodes| {
+            nodes.list().iter().filter(|n| has_range(n)).count() == NODES
+        })
         .await;
     let (_, nodes) = harness.send(Method::GET, "/api/v1/nodes", &Value::Null).await;
     let nodes = nodes["items"].as_array().expect("nodes");
@@ -335,22 +340,22 @@ async fn unlistable_kind_blocks_only_related_deletions() {
     let orphan = json!({"propagationPolicy": "Orphan"});
     let (code, response) = harness.send(Method::DELETE, &format!("{maps}/owner"), &orphan).await;
     assert!(code.is_success(), "{response}");
-    harness.gone::<ConfigMap>("orphan").await;
+    harness.wait_deleted::<ConfigMap>("orphan").await;
     let (code, response) = harness.send(Method::GET, &format!("{maps}/owner"), &Value::Null).await;
     assert!(code.is_success(), "the owner must wait while its dependents are unknown: {response}");
     let (code, response) = harness.send(Method::DELETE, &format!("{secrets}/odd"), &json!({})).await;
     assert!(code.is_success(), "{response}");
-    harness.gone::<ConfigMap>("owner").await;
+    harness.wait_deleted::<ConfigMap>("owner").await;
     let (code, kept) = harness.send(Method::GET, &format!("{secrets}/kept"), &Value::Null).await;
     assert!(code.is_success() && kept["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty), "{kept}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_accepted_object_is_readable() {
-    let before = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         PANICS.fetch_add(1, Ordering::Relaxed);
-        before(info);
+        previous_hook(info);
     }));
     let harness = harness().await;
     let seed: u64 = std::env::var("FUZZ_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(12);
@@ -362,14 +367,15 @@ async fn every_accepted_object_is_readable() {
             let name = generate::name(kind, round);
             // Kinds that require a valid certificate accept no random object.
             let needs_fallback = accepted == 0 && round + 1 == ROUNDS;
-            let object = if needs_fallback { generate::plain(kind, &name) } else { generator.object(kind, &name) };
+            let object =
+                if needs_fallback { generate::valid_object(kind, &name) } else { generator.object(kind, &name) };
             let (code, response) = harness.send(Method::POST, &url(kind, "default", ""), &object).await;
             assert!(code.as_u16() < 500, "seed {seed}: {object}: {response}");
             let created = code.is_success();
             accepted += u32::from(created);
             // If the create was rejected, fuzz the status of a valid object.
             if !created && kind.has_status() {
-                let plain = generate::plain(kind, &name);
+                let plain = generate::valid_object(kind, &name);
                 let (code, response) = harness.send(Method::POST, &url(kind, "default", ""), &plain).await;
                 assert!(code.is_success(), "{plain}: {response}");
             }
@@ -394,7 +400,7 @@ async fn every_accepted_object_is_readable() {
         println!("{}: {accepted} of {ROUNDS} taken, {statuses} statuses", kind.kind);
         assert!(accepted > 0, "no {} was accepted, so nothing was tested", kind.kind);
     }
-    caches.current(&harness.client, DEADLINE).await;
-    harness.services_work("after").await;
+    caches.assert_current(&harness.client, DEADLINE).await;
+    harness.assert_services_work("after").await;
     assert_eq!(PANICS.load(Ordering::Relaxed), 0, "seed {seed}: a component panicked");
 }

@@ -61,7 +61,7 @@ pub async fn read(client: &Client, kind: &Kind, namespace: &str, name: &str) -> 
     match client.metadata(kind, namespace, name).await {
         Ok(metadata) if metadata.name != name || metadata.uid.is_empty() => return Err(format!("{metadata:?}")),
         Ok(_) => {}
-        Err(error) => return typed::<()>(Err(error)).map(drop),
+        Err(error) => return ignore_not_found::<()>(Err(error)).map(drop),
     }
     match (&*kind.group, &*kind.kind) {
         ("", "Node") => {
@@ -70,8 +70,8 @@ pub async fn read(client: &Client, kind: &Kind, namespace: &str, name: &str) -> 
             Ok(())
         }
         ("", "Pod") => {
-            if let Some(whole) = get::<Pod>(client, namespace, name).await? {
-                run(&whole);
+            if let Some(full_pod) = get::<Pod>(client, namespace, name).await? {
+                run_node_planning(&full_pod);
             }
             let Some(pod) = get::<Slim>(client, namespace, name).await? else { return Ok(()) };
             let _ = PodInfo::new(&pod.into());
@@ -79,7 +79,7 @@ pub async fn read(client: &Client, kind: &Kind, namespace: &str, name: &str) -> 
         }
         ("", "Service") => {
             let Some(service) = get::<Service>(client, namespace, name).await? else { return Ok(()) };
-            let _ = locals("n").map(|local| compile::service(&local, None, &service.clone().into(), &[]));
+            let _ = proxy_configs("n").map(|local| compile::service(&local, None, &service.clone().into(), &[]));
             resolve(service, namespace, name);
             Ok(())
         }
@@ -90,18 +90,18 @@ pub async fn read(client: &Client, kind: &Kind, namespace: &str, name: &str) -> 
     }
 }
 
-type Reading<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
+type ReadFuture<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
 
 /// Reads an object as `K`, if that is its kind.
-fn plain<'a, K: Object>(client: &'a Client, kind: &Kind, namespace: &'a str, name: &'a str) -> Option<Reading<'a>> {
-    let is_its = kind.api_version() == K::API_VERSION && kind.kind == K::KIND;
-    is_its.then(|| Box::pin(async move { get::<K>(client, namespace, name).await.map(drop) }) as Reading<'a>)
+fn plain<'a, K: Object>(client: &'a Client, kind: &Kind, namespace: &'a str, name: &'a str) -> Option<ReadFuture<'a>> {
+    let matches_kind = kind.api_version() == K::API_VERSION && kind.kind == K::KIND;
+    matches_kind.then(|| Box::pin(async move { get::<K>(client, namespace, name).await.map(drop) }) as ReadFuture<'a>)
 }
 
-type Plain = for<'a> fn(&'a Client, &Kind, &'a str, &'a str) -> Option<Reading<'a>>;
+type Reader = for<'a> fn(&'a Client, &Kind, &'a str, &'a str) -> Option<ReadFuture<'a>>;
 
 /// The kinds that are only deserialized.
-const PLAIN: &[Plain] = &[
+const PLAIN: &[Reader] = &[
     plain::<admissionregistration::MutatingAdmissionPolicy>,
     plain::<admissionregistration::MutatingAdmissionPolicyBinding>,
     plain::<admissionregistration::MutatingWebhookConfiguration>,
@@ -169,7 +169,7 @@ const PLAIN: &[Plain] = &[
 const FAMILIES: [(Family, &str); 2] = [(Family::V4, "10.244.0.0/16"), (Family::V6, "fd00:10:244::/56")];
 
 /// Returns a node's local configuration for each IP family.
-fn locals(node: &str) -> [compile::ProxyConfig; 2] {
+fn proxy_configs(node: &str) -> [compile::ProxyConfig; 2] {
     FAMILIES.map(|(_, pods)| compile::ProxyConfig {
         services: pods.parse().expect("a range"),
         node_name: node.into(),
@@ -179,20 +179,21 @@ fn locals(node: &str) -> [compile::ProxyConfig; 2] {
 }
 
 /// Runs a pod through the node agent's pure functions.
-fn run(pod: &Pod) {
-    let (world, sources, now) = (PodState::default(), Sources::default(), Timestamp::UNIX_EPOCH);
-    let _ = plan::plan(pod, &world, now);
-    let _ = status::status(pod, &world, &[], &pod.status.clone().unwrap_or_default(), now);
+fn run_node_planning(pod: &Pod) {
+    let (state, sources, now) = (PodState::default(), Sources::default(), Timestamp::UNIX_EPOCH);
+    let _ = plan::plan(pod, &state, now);
+    let _ = status::status(pod, &state, &[], &pod.status.clone().unwrap_or_default(), now);
     let _ = spec::sandbox(pod, PathBuf::new(), "cluster.local");
-    let Some(all) = &pod.spec else { return };
-    let _ = locals(all.node_name.as_deref().unwrap_or_default()).map(|local| host_ports::pod(&local, pod));
-    for volume in all.volumes.iter().flatten() {
+    let Some(pod_spec) = &pod.spec else { return };
+    let _ = proxy_configs(pod_spec.node_name.as_deref().unwrap_or_default())
+        .map(|local| host_ports::pod_rules(&local, pod));
+    for volume in pod_spec.volumes.iter().flatten() {
         let _ = payload::build(pod, volume, &sources, &mut payload::Budget::new(&sources));
     }
-    for container in all.init_containers.iter().flatten().chain(&all.containers) {
+    for container in pod_spec.init_containers.iter().flatten().chain(&pod_spec.containers) {
         let env = env::environment(pod, container, &sources, &[]).unwrap_or_default();
         let (image, log_path) = (String::new(), PathBuf::new());
-        let parts = spec::ContainerInputs {
+        let inputs = spec::ContainerInputs {
             attempt: 0,
             image,
             env,
@@ -202,7 +203,7 @@ fn run(pod: &Pod) {
             node_memory: 1 << 30,
             paths: node::paths::Paths::new(Path::new("/data")),
         };
-        let _ = (spec::container(pod, container, parts), spec::stop_signal(container, None));
+        let _ = (spec::container(pod, container, inputs), spec::stop_signal(container, None));
     }
 }
 
@@ -218,10 +219,10 @@ fn resolve(service: Service, namespace: &str, name: &str) {
 }
 
 async fn get<K: Object>(client: &Client, namespace: &str, name: &str) -> Result<Option<K>, String> {
-    typed(client.get::<K>(namespace, name).await)
+    ignore_not_found(client.get::<K>(namespace, name).await)
 }
 
-fn typed<T>(response: client::Result<T>) -> Result<Option<T>, String> {
+fn ignore_not_found<T>(response: client::Result<T>) -> Result<Option<T>, String> {
     match response {
         Ok(object) => Ok(Some(object)),
         Err(error) if error.is_not_found() => Ok(None),
@@ -270,30 +271,30 @@ impl Caches {
     }
 
     /// Checks that each cache has caught up and could decode every object.
-    pub async fn current(&self, client: &Client, deadline: Duration) {
-        current(client, &self.pods, deadline).await;
-        current(client, &self.whole_pods, deadline).await;
-        current(client, &self.services, deadline).await;
-        current(client, &self.nodes, deadline).await;
-        current(client, &self.slices, deadline).await;
-        current(client, &self.endpoints, deadline).await;
-        current(client, &self.events, deadline).await;
-        current(client, &self.deployments, deadline).await;
-        current(client, &self.sets, deadline).await;
-        current(client, &self.controllers, deadline).await;
-        current(client, &self.leases, deadline).await;
-        current(client, &self.maps, deadline).await;
-        current(client, &self.secrets, deadline).await;
-        current(client, &self.accounts, deadline).await;
-        current(client, &self.namespaces, deadline).await;
+    pub async fn assert_current(&self, client: &Client, deadline: Duration) {
+        assert_cache_current(client, &self.pods, deadline).await;
+        assert_cache_current(client, &self.whole_pods, deadline).await;
+        assert_cache_current(client, &self.services, deadline).await;
+        assert_cache_current(client, &self.nodes, deadline).await;
+        assert_cache_current(client, &self.slices, deadline).await;
+        assert_cache_current(client, &self.endpoints, deadline).await;
+        assert_cache_current(client, &self.events, deadline).await;
+        assert_cache_current(client, &self.deployments, deadline).await;
+        assert_cache_current(client, &self.sets, deadline).await;
+        assert_cache_current(client, &self.controllers, deadline).await;
+        assert_cache_current(client, &self.leases, deadline).await;
+        assert_cache_current(client, &self.maps, deadline).await;
+        assert_cache_current(client, &self.secrets, deadline).await;
+        assert_cache_current(client, &self.accounts, deadline).await;
+        assert_cache_current(client, &self.namespaces, deadline).await;
     }
 }
 
-async fn current<K: Cached>(client: &Client, cache: &Cache<K>, deadline: Duration) {
-    let list = client.list::<K::Whole>("", &ListParams::default()).await.expect("a list");
-    let kind = K::Whole::KIND;
+async fn assert_cache_current<K: Cached>(client: &Client, cache: &Cache<K>, deadline: Duration) {
+    let list = client.list::<K::ApiType>("", &ListParams::default()).await.expect("a list");
+    let kind = K::ApiType::KIND;
     let newest = list.items.iter().map(client::object::revision).max().unwrap_or(0);
     let reached = tokio::time::timeout(deadline, cache.wait_for(newest)).await;
-    assert!(reached.is_ok(), "the cache of {kind} stands at {}, not {newest}", cache.revision());
+    assert!(reached.is_ok(), "the cache of {kind} is at revision {}, not {newest}", cache.revision());
     assert_eq!(cache.undecodable(), [], "{kind}");
 }

@@ -5,7 +5,7 @@ use std::{path::Path, process::Command};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::host::text;
+use crate::host::stdout_of;
 
 /// A command, or one of its flags.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -28,7 +28,7 @@ pub struct Entry {
 pub fn describe(binary: &Path, command: &str) -> Result<Vec<Entry>> {
     let mut help = Command::new(binary);
     help.args(command.split_whitespace()).arg("--help").env_clear();
-    let help = text(help.output().context("run minik8s")?, &format!("minik8s {command} --help"))?;
+    let help = stdout_of(help.output().context("run minik8s")?, &format!("minik8s {command} --help"))?;
     let mut entries = vec![Entry { command: command.to_owned(), ..Entry::default() }];
     entries.extend(flags(command, &help));
     for subcommand in subcommands(&help) {
@@ -53,19 +53,21 @@ fn flags(command: &str, help: &str) -> Vec<Entry> {
             continue;
         }
         let mut words: Vec<&str> = line.split_whitespace().collect();
-        while let Some(more) = lines.next_if(|next| !starts_flag(next) && (next.is_empty() || next.starts_with(' '))) {
-            words.extend(more.split_whitespace());
+        while let Some(continuation) =
+            lines.next_if(|next| !starts_flag(next) && (next.is_empty() || next.starts_with(' ')))
+        {
+            words.extend(continuation.split_whitespace());
         }
         let description = words.join(" ");
-        let note = |start: &str, end: char| Some(description.split_once(start)?.1.split(end).next()?.to_owned());
+        let annotation = |start: &str, end: char| Some(description.split_once(start)?.1.split(end).next()?.to_owned());
         let signature = line.trim_start().split("  ").next().unwrap_or_default();
         let names = signature.split([' ', ',', '[', '=']).filter(|word| word.starts_with('-'));
         entries.extend(names.map(|name| Entry {
             command: command.to_owned(),
             flag: Some(name.to_owned()),
             takes_value: signature.contains('<'),
-            env: note("[env: ", ']').map(|name| name.trim_end_matches('=').to_owned()),
-            default: note("[default: ", ']'),
+            env: annotation("[env: ", ']').map(|name| name.trim_end_matches('=').to_owned()),
+            default: annotation("[default: ", ']'),
         }));
     }
     entries.retain(|entry| !matches!(entry.flag.as_deref(), Some("-h" | "--help")));

@@ -46,12 +46,12 @@ pub fn list<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a String>) 
 /// An object with the same resource version must have every field that it had. If a controller has written it since,
 /// a user's object must keep all but its status, and one that the cluster maintains (a lease, a default role) its UID.
 pub fn differences(before: &Objects, after: &Objects) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut differences = Vec::new();
     for (path, old) in before.iter().flat_map(|(path, items)| items.iter().map(move |item| (path, item))) {
         let field = |name: &str| old["metadata"][name].as_str().unwrap_or_default();
-        let place = format!("{path} {}/{}", field("namespace"), field("name"));
+        let location = format!("{path} {}/{}", field("namespace"), field("name"));
         let Some(new) = after.get(path).into_iter().flatten().find(|new| new["metadata"]["uid"] == field("uid")) else {
-            found.push(format!("{place} is missing"));
+            differences.push(format!("{location} is missing"));
             continue;
         };
         let mut expected = old.clone();
@@ -63,24 +63,26 @@ pub fn differences(before: &Objects, after: &Objects) -> Vec<String> {
             expected["metadata"]["resourceVersion"].take();
             expected["metadata"]["managedFields"].take();
         }
-        compare(&format!("{place} "), &expected, new, &mut found);
+        compare(&format!("{location} "), &expected, new, &mut differences);
     }
-    found
+    differences
 }
 
 /// A later release may add fields, such as new defaults.
-fn compare(place: &str, expected: &Value, actual: &Value, found: &mut Vec<String>) {
+fn compare(location: &str, expected: &Value, actual: &Value, differences: &mut Vec<String>) {
     match (expected, actual) {
         (Value::Null, _) => {}
         (Value::Object(fields), Value::Object(_)) => {
-            fields.iter().for_each(|(name, value)| compare(&format!("{place}.{name}"), value, &actual[name], found));
+            fields
+                .iter()
+                .for_each(|(name, value)| compare(&format!("{location}.{name}"), value, &actual[name], differences));
         }
         (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
             for (index, (old, new)) in old.iter().zip(new).enumerate() {
-                compare(&format!("{place}[{index}]"), old, new, found);
+                compare(&format!("{location}[{index}]"), old, new, differences);
             }
         }
-        _ if expected != actual => found.push(format!("{place} was {expected} and is {actual}")),
+        _ if expected != actual => differences.push(format!("{location} was {expected} and is {actual}")),
         _ => {}
     }
 }

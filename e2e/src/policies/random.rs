@@ -64,88 +64,91 @@ impl PolicyScenario {
     /// `ips` has the addresses of the peers, in order.
     pub fn new(seed: u64, ips: &[[IpAddr; 2]]) -> PolicyScenario {
         let mut generator = Generator(Rng::with_seed(seed));
-        let mut parties = Vec::new();
+        let mut endpoints = Vec::new();
         for ((namespace, name, web, names), ips) in PODS.into_iter().zip(ips) {
             let (web, names) = (web.map(|port| ("web", "TCP", port)), names.map(|port| ("names", "UDP", port)));
             let (labels, ports) = (generator.labels(), web.into_iter().chain(names).collect());
-            parties.push(PolicyPeer { namespace: Some(namespace), name, labels, ports, ips: *ips });
+            endpoints.push(PolicyPeer { namespace: Some(namespace), name, labels, ports, ips: *ips });
         }
         let (labels, ports) = (Labels::new(), Vec::new());
-        parties.push(PolicyPeer { namespace: None, name: "outside", labels, ports, ips: ips[PODS.len()] });
+        endpoints.push(PolicyPeer { namespace: None, name: "outside", labels, ports, ips: ips[PODS.len()] });
         let namespaces = NAMESPACES.map(|namespace| (namespace, generator.labels())).into();
         let policies =
-            (0..=generator.0.u64(..MAX_POLICIES)).map(|number| generator.policy(&format!("p{number}"), &parties));
+            (0..=generator.0.u64(..MAX_POLICIES)).map(|number| generator.policy(&format!("p{number}"), &endpoints));
         let mut policies: Vec<Value> = policies.collect();
         if seed.is_multiple_of(2) {
-            policies.push(generator.large_policy(&parties));
+            policies.push(generator.large_policy(&endpoints));
         }
-        PolicyScenario { seed, peers: parties, namespaces, policies }
+        PolicyScenario { seed, peers: endpoints, namespaces, policies }
     }
 
     /// Returns the connections between all pairs of peers, for each family, protocol and port.
-    pub fn calls(&self) -> Vec<PolicyConnection> {
-        let (all, mut calls) = (self.peers.len(), Vec::new());
-        for (from, to) in (0..all * all).map(|pair| (pair / all, pair % all)).filter(|(from, to)| from != to) {
+    pub fn connections(&self) -> Vec<PolicyConnection> {
+        let (peer_count, mut connections) = (self.peers.len(), Vec::new());
+        for (from, to) in (0..peer_count * peer_count)
+            .map(|pair| (pair / peer_count, pair % peer_count))
+            .filter(|(from, to)| from != to)
+        {
             for (family, protocol) in [(0, "TCP"), (0, "UDP"), (1, "TCP"), (1, "UDP")] {
-                calls.extend(PORTS.map(|port| PolicyConnection { from, to, family, protocol, port }));
+                connections.extend(PORTS.map(|port| PolicyConnection { from, to, family, protocol, port }));
             }
         }
-        calls
+        connections
     }
 
-    pub fn ip(&self, party: usize, family: usize) -> IpAddr {
-        self.peers[party].ips[family]
+    pub fn ip(&self, peer_index: usize, family: usize) -> IpAddr {
+        self.peers[peer_index].ips[family]
     }
 
     /// Describes a connection.
-    pub fn describe(&self, call: &PolicyConnection) -> String {
-        let name = |party: usize| {
-            let PolicyPeer { namespace, name, .. } = &self.peers[party];
-            format!("{}/{name} ({})", namespace.unwrap_or_default(), self.ip(party, call.family))
+    pub fn describe(&self, connection: &PolicyConnection) -> String {
+        let name = |peer_index: usize| {
+            let PolicyPeer { namespace, name, .. } = &self.peers[peer_index];
+            format!("{}/{name} ({})", namespace.unwrap_or_default(), self.ip(peer_index, connection.family))
         };
-        format!("{} to {} at {}/{}", name(call.from), name(call.to), call.port, call.protocol)
+        format!("{} to {} at {}/{}", name(connection.from), name(connection.to), connection.port, connection.protocol)
     }
 
     /// Formats the instructions to reproduce this scenario.
     pub fn reproduction(&self) -> String {
         let policies: Vec<String> = self.policies.iter().map(Value::to_string).collect();
-        let parties: Vec<String> = self.peers.iter().map(|party| format!("{party:?}")).collect();
-        let (seed, policies, parties) = (self.seed, policies.join("\n"), parties.join("\n"));
-        format!("POLICY_SEED={seed} POLICY_ROUNDS=1 reproduces this\n{policies}\n{parties}\n{:?}\n", self.namespaces)
+        let endpoints: Vec<String> = self.peers.iter().map(|peer| format!("{peer:?}")).collect();
+        let (seed, policies, endpoints) = (self.seed, policies.join("\n"), endpoints.join("\n"));
+        format!("POLICY_SEED={seed} POLICY_ROUNDS=1 reproduces this\n{policies}\n{endpoints}\n{:?}\n", self.namespaces)
     }
 }
 
 struct Generator(Rng);
 
 impl Generator {
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.0.usize(..from.len())]
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.0.usize(..choices.len())]
     }
 
-    fn some<T>(&mut self, mut make: impl FnMut(&mut Generator) -> T) -> Vec<T> {
+    fn up_to_two<T>(&mut self, mut make: impl FnMut(&mut Generator) -> T) -> Vec<T> {
         (0..self.0.usize(..3)).map(|_| make(self)).collect()
     }
 
     fn labels(&mut self) -> Labels {
-        self.some(|generator| (generator.pick(&KEYS).to_owned(), generator.pick(&VALUES).to_owned()))
+        self.up_to_two(|generator| (generator.pick(&KEYS).to_owned(), generator.pick(&VALUES).to_owned()))
             .into_iter()
             .collect()
     }
 
-    fn policy(&mut self, name: &str, parties: &[PolicyPeer]) -> Value {
+    fn policy(&mut self, name: &str, endpoints: &[PolicyPeer]) -> Value {
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
             "metadata": {"name": name, "namespace": self.pick(&NAMESPACES), "uid": name}, "spec": {
             "podSelector": self.selector(), "policyTypes": self.pick(&TYPES),
-            "ingress": self.some(|generator| generator.rule("from", parties)),
-            "egress": self.some(|generator| generator.rule("to", parties))}})
+            "ingress": self.up_to_two(|generator| generator.rule("from", endpoints)),
+            "egress": self.up_to_two(|generator| generator.rule("to", endpoints))}})
     }
 
     /// Generates a policy with many narrow rules, to model a pod that many policies select.
-    fn large_policy(&mut self, parties: &[PolicyPeer]) -> Value {
-        let mut policy = self.policy("crowd", parties);
+    fn large_policy(&mut self, endpoints: &[PolicyPeer]) -> Value {
+        let mut policy = self.policy("crowd", endpoints);
         for (rules, key) in [("ingress", "from"), ("egress", "to")] {
             let rule = |_| {
-                let peer = self.peer(parties);
+                let peer = self.peer(endpoints);
                 json!({key: [peer], "ports": [self.port(peer["ipBlock"].is_null())]})
             };
             policy["spec"][rules] = (0..LARGE_POLICY_RULES).map(rule).collect();
@@ -156,53 +159,53 @@ impl Generator {
 
     fn selector(&mut self) -> Value {
         let (key, value) = (self.pick(&KEYS), self.pick(&VALUES));
-        let is = |operator: &str, values: &[&str]| {
-            let one = json!({"key": key, "operator": operator, "values": values});
-            json!({"matchExpressions": [one]})
+        let expression = |operator: &str, values: &[&str]| {
+            let requirement = json!({"key": key, "operator": operator, "values": values});
+            json!({"matchExpressions": [requirement]})
         };
         match self.0.usize(..7) {
             0 | 1 => json!({}),
             2 => json!({"matchLabels": {key: value}}),
-            3 => is("In", &[value]),
-            4 => is("NotIn", &[value]),
-            5 => is("Exists", &[]),
-            _ => is("DoesNotExist", &[]),
+            3 => expression("In", &[value]),
+            4 => expression("NotIn", &[value]),
+            5 => expression("Exists", &[]),
+            _ => expression("DoesNotExist", &[]),
         }
     }
 
-    fn rule(&mut self, key: &str, parties: &[PolicyPeer]) -> Value {
-        let peers = self.some(|generator| generator.peer(parties));
+    fn rule(&mut self, key: &str, endpoints: &[PolicyPeer]) -> Value {
+        let peers = self.up_to_two(|generator| generator.peer(endpoints));
         // Only pods have named ports, so an egress rule with an ipBlock cannot use one.
-        let has_names = key == "from" || peers.iter().all(|peer| peer["ipBlock"].is_null());
-        let ports = self.some(|generator| generator.port(has_names));
+        let allows_named_ports = key == "from" || peers.iter().all(|peer| peer["ipBlock"].is_null());
+        let ports = self.up_to_two(|generator| generator.port(allows_named_ports));
         json!({key: peers, "ports": ports})
     }
 
-    fn peer(&mut self, parties: &[PolicyPeer]) -> Value {
+    fn peer(&mut self, endpoints: &[PolicyPeer]) -> Value {
         match self.0.usize(..5) {
             0 => json!({"podSelector": self.selector()}),
             1 => json!({"namespaceSelector": self.selector()}),
             2 => json!({"podSelector": self.selector(), "namespaceSelector": self.selector()}),
-            _ => self.block(parties),
+            _ => self.block(endpoints),
         }
     }
 
     /// Generates an ipBlock around one of the peers, possibly with exceptions.
-    fn block(&mut self, parties: &[PolicyPeer]) -> Value {
+    fn block(&mut self, endpoints: &[PolicyPeer]) -> Value {
         let (family, lengths) = self.pick(&[(0, [0, 16, 24, 31, 32]), (1, [0, 56, 64, 127, 128])]);
         let range = |generator: &mut Generator| {
-            (parties[generator.0.usize(..parties.len())].ips[family], generator.pick(&lengths))
+            (endpoints[generator.0.usize(..endpoints.len())].ips[family], generator.pick(&lengths))
         };
         let (ip, length) = range(self);
-        let whole = enclosing_cidr(ip, length);
-        let parts =
-            self.some(range).into_iter().filter(|part| part.1 > length && enclosing_cidr(part.0, length) == whole);
-        json!({"ipBlock": {"cidr": whole, "except": Vec::from_iter(parts.map(|(ip, length)| enclosing_cidr(ip, length)))}})
+        let cidr = enclosing_cidr(ip, length);
+        let exceptions =
+            self.up_to_two(range).into_iter().filter(|part| part.1 > length && enclosing_cidr(part.0, length) == cidr);
+        json!({"ipBlock": {"cidr": cidr, "except": Vec::from_iter(exceptions.map(|(ip, length)| enclosing_cidr(ip, length)))}})
     }
 
-    fn port(&mut self, has_names: bool) -> Value {
+    fn port(&mut self, allows_named_ports: bool) -> Value {
         let (protocol, port) = (self.pick(&["TCP", "UDP"]), self.pick(&PORTS));
-        match self.0.usize(..if has_names { 6 } else { 4 }) {
+        match self.0.usize(..if allows_named_ports { 6 } else { 4 }) {
             0 => json!({"protocol": protocol}),
             1 => json!({"port": port}),
             2 => json!({"protocol": protocol, "port": port}),

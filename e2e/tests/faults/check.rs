@@ -29,9 +29,9 @@ pub fn check(history: &History) -> Vec<String> {
     let order = order(&history.watches, &mut violations);
     check_complete(&order, &history.watches, &mut violations);
     let versions = Versions::of(&order, &mut violations);
-    let writes = Writes::place(&order, &versions, &history.operations, &mut violations);
+    let writes = Writes::match_operations(&order, &versions, &history.operations, &mut violations);
     let observed = check_real_time(&versions, &writes, history, &mut violations);
-    writes.explain_rest(&order, &versions, &observed, &history.operations, &mut violations);
+    writes.explain_remaining(&order, &versions, &observed, &history.operations, &mut violations);
     check_lists(&order, &history.operations, &mut violations);
     violations.0
 }
@@ -40,9 +40,9 @@ pub fn check(history: &History) -> Vec<String> {
 struct Violations(Vec<String>);
 
 impl Violations {
-    fn add(&mut self, what: String) {
+    fn add(&mut self, description: String) {
         if self.0.len() < MAX_VIOLATIONS {
-            self.0.push(what);
+            self.0.push(description);
         }
     }
 }
@@ -54,20 +54,20 @@ fn order(logs: &[WatchLog], violations: &mut Violations) -> Order {
     let mut order = Order::new();
     for log in logs {
         let mut last = log.from;
-        for (moment, event) in &log.events {
-            let again = matches!(event, WatchEvent::Change(_)) && event.revision() == last;
-            if event.revision() < last || again {
+        for (time, event) in &log.events {
+            let is_duplicate = matches!(event, WatchEvent::Change(_)) && event.revision() == last;
+            if event.revision() < last || is_duplicate {
                 violations.add(format!(
-                    "watcher {} received {event:?} at {moment}, but was already at revision {last}",
+                    "watcher {} received {event:?} at {time}, but was already at revision {last}",
                     log.server
                 ));
             }
             last = last.max(event.revision());
             let WatchEvent::Change(change) = event else { continue };
-            let known = order.entry(change.item.revision).or_insert(*change);
-            if known != change {
+            let recorded = order.entry(change.item.revision).or_insert(*change);
+            if recorded != change {
                 violations.add(format!(
-                    "watcher {} received {change:?} at {moment}, but another watcher received {known:?}",
+                    "watcher {} received {change:?} at {time}, but another watcher received {recorded:?}",
                     log.server
                 ));
             }
@@ -79,15 +79,17 @@ fn order(logs: &[WatchLog], violations: &mut Violations) -> Order {
 /// Checks that no watcher missed an event that another one received.
 fn check_complete(order: &Order, logs: &[WatchLog], violations: &mut Violations) {
     for log in logs {
-        let mut due = order.range(log.from + 1..).map(|(revision, _)| *revision).peekable();
-        for (moment, event) in &log.events {
-            let upto = event.revision();
-            let missed = |due: &Revision| *due < upto || matches!(event, WatchEvent::Progress(_)) && *due == upto;
-            while let Some(missed) = due.next_if(missed) {
-                let what = &order[&missed];
-                violations.add(format!("watcher {} missed {what:?} before {event:?} at {moment}", log.server));
+        let mut expected = order.range(log.from + 1..).map(|(revision, _)| *revision).peekable();
+        for (time, event) in &log.events {
+            let event_revision = event.revision();
+            let missed = |expected: &Revision| {
+                *expected < event_revision || matches!(event, WatchEvent::Progress(_)) && *expected == event_revision
+            };
+            while let Some(missed) = expected.next_if(missed) {
+                let missed_change = &order[&missed];
+                violations.add(format!("watcher {} missed {missed_change:?} before {event:?} at {time}", log.server));
             }
-            due.next_if_eq(&upto);
+            expected.next_if_eq(&event_revision);
         }
     }
 }
@@ -100,8 +102,8 @@ impl Versions {
         let mut versions: BTreeMap<Name, Vec<(Revision, Option<Item>)>> = BTreeMap::new();
         let mut created_uids = BTreeSet::new();
         for (&revision, change) in order {
-            let past = versions.entry(change.name).or_insert_with(|| vec![(0, None)]);
-            let before = past.last().and_then(|(_, item)| *item);
+            let object_versions = versions.entry(change.name).or_insert_with(|| vec![(0, None)]);
+            let before = object_versions.last().and_then(|(_, item)| *item);
             let is_valid = match (change.kind, before) {
                 (Kind::Added, None) => created_uids.insert(change.item.uid),
                 (Kind::Modified, Some(before)) => before.uid == change.item.uid,
@@ -109,24 +111,24 @@ impl Versions {
                 (Kind::Added, Some(_)) | (Kind::Modified | Kind::Deleted, None) => false,
             };
             if !is_valid {
-                violations.add(format!("{change:?} came when the object was {before:?}"));
+                violations.add(format!("{change:?} is invalid for previous state {before:?}"));
             }
-            past.push((revision, (change.kind != Kind::Deleted).then_some(change.item)));
+            object_versions.push((revision, (change.kind != Kind::Deleted).then_some(change.item)));
         }
         Versions(versions)
     }
 
     /// Returns the object just before a revision.
     fn before(&self, name: Name, revision: Revision) -> Option<Item> {
-        let past = self.0.get(&name)?;
-        past[..past.partition_point(|(from, _)| *from < revision)].last()?.1
+        let object_versions = self.0.get(&name)?;
+        object_versions[..object_versions.partition_point(|(from, _)| *from < revision)].last()?.1
     }
 
     /// Returns the first revision from `floor` on at which the object satisfies `predicate`.
     fn first(&self, name: Name, floor: Revision, predicate: impl Fn(Option<Item>) -> bool) -> Option<Revision> {
-        let Some(past) = self.0.get(&name) else { return predicate(None).then_some(floor) };
-        let now = past.partition_point(|(from, _)| *from <= floor).saturating_sub(1);
-        past[now..].iter().find(|(_, item)| predicate(*item)).map(|(from, _)| floor.max(*from))
+        let Some(object_versions) = self.0.get(&name) else { return predicate(None).then_some(floor) };
+        let current_index = object_versions.partition_point(|(from, _)| *from <= floor).saturating_sub(1);
+        object_versions[current_index..].iter().find(|(_, item)| predicate(*item)).map(|(from, _)| floor.max(*from))
     }
 }
 
@@ -141,27 +143,32 @@ struct Writes {
 }
 
 impl Writes {
-    fn place(order: &Order, versions: &Versions, operations: &[Operation], violations: &mut Violations) -> Writes {
-        let (mut by_value, mut ends): (HashMap<Value, _>, HashMap<Uid, Revision>) = <_>::default();
+    fn match_operations(
+        order: &Order,
+        versions: &Versions,
+        operations: &[Operation],
+        violations: &mut Violations,
+    ) -> Writes {
+        let (mut by_value, mut deleted_at): (HashMap<Value, _>, HashMap<Uid, Revision>) = <_>::default();
         for (&revision, change) in order {
             if change.kind == Kind::Deleted {
-                ends.insert(change.item.uid, revision);
+                deleted_at.insert(change.item.uid, revision);
             } else if let Some(before) = by_value.insert(change.item.value, revision) {
                 violations.add(format!("{change:?} has the value that was written at revision {before} already"));
             }
         }
         let mut writes = Writes::default();
-        for (at, operation) in operations.iter().enumerate() {
+        for (index, operation) in operations.iter().enumerate() {
             let revision = match (&operation.request, &operation.outcome) {
                 (_, Outcome::Wrote(item)) => {
                     if order.get(&item.revision).is_none_or(|change| change.item != *item) {
-                        let there = order.get(&item.revision);
-                        violations.add(format!("{operation:?} was acknowledged, and is not there: {there:?}"));
+                        let actual = order.get(&item.revision);
+                        violations.add(format!("{operation:?} was acknowledged, but is missing: {actual:?}"));
                         continue;
                     }
                     Some(item.revision)
                 }
-                (_, Outcome::Deleted(uid)) => match ends.get(uid) {
+                (_, Outcome::Deleted(uid)) => match deleted_at.get(uid) {
                     Some(revision) => Some(*revision),
                     None => {
                         violations.add(format!("{operation:?} was acknowledged, and the object was never deleted"));
@@ -169,7 +176,7 @@ impl Writes {
                     }
                 },
                 (Request::Delete { .. }, Outcome::Unknown) => {
-                    writes.unknown_deletes.push(at);
+                    writes.unknown_deletes.push(index);
                     None
                 }
                 (
@@ -179,20 +186,20 @@ impl Writes {
                 _ => None,
             };
             let Some(revision) = revision else { continue };
-            if !fits(operation, &order[&revision], versions) {
+            if !could_have_caused(operation, &order[&revision], versions) {
                 let before = versions.before(order[&revision].name, revision);
                 violations.add(format!("{operation:?} cannot have made {:?} of {before:?}", order[&revision]));
             }
             if !writes.explained.insert(revision) {
                 violations.add(format!("{operation:?} shares its revision {revision} with another write"));
             }
-            writes.revisions.insert(at, revision);
+            writes.revisions.insert(index, revision);
         }
         writes
     }
 
     /// Checks that each remaining change is a deletion by a distinct request that began before the change was observed.
-    fn explain_rest(
+    fn explain_remaining(
         &self,
         order: &Order,
         versions: &Versions,
@@ -200,57 +207,62 @@ impl Writes {
         operations: &[Operation],
         violations: &mut Violations,
     ) {
-        let mut rest = Vec::new();
+        let mut unexplained = Vec::new();
         for (revision, change) in order.iter().filter(|(revision, _)| !self.explained.contains(revision)) {
-            let by = observed.range(revision..).next().map_or(Micros::MAX, |(_, moment)| *moment);
-            let made = |at: &&usize| {
-                let operation = &operations[**at];
-                operation.begun < by && fits(operation, change, versions)
+            let deadline = observed.range(revision..).next().map_or(Micros::MAX, |(_, time)| *time);
+            let could_cause = |index: &&usize| {
+                let operation = &operations[**index];
+                operation.started < deadline && could_have_caused(operation, change, versions)
             };
-            let candidates: Vec<usize> = self.unknown_deletes.iter().filter(made).copied().collect();
-            rest.push((change, candidates));
+            let candidates: Vec<usize> = self.unknown_deletes.iter().filter(could_cause).copied().collect();
+            unexplained.push((change, candidates));
         }
-        let mut taken = HashMap::new();
-        for at in 0..rest.len() {
-            if !augment(at, &rest, &mut taken, &mut BTreeSet::new()) {
-                violations.add(format!("no request explains {:?}", rest[at].0));
+        let mut assignments = HashMap::new();
+        for index in 0..unexplained.len() {
+            if !augment(index, &unexplained, &mut assignments, &mut BTreeSet::new()) {
+                violations.add(format!("no request explains {:?}", unexplained[index].0));
             }
         }
     }
 }
 
 /// Whether this operation could have caused this change, given the object's previous version.
-fn fits(operation: &Operation, change: &Change, versions: &Versions) -> bool {
+fn could_have_caused(operation: &Operation, change: &Change, versions: &Versions) -> bool {
     let before = versions.before(change.name, change.item.revision);
-    let named = |at: Option<Revision>| at.is_none() || at == before.map(|item| item.revision);
+    let precondition_holds =
+        |precondition: Option<Revision>| precondition.is_none() || precondition == before.map(|item| item.revision);
     match operation.request {
         Request::Create { name, value } => (Kind::Added, name, value) == (change.kind, change.name, change.item.value),
-        Request::Update { name, value, at } => {
-            (Kind::Modified, name, value) == (change.kind, change.name, change.item.value) && named(at)
+        Request::Update { name, value, precondition } => {
+            (Kind::Modified, name, value) == (change.kind, change.name, change.item.value)
+                && precondition_holds(precondition)
         }
         Request::Patch { name, value } => {
             (Kind::Modified, name, value) == (change.kind, change.name, change.item.value)
         }
-        Request::Delete { name, at } => (Kind::Deleted, name) == (change.kind, change.name) && named(at),
-        Request::Get { .. } | Request::List | Request::Pages => false,
+        Request::Delete { name, precondition } => {
+            (Kind::Deleted, name) == (change.kind, change.name) && precondition_holds(precondition)
+        }
+        Request::Get { .. } | Request::List | Request::PagedList => false,
     }
 }
 
 /// Assigns a distinct request to each change: a maximum bipartite matching by augmenting paths. A greedy choice could
 /// take the only request that fits another change.
 fn augment(
-    at: usize,
-    rest: &[(&Change, Vec<usize>)],
-    taken: &mut HashMap<usize, usize>,
+    index: usize,
+    unexplained: &[(&Change, Vec<usize>)],
+    assignments: &mut HashMap<usize, usize>,
     tried: &mut BTreeSet<usize>,
 ) -> bool {
-    for &candidate in &rest[at].1 {
+    for &candidate in &unexplained[index].1 {
         if !tried.insert(candidate) {
             continue;
         }
-        let free = taken.get(&candidate).copied().is_none_or(|other| augment(other, rest, taken, tried));
-        if free {
-            taken.insert(candidate, at);
+        let is_available =
+            assignments.get(&candidate).copied().is_none_or(|other| augment(other, unexplained, assignments, tried));
+        if is_available {
+            assignments.insert(candidate, index);
             return true;
         }
     }
@@ -267,41 +279,42 @@ fn check_real_time(
 ) -> BTreeMap<Revision, Micros> {
     let operations = &history.operations;
     let ceilings = Ceilings::of_writes(writes, operations);
-    let mut begun: Vec<usize> = (0..operations.len()).collect();
-    begun.sort_unstable_by_key(|at| operations[*at].begun);
-    let mut ends: BinaryHeap<Reverse<(Micros, Revision)>> = BinaryHeap::new();
+    let mut by_start_time: Vec<usize> = (0..operations.len()).collect();
+    by_start_time.sort_unstable_by_key(|index| operations[*index].started);
+    let mut completions: BinaryHeap<Reverse<(Micros, Revision)>> = BinaryHeap::new();
     let mut observed: BTreeMap<Revision, Micros> = BTreeMap::new();
-    let mut end = |ends: &mut BinaryHeap<Reverse<(Micros, Revision)>>, moment: Micros, revision: Revision| {
-        ends.push(Reverse((moment, revision)));
-        observed.entry(revision).and_modify(|first| *first = moment.min(*first)).or_insert(moment);
-    };
+    let mut record_completion =
+        |completions: &mut BinaryHeap<Reverse<(Micros, Revision)>>, time: Micros, revision: Revision| {
+            completions.push(Reverse((time, revision)));
+            observed.entry(revision).and_modify(|first| *first = time.min(*first)).or_insert(time);
+        };
     // A watch event proves that the change took effect.
-    for (moment, event) in history.watches.iter().flat_map(|log| &log.events) {
-        end(&mut ends, *moment, event.revision());
+    for (time, event) in history.watches.iter().flat_map(|log| &log.events) {
+        record_completion(&mut completions, *time, event.revision());
     }
     let mut floor = 0;
-    for at in begun {
-        let operation = &operations[at];
-        while let Some(Reverse((moment, revision))) = ends.peek().copied() {
-            if moment >= operation.begun {
+    for index in by_start_time {
+        let operation = &operations[index];
+        while let Some(Reverse((time, revision))) = completions.peek().copied() {
+            if time >= operation.started {
                 break;
             }
             floor = floor.max(revision);
-            ends.pop();
+            completions.pop();
         }
         let point = match &operation.outcome {
             Outcome::Listed(revision, _) => {
                 if *revision < floor {
-                    let Operation { begun, ended, server, .. } = operation;
+                    let Operation { started, ended, server, .. } = operation;
                     violations.add(format!(
-                        "a list by server {server}, from {begun} to {ended}, is of revision {revision}, when {floor} had \
+                        "a list by server {server}, from {started} to {ended}, is of revision {revision}, when {floor} had \
                          been answered"
                     ));
                 }
                 Some(*revision)
             }
             Outcome::Wrote(_) | Outcome::Deleted(_) | Outcome::Unknown => {
-                let point = writes.revisions.get(&at).copied();
+                let point = writes.revisions.get(&index).copied();
                 if let Some(point) = point.filter(|point| *point <= floor) {
                     violations
                         .add(format!("{operation:?} took effect at {point}, when {floor} had been answered before"));
@@ -317,7 +330,7 @@ fn check_real_time(
             }
         };
         if let Some(point) = point.filter(|_| operation.outcome != Outcome::Unknown) {
-            end(&mut ends, operation.ended, point);
+            record_completion(&mut completions, operation.ended, point);
         }
     }
     let mut earliest = Micros::MAX;
@@ -334,19 +347,19 @@ struct Ceilings(Vec<(Micros, Revision)>);
 
 impl Ceilings {
     fn of_writes(writes: &Writes, operations: &[Operation]) -> Ceilings {
-        let mut all: Vec<_> =
-            writes.revisions.iter().map(|(at, revision)| (operations[*at].begun, *revision)).collect();
-        all.sort_unstable();
+        let mut entries: Vec<_> =
+            writes.revisions.iter().map(|(index, revision)| (operations[*index].started, *revision)).collect();
+        entries.sort_unstable();
         let mut min = Revision::MAX;
-        for (_, revision) in all.iter_mut().rev() {
+        for (_, revision) in entries.iter_mut().rev() {
             min = min.min(*revision);
             *revision = min;
         }
-        Ceilings(all)
+        Ceilings(entries)
     }
 
-    fn of(&self, moment: Micros) -> Revision {
-        let later = self.0.partition_point(|(begun, _)| *begun <= moment);
+    fn of(&self, time: Micros) -> Revision {
+        let later = self.0.partition_point(|(started, _)| *started <= time);
         self.0.get(later).map_or(Revision::MAX, |(_, revision)| revision - 1)
     }
 }
@@ -359,27 +372,27 @@ fn read_point(
     violations: &mut Violations,
 ) -> Option<Revision> {
     let (floor, ceiling) = window.into_inner();
-    let (name, at) = match operation.request {
-        Request::Update { name, at, .. } | Request::Delete { name, at } => (name, at),
+    let (name, precondition) = match operation.request {
+        Request::Update { name, precondition, .. } | Request::Delete { name, precondition } => (name, precondition),
         Request::Create { name, .. } | Request::Patch { name, .. } | Request::Get { name } => (name, None),
-        Request::List | Request::Pages => return None,
+        Request::List | Request::PagedList => return None,
     };
     let point = match &operation.outcome {
         Outcome::Got(got) => versions.first(name, floor, |item| item == *got),
         Outcome::NotFound => versions.first(name, floor, |item| item.is_none()),
         Outcome::AlreadyExists => versions.first(name, floor, |item| item.is_some()),
         // Without a precondition, a conflict only means that concurrent writers won.
-        Outcome::Conflict if at.is_none() => return None,
-        Outcome::Conflict => versions.first(name, floor, |item| item.map(|item| item.revision) != at),
+        Outcome::Conflict if precondition.is_none() => return None,
+        Outcome::Conflict => versions.first(name, floor, |item| item.map(|item| item.revision) != precondition),
         Outcome::Wrote(_) | Outcome::Deleted(_) | Outcome::Listed(..) | Outcome::Unknown | Outcome::Unexpected(_) => {
             None
         }
     }
     .filter(|point| *point <= ceiling);
     if point.is_none() {
-        let there = versions.before(name, floor + 1);
+        let actual = versions.before(name, floor + 1);
         violations.add(format!(
-            "{operation:?}: no matching state from revision {floor} (acknowledged before it began, with {there:?}) to {}",
+            "{operation:?}: no matching state from revision {floor} (acknowledged before it began, with {actual:?}) to {}",
             if ceiling == Revision::MAX { "the last".to_owned() } else { ceiling.to_string() }
         ));
     }
@@ -397,7 +410,7 @@ fn check_lists(order: &Order, operations: &[Operation], violations: &mut Violati
     lists.sort_by_key(|(revision, ..)| *revision);
     let (mut state, mut order) = (Items::new(), order.iter().peekable());
     for (revision, items, operation) in lists {
-        while let Some((_, change)) = order.next_if(|(at, _)| **at <= revision) {
+        while let Some((_, change)) = order.next_if(|(change_revision, _)| **change_revision <= revision) {
             match change.kind {
                 Kind::Added | Kind::Modified => drop(state.insert(change.name, change.item)),
                 Kind::Deleted => drop(state.remove(&change.name)),
@@ -408,9 +421,9 @@ fn check_lists(order: &Order, operations: &[Operation], violations: &mut Violati
                 .filter(|name| items.get(name) != state.get(name))
                 .map(|name| format!("{name} as {:?} and not {:?}", items.get(name), state.get(name)))
                 .collect();
-            let Operation { begun, ended, server, .. } = operation;
+            let Operation { started, ended, server, .. } = operation;
             violations.add(format!(
-                "a list by server {server}, from {begun} to {ended}, at revision {revision} has {}",
+                "a list by server {server}, from {started} to {ended}, at revision {revision} has {}",
                 mismatches.join(", ")
             ));
         }
@@ -430,33 +443,33 @@ mod tests {
         (1_000 + item.revision, WatchEvent::Change(Change { kind, name, item }))
     }
 
-    fn operation(begun: Micros, ended: Micros, request: Request, outcome: Outcome) -> Operation {
-        Operation { begun, ended, server: 0, request, outcome }
+    fn operation(started: Micros, ended: Micros, request: Request, outcome: Outcome) -> Operation {
+        Operation { started, ended, server: 0, request, outcome }
     }
 
-    fn create(begun: Micros, ended: Micros, value: Value, revision: Revision) -> Operation {
-        operation(begun, ended, Request::Create { name: 1, value }, Outcome::Wrote(item(revision, value)))
+    fn create(started: Micros, ended: Micros, value: Value, revision: Revision) -> Operation {
+        operation(started, ended, Request::Create { name: 1, value }, Outcome::Wrote(item(revision, value)))
     }
 
-    fn swap(begun: Micros, ended: Micros, value: Value, at: Revision, outcome: Outcome) -> Operation {
-        operation(begun, ended, Request::Update { name: 1, value, at: Some(at) }, outcome)
+    fn swap(started: Micros, ended: Micros, value: Value, precondition: Revision, outcome: Outcome) -> Operation {
+        operation(started, ended, Request::Update { name: 1, value, precondition: Some(precondition) }, outcome)
     }
 
-    fn put(begun: Micros, ended: Micros, value: Value, outcome: Outcome) -> Operation {
-        operation(begun, ended, Request::Update { name: 1, value, at: None }, outcome)
+    fn put(started: Micros, ended: Micros, value: Value, outcome: Outcome) -> Operation {
+        operation(started, ended, Request::Update { name: 1, value, precondition: None }, outcome)
     }
 
-    fn delete(begun: Micros, ended: Micros, outcome: Outcome) -> Operation {
-        operation(begun, ended, Request::Delete { name: 1, at: None }, outcome)
+    fn delete(started: Micros, ended: Micros, outcome: Outcome) -> Operation {
+        operation(started, ended, Request::Delete { name: 1, precondition: None }, outcome)
     }
 
-    fn get(begun: Micros, ended: Micros, got: Option<Item>) -> Operation {
-        operation(begun, ended, Request::Get { name: 1 }, Outcome::Got(got))
+    fn get(started: Micros, ended: Micros, got: Option<Item>) -> Operation {
+        operation(started, ended, Request::Get { name: 1 }, Outcome::Got(got))
     }
 
-    fn list(begun: Micros, ended: Micros, revision: Revision, items: &[Item]) -> Operation {
+    fn list(started: Micros, ended: Micros, revision: Revision, items: &[Item]) -> Operation {
         let items = items.iter().map(|item| (1, *item)).collect();
-        operation(begun, ended, Request::List, Outcome::Listed(revision, items))
+        operation(started, ended, Request::List, Outcome::Listed(revision, items))
     }
 
     fn log(event: Vec<(Micros, WatchEvent)>) -> WatchLog {
@@ -472,7 +485,7 @@ mod tests {
         ]
     }
 
-    fn done() -> Vec<Operation> {
+    fn lifecycle_operations() -> Vec<Operation> {
         vec![
             create(10, 20, 1, 10),
             swap(30, 40, 2, 10, Outcome::Wrote(item(20, 2))),
@@ -480,61 +493,75 @@ mod tests {
         ]
     }
 
-    fn with(more: impl IntoIterator<Item = Operation>) -> Vec<Operation> {
-        done().into_iter().chain(more).collect()
+    fn with_operations(extra: impl IntoIterator<Item = Operation>) -> Vec<Operation> {
+        lifecycle_operations().into_iter().chain(extra).collect()
     }
 
     #[test]
     fn accepts_linearizable_histories() {
-        let aside = |at: usize, operation: Operation| {
-            let mut all = done();
-            all[at] = operation;
-            all
+        let replacing = |index: usize, operation: Operation| {
+            let mut entries = lifecycle_operations();
+            entries[index] = operation;
+            entries
         };
-        let good: [(&str, Vec<Operation>); 14] = [
-            ("one after the other", done()),
-            ("reads of each state", with([get(0, 10, None), get(20, 30, Some(item(10, 1))), get(70, 80, None)])),
+        let valid: [(&str, Vec<Operation>); 14] = [
+            ("sequential writes", lifecycle_operations()),
+            (
+                "reads of each state",
+                with_operations([get(0, 10, None), get(20, 30, Some(item(10, 1))), get(70, 80, None)]),
+            ),
             (
                 "a read concurrent with a write may see either",
-                with([get(30, 40, Some(item(10, 1))), get(30, 40, Some(item(20, 2)))]),
+                with_operations([get(30, 40, Some(item(10, 1))), get(30, 40, Some(item(20, 2)))]),
             ),
-            ("lists", with([list(0, 10, 5, &[]), list(40, 50, 20, &[item(20, 2)]), list(60, 70, 40, &[])])),
-            ("a list concurrent with writes", with([list(10, 90, 15, &[item(10, 1)])])),
-            ("an unknown write that was done", aside(1, swap(30, 40, 2, 10, Outcome::Unknown))),
-            ("an unknown delete that was done", aside(2, delete(50, 60, Outcome::Unknown))),
-            ("a delete without an answer, done long after", aside(2, delete(30, 30, Outcome::Unknown))),
-            ("an unknown write that was not", with([put(30, 40, 9, Outcome::Unknown)])),
+            ("lists", with_operations([list(0, 10, 5, &[]), list(40, 50, 20, &[item(20, 2)]), list(60, 70, 40, &[])])),
+            ("a list concurrent with writes", with_operations([list(10, 90, 15, &[item(10, 1)])])),
+            ("an unknown write that took effect", replacing(1, swap(30, 40, 2, 10, Outcome::Unknown))),
+            ("an unknown delete that took effect", replacing(2, delete(50, 60, Outcome::Unknown))),
+            ("an unacknowledged delete that took effect much later", replacing(2, delete(30, 30, Outcome::Unknown))),
+            ("an unknown write that had no effect", with_operations([put(30, 40, 9, Outcome::Unknown)])),
             (
-                "refused while it was there",
-                with([operation(30, 50, Request::Create { name: 1, value: 9 }, Outcome::AlreadyExists)]),
+                "AlreadyExists while the object existed",
+                with_operations([operation(30, 50, Request::Create { name: 1, value: 9 }, Outcome::AlreadyExists)]),
             ),
-            ("refused when it was gone", with([put(60, 80, 9, Outcome::NotFound), delete(70, 80, Outcome::NotFound)])),
-            ("a swap at what is old", with([swap(40, 50, 9, 10, Outcome::Conflict)])),
-            ("a swap at what is getting old", with([swap(30, 40, 9, 10, Outcome::Conflict)])),
-            ("a conflict without a precondition", with([put(20, 30, 9, Outcome::Conflict)])),
+            (
+                "NotFound after the deletion",
+                with_operations([put(60, 80, 9, Outcome::NotFound), delete(70, 80, Outcome::NotFound)]),
+            ),
+            ("a swap with a stale precondition", with_operations([swap(40, 50, 9, 10, Outcome::Conflict)])),
+            ("a swap that loses a race", with_operations([swap(30, 40, 9, 10, Outcome::Conflict)])),
+            ("a conflict without a precondition", with_operations([put(20, 30, 9, Outcome::Conflict)])),
         ];
-        for (what, operations) in good {
+        for (description, operations) in valid {
             let violations = check(&History { operations, watches: vec![log(lifecycle()), log(lifecycle())] });
-            assert_eq!(violations, Vec::<String>::new(), "{what}");
+            assert_eq!(violations, Vec::<String>::new(), "{description}");
         }
     }
 
     #[test]
     fn rejects_non_linearizable_histories() {
-        let without = |at: usize| {
-            let mut all = done();
-            all.remove(at);
-            all
+        let without = |index: usize| {
+            let mut entries = lifecycle_operations();
+            entries.remove(index);
+            entries
         };
         let refused = Request::Create { name: 1, value: 9 };
-        let bad: [(&str, Vec<Operation>, &str); 21] = [
-            ("a stale read", with([get(45, 46, Some(item(10, 1)))]), "no matching state from revision 20"),
-            ("a stale read of nothing", with([get(44, 46, None)]), "no matching state from revision 20"),
-            ("a read of what never was", with([get(30, 40, Some(item(10, 3)))]), "no matching state"),
-            ("a read from the future", with([get(10, 20, Some(item(20, 2)))]), "no matching state from revision 0 ("),
+        let invalid: [(&str, Vec<Operation>, &str); 21] = [
+            ("a stale read", with_operations([get(45, 46, Some(item(10, 1)))]), "no matching state from revision 20"),
+            ("a stale NotFound", with_operations([get(44, 46, None)]), "no matching state from revision 20"),
             (
-                "reads that go back",
-                with([get(30, 40, Some(item(20, 2))), get(45, 46, Some(item(10, 1)))]),
+                "a read of a value that was never written",
+                with_operations([get(30, 40, Some(item(10, 3)))]),
+                "no matching state",
+            ),
+            (
+                "a read from the future",
+                with_operations([get(10, 20, Some(item(20, 2)))]),
+                "no matching state from revision 0 (",
+            ),
+            (
+                "non-monotonic reads",
+                with_operations([get(30, 40, Some(item(20, 2))), get(45, 46, Some(item(10, 1)))]),
                 "no matching state",
             ),
             (
@@ -549,11 +576,11 @@ mod tests {
                 .collect(),
                 "no matching state from revision 20",
             ),
-            ("a stale list", with([list(45, 46, 10, &[item(10, 1)])]), "when 20 had been answered"),
-            ("a list of another time", with([list(40, 50, 20, &[item(10, 1)])]), "has 1 as"),
-            ("a list with less", with([list(40, 50, 20, &[])]), "has 1 as None"),
-            ("a lost write", with([put(70, 80, 9, Outcome::Wrote(item(40, 9)))]), "is not there"),
-            ("a lost delete", with([delete(70, 80, Outcome::Deleted(8))]), "never deleted"),
+            ("a stale list", with_operations([list(45, 46, 10, &[item(10, 1)])]), "when 20 had been answered"),
+            ("a list with items of another revision", with_operations([list(40, 50, 20, &[item(10, 1)])]), "has 1 as"),
+            ("a list with a missing item", with_operations([list(40, 50, 20, &[])]), "has 1 as None"),
+            ("a lost write", with_operations([put(70, 80, 9, Outcome::Wrote(item(40, 9)))]), "is missing"),
+            ("a lost delete", with_operations([delete(70, 80, Outcome::Deleted(8))]), "never deleted"),
             ("a create that no request explains", without(0), "no request explains"),
             ("a swap that no request explains", without(1), "no request explains"),
             ("a delete that no request explains", without(2), "no request explains"),
@@ -562,7 +589,11 @@ mod tests {
                 without(2).into_iter().chain([get(50, 60, None), delete(70, 80, Outcome::Unknown)]).collect(),
                 "no request explains",
             ),
-            ("one revision for two", with([delete(50, 60, Outcome::Deleted(7))]), "shares its revision 30"),
+            (
+                "two writes with one revision",
+                with_operations([delete(50, 60, Outcome::Deleted(7))]),
+                "shares its revision 30",
+            ),
             (
                 "writes out of real-time order",
                 vec![
@@ -573,7 +604,7 @@ mod tests {
                 "took effect at 20, when 30 had been answered",
             ),
             (
-                "a swap of something else",
+                "a successful swap with a wrong precondition",
                 vec![
                     create(10, 20, 1, 10),
                     swap(30, 40, 2, 9, Outcome::Wrote(item(20, 2))),
@@ -582,26 +613,26 @@ mod tests {
                 "cannot have made",
             ),
             (
-                "refused while it was gone",
-                with([operation(70, 80, refused, Outcome::AlreadyExists)]),
+                "AlreadyExists after the deletion",
+                with_operations([operation(70, 80, refused, Outcome::AlreadyExists)]),
                 "no matching state",
             ),
             (
-                "not found while it was there",
-                with([put(22, 24, 9, Outcome::NotFound)]),
+                "NotFound while the object existed",
+                with_operations([put(22, 24, 9, Outcome::NotFound)]),
                 "no matching state from revision 10",
             ),
             (
-                "a swap refused at what it named",
-                with([swap(22, 24, 9, 10, Outcome::Conflict)]),
+                "a conflict despite a matching precondition",
+                with_operations([swap(22, 24, 9, 10, Outcome::Conflict)]),
                 "no matching state from revision 10",
             ),
         ];
-        for (what, operations, expected) in bad {
+        for (description, operations, expected) in invalid {
             let violations = check(&History { operations, watches: vec![log(lifecycle())] });
-            assert!(violations.iter().any(|violation| violation.contains(expected)), "{what}: {violations:?}");
+            assert!(violations.iter().any(|violation| violation.contains(expected)), "{description}: {violations:?}");
         }
-        let unexpected = with([put(70, 80, 9, Outcome::Unexpected("418".to_owned()))]);
+        let unexpected = with_operations([put(70, 80, 9, Outcome::Unexpected("418".to_owned()))]);
         assert_eq!(check(&History { operations: unexpected, watches: vec![log(lifecycle())] }).len(), 1);
     }
 
@@ -609,7 +640,7 @@ mod tests {
     fn checks_watch_order_and_completeness() {
         let [added, modified, deleted] = <[_; 3]>::try_from(lifecycle()).expect("three changes");
         let progress = |revision| (2_000, WatchEvent::Progress(revision));
-        let good = vec![
+        let valid = vec![
             added.clone(),
             progress(10),
             modified.clone(),
@@ -618,27 +649,38 @@ mod tests {
             deleted.clone(),
             progress(40),
         ];
-        let all = |event| check(&History { operations: done(), watches: vec![log(lifecycle()), log(event)] });
-        assert_eq!(all(good), Vec::<String>::new());
-        let late = WatchLog { from: 20, ..log(vec![deleted.clone()]) };
-        assert_eq!(check(&History { operations: done(), watches: vec![log(lifecycle()), late] }), Vec::<String>::new());
+        let check_events =
+            |event| check(&History { operations: lifecycle_operations(), watches: vec![log(lifecycle()), log(event)] });
+        assert_eq!(check_events(valid), Vec::<String>::new());
+        let late_watcher = WatchLog { from: 20, ..log(vec![deleted.clone()]) };
+        assert_eq!(
+            check(&History { operations: lifecycle_operations(), watches: vec![log(lifecycle()), late_watcher] }),
+            Vec::<String>::new()
+        );
         let other = event_at(Kind::Modified, 1, item(20, 3));
-        for (what, event, expected) in [
+        for (description, event, expected) in [
             ("a gap", vec![added.clone(), deleted.clone()], "missed"),
-            ("again", vec![added.clone(), added.clone(), modified.clone(), deleted.clone()], "already at revision 10"),
+            (
+                "a duplicate",
+                vec![added.clone(), added.clone(), modified.clone(), deleted.clone()],
+                "already at revision 10",
+            ),
             ("backwards", vec![modified.clone(), added.clone(), deleted.clone()], "already at revision 20"),
             ("progress ahead of events", vec![added.clone(), progress(20), modified.clone()], "already at revision 20"),
             ("progress that hides the last one", vec![added.clone(), modified.clone(), progress(40)], "missed"),
-            ("something else", vec![added.clone(), other, deleted.clone()], "another watcher"),
+            ("a different event", vec![added.clone(), other, deleted.clone()], "another watcher"),
         ] {
-            let violations = all(event);
-            assert!(violations.iter().any(|violation| violation.contains(expected)), "{what}: {violations:?}");
+            let violations = check_events(event);
+            assert!(violations.iter().any(|violation| violation.contains(expected)), "{description}: {violations:?}");
         }
         // A read that begins after a watch event must reflect that event.
-        let event = lifecycle().into_iter().map(|(moment, event)| ((moment - 1_000) * 2, event)).collect();
-        let operations: Vec<Operation> = done().into_iter().map(|done| Operation { ended: 900, ..done }).collect();
-        let history =
-            |more| History { operations: operations.iter().cloned().chain(more).collect(), watches: vec![log(event)] };
+        let event = lifecycle().into_iter().map(|(time, event)| ((time - 1_000) * 2, event)).collect();
+        let operations: Vec<Operation> =
+            lifecycle_operations().into_iter().map(|done| Operation { ended: 900, ..done }).collect();
+        let history = |extra| History {
+            operations: operations.iter().cloned().chain(extra).collect(),
+            watches: vec![log(event)],
+        };
         let violations = check(&history([get(45, 46, Some(item(10, 1)))]));
         assert!(
             violations.iter().any(|violation| violation.contains("no matching state from revision 20")),
@@ -648,18 +690,18 @@ mod tests {
 
     #[test]
     fn rejects_impossible_changes() {
-        for (what, event) in [
+        for (description, event) in [
             ("created twice", vec![event_at(Kind::Added, 1, item(10, 1)), event_at(Kind::Added, 1, item(20, 2))]),
-            ("changed before it was there", vec![event_at(Kind::Modified, 1, item(10, 1))]),
+            ("modified before its creation", vec![event_at(Kind::Modified, 1, item(10, 1))]),
             (
-                "deleted as it never was",
+                "deleted with a value that it never had",
                 vec![event_at(Kind::Added, 1, item(10, 1)), event_at(Kind::Deleted, 1, item(20, 2))],
             ),
         ] {
             let violations = check(&History { operations: Vec::new(), watches: vec![log(event)] });
             assert!(
-                violations.iter().any(|violation| violation.contains("came when the object was")),
-                "{what}: {violations:?}"
+                violations.iter().any(|violation| violation.contains("is invalid for previous state")),
+                "{description}: {violations:?}"
             );
         }
         let twice = vec![
@@ -678,18 +720,18 @@ mod tests {
     /// The unconditional delete fits both deletions, and the one with a precondition only the first.
     #[test]
     fn matches_unknown_deletes_to_distinct_deletions() {
-        let again = Item { revision: 20, uid: 8, value: 2 };
+        let recreated = Item { revision: 20, uid: 8, value: 2 };
         let log = log(vec![
             event_at(Kind::Added, 1, item(10, 1)),
             event_at(Kind::Deleted, 1, item(11, 1)),
-            event_at(Kind::Added, 1, again),
-            event_at(Kind::Deleted, 1, Item { revision: 21, ..again }),
+            event_at(Kind::Added, 1, recreated),
+            event_at(Kind::Deleted, 1, Item { revision: 21, ..recreated }),
         ]);
         let mut operations = vec![
             create(10, 20, 1, 10),
-            operation(30, 30, Request::Delete { name: 1, at: None }, Outcome::Unknown),
-            operation(30, 30, Request::Delete { name: 1, at: Some(10) }, Outcome::Unknown),
-            operation(40, 50, Request::Create { name: 1, value: 2 }, Outcome::Wrote(again)),
+            operation(30, 30, Request::Delete { name: 1, precondition: None }, Outcome::Unknown),
+            operation(30, 30, Request::Delete { name: 1, precondition: Some(10) }, Outcome::Unknown),
+            operation(40, 50, Request::Create { name: 1, value: 2 }, Outcome::Wrote(recreated)),
         ];
         let history =
             |operations: &[Operation]| History { operations: operations.to_vec(), watches: vec![log.clone()] };

@@ -21,7 +21,7 @@ use super::{
 /// Few enough objects that clients contend for them.
 const NAMES: u64 = 24;
 /// Names from this one on belong to one prober each.
-pub const PROBES: Name = 1_000;
+pub const FIRST_PROBE_NAME: Name = 1_000;
 /// The interval between a client's requests. Two CPUs can sustain this together with the probes and other load.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,8 +38,8 @@ const FAILBACK_DELAY: Duration = Duration::from_millis(500);
 pub struct Shared {
     pub servers: Vec<String>,
     pub seed: u64,
-    began: Instant,
-    values: AtomicU64,
+    started: Instant,
+    next_value: AtomicU64,
     /// The number of initial lists that watchers have completed.
     pub watching: AtomicU64,
     pub stop: AtomicBool,
@@ -47,18 +47,18 @@ pub struct Shared {
 
 impl Shared {
     pub fn new(servers: Vec<String>, seed: u64) -> Arc<Shared> {
-        let (began, values) = (Instant::now(), AtomicU64::new(1));
+        let (started, next_value) = (Instant::now(), AtomicU64::new(1));
         let (watching, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-        Arc::new(Shared { servers, seed, began, values, watching, stop })
+        Arc::new(Shared { servers, seed, started, next_value, watching, stop })
     }
 
     pub fn now(&self) -> Micros {
-        Micros::try_from(self.began.elapsed().as_micros()).expect("the elapsed time fits in u64")
+        Micros::try_from(self.started.elapsed().as_micros()).expect("the elapsed time fits in u64")
     }
 
     /// Returns a value that is unique within the run.
     pub fn value(&self) -> Value {
-        self.values.fetch_add(1, Ordering::Relaxed)
+        self.next_value.fetch_add(1, Ordering::Relaxed)
     }
 
     pub fn stopped(&self) -> bool {
@@ -66,50 +66,50 @@ impl Shared {
     }
 
     pub async fn perform(&self, client: &Client, server: usize, request: Request, timeout: Duration) -> Operation {
-        let begun = self.now();
+        let started = self.now();
         let outcome = perform(client, &self.servers[server], &request, timeout).await;
-        Operation { begun, ended: self.now(), server, request, outcome }
+        Operation { started, ended: self.now(), server, request, outcome }
     }
 }
 
 /// Sends random requests until the run stops.
 pub async fn work(shared: Arc<Shared>, client: Client, number: usize) -> Vec<Operation> {
     let mut rng = Rng::with_seed(shared.seed.wrapping_add(number as u64));
-    let mut known: BTreeMap<Name, Revision> = BTreeMap::new();
-    let (mut server, mut done) = (number % shared.servers.len(), Vec::new());
+    let mut known_revisions: BTreeMap<Name, Revision> = BTreeMap::new();
+    let (mut server, mut operations) = (number % shared.servers.len(), Vec::new());
     let mut ticker = interval(REQUEST_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !shared.stopped() {
         ticker.tick().await;
-        let request = choose(&mut rng, &known, &shared);
+        let request = choose(&mut rng, &known_revisions, &shared);
         let operation = shared.perform(&client, server, request, REQUEST_TIMEOUT).await;
-        learn(&mut known, &operation);
+        update_known_revisions(&mut known_revisions, &operation);
         if operation.outcome == Outcome::Unknown || rng.u64(..REQUESTS_PER_SWITCH) == 0 {
             server = (server + 1) % shared.servers.len();
         }
-        done.push(operation);
+        operations.push(operation);
     }
-    done
+    operations
 }
 
-fn choose(rng: &mut Rng, known: &BTreeMap<Name, Revision>, shared: &Shared) -> Request {
+fn choose(rng: &mut Rng, known_revisions: &BTreeMap<Name, Revision>, shared: &Shared) -> Request {
     let name = rng.u64(..NAMES) as Name;
-    let at = known.get(&name).copied();
+    let precondition = known_revisions.get(&name).copied();
     match rng.u64(..100) {
         0..20 => Request::Create { name, value: shared.value() },
-        20..40 => Request::Update { name, value: shared.value(), at },
-        40..50 => Request::Update { name, value: shared.value(), at: None },
+        20..40 => Request::Update { name, value: shared.value(), precondition },
+        40..50 => Request::Update { name, value: shared.value(), precondition: None },
         50..60 => Request::Patch { name, value: shared.value() },
-        60..68 => Request::Delete { name, at: None },
-        68..75 => Request::Delete { name, at },
+        60..68 => Request::Delete { name, precondition: None },
+        68..75 => Request::Delete { name, precondition },
         75..93 => Request::Get { name },
         93..98 => Request::List,
-        _ => Request::Pages,
+        _ => Request::PagedList,
     }
 }
 
 /// Tracks the latest revisions that this client has seen. They may be stale.
-fn learn(known: &mut BTreeMap<Name, Revision>, operation: &Operation) {
+fn update_known_revisions(known_revisions: &mut BTreeMap<Name, Revision>, operation: &Operation) {
     match (&operation.request, &operation.outcome) {
         (
             Request::Create { name, .. }
@@ -117,41 +117,41 @@ fn learn(known: &mut BTreeMap<Name, Revision>, operation: &Operation) {
             | Request::Patch { name, .. }
             | Request::Get { name },
             Outcome::Wrote(item) | Outcome::Got(Some(item)),
-        ) => drop(known.insert(*name, item.revision)),
+        ) => drop(known_revisions.insert(*name, item.revision)),
         (_, Outcome::Listed(_, items)) => {
-            *known = items.iter().map(|(name, item)| (*name, item.revision)).collect();
+            *known_revisions = items.iter().map(|(name, item)| (*name, item.revision)).collect();
         }
-        (Request::Update { name, .. } | Request::Delete { name, .. }, _) => drop(known.remove(name)),
+        (Request::Update { name, .. } | Request::Delete { name, .. }, _) => drop(known_revisions.remove(name)),
         _ => {}
     }
 }
 
 /// Writes its own object at short intervals, through its preferred server as long as that responds quickly.
 pub async fn probe(shared: Arc<Shared>, client: Client, preferred: usize) -> Vec<Operation> {
-    let name = PROBES + preferred as Name;
-    let (mut server, mut left, mut exists, mut done) = (preferred, None, false, Vec::new());
+    let name = FIRST_PROBE_NAME + preferred as Name;
+    let (mut server, mut failed_over_at, mut exists, mut operations) = (preferred, None, false, Vec::new());
     let mut ticker = interval(PROBE_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !shared.stopped() {
         ticker.tick().await;
-        if left.is_some_and(|left: Instant| left.elapsed() > FAILBACK_DELAY) {
-            (server, left) = (preferred, None);
+        if failed_over_at.is_some_and(|failed_over_at: Instant| failed_over_at.elapsed() > FAILBACK_DELAY) {
+            (server, failed_over_at) = (preferred, None);
         }
         let value = shared.value();
         let request = match exists {
-            true => Request::Update { name, value, at: None },
+            true => Request::Update { name, value, precondition: None },
             false => Request::Create { name, value },
         };
         let operation = shared.perform(&client, server, request, PROBE_TIMEOUT).await;
         match operation.outcome {
             Outcome::Unknown => {
                 server = (server + 1) % shared.servers.len();
-                left.get_or_insert_with(Instant::now);
+                failed_over_at.get_or_insert_with(Instant::now);
             }
             Outcome::Wrote(_) | Outcome::AlreadyExists => exists = true,
             _ => {}
         }
-        done.push(operation);
+        operations.push(operation);
     }
-    done
+    operations
 }

@@ -25,7 +25,7 @@ pub enum DiskFailure {
     /// Block writes fail, which surfaces at the next sync.
     Blocks,
     /// The file system is shut down, and every operation returns EIO.
-    Whole,
+    FileSystem,
 }
 
 // FS_IOC_SHUTDOWN from linux/fs.h. It is declared as a read ioctl, although the kernel only takes input.
@@ -82,14 +82,14 @@ impl Disk {
         sh(&format!("rm -f {0}/ballast {0}/rest", self.mount.display()))
     }
 
-    pub fn fail(&self, how: DiskFailure) -> Result<()> {
-        match how {
+    pub fn fail(&self, failure: DiskFailure) -> Result<()> {
+        match failure {
             DiskFailure::Blocks => self.fail_blocks(),
-            DiskFailure::Whole => self.fail_whole(),
+            DiskFailure::FileSystem => self.fail_file_system(),
         }
     }
 
-    fn fail_whole(&self) -> Result<()> {
+    fn fail_file_system(&self) -> Result<()> {
         let root = fs::File::open(&self.mount)?;
         let mut flags = NO_LOG_FLUSH;
         // SAFETY: the descriptor is open, and `flags` outlives the call.
@@ -101,11 +101,11 @@ impl Disk {
         let backing = self.backing.display();
         // A tmpfs has at least one page, so fill that too. A concurrent write by the server can make this fail, hence
         // the retry.
-        let line = format!(
+        let script = format!(
             "fallocate -p -o 0 -l {SIZE} {backing}/disk && mount -o remount,size=4k {backing} &&
              head -c 4096 /dev/zero >{backing}/page"
         );
-        wait("failing disk", seconds(5), || sh(&line).map(Some))
+        wait("failing disk", seconds(5), || sh(&script).map(Some))
     }
 }
 

@@ -27,11 +27,11 @@ pub enum Request {
         name: Name,
         value: Value,
     },
-    /// `at` is an optional resourceVersion precondition.
+    /// `precondition` is an optional resourceVersion.
     Update {
         name: Name,
         value: Value,
-        at: Option<Revision>,
+        precondition: Option<Revision>,
     },
     Patch {
         name: Name,
@@ -39,27 +39,27 @@ pub enum Request {
     },
     Delete {
         name: Name,
-        at: Option<Revision>,
+        precondition: Option<Revision>,
     },
     Get {
         name: Name,
     },
     List,
     /// A paginated list. All pages must have the same revision.
-    Pages,
+    PagedList,
 }
 
 impl Request {
     pub fn verb(&self) -> &'static str {
         match self {
             Request::Create { .. } => "create",
-            Request::Update { at: Some(_), .. } => "compare-and-swap",
-            Request::Update { at: None, .. } => "update",
+            Request::Update { precondition: Some(_), .. } => "compare-and-swap",
+            Request::Update { precondition: None, .. } => "update",
             Request::Patch { .. } => "patch",
             Request::Delete { .. } => "delete",
             Request::Get { .. } => "get",
             Request::List => "list",
-            Request::Pages => "list in pages",
+            Request::PagedList => "list in pages",
         }
     }
 }
@@ -94,7 +94,7 @@ impl Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    pub begun: Micros,
+    pub started: Micros,
     pub ended: Micros,
     /// The index of the server that received the request.
     pub server: usize,

@@ -75,9 +75,9 @@ fn object_name(name: Name) -> String {
     format!("k{name}")
 }
 
-fn config_map(name: Name, value: Value, at: Option<Revision>) -> Json {
+fn config_map(name: Name, value: Value, precondition: Option<Revision>) -> Json {
     let mut metadata = json!({ "name": object_name(name) });
-    if let Some(revision) = at {
+    if let Some(revision) = precondition {
         metadata["resourceVersion"] = revision.to_string().into();
     }
     json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "value": value.to_string() } })
@@ -86,7 +86,7 @@ fn config_map(name: Name, value: Value, at: Option<Revision>) -> Json {
 /// Sends a request to the server at an address and classifies the result.
 pub async fn perform(client: &Client, server: &str, request: &Request, request_timeout: Duration) -> Outcome {
     let response = match request {
-        Request::Pages => pages(client, server, request_timeout).await,
+        Request::PagedList => pages(client, server, request_timeout).await,
         _ => exchange(client, server, request, request_timeout).await,
     };
     match response {
@@ -104,31 +104,31 @@ async fn exchange(
     request: &Request,
     request_timeout: Duration,
 ) -> reqwest::Result<Option<(u16, Json)>> {
-    let all = collection(server);
-    let one = |name: &Name| format!("{all}/{}", object_name(*name));
-    let (method, url, kind, body) = match request {
+    let collection_url = collection(server);
+    let object_url = |name: &Name| format!("{collection_url}/{}", object_name(*name));
+    let (method, url, content_type, body) = match request {
         Request::Create { name, value } => {
-            (Method::POST, all, "application/json", Some(config_map(*name, *value, None)))
+            (Method::POST, collection_url, "application/json", Some(config_map(*name, *value, None)))
         }
-        Request::Update { name, value, at } => {
-            (Method::PUT, one(name), "application/json", Some(config_map(*name, *value, *at)))
+        Request::Update { name, value, precondition } => {
+            (Method::PUT, object_url(name), "application/json", Some(config_map(*name, *value, *precondition)))
         }
         Request::Patch { name, value } => {
             let patch = json!({ "data": { "value": value.to_string() } });
-            (Method::PATCH, one(name), "application/merge-patch+json", Some(patch))
+            (Method::PATCH, object_url(name), "application/merge-patch+json", Some(patch))
         }
-        Request::Delete { name, at } => {
-            let options = at.map(|at| {
-                json!({ "apiVersion": "v1", "kind": "DeleteOptions", "preconditions": { "resourceVersion": at.to_string() } })
+        Request::Delete { name, precondition } => {
+            let options = precondition.map(|precondition| {
+                json!({ "apiVersion": "v1", "kind": "DeleteOptions", "preconditions": { "resourceVersion": precondition.to_string() } })
             });
-            (Method::DELETE, one(name), "application/json", options)
+            (Method::DELETE, object_url(name), "application/json", options)
         }
-        Request::Get { name } => (Method::GET, one(name), "", None),
-        Request::List | Request::Pages => (Method::GET, all, "", None),
+        Request::Get { name } => (Method::GET, object_url(name), "", None),
+        Request::List | Request::PagedList => (Method::GET, collection_url, "", None),
     };
     let mut builder = client.request(method, url).timeout(request_timeout).header(header::ACCEPT, "application/json");
     if let Some(body) = body {
-        builder = builder.header(header::CONTENT_TYPE, kind).body(body.to_string());
+        builder = builder.header(header::CONTENT_TYPE, content_type).body(body.to_string());
     }
     send(builder).await
 }
@@ -146,20 +146,20 @@ async fn send(request: RequestBuilder) -> reqwest::Result<Option<(u16, Json)>> {
 
 /// Fetches all pages of a list and merges them into one response.
 async fn pages(client: &Client, server: &str, request_timeout: Duration) -> reqwest::Result<Option<(u16, Json)>> {
-    let (mut merged, mut next) = (Vec::new(), String::new());
+    let (mut merged, mut continue_token) = (Vec::new(), String::new());
     loop {
-        let url = format!("{}?limit={PAGE_SIZE}&continue={next}", collection(server));
+        let url = format!("{}?limit={PAGE_SIZE}&continue={continue_token}", collection(server));
         let (code, mut page) = match send(client.get(url).timeout(request_timeout)).await? {
             Some((200, page)) => (200, page),
             // The continue token has expired, so the result is indeterminate.
-            Some((410, _)) if !next.is_empty() => return Ok(None),
+            Some((410, _)) if !continue_token.is_empty() => return Ok(None),
             other => return Ok(other),
         };
         if let Some(items) = page["items"].as_array_mut() {
             merged.append(items);
         }
-        next = page["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
-        if next.is_empty() {
+        continue_token = page["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
+        if continue_token.is_empty() {
             page["items"] = merged.into();
             return Ok(Some((code, page)));
         }
@@ -183,7 +183,7 @@ fn outcome(request: &Request, code: u16, body: &Json) -> Option<Outcome> {
         (Request::Delete { .. }, 200, _) => Some(Outcome::Deleted(uid(body["details"]["uid"].as_str()?)?)),
         (Request::Get { .. }, 200, _) => Some(Outcome::Got(Some(item(body)?.1))),
         (Request::Get { .. }, 404, "NotFound") => Some(Outcome::Got(None)),
-        (Request::List | Request::Pages, 200, _) => {
+        (Request::List | Request::PagedList, 200, _) => {
             let items = body["items"].as_array()?.iter().filter_map(item).collect::<BTreeMap<_, _>>();
             Some(Outcome::Listed(revision(&body["metadata"])?, items))
         }
@@ -222,7 +222,7 @@ pub async fn watch(client: &Client, server: &str, after: Revision, seconds: u64)
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Line {
+pub enum WatchLine {
     Event(WatchEvent),
     /// The revision is too old or too new, or the server is stopping: relist or resume.
     Error(u64),
@@ -231,7 +231,7 @@ pub enum Line {
 }
 
 /// Parses one line of a watch response.
-pub fn line(bytes: &[u8]) -> Result<Line> {
+pub fn parse_watch_line(bytes: &[u8]) -> Result<WatchLine> {
     let event: Json = serde_json::from_slice(bytes)?;
     let object = &event["object"];
     let kind = match event["type"].as_str().unwrap_or_default() {
@@ -241,12 +241,13 @@ pub fn line(bytes: &[u8]) -> Result<Line> {
         "BOOKMARK" => {
             let revision = revision(&object["metadata"])
                 .with_context(|| format!("a bookmark without a resourceVersion: {event}"))?;
-            return Ok(Line::Event(WatchEvent::Progress(revision)));
+            return Ok(WatchLine::Event(WatchEvent::Progress(revision)));
         }
-        "ERROR" => return Ok(Line::Error(object["code"].as_u64().unwrap_or_default())),
+        "ERROR" => return Ok(WatchLine::Error(object["code"].as_u64().unwrap_or_default())),
         _ => return Err(anyhow!("unknown event type: {event}")),
     };
-    Ok(item(object).map_or(Line::Other, |(name, item)| Line::Event(WatchEvent::Change(Change { kind, name, item }))))
+    Ok(item(object)
+        .map_or(WatchLine::Other, |(name, item)| WatchLine::Event(WatchEvent::Change(Change { kind, name, item }))))
 }
 
 /// One server's view of the cluster.
@@ -276,8 +277,8 @@ pub async fn status(client: &Client, server: &str) -> Result<Status> {
     let response: Json = get(client, server, STATUS).await?.json().await?;
     let members = response["members"].as_array().with_context(|| format!("no members in {response}"))?;
     let leader = members.iter().find(|member| member["id"] == response["leader"]).map(host);
-    let votes = |member: &Json| (host(member), member["voter"] == true);
-    Ok(Status { leader, members: members.iter().map(votes).collect() })
+    let voter_entry = |member: &Json| (host(member), member["voter"] == true);
+    Ok(Status { leader, members: members.iter().map(voter_entry).collect() })
 }
 
 /// Fails unless the server's `/readyz` succeeds.
@@ -290,7 +291,7 @@ async fn get(client: &Client, server: &str, path: &str) -> Result<Response> {
     Ok(response.error_for_status()?)
 }
 
-pub async fn make_namespace(client: &Client, server: &str) -> Result<()> {
+pub async fn create_namespace(client: &Client, server: &str) -> Result<()> {
     let body = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } }).to_string();
     let request = client.post(format!("https://{server}:6443/api/v1/namespaces")).body(body);
     let request = request.timeout(Duration::from_secs(5)).header(header::CONTENT_TYPE, "application/json");
@@ -334,11 +335,11 @@ mod tests {
         let item = Item { revision: 9, uid: 7, value: 5 };
         let refused = |reason: &str| json!({ "kind": "Status", "reason": reason });
         let (create, get) = (Request::Create { name: 3, value: 5 }, Request::Get { name: 3 });
-        let delete = Request::Delete { name: 3, at: None };
+        let delete = Request::Delete { name: 3, precondition: None };
         let items = json!({ "metadata": { "resourceVersion": "12" }, "items": [
             object("9"), { "metadata": { "name": "kube-root-ca.crt" } },
         ] });
-        for (request, code, body, want) in [
+        for (request, code, body, expected) in [
             (&create, 201, object("9"), Some(Outcome::Wrote(item))),
             (&create, 409, refused("AlreadyExists"), Some(Outcome::AlreadyExists)),
             (&create, 404, refused("NotFound"), None),
@@ -350,20 +351,22 @@ mod tests {
             (&get, 403, refused("Forbidden"), None),
             (&Request::List, 200, items, Some(Outcome::Listed(12, BTreeMap::from([(3, item)])))),
         ] {
-            assert_eq!(outcome(request, code, &body), want, "{request:?} {code} {body}");
+            assert_eq!(outcome(request, code, &body), expected, "{request:?} {code} {body}");
         }
     }
 
     #[test]
     fn parses_watch_events() {
         let item = Item { revision: 9, uid: 7, value: 5 };
-        let parse = |kind: &str, object: Json| line(json!({ "type": kind, "object": object }).to_string().as_bytes());
+        let parse = |kind: &str, object: Json| {
+            parse_watch_line(json!({ "type": kind, "object": object }).to_string().as_bytes())
+        };
         let change = Change { kind: Kind::Deleted, name: 3, item };
-        assert_eq!(parse("DELETED", object("9")).unwrap(), Line::Event(WatchEvent::Change(change)));
+        assert_eq!(parse("DELETED", object("9")).unwrap(), WatchLine::Event(WatchEvent::Change(change)));
         let bookmark = json!({ "metadata": { "resourceVersion": "10" } });
-        assert_eq!(parse("BOOKMARK", bookmark).unwrap(), Line::Event(WatchEvent::Progress(10)));
-        assert_eq!(parse("ERROR", json!({ "code": 410 })).unwrap(), Line::Error(410));
-        assert_eq!(parse("ADDED", json!({ "metadata": { "name": "kube-root-ca.crt" } })).unwrap(), Line::Other);
-        assert!(parse("OTHER", Json::Null).is_err() && line(b"{").is_err());
+        assert_eq!(parse("BOOKMARK", bookmark).unwrap(), WatchLine::Event(WatchEvent::Progress(10)));
+        assert_eq!(parse("ERROR", json!({ "code": 410 })).unwrap(), WatchLine::Error(410));
+        assert_eq!(parse("ADDED", json!({ "metadata": { "name": "kube-root-ca.crt" } })).unwrap(), WatchLine::Other);
+        assert!(parse("OTHER", Json::Null).is_err() && parse_watch_line(b"{").is_err());
     }
 }

@@ -3,8 +3,8 @@
 //! - [`run`]: one run, from startup to the verdict
 //! - [`members`]: tests of membership changes and single faults
 //! - [`schedule`]: the seeded sequence of faults
-//! - [`servers`]: server processes; [`disk`]: disk faults; [`cut`]: network faults
-//! - [`clients`], [`watchers`]: the workload, which uses [`kube`] from its own host ([`inside`])
+//! - [`servers`]: server processes; [`disk`]: disk faults; [`partition`]: network faults
+//! - [`clients`], [`watchers`]: the workload, which uses [`kube`] from its own host ([`netns_runtime`])
 //! - [`history`]: the recorded operations; [`check`]: the linearizability checker
 //! - [`report`]: availability figures
 //!
@@ -36,7 +36,12 @@ use anyhow::{Result, ensure};
 #[test]
 fn one_cluster_under_faults() -> Result<()> {
     let config = run::config()?;
-    eprintln!("FAULT_SEED={} FAULT_SECONDS={} FAULT_SERVERS={}", config.seed, config.lasts.as_secs(), config.servers);
+    eprintln!(
+        "FAULT_SEED={} FAULT_SECONDS={} FAULT_SERVERS={}",
+        config.seed,
+        config.duration.as_secs(),
+        config.servers
+    );
     let report = run::run(&config)?;
     eprintln!("{report}");
     ensure!(report.violations.is_empty(), "{} violations", report.violations.len());

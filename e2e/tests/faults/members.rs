@@ -14,8 +14,8 @@ use super::{
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn send(servers: &Servers, at: usize, request: Request) -> Result<Outcome> {
-    let (client, address) = (servers.client.clone(), servers.all[at].host.address.clone());
+fn send(servers: &Servers, index: usize, request: Request) -> Result<Outcome> {
+    let (client, address) = (servers.client.clone(), servers.all[index].host.address.clone());
     servers.runtime.run(async move { perform(&client, &address, &request, REQUEST_TIMEOUT).await })
 }
 
@@ -24,18 +24,18 @@ fn with_servers(mut servers: Servers, test: impl FnOnce(&mut Servers) -> Result<
     test(&mut servers).inspect_err(|_| servers.dump())
 }
 
-fn make_namespace(servers: &Servers) -> Result<()> {
+fn create_namespace(servers: &Servers) -> Result<()> {
     let (client, address) = (servers.client.clone(), servers.all[0].host.address.clone());
-    servers.runtime.run(async move { kube::make_namespace(&client, &address).await })?
+    servers.runtime.run(async move { kube::create_namespace(&client, &address).await })?
 }
 
 /// Creates an object through a server, retrying until it succeeds.
-fn write(servers: &Servers, at: usize, name: Name, value: Value) -> Result<Revision> {
-    wait(&format!("write through s{at}"), seconds(20), || {
-        match send(servers, at, Request::Create { name, value })? {
+fn write(servers: &Servers, index: usize, name: Name, value: Value) -> Result<Revision> {
+    wait(&format!("write through s{index}"), seconds(20), || {
+        match send(servers, index, Request::Create { name, value })? {
             Outcome::Wrote(item) => Ok(Some(item.revision)),
             // An earlier attempt timed out but took effect.
-            Outcome::AlreadyExists => match send(servers, at, Request::Get { name })? {
+            Outcome::AlreadyExists => match send(servers, index, Request::Get { name })? {
                 Outcome::Got(Some(item)) => Ok((item.value == value).then_some(item.revision)),
                 other => Err(anyhow::anyhow!("{other:?}")),
             },
@@ -45,12 +45,12 @@ fn write(servers: &Servers, at: usize, name: Name, value: Value) -> Result<Revis
 }
 
 /// Checks that each of these servers returns the written objects immediately.
-fn ensure_readable(servers: &Servers, at: &[usize], written: &[(Name, Value, Revision)]) -> Result<()> {
-    for &at in at {
+fn ensure_readable(servers: &Servers, indexes: &[usize], written: &[(Name, Value, Revision)]) -> Result<()> {
+    for &index in indexes {
         for (name, value, revision) in written {
-            match send(servers, at, Request::Get { name: *name })? {
+            match send(servers, index, Request::Get { name: *name })? {
                 Outcome::Got(Some(item)) if (item.value, item.revision) == (*value, *revision) => {}
-                other => anyhow::bail!("s{at} has the wrong state for k{name}, written at {revision}: {other:?}"),
+                other => anyhow::bail!("s{index} has the wrong state for k{name}, written at {revision}: {other:?}"),
             }
         }
     }
@@ -60,27 +60,27 @@ fn ensure_readable(servers: &Servers, at: &[usize], written: &[(Name, Value, Rev
 #[test]
 fn three_servers_form_one_cluster() -> Result<()> {
     with_servers(Servers::start("three", 3)?, |servers| {
-        make_namespace(servers)?;
+        create_namespace(servers)?;
         let mut written = Vec::new();
-        for at in 0..3 {
-            let (name, value) = (at as Name, 100 + at as Value);
-            written.push((name, value, write(servers, at, name, value)?));
+        for index in 0..3 {
+            let (name, value) = (index as Name, 100 + index as Value);
+            written.push((name, value, write(servers, index, name, value)?));
             ensure_readable(servers, &[0, 1, 2], &written)?;
         }
         ensure!(written.is_sorted_by_key(|(.., revision)| *revision), "{written:?}");
 
         // Every server reports the leader's view of which members are reachable.
-        let reachable = |servers: &Servers, at: usize, dead: usize| {
-            let (client, address) = (servers.client.clone(), servers.all[at].host.address.clone());
+        let reachable = |servers: &Servers, index: usize, dead: usize| {
+            let (client, address) = (servers.client.clone(), servers.all[index].host.address.clone());
             let reachable = servers.runtime.run(async move { kube::reachable_members(&client, &address).await })??;
             let dead = &servers.all[dead].host.address;
             Ok((reachable.len() == 2 && !reachable.contains(dead)).then_some(()))
         };
         let leader = servers.leader()?;
-        let (dead, left) = (servers.others(leader)[0], servers.others(leader)[1]);
+        let (dead, survivor) = (servers.others(leader)[0], servers.others(leader)[1]);
         servers.all[dead].kill()?;
-        for at in [leader, left] {
-            wait(&format!("s{at} that knows of a dead server"), seconds(10), || reachable(servers, at, dead))?;
+        for index in [leader, survivor] {
+            wait(&format!("s{index} reporting the dead server"), seconds(10), || reachable(servers, index, dead))?;
         }
         servers.spawn(dead)?;
         servers.wait_members(3)?;
@@ -88,8 +88,8 @@ fn three_servers_form_one_cluster() -> Result<()> {
         let leader = servers.leader()?;
         let others = servers.others(leader);
         servers.all[leader].kill()?;
-        for (&at, name) in others.iter().zip(10..) {
-            written.push((name, 200, write(servers, at, name, 200)?));
+        for (&index, name) in others.iter().zip(10..) {
+            written.push((name, 200, write(servers, index, name, 200)?));
             ensure_readable(servers, &others, &written)?;
         }
         servers.spawn(leader)?;
@@ -99,13 +99,13 @@ fn three_servers_form_one_cluster() -> Result<()> {
         ensure_readable(servers, &[0, 1, 2], &written)?;
 
         // Each server can stop gracefully, and the cluster keeps a leader.
-        for at in 0..3 {
-            servers.all[at].terminate()?;
-            servers.all[at].wait_stopped()?;
+        for index in 0..3 {
+            servers.all[index].terminate()?;
+            servers.all[index].wait_stopped()?;
             // Recovery is refused while the other servers have a leader.
-            wait("another leader", seconds(20), || Ok((servers.leader()? != at).then_some(())))?;
-            ensure_refused("a recovery", &servers.all[at].recover()?, &["has a leader"])?;
-            servers.spawn(at)?;
+            wait("another leader", seconds(20), || Ok((servers.leader()? != index).then_some(())))?;
+            ensure_refused("a recovery", &servers.all[index].recover()?, &["has a leader"])?;
+            servers.spawn(index)?;
             servers.wait_members(3)?;
         }
         ensure_readable(servers, &[0, 1, 2], &written)?;
@@ -120,22 +120,22 @@ const ITERATIONS: Value = 100;
 #[test]
 fn followers_never_reject_on_stale_state() -> Result<()> {
     with_servers(Servers::start("refusals", 3)?, |servers| {
-        make_namespace(servers)?;
+        create_namespace(servers)?;
         let leader = servers.leader()?;
         let other = servers.others(leader)[0];
-        let wrote = |at, request: Request| match send(servers, at, request.clone())? {
+        let assert_writes = |index, request: Request| match send(servers, index, request.clone())? {
             Outcome::Wrote(_) | Outcome::Deleted(_) => Ok(()),
             unexpected => {
-                Err(anyhow::anyhow!("s{at} responded to {request:?} with {unexpected:?}; s{leader} is the leader"))
+                Err(anyhow::anyhow!("s{index} responded to {request:?} with {unexpected:?}; s{leader} is the leader"))
             }
         };
         for value in (0..ITERATIONS).map(|time| time * 4) {
-            wrote(leader, Request::Create { name: 0, value })?;
-            wrote(other, Request::Update { name: 0, value: value + 1, at: None })?;
-            wrote(leader, Request::Delete { name: 0, at: None })?;
-            wrote(other, Request::Create { name: 0, value: value + 2 })?;
-            wrote(leader, Request::Update { name: 0, value: value + 3, at: None })?;
-            wrote(other, Request::Delete { name: 0, at: None })?;
+            assert_writes(leader, Request::Create { name: 0, value })?;
+            assert_writes(other, Request::Update { name: 0, value: value + 1, precondition: None })?;
+            assert_writes(leader, Request::Delete { name: 0, precondition: None })?;
+            assert_writes(other, Request::Create { name: 0, value: value + 2 })?;
+            assert_writes(leader, Request::Update { name: 0, value: value + 3, precondition: None })?;
+            assert_writes(other, Request::Delete { name: 0, precondition: None })?;
         }
         Ok(())
     })
@@ -144,34 +144,34 @@ fn followers_never_reject_on_stale_state() -> Result<()> {
 #[test]
 fn server_with_empty_disk_rejoins() -> Result<()> {
     with_servers(Servers::start("empty", 3)?, |servers| {
-        make_namespace(servers)?;
+        create_namespace(servers)?;
         let mut written = vec![(0, 100, write(servers, 0, 0, 100)?)];
         // The server that bootstrapped the cluster can be replaced like any other, and repeatedly.
-        for (at, name) in [(0, 1), (2, 2), (0, 3)] {
-            servers.all[at].kill()?;
-            servers.all[at].disk.replace()?;
-            let other = servers.others(at)[0];
+        for (index, name) in [(0, 1), (2, 2), (0, 3)] {
+            servers.all[index].kill()?;
+            servers.all[index].disk.replace()?;
+            let other = servers.others(index)[0];
             written.push((name, 200, write(servers, other, name, 200)?));
-            servers.spawn(at)?;
+            servers.spawn(index)?;
             servers.wait_members(3)?;
             ensure_readable(servers, &[0, 1, 2], &written)?;
             // The replacement is now a durable voter that no longer depends on the server that it was copied from.
-            servers.all[at].kill()?;
-            servers.spawn(at)?;
+            servers.all[index].kill()?;
+            servers.spawn(index)?;
             servers.wait_members(3)?;
-            ensure_readable(servers, &[at], &written)?;
+            ensure_readable(servers, &[index], &written)?;
         }
         servers.all.iter_mut().try_for_each(|server| server.check_log())
     })
 }
 
 /// Checks that a command failed with one error line that contains one of `parts`.
-fn ensure_refused(what: &str, output: &Output, parts: &[&str]) -> Result<()> {
+fn ensure_refused(description: &str, output: &Output, parts: &[&str]) -> Result<()> {
     let error = String::from_utf8_lossy(&output.stderr);
     let error_lines: Vec<&str> = error.lines().filter(|line| line.starts_with("minik8s: ")).collect();
-    ensure!(output.status.code() == Some(1) && error_lines.len() == 1, "{what}: {} {error}", output.status);
-    let named = parts.iter().any(|part| error_lines[0].contains(part));
-    ensure!(named, "{what}: none of {parts:?} in {}", error_lines[0]);
+    ensure!(output.status.code() == Some(1) && error_lines.len() == 1, "{description}: {} {error}", output.status);
+    let is_mentioned = parts.iter().any(|part| error_lines[0].contains(part));
+    ensure!(is_mentioned, "{description}: none of {parts:?} in {}", error_lines[0]);
     Ok(())
 }
 
@@ -180,20 +180,20 @@ fn removed_server_and_wrong_token_are_rejected() -> Result<()> {
     with_servers(Servers::start_first("refused", 2)?, |servers| {
         let url = format!("https://{}:6443", servers.all[0].host.address);
         let token = servers.token().to_owned();
-        let agents = servers.all[0].read("token")?;
+        let agent_token = servers.all[0].read("token")?;
         let (head, secret) = token.rsplit_once('.').unwrap_or_default();
-        for (what, unexpected) in [
+        for (description, bad_token) in [
             ("a secret that is not the cluster's", format!("{head}.00000000000000000000000000000000")),
-            ("the token of agents", agents.trim().to_owned()),
+            ("the token of agents", agent_token.trim().to_owned()),
             ("the CA of another cluster", format!("m8s1.{}.{secret}", "0".repeat(64))),
             ("no token at all", "nonsense".to_owned()),
         ] {
-            let output = servers.all[1].run(&["--join", &url, "--token", &unexpected])?;
-            ensure_refused(what, &output, &["--token", "--join"])?;
+            let output = servers.all[1].run(&["--join", &url, "--token", &bad_token])?;
+            ensure_refused(description, &output, &["--token", "--join"])?;
         }
         for (flag, value) in [("--cluster-cidr", "10.9.0.0/16"), ("--load-balancer-pool", "192.0.2.7")] {
             let output = servers.all[1].run(&["--join", &url, "--token", &token, flag, value])?;
-            ensure_refused("other addresses than the cluster's", &output, &[flag])?;
+            ensure_refused("address flags that differ from the cluster's", &output, &[flag])?;
         }
         // The failed joins left no member, and no files that block a later join.
         servers.wait_members(1)?;
@@ -203,8 +203,8 @@ fn removed_server_and_wrong_token_are_rejected() -> Result<()> {
         // A server that removes itself exits.
         let output = servers.all[1].command("remove")?.arg(&address).output()?;
         ensure!(output.status.success(), "remove: {}", String::from_utf8_lossy(&output.stderr));
-        let what = "end of a server that was removed";
-        let status = wait(what, seconds(20), || servers.all[1].exit_status())?;
+        let description = "exit of the removed server";
+        let status = wait(description, seconds(20), || servers.all[1].exit_status())?;
         let error_lines = servers.all[1].last_log_line();
         ensure!(
             status.code() == Some(1) && error_lines.contains("removed") && error_lines.contains("--data-dir"),
@@ -213,7 +213,7 @@ fn removed_server_and_wrong_token_are_rejected() -> Result<()> {
         servers.wait_members(1)?;
         // A restart does not readmit it. With an empty disk it joins as a new member.
         let output = servers.all[1].run(&["--join", &url, "--token", &token])?;
-        ensure_refused(what, &output, &["removed"])?;
+        ensure_refused(description, &output, &["removed"])?;
         servers.all[1].disk.replace()?;
         servers.join(1)
     })
@@ -225,17 +225,17 @@ fn wrong_advertise_address_is_reported() -> Result<()> {
         let first = servers.all[0].host.address.clone();
         let (url, token) = (format!("https://{first}:6443"), servers.token().to_owned());
         let join = ["--join", &url, "--token", &token];
-        for unexpected in [&first[..], "127.0.0.1"] {
-            let output = servers.all[1].run(&[&join[..], &["--advertise-address", unexpected]].concat())?;
-            ensure_refused(unexpected, &output, &["--advertise-address"])?;
+        for bad_address in [&first[..], "127.0.0.1"] {
+            let output = servers.all[1].run(&[&join[..], &["--advertise-address", bad_address]].concat())?;
+            ensure_refused(bad_address, &output, &["--advertise-address"])?;
         }
         servers.wait_members(1)?;
 
         // With an unreachable address both sides log an error, and a restart with the right address fixes it.
         servers.all[1].start(&[&join[..], &["--advertise-address", "10.77.0.99"]].concat())?;
-        for (at, what) in [(1, "no peer has contacted this server"), (0, "another server cannot be reached")] {
-            wait(&format!("log message from s{at}"), seconds(30), || {
-                Ok(servers.all[at].log_contains(what)?.then_some(()))
+        for (index, message) in [(1, "no peer has contacted this server"), (0, "another server cannot be reached")] {
+            wait(&format!("log message from s{index}"), seconds(30), || {
+                Ok(servers.all[index].log_contains(message)?.then_some(()))
             })?;
         }
         servers.all[1].kill()?;
@@ -254,7 +254,7 @@ fn wrong_advertise_address_is_reported() -> Result<()> {
 #[test]
 fn full_disk_refuses_writes_until_space_returns() -> Result<()> {
     with_servers(Servers::start("full", 1)?, |servers| {
-        make_namespace(servers)?;
+        create_namespace(servers)?;
         let written = [(0, 100, write(servers, 0, 0, 100)?)];
         servers.all[0].disk.fill()?;
         let mut values = 1..;
@@ -274,13 +274,13 @@ fn full_disk_refuses_writes_until_space_returns() -> Result<()> {
 
 #[test]
 fn disk_failure_stops_the_server_and_names_the_file() -> Result<()> {
-    for how in [DiskFailure::Blocks, DiskFailure::Whole] {
+    for failure in [DiskFailure::Blocks, DiskFailure::FileSystem] {
         with_servers(Servers::start("broken", 1)?, |servers| {
-            make_namespace(servers)?;
-            servers.all[0].disk.fail(how)?;
+            create_namespace(servers)?;
+            servers.all[0].disk.fail(failure)?;
             let outcome = send(servers, 0, Request::Create { name: 1, value: 100 })?;
-            ensure!(outcome == Outcome::Unknown, "{how:?}: a write to a broken disk was answered with {outcome:?}");
-            let status = wait("end of a server whose disk fails", seconds(20), || servers.all[0].exit_status())?;
+            ensure!(outcome == Outcome::Unknown, "{failure:?}: a write to a broken disk was answered with {outcome:?}");
+            let status = wait("exit of the server with the failed disk", seconds(20), || servers.all[0].exit_status())?;
             servers.all[0].ensure_disk_exit(status)?;
             servers.all[0].check_log()
         })?;

@@ -8,7 +8,7 @@ pub enum NetworkFault {
     /// Isolated from all hosts, including clients.
     Unplugged,
     /// Partitioned from these addresses in both directions.
-    From(Vec<String>),
+    PartitionFrom(Vec<String>),
     /// Outbound packets to these addresses are dropped.
     DropOutbound(Vec<String>),
     /// Inbound packets from these addresses are dropped.
@@ -19,12 +19,13 @@ pub enum NetworkFault {
 
 impl NetworkFault {
     fn rules(&self) -> (String, String) {
-        let of = |which: &str, addresses: &[String]| format!("ip {which} {{ {} }} drop", addresses.join(", "));
+        let drop_rule =
+            |direction: &str, addresses: &[String]| format!("ip {direction} {{ {} }} drop", addresses.join(", "));
         match self {
             NetworkFault::Unplugged => ("drop".to_owned(), "drop".to_owned()),
-            NetworkFault::From(others) => (of("saddr", others), of("daddr", others)),
-            NetworkFault::DropOutbound(others) => (String::new(), of("daddr", others)),
-            NetworkFault::DropInbound(others) => (of("saddr", others), String::new()),
+            NetworkFault::PartitionFrom(peers) => (drop_rule("saddr", peers), drop_rule("daddr", peers)),
+            NetworkFault::DropOutbound(peers) => (String::new(), drop_rule("daddr", peers)),
+            NetworkFault::DropInbound(peers) => (drop_rule("saddr", peers), String::new()),
             NetworkFault::Loss(percent) => {
                 let rule = format!("numgen random mod 100 < {percent} drop");
                 (rule.clone(), rule)
@@ -59,17 +60,17 @@ mod tests {
 
     #[test]
     fn generates_rules_per_direction() {
-        let others = || vec!["10.77.0.2".to_owned(), "10.77.0.3".to_owned()];
+        let peers = || vec!["10.77.0.2".to_owned(), "10.77.0.3".to_owned()];
         let (to, from) = ("ip daddr { 10.77.0.2, 10.77.0.3 } drop", "ip saddr { 10.77.0.2, 10.77.0.3 } drop");
-        let lost = "numgen random mod 100 < 30 drop";
-        for (cut, incoming, outgoing) in [
+        let loss_rule = "numgen random mod 100 < 30 drop";
+        for (fault, incoming, outgoing) in [
             (NetworkFault::Unplugged, "drop", "drop"),
-            (NetworkFault::From(others()), from, to),
-            (NetworkFault::DropOutbound(others()), "", to),
-            (NetworkFault::DropInbound(others()), from, ""),
-            (NetworkFault::Loss(30), lost, lost),
+            (NetworkFault::PartitionFrom(peers()), from, to),
+            (NetworkFault::DropOutbound(peers()), "", to),
+            (NetworkFault::DropInbound(peers()), from, ""),
+            (NetworkFault::Loss(30), loss_rule, loss_rule),
         ] {
-            assert_eq!(cut.rules(), (incoming.to_owned(), outgoing.to_owned()), "{cut:?}");
+            assert_eq!(fault.rules(), (incoming.to_owned(), outgoing.to_owned()), "{fault:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    clients::PROBES,
+    clients::FIRST_PROBE_NAME,
     history::{Micros, Operation, Outcome, Request},
     schedule::{Kind, Role},
 };
@@ -20,25 +20,26 @@ pub struct Death {
     pub server: usize,
     pub at: Micros,
     /// When it was restarted.
-    pub until: Micros,
+    pub restarted_at: Micros,
 }
 
 /// An acknowledged write of a prober.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    pub begun: Micros,
+    pub started: Micros,
     pub ended: Micros,
     pub server: usize,
 }
 
 /// Returns the probers' acknowledged writes in order of completion.
 pub fn acks(operations: &[Operation]) -> Vec<Ack> {
-    let probe = |operation: &&Operation| {
+    let is_probe_write = |operation: &&Operation| {
         let (Request::Update { name, .. } | Request::Create { name, .. }) = operation.request else { return false };
-        name >= PROBES && matches!(operation.outcome, Outcome::Wrote(_))
+        name >= FIRST_PROBE_NAME && matches!(operation.outcome, Outcome::Wrote(_))
     };
-    let ack = |operation: &Operation| Ack { begun: operation.begun, ended: operation.ended, server: operation.server };
-    let mut acks: Vec<Ack> = operations.iter().filter(probe).map(ack).collect();
+    let ack =
+        |operation: &Operation| Ack { started: operation.started, ended: operation.ended, server: operation.server };
+    let mut acks: Vec<Ack> = operations.iter().filter(is_probe_write).map(ack).collect();
     acks.sort_unstable_by_key(|ack| ack.ended);
     acks
 }
@@ -46,16 +47,16 @@ pub fn acks(operations: &[Operation]) -> Vec<Ack> {
 /// Returns the time from a server's death to the first acknowledged write that began after it, through another server.
 pub fn unavailable(acks: &[Ack], death: &Death) -> Option<Micros> {
     let from = acks.partition_point(|ack| ack.ended <= death.at);
-    let first = acks[from..].iter().find(|ack| ack.begun >= death.at && ack.server != death.server)?;
+    let first = acks[from..].iter().find(|ack| ack.started >= death.at && ack.server != death.server)?;
     Some(first.ended - death.at)
 }
 
-/// Returns the longest gap between acknowledged writes in a window, ignoring writes through `without`.
-pub fn longest_gap(acks: &[Ack], without: Option<usize>, from: Micros, to: Micros) -> Micros {
+/// Returns the longest gap between acknowledged writes in a window, ignoring writes through `excluded_server`.
+pub fn longest_gap(acks: &[Ack], excluded_server: Option<usize>, from: Micros, to: Micros) -> Micros {
     let (mut last, mut longest) = (from, 0);
     let start = acks.partition_point(|ack| ack.ended <= from);
     for ack in acks[start..].iter().take_while(|ack| ack.ended <= to) {
-        if Some(ack.server) != without {
+        if Some(ack.server) != excluded_server {
             longest = longest.max(ack.ended - last);
             last = ack.ended;
         }
@@ -84,30 +85,30 @@ pub struct Report {
     pub faults: BTreeMap<(Kind, Role), usize>,
     pub deaths: Vec<Death>,
     /// The periods without faults.
-    pub calm: Vec<(Micros, Micros)>,
+    pub fault_free_periods: Vec<(Micros, Micros)>,
     pub operations: BTreeMap<(&'static str, &'static str), usize>,
     pub acks: Vec<Ack>,
     pub watch_events: usize,
     pub violations: Vec<String>,
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
 impl Report {
-    fn leaders(&self, kind: Kind) -> Vec<Micros> {
+    fn leader_outages(&self, kind: Kind) -> Vec<Micros> {
         let deaths = self.deaths.iter().filter(|death| (death.role, death.kind) == (Role::Leader, kind));
         // If no write succeeded afterwards, count the time until the restart.
-        let mut all: Vec<Micros> = deaths
-            .map(|death| unavailable(&self.acks, death).unwrap_or(death.until.saturating_sub(death.at)))
+        let mut outages: Vec<Micros> = deaths
+            .map(|death| unavailable(&self.acks, death).unwrap_or(death.restarted_at.saturating_sub(death.at)))
             .collect();
-        all.sort_unstable();
-        all
+        outages.sort_unstable();
+        outages
     }
 
-    fn followers(&self) -> Vec<Micros> {
+    fn follower_gaps(&self) -> Vec<Micros> {
         let deaths = self.deaths.iter().filter(|death| death.role == Role::Follower);
         let mut gaps: Vec<Micros> = deaths
             .map(|death| {
-                let to = death.until.min(death.at + FOLLOWER_WINDOW);
+                let to = death.restarted_at.min(death.at + FOLLOWER_WINDOW);
                 longest_gap(&self.acks, Some(death.server), death.at, to)
             })
             .collect();
@@ -115,30 +116,30 @@ impl Report {
         gaps
     }
 
-    fn undisturbed(&self) -> Micros {
-        let gaps = self.calm.iter().map(|(from, to)| longest_gap(&self.acks, None, *from, *to));
+    fn baseline_gap(&self) -> Micros {
+        let gaps = self.fault_free_periods.iter().map(|(from, to)| longest_gap(&self.acks, None, *from, *to));
         gaps.max().unwrap_or_default()
     }
 
     /// Returns the availability targets that were missed. Short runs have too few samples to miss any.
     pub fn missed_targets(&self) -> Vec<String> {
-        let mut slow = Vec::new();
-        let mut leaders = [self.leaders(Kind::Kill), self.leaders(Kind::Stop)].concat();
-        leaders.sort_unstable();
-        if leaders.len() < MIN_LEADER_DEATHS {
-            return slow;
+        let mut missed = Vec::new();
+        let mut outages = [self.leader_outages(Kind::Kill), self.leader_outages(Kind::Stop)].concat();
+        outages.sort_unstable();
+        if outages.len() < MIN_LEADER_DEATHS {
+            return missed;
         }
-        let p99 = percentile(&leaders, 99).unwrap_or_default();
+        let p99 = percentile(&outages, 99).unwrap_or_default();
         if p99 > MAX_UNAVAILABLE {
-            slow.push(format!("writes were unavailable for {} after a leader's death (p99)", Millis(p99)));
+            missed.push(format!("writes were unavailable for {} after a leader's death (p99)", Millis(p99)));
         }
         // The machine itself stalls occasionally, possibly right after a death, whereas a real regression shows every
         // time. So one gap in ten may exceed the limit.
-        let (followers, limit) = (self.followers(), self.undisturbed() + MAX_FOLLOWER_GAP);
-        if let Some(p90) = percentile(&followers, 90).filter(|p90| *p90 > limit) {
-            slow.push(format!("writes were unavailable for {} after a follower's death (p90)", Millis(p90)));
+        let (gaps, limit) = (self.follower_gaps(), self.baseline_gap() + MAX_FOLLOWER_GAP);
+        if let Some(p90) = percentile(&gaps, 90).filter(|p90| *p90 > limit) {
+            missed.push(format!("writes were unavailable for {} after a follower's death (p90)", Millis(p90)));
         }
-        slow
+        missed
     }
 }
 
@@ -152,30 +153,32 @@ impl Display for Millis {
 
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "seed {}, {} s", self.seed, self.took.as_secs())?;
+        writeln!(f, "seed {}, {} s", self.seed, self.elapsed.as_secs())?;
         writeln!(f, "faults: {}", self.faults.values().sum::<usize>())?;
-        for ((kind, role), times) in &self.faults {
-            writeln!(f, "    {times:5} {kind:?} {role:?}")?;
+        for ((kind, role), count) in &self.faults {
+            writeln!(f, "    {count:5} {kind:?} {role:?}")?;
         }
         writeln!(f, "operations: {}", self.operations.values().sum::<usize>())?;
-        for ((verb, outcome), times) in &self.operations {
-            writeln!(f, "    {times:7} {verb} {outcome}")?;
+        for ((verb, outcome), count) in &self.operations {
+            writeln!(f, "    {count:7} {verb} {outcome}")?;
         }
         writeln!(f, "events to watchers: {}", self.watch_events)?;
-        for (kind, how) in [(Kind::Kill, "kill -9"), (Kind::Stop, "SIGTERM")] {
-            let all = self.leaders(kind);
-            write!(f, "leader deaths by {how}: {}", all.len())?;
-            if let (Some(p50), Some(p99), Some(max)) = (percentile(&all, 50), percentile(&all, 99), all.last()) {
+        for (kind, signal) in [(Kind::Kill, "kill -9"), (Kind::Stop, "SIGTERM")] {
+            let outages = self.leader_outages(kind);
+            write!(f, "leader deaths by {signal}: {}", outages.len())?;
+            if let (Some(p50), Some(p99), Some(max)) =
+                (percentile(&outages, 50), percentile(&outages, 99), outages.last())
+            {
                 write!(f, ", without writes for p50 {}, p99 {}, max {}", Millis(p50), Millis(p99), Millis(*max))?;
             }
             writeln!(f)?;
         }
-        let followers = self.followers();
-        write!(f, "follower deaths: {}", followers.len())?;
-        if let (Some(p50), Some(max)) = (percentile(&followers, 50), followers.last()) {
+        let gaps = self.follower_gaps();
+        write!(f, "follower deaths: {}", gaps.len())?;
+        if let (Some(p50), Some(max)) = (percentile(&gaps, 50), gaps.last()) {
             write!(f, ", longest gap between writes p50 {}, max {}", Millis(p50), Millis(*max))?;
         }
-        writeln!(f, "; undisturbed {}", Millis(self.undisturbed()))?;
+        writeln!(f, "; undisturbed {}", Millis(self.baseline_gap()))?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION: {violation}")?;
         }
@@ -188,14 +191,14 @@ impl Display for Report {
 mod tests {
     use super::*;
 
-    fn at(ended: &[(Micros, usize)]) -> Vec<Ack> {
-        ended.iter().map(|(ended, server)| Ack { begun: ended - 5, ended: *ended, server: *server }).collect()
+    fn acks_at(ended: &[(Micros, usize)]) -> Vec<Ack> {
+        ended.iter().map(|(ended, server)| Ack { started: ended - 5, ended: *ended, server: *server }).collect()
     }
 
     #[test]
     fn measures_gaps_between_writes() {
-        let acks = at(&[(100, 0), (120, 1), (140, 2), (150, 0), (400, 0), (420, 1), (500, 2)]);
-        let death = Death { kind: Kind::Kill, role: Role::Leader, server: 0, at: 136, until: 900 };
+        let acks = acks_at(&[(100, 0), (120, 1), (140, 2), (150, 0), (400, 0), (420, 1), (500, 2)]);
+        let death = Death { kind: Kind::Kill, role: Role::Leader, server: 0, at: 136, restarted_at: 900 };
         // The write at 140 began before the death, and the one at 400 went through the dead server.
         assert_eq!(unavailable(&acks, &death), Some(284));
         assert_eq!(unavailable(&acks, &Death { at: 498, ..death }), None);
@@ -208,8 +211,8 @@ mod tests {
     #[test]
     fn percentile_uses_nearest_rank() {
         let hundred: Vec<Micros> = (1..=100).collect();
-        for (percent, want) in [(50, 50), (99, 99), (100, 100), (0, 1)] {
-            assert_eq!(percentile(&hundred, percent), Some(want), "{percent}");
+        for (percent, expected) in [(50, 50), (99, 99), (100, 100), (0, 1)] {
+            assert_eq!(percentile(&hundred, percent), Some(expected), "{percent}");
         }
         assert_eq!(percentile(&[], 99), None);
         assert_eq!(percentile(&[7], 99), Some(7));
@@ -222,16 +225,16 @@ mod tests {
             role: Role::Leader,
             server: 0,
             at: n * 9_000_000,
-            until: n * 9_000_000 + 8_000_000,
+            restarted_at: n * 9_000_000 + 8_000_000,
         };
         let acks = |after: u64, deaths: u64| {
-            let ack = |n: u64| Ack { begun: n * 9_000_000 + 1, ended: n * 9_000_000 + after, server: 1 };
+            let ack = |n: u64| Ack { started: n * 9_000_000 + 1, ended: n * 9_000_000 + after, server: 1 };
             (0..deaths).map(ack).collect::<Vec<_>>()
         };
-        for (deaths, after, slow) in [(19, 3_000_000, 0), (20, 3_000_000, 1), (20, 1_000_000, 0)] {
+        for (deaths, after, missed) in [(19, 3_000_000, 0), (20, 3_000_000, 1), (20, 1_000_000, 0)] {
             let report =
                 Report { deaths: (0..deaths).map(death).collect(), acks: acks(after, deaths), ..Report::default() };
-            assert_eq!(report.missed_targets().len(), slow, "{deaths} {after}");
+            assert_eq!(report.missed_targets().len(), missed, "{deaths} {after}");
         }
     }
 }

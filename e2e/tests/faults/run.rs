@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 
 use super::{
     check::check,
-    clients::{self, PROBES, Shared},
+    clients::{self, FIRST_PROBE_NAME, Shared},
     disk::DiskFailure,
     history::{History, Items, Micros, Name, Operation, Outcome, Request, Revision, WatchEvent},
     kube::{self, Protocol},
@@ -29,7 +29,7 @@ use super::{
 
 const WORKERS: usize = 8;
 /// The pause between faults, long enough to measure a baseline.
-const CALM_PERIOD: Duration = Duration::from_secs(1);
+const FAULT_FREE_PERIOD: Duration = Duration::from_secs(1);
 /// The interval between checks that the servers are still running.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a server that cannot write may take to exit.
@@ -40,11 +40,11 @@ const DISK_FULL_EXIT_WINDOW: Duration = Duration::from_secs(2);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The objects that this thread writes, one per server.
-const MARKERS: Name = PROBES - 100;
+const MARKERS: Name = FIRST_PROBE_NAME - 100;
 
 pub struct Config {
     pub seed: u64,
-    pub lasts: Duration,
+    pub duration: Duration,
     pub servers: usize,
 }
 
@@ -61,23 +61,23 @@ struct Run {
 
 /// Fails only if the run could not be set up. Violations are in the report.
 pub fn run(config: &Config) -> Result<Report> {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut run = Run::start(config)?;
-    let turns = Instant::now();
-    let broken = loop {
-        if turns.elapsed() >= config.lasts {
+    let faults_started = Instant::now();
+    let failure = loop {
+        if faults_started.elapsed() >= config.duration {
             break None;
         }
         if let Err(error) = run.run_fault() {
             break Some(error);
         }
     };
-    if let Some(error) = broken {
+    if let Some(error) = failure {
         run.violation(format!("{error:#}"));
         run.servers.dump();
     }
     run.finish();
-    run.report.took = began.elapsed();
+    run.report.elapsed = started.elapsed();
     if !run.report.violations.is_empty() {
         eprintln!("logs and history are kept in {}", run.save_artifacts()?.display());
     }
@@ -89,7 +89,7 @@ impl Run {
         let servers = Servers::start("faults", config.servers)?;
         let addresses = servers.addresses();
         let (client, first) = (servers.client.clone(), addresses[0].clone());
-        servers.runtime.run(async move { kube::make_namespace(&client, &first).await })??;
+        servers.runtime.run(async move { kube::create_namespace(&client, &first).await })??;
         let mut run = Run {
             shared: Shared::new(addresses, config.seed),
             schedule: Schedule::new(config.seed, config.servers),
@@ -101,34 +101,34 @@ impl Run {
             servers,
         };
         // Start the watchers before any write, because their events define the order of changes.
-        let places = (0..config.servers).map(Affinity::Pinned).chain([Affinity::Rotating(0)]);
-        for place in places {
-            let client = run.servers.access.client(Protocol::Http2)?;
-            let work = watchers::watch_until_goal(run.shared.clone(), client, place, run.goal.clone());
+        let affinities = (0..config.servers).map(Affinity::Pinned).chain([Affinity::Rotating(0)]);
+        for affinity in affinities {
+            let client = run.servers.credentials.client(Protocol::Http2)?;
+            let work = watchers::watch_until_goal(run.shared.clone(), client, affinity, run.goal.clone());
             run.watchers.push(run.servers.runtime.spawn(work));
         }
         wait("initial list by all watchers", RECOVERY_TIMEOUT, || {
             Ok((run.shared.watching.load(Ordering::Relaxed) >= run.watchers.len() as u64).then_some(()))
         })?;
         for number in 0..WORKERS {
-            let client = run.servers.access.client([Protocol::Http1, Protocol::Http2][number % 2])?;
+            let client = run.servers.credentials.client([Protocol::Http1, Protocol::Http2][number % 2])?;
             run.writers.push(run.servers.runtime.spawn(clients::work(run.shared.clone(), client, number)));
         }
-        for home in 0..config.servers {
-            let client = run.servers.access.client(Protocol::Http1)?;
-            run.writers.push(run.servers.runtime.spawn(clients::probe(run.shared.clone(), client, home)));
+        for preferred_server in 0..config.servers {
+            let client = run.servers.credentials.client(Protocol::Http1)?;
+            run.writers.push(run.servers.runtime.spawn(clients::probe(run.shared.clone(), client, preferred_server)));
         }
         run.settle()?;
         Ok(run)
     }
 
-    fn violation(&mut self, what: String) {
-        eprintln!("{:8.3} VIOLATION: {what}", self.shared.now() as f64 / 1e6);
-        self.report.violations.push(what);
+    fn violation(&mut self, message: String) {
+        eprintln!("{:8.3} VIOLATION: {message}", self.shared.now() as f64 / 1e6);
+        self.report.violations.push(message);
     }
 
-    fn log(&self, what: &str) {
-        eprintln!("{:8.3} {what}", self.shared.now() as f64 / 1e6);
+    fn log(&self, message: &str) {
+        eprintln!("{:8.3} {message}", self.shared.now() as f64 / 1e6);
     }
 
     /// Injects one fault and waits until the cluster has recovered.
@@ -146,84 +146,86 @@ impl Run {
         let bad_link = match fault.second {
             None => None,
             Some(second) => {
-                let at = *self.schedule.pick(&others);
-                self.log(&format!("    concurrently on s{at}: {second:?}"));
-                let addresses = self.addresses(&self.servers.others(at));
-                let cut = match second {
+                let index = *self.schedule.pick(&others);
+                self.log(&format!("    concurrently on s{index}: {second:?}"));
+                let addresses = self.addresses(&self.servers.others(index));
+                let network_fault = match second {
                     SecondFault::Loss(percent) => NetworkFault::Loss(percent),
                     SecondFault::DropOutbound => NetworkFault::DropOutbound(addresses),
                     SecondFault::DropInbound => NetworkFault::DropInbound(addresses),
                 };
-                cut.apply(&self.servers.all[at].host)?;
-                Some(at)
+                network_fault.apply(&self.servers.all[index].host)?;
+                Some(index)
             }
         };
-        let done = self.inject(&fault, victim);
-        if let Some(at) = bad_link {
-            partition::heal(&self.servers.all[at].host)?;
+        let result = self.inject(&fault, victim);
+        if let Some(index) = bad_link {
+            partition::heal(&self.servers.all[index].host)?;
         }
-        let what = || format!("{:?} of {:?} s{victim} at {}", fault.kind, fault.role, self.shared.now());
-        let what = what();
-        done.with_context(|| what.clone())?;
-        self.settle().with_context(|| format!("after {what}"))
+        let message = || format!("{:?} of {:?} s{victim} at {}", fault.kind, fault.role, self.shared.now());
+        let message = message();
+        result.with_context(|| message.clone())?;
+        self.settle().with_context(|| format!("after {message}"))
     }
 
-    /// Waits for `lasts`, and fails if a server exits meanwhile.
-    fn hold(&mut self, lasts: Duration) -> Result<()> {
-        let end = Instant::now() + lasts;
-        while let Some(rest) = end.checked_duration_since(Instant::now()) {
+    /// Waits for `duration`, and fails if a server exits meanwhile.
+    fn hold(&mut self, duration: Duration) -> Result<()> {
+        let end = Instant::now() + duration;
+        while let Some(remaining) = end.checked_duration_since(Instant::now()) {
             for server in &mut self.servers.all {
                 if let Some(status) = server.exit_status()? {
                     bail!("{} exited unexpectedly with {status}: {}", server.name, server.last_log_line());
                 }
             }
-            thread::park_timeout(rest.min(POLL_INTERVAL));
+            thread::park_timeout(remaining.min(POLL_INTERVAL));
         }
         Ok(())
     }
 
-    fn addresses(&self, of: &[usize]) -> Vec<String> {
-        of.iter().map(|at| self.servers.all[*at].host.address.clone()).collect()
+    fn addresses(&self, indexes: &[usize]) -> Vec<String> {
+        indexes.iter().map(|index| self.servers.all[*index].host.address.clone()).collect()
     }
 
     fn inject(&mut self, fault: &Fault, victim: usize) -> Result<()> {
         let others = self.servers.others(victim);
         let addresses = self.addresses(&others);
-        let at = self.shared.now();
+        let injected_at = self.shared.now();
         match fault.kind {
             Kind::Kill => {
                 self.servers.all[victim].kill()?;
                 self.hold(fault.duration)?;
-                self.restart(fault, victim, at)
+                self.restart(fault, victim, injected_at)
             }
             Kind::Stop => {
-                let asked = Instant::now();
+                let terminated_at = Instant::now();
                 self.servers.all[victim].terminate()?;
                 self.servers.all[victim].wait_stopped()?;
-                self.hold(fault.duration.saturating_sub(asked.elapsed()))?;
-                self.restart(fault, victim, at)
+                self.hold(fault.duration.saturating_sub(terminated_at.elapsed()))?;
+                self.restart(fault, victim, injected_at)
             }
             Kind::KillAll => {
                 self.servers.all.iter_mut().try_for_each(|server| server.kill())?;
                 self.hold(fault.duration)?;
-                (0..self.servers.all.len()).try_for_each(|at| self.servers.spawn(at))
+                (0..self.servers.all.len()).try_for_each(|index| self.servers.spawn(index))
             }
             Kind::Pause => {
                 self.servers.all[victim].pause()?;
-                let held = self.hold(fault.duration);
+                let result = self.hold(fault.duration);
                 self.servers.all[victim].resume()?;
-                held
+                result
             }
-            Kind::Unplug => self.cut(fault, victim, &NetworkFault::Unplugged),
-            Kind::CutOff => self.cut(fault, victim, &NetworkFault::From(addresses)),
-            Kind::CutPair => {
+            Kind::Unplug => self.apply_network_fault(fault, victim, &NetworkFault::Unplugged),
+            Kind::PartitionFromPeers => {
+                self.apply_network_fault(fault, victim, &NetworkFault::PartitionFrom(addresses))
+            }
+            Kind::PartitionFromOnePeer => {
                 let other = *self.schedule.pick(&others);
                 let address = self.addresses(&[other]);
-                self.cut(fault, victim, &NetworkFault::From(address))
+                self.apply_network_fault(fault, victim, &NetworkFault::PartitionFrom(address))
             }
-            Kind::DropOutbound => self.cut(fault, victim, &NetworkFault::DropOutbound(addresses)),
-            Kind::DropInbound => self.cut(fault, victim, &NetworkFault::DropInbound(addresses)),
-            Kind::Loss => self.cut(fault, victim, &NetworkFault::Loss(fault.percent)),
+            Kind::DropOutbound => self.apply_network_fault(fault, victim, &NetworkFault::DropOutbound(addresses)),
+            Kind::DropInbound => self.apply_network_fault(fault, victim, &NetworkFault::DropInbound(addresses)),
+            Kind::Loss => self.apply_network_fault(fault, victim, &NetworkFault::Loss(fault.percent)),
             Kind::DiskFull => self.fill_disk(fault, victim),
             Kind::DiskFails => self.break_disk(victim),
             Kind::Replace => {
@@ -236,65 +238,72 @@ impl Run {
     }
 
     /// Restarts a stopped server, and records its death if no other fault was active.
-    fn restart(&mut self, fault: &Fault, victim: usize, at: Micros) -> Result<()> {
+    fn restart(&mut self, fault: &Fault, victim: usize, injected_at: Micros) -> Result<()> {
         let until = self.shared.now();
         if fault.second.is_none() && self.servers.all.len() > 1 {
             let Fault { kind, role, .. } = *fault;
-            self.report.deaths.push(Death { kind, role, server: victim, at, until });
+            self.report.deaths.push(Death { kind, role, server: victim, at: injected_at, restarted_at: until });
         }
         self.servers.spawn(victim)
     }
 
-    fn cut(&mut self, fault: &Fault, victim: usize, cut: &NetworkFault) -> Result<()> {
-        cut.apply(&self.servers.all[victim].host)?;
-        let held = self.hold(fault.duration);
+    fn apply_network_fault(&mut self, fault: &Fault, victim: usize, network_fault: &NetworkFault) -> Result<()> {
+        network_fault.apply(&self.servers.all[victim].host)?;
+        let result = self.hold(fault.duration);
         partition::heal(&self.servers.all[victim].host)?;
-        held
+        result
     }
 
     fn fill_disk(&mut self, fault: &Fault, victim: usize) -> Result<()> {
         self.servers.all[victim].disk.fill()?;
-        let full = Instant::now();
-        let mut ended = None;
-        while ended.is_none() && full.elapsed() < fault.duration {
+        let filled_at = Instant::now();
+        let mut exit_status = None;
+        while exit_status.is_none() && filled_at.elapsed() < fault.duration {
             // The preallocated space would absorb the clients' writes, so write bulk data.
             let (client, address) = (self.servers.client.clone(), self.shared.servers[victim].clone());
             let value = self.shared.value();
             let _ = self.servers.runtime.run(async move { kube::write_bulk(&client, &address, value).await })?;
-            ended = self.servers.all[victim].exit_status()?;
+            exit_status = self.servers.all[victim].exit_status()?;
         }
         let server = &mut self.servers.all[victim];
         server.disk.free_space()?;
-        if ended.is_none() {
+        if exit_status.is_none() {
             // The server may survive a full disk.
-            ended = wait("end after a full disk", DISK_FULL_EXIT_WINDOW, || server.exit_status()).ok();
+            exit_status = wait("exit after a full disk", DISK_FULL_EXIT_WINDOW, || server.exit_status()).ok();
         }
-        if ended.is_none() && server.is_stopping()? {
-            ended = Some(wait("end of a server that has given up its disk", EXIT_TIMEOUT, || server.exit_status())?);
+        if exit_status.is_none() && server.is_stopping()? {
+            exit_status =
+                Some(wait("exit of a server whose store has stopped", EXIT_TIMEOUT, || server.exit_status())?);
         }
-        let Some(status) = ended else {
+        let Some(status) = exit_status else {
             self.log("    the server kept running");
             return Ok(());
         };
         server.ensure_disk_exit(status)?;
-        let words =
-            format!("    the server exited {:.1} s later: {}", full.elapsed().as_secs_f64(), server.last_log_line());
-        self.log(&words);
+        let message = format!(
+            "    the server exited {:.1} s later: {}",
+            filled_at.elapsed().as_secs_f64(),
+            server.last_log_line()
+        );
+        self.log(&message);
         self.servers.spawn(victim)
     }
 
     fn break_disk(&mut self, victim: usize) -> Result<()> {
         let server = &mut self.servers.all[victim];
-        let how = *self.schedule.pick(&[DiskFailure::Blocks, DiskFailure::Whole]);
-        eprintln!("    {how:?}");
-        server.disk.fail(how)?;
-        let broke = Instant::now();
-        let status = wait("end of a server whose disk fails", EXIT_TIMEOUT, || server.exit_status())?;
+        let failure = *self.schedule.pick(&[DiskFailure::Blocks, DiskFailure::FileSystem]);
+        eprintln!("    {failure:?}");
+        server.disk.fail(failure)?;
+        let failed_at = Instant::now();
+        let status = wait("exit of the server with the failed disk", EXIT_TIMEOUT, || server.exit_status())?;
         server.ensure_disk_exit(status)?;
-        let words =
-            format!("    the server exited {:.1} s later: {}", broke.elapsed().as_secs_f64(), server.last_log_line());
+        let message = format!(
+            "    the server exited {:.1} s later: {}",
+            failed_at.elapsed().as_secs_f64(),
+            server.last_log_line()
+        );
         server.disk.replace()?;
-        self.log(&words);
+        self.log(&message);
         self.servers.spawn(victim)
     }
 
@@ -303,11 +312,11 @@ impl Run {
         self.servers.wait_members(self.servers.all.len())?;
         self.servers.all.iter_mut().try_for_each(|server| server.check_log())?;
         for server in 0..self.servers.all.len() {
-            self.mark(server)?;
+            self.write_marker(server)?;
         }
         let from = self.shared.now();
-        self.hold(CALM_PERIOD)?;
-        self.report.calm.push((from, self.shared.now()));
+        self.hold(FAULT_FREE_PERIOD)?;
+        self.report.fault_free_periods.push((from, self.shared.now()));
         Ok(())
     }
 
@@ -321,11 +330,11 @@ impl Run {
     }
 
     /// Writes through a server, retrying until the write is acknowledged.
-    fn mark(&mut self, server: usize) -> Result<Revision> {
+    fn write_marker(&mut self, server: usize) -> Result<Revision> {
         let name = MARKERS + server as Name;
         wait(&format!("write through s{server}"), RECOVERY_TIMEOUT, || {
             let value = self.shared.value();
-            let mut outcome = self.perform(server, Request::Update { name, value, at: None })?;
+            let mut outcome = self.perform(server, Request::Update { name, value, precondition: None })?;
             if outcome == Outcome::NotFound {
                 let value = self.shared.value();
                 outcome = self.perform(server, Request::Create { name, value })?;
@@ -359,11 +368,11 @@ impl Run {
                 Err(error) => self.violation(format!("a watcher panicked: {error}")),
             }
         }
-        for late in self.late_watchers() {
-            self.violation(late);
+        for lagging in self.late_watchers() {
+            self.violation(lagging);
         }
-        for found in check(&self.history) {
-            self.violation(found);
+        for violation in check(&self.history) {
+            self.violation(violation);
         }
         let report = &mut self.report;
         for operation in &self.history.operations {
@@ -379,8 +388,8 @@ impl Run {
         let goal = self.goal.revision.load(Ordering::Relaxed);
         let last: BTreeMap<&str, Revision> =
             self.history.watches.iter().map(|log| (log.server.as_str(), last_revision(log))).collect();
-        let late = last.into_iter().filter(|(_, got_to)| *got_to < goal);
-        late.map(|(name, got_to)| format!("watcher {name} got to {got_to} and not to {goal}")).collect()
+        let lagging = last.into_iter().filter(|(_, reached)| *reached < goal);
+        lagging.map(|(name, reached)| format!("watcher {name} reached revision {reached}, expected {goal}")).collect()
     }
 
     /// Makes a final write through each server, which every watcher must see, and checks that all servers list the same
@@ -388,14 +397,14 @@ impl Run {
     fn final_check(&mut self) -> Result<()> {
         let mut newest = 0;
         for server in 0..self.servers.all.len() {
-            newest = newest.max(self.mark(server)?);
+            newest = newest.max(self.write_marker(server)?);
         }
         self.goal.revision.store(newest, Ordering::Relaxed);
         let mut lists: Vec<Items> = Vec::new();
         for server in 0..self.servers.all.len() {
             match self.perform(server, Request::List)? {
                 Outcome::Listed(_, items) => lists.push(items),
-                other => bail!("the last list by s{server} came to {other:?}"),
+                other => bail!("the final list from s{server} returned {other:?}"),
             }
         }
         for (server, list) in lists.iter().enumerate() {
@@ -408,11 +417,11 @@ impl Run {
 
     /// Saves the logs and the history. The next run with this seed overwrites them.
     fn save_artifacts(&self) -> Result<PathBuf> {
-        let place = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{}", self.report.seed));
-        self.servers.keep_logs(&place)?;
+        let artifacts_dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{}", self.report.seed));
+        self.servers.keep_logs(&artifacts_dir)?;
         let mut text = String::new();
         let mut operations: Vec<&Operation> = self.history.operations.iter().collect();
-        operations.sort_by_key(|operation| operation.begun);
+        operations.sort_by_key(|operation| operation.started);
         for operation in operations {
             writeln!(text, "{operation:?}")?;
         }
@@ -422,13 +431,13 @@ impl Run {
                 writeln!(text, "    {events:?}")?;
             }
         }
-        fs::write(place.join("history.txt"), text)?;
-        Ok(place)
+        fs::write(artifacts_dir.join("history.txt"), text)?;
+        Ok(artifacts_dir)
     }
 }
 
 /// Reads a number from the environment.
-pub fn number(name: &str, default: u64) -> Result<u64> {
+pub fn env_number(name: &str, default: u64) -> Result<u64> {
     match std::env::var(name) {
         Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
         Err(_) => Ok(default),
@@ -437,9 +446,9 @@ pub fn number(name: &str, default: u64) -> Result<u64> {
 
 pub fn config() -> Result<Config> {
     let config = Config {
-        seed: number("FAULT_SEED", 1)?,
-        lasts: seconds(number("FAULT_SECONDS", 30)?),
-        servers: usize::try_from(number("FAULT_SERVERS", 3)?)?,
+        seed: env_number("FAULT_SEED", 1)?,
+        duration: seconds(env_number("FAULT_SECONDS", 30)?),
+        servers: usize::try_from(env_number("FAULT_SERVERS", 3)?)?,
     };
     ensure!([1, 3, 5].contains(&config.servers), "FAULT_SERVERS={}: 1, 3 or 5", config.servers);
     Ok(config)

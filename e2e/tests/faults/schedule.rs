@@ -22,9 +22,9 @@ pub enum Kind {
     /// Partitioned from all hosts.
     Unplug,
     /// Partitioned from the other servers, but not from clients.
-    CutOff,
+    PartitionFromPeers,
     /// Partitioned from one other server.
-    CutPair,
+    PartitionFromOnePeer,
     /// Its packets to the other servers are dropped.
     DropOutbound,
     /// Packets from the other servers are dropped.
@@ -68,10 +68,10 @@ const DECK: &[(Kind, Role, usize)] = &[
     (Kind::Pause, Role::Follower, 1),
     (Kind::Unplug, Role::Leader, 1),
     (Kind::Unplug, Role::Follower, 1),
-    (Kind::CutOff, Role::Leader, 1),
-    (Kind::CutOff, Role::Follower, 1),
-    (Kind::CutPair, Role::Leader, 1),
-    (Kind::CutPair, Role::Follower, 1),
+    (Kind::PartitionFromPeers, Role::Leader, 1),
+    (Kind::PartitionFromPeers, Role::Follower, 1),
+    (Kind::PartitionFromOnePeer, Role::Leader, 1),
+    (Kind::PartitionFromOnePeer, Role::Follower, 1),
     (Kind::DropOutbound, Role::Leader, 1),
     (Kind::DropOutbound, Role::Follower, 1),
     (Kind::DropInbound, Role::Leader, 1),
@@ -105,23 +105,26 @@ impl Schedule {
 
     pub fn next(&mut self) -> Fault {
         if self.deck.is_empty() {
-            let may = |kind: &Kind, role: &Role| {
+            let is_applicable = |kind: &Kind, role: &Role| {
                 self.servers > 1 || SINGLE_SERVER_FAULTS.contains(kind) && *role == Role::Leader
             };
-            for (kind, role, times) in DECK.iter().filter(|(kind, role, _)| may(kind, role)) {
-                self.deck.extend(std::iter::repeat_n((*kind, *role), *times));
+            for (kind, role, count) in DECK.iter().filter(|(kind, role, _)| is_applicable(kind, role)) {
+                self.deck.extend(std::iter::repeat_n((*kind, *role), *count));
             }
             self.rng.shuffle(&mut self.deck);
         }
-        let (kind, role) = self.deck.pop().expect("a deck has cards");
+        let (kind, role) = self.deck.pop().expect("the deck is not empty");
         let (min_ms, max_ms) = match kind {
             Kind::Kill | Kind::Stop => (2_000, 4_000),
             Kind::KillAll => (0, 500),
             Kind::Pause => (1_000, 8_000),
             Kind::Replace => (500, 2_000),
-            Kind::Unplug | Kind::CutOff | Kind::CutPair | Kind::DropOutbound | Kind::DropInbound | Kind::Loss => {
-                (2_000, 6_000)
-            }
+            Kind::Unplug
+            | Kind::PartitionFromPeers
+            | Kind::PartitionFromOnePeer
+            | Kind::DropOutbound
+            | Kind::DropInbound
+            | Kind::Loss => (2_000, 6_000),
             Kind::DiskFull | Kind::DiskFails => (4_000, 5_000),
         };
         let duration = Duration::from_millis(self.rng.u64(min_ms..max_ms));
@@ -137,8 +140,8 @@ impl Schedule {
     }
 
     /// Picks a random element.
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        &from[self.rng.usize(..from.len())]
+    pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
+        &choices[self.rng.usize(..choices.len())]
     }
 }
 
@@ -150,7 +153,7 @@ mod tests {
 
     #[test]
     fn schedule_is_deterministic_and_covers_every_fault() {
-        let size: usize = DECK.iter().map(|(_, _, times)| times).sum();
+        let size: usize = DECK.iter().map(|(_, _, count)| count).sum();
         let faults = |seed| {
             let mut schedule = Schedule::new(seed, 3);
             (0..size).map(|_| schedule.next()).collect::<Vec<Fault>>()

@@ -45,58 +45,59 @@ pub struct Server {
     child: Option<Child>,
     log: PathBuf,
     /// The number of log bytes that have been checked.
-    seen: usize,
+    checked_len: usize,
 }
 
 impl Server {
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.disk.path().join("data")
     }
 
     /// Builds a minik8s command for this server's host and data directory.
     pub fn command(&self, name: &str) -> Result<Command> {
         let mut command = self.host.command(binary()?.to_str().context("a path in UTF-8")?);
-        command.args([name, "--data-dir"]).arg(self.data());
+        command.args([name, "--data-dir"]).arg(self.data_dir());
         Ok(command)
     }
 
     /// Runs `server recover --force`.
     pub fn recover(&self) -> Result<Output> {
         let mut command = self.host.command(binary()?.to_str().context("a path in UTF-8")?);
-        Ok(command.args(["server", "recover", "--force", "--data-dir"]).arg(self.data()).output()?)
+        Ok(command.args(["server", "recover", "--force", "--data-dir"]).arg(self.data_dir()).output()?)
     }
 
-    fn server(&self, more: &[&str]) -> Result<Command> {
+    fn server_command(&self, extra_args: &[&str]) -> Result<Command> {
         let mut command = self.command("server")?;
-        command.env("MINIK8S_ADVERTISE_ADDRESS", &self.host.address).args(more);
+        command.env("MINIK8S_ADVERTISE_ADDRESS", &self.host.address).args(extra_args);
         Ok(command)
     }
 
     /// Starts the server with the current contents of its disk.
-    pub fn start(&mut self, more: &[&str]) -> Result<()> {
+    pub fn start(&mut self, extra_args: &[&str]) -> Result<()> {
         let log = fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
-        let mut command = self.server(more)?;
+        let mut command = self.server_command(extra_args)?;
         command.env("MINIK8S_LOG", "info").stdout(log.try_clone()?).stderr(log);
         self.child = Some(command.spawn().with_context(|| format!("start {}", self.name))?);
         Ok(())
     }
 
     /// Runs the server with arguments that must make it exit, and returns its output.
-    pub fn run(&self, more: &[&str]) -> Result<Output> {
-        let mut command = self.server(more)?;
+    pub fn run(&self, extra_args: &[&str]) -> Result<Output> {
+        let mut command = self.server_command(extra_args)?;
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let done = wait(&format!("end of {} with {more:?}", self.name), FAILED_START_TIMEOUT, || Ok(child.try_wait()?));
-        if done.is_err() {
+        let exit =
+            wait(&format!("exit of {} with {extra_args:?}", self.name), FAILED_START_TIMEOUT, || Ok(child.try_wait()?));
+        if exit.is_err() {
             child.kill()?;
         }
         let output = child.wait_with_output()?;
-        done.with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
+        exit.with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
         Ok(output)
     }
 
     /// Reads a file in the data directory.
     pub fn read(&self, file: &str) -> Result<String> {
-        let path = self.data().join(file);
+        let path = self.data_dir().join(file);
         fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
     }
 
@@ -137,7 +138,7 @@ impl Server {
 
     pub fn wait_stopped(&mut self) -> Result<()> {
         let name = self.name.clone();
-        let status = wait(&format!("end of {name} after SIGTERM"), STOP_TIMEOUT, || self.exit_status())?;
+        let status = wait(&format!("exit of {name} after SIGTERM"), STOP_TIMEOUT, || self.exit_status())?;
         ensure!(status.success(), "{name}: {status} after SIGTERM: {}", self.last_log_line());
         Ok(())
     }
@@ -152,8 +153,8 @@ impl Server {
         Ok(status)
     }
 
-    pub fn log_contains(&self, what: &str) -> Result<bool> {
-        Ok(String::from_utf8_lossy(&fs::read(&self.log)?).contains(what))
+    pub fn log_contains(&self, fragment: &str) -> Result<bool> {
+        Ok(String::from_utf8_lossy(&fs::read(&self.log)?).contains(fragment))
     }
 
     pub fn last_log_line(&self) -> String {
@@ -163,12 +164,12 @@ impl Server {
 
     /// Checks an exit caused by the disk: code 1, and an error line that names a file on it.
     pub fn ensure_disk_exit(&self, status: ExitStatus) -> Result<()> {
-        let (name, words) = (&self.name, self.last_log_line());
-        ensure!(status.code() == Some(1), "{name} ended with {status} (signal {:?}): {words}", status.signal());
-        let named = self.disk.path().display().to_string();
+        let (name, last_line) = (&self.name, self.last_log_line());
+        ensure!(status.code() == Some(1), "{name} ended with {status} (signal {:?}): {last_line}", status.signal());
+        let disk_path = self.disk.path().display().to_string();
         ensure!(
-            words.starts_with("minik8s: ") && words.contains(&named),
-            "{name} exited without naming its disk: {words}"
+            last_line.starts_with("minik8s: ") && last_line.contains(&disk_path),
+            "{name} exited without naming its disk: {last_line}"
         );
         Ok(())
     }
@@ -176,7 +177,7 @@ impl Server {
     /// Returns the log since the last check, and its current length.
     fn new_log(&self) -> Result<(String, usize)> {
         let log = fs::read(&self.log)?;
-        Ok((String::from_utf8_lossy(&log[self.seen.min(log.len())..]).into_owned(), log.len()))
+        Ok((String::from_utf8_lossy(&log[self.checked_len.min(log.len())..]).into_owned(), log.len()))
     }
 
     /// Whether the server has logged that its store is stopping, which means that it must exit soon.
@@ -186,11 +187,11 @@ impl Server {
 
     /// Fails if the log has a new panic.
     pub fn check_log(&mut self) -> Result<()> {
-        let (new, seen) = self.new_log()?;
-        self.seen = seen;
+        let (new, checked_len) = self.new_log()?;
+        self.checked_len = checked_len;
         let lines: Vec<&str> = new.lines().collect();
-        let Some(at) = lines.iter().position(|line| line.contains("panicked")) else { return Ok(()) };
-        bail!("{} panicked: {}", self.name, lines[at..lines.len().min(at + 3)].join(" | "))
+        let Some(index) = lines.iter().position(|line| line.contains("panicked")) else { return Ok(()) };
+        bail!("{} panicked: {}", self.name, lines[index..lines.len().min(index + 3)].join(" | "))
     }
 
     fn tail(&self) -> String {
@@ -221,7 +222,7 @@ impl Drop for Directory {
 pub struct Servers {
     pub all: Vec<Server>,
     pub runtime: NetnsRuntime,
-    pub access: Credentials,
+    pub credentials: Credentials,
     /// For the harness's own requests, which are not recorded.
     pub client: Client,
     /// The server token.
@@ -235,8 +236,8 @@ impl Servers {
     /// Starts all servers and waits until all are voting members.
     pub fn start(test: &str, count: usize) -> Result<Servers> {
         let mut servers = Servers::start_first(test, count)?;
-        for at in 1..count {
-            servers.join(at)?;
+        for index in 1..count {
+            servers.join(index)?;
         }
         Ok(servers)
     }
@@ -251,26 +252,26 @@ impl Servers {
         fs::create_dir_all(&directory.0)?;
         let clients = network.host(test, "x", "10.77.0.200")?;
         let mut all = Vec::new();
-        for at in 0..count {
-            let name = format!("s{at}");
-            let host = network.host(test, &name, &format!("10.77.0.{}", at + 1))?;
+        for index in 0..count {
+            let name = format!("s{index}");
+            let host = network.host(test, &name, &format!("10.77.0.{}", index + 1))?;
             let (disk, log) = (Disk::new(&directory.0, &name)?, directory.0.join(format!("{name}.log")));
-            all.push(Server { name, host, disk, child: None, log, seen: 0 });
+            all.push(Server { name, host, disk, child: None, log, checked_len: 0 });
         }
         all[0].start(&[])?;
-        let kubeconfig = all[0].data().join("kubeconfig.yaml");
-        let access = wait("kubeconfig", READY_TIMEOUT, || {
-            if let Err(ended) = all[0].ensure_running() {
-                return Ok(Some(Err(ended)));
+        let kubeconfig = all[0].data_dir().join("kubeconfig.yaml");
+        let credentials = wait("kubeconfig", READY_TIMEOUT, || {
+            if let Err(error) = all[0].ensure_running() {
+                return Ok(Some(Err(error)));
             }
-            Credentials::read(&kubeconfig).map(|access| Some(Ok(access)))
+            Credentials::read(&kubeconfig).map(|credentials| Some(Ok(credentials)))
         })??;
         let runtime = NetnsRuntime::new(&clients)?;
-        let client = access.client(Protocol::Http1)?;
+        let client = credentials.client(Protocol::Http1)?;
         let mut servers = Servers {
             all,
             runtime,
-            access,
+            credentials,
             client,
             token: String::new(),
             _directory: directory,
@@ -290,7 +291,7 @@ impl Servers {
     }
 
     pub fn others(&self, except: usize) -> Vec<usize> {
-        (0..self.all.len()).filter(|at| *at != except).collect()
+        (0..self.all.len()).filter(|index| *index != except).collect()
     }
 
     pub fn token(&self) -> &str {
@@ -299,53 +300,54 @@ impl Servers {
 
     /// Returns the other servers' URLs in `--join` format.
     pub fn join_urls(&self, except: usize) -> String {
-        let urls = self.others(except).into_iter().map(|at| format!("https://{}:6443", self.all[at].host.address));
+        let urls =
+            self.others(except).into_iter().map(|index| format!("https://{}:6443", self.all[index].host.address));
         urls.collect::<Vec<_>>().join(",")
     }
 
     /// Starts a server with `--join`, which takes effect only if its disk is empty.
-    pub fn spawn(&mut self, at: usize) -> Result<()> {
-        let urls = self.join_urls(at);
+    pub fn spawn(&mut self, index: usize) -> Result<()> {
+        let urls = self.join_urls(index);
         let token = self.token.clone();
         match self.all.len() {
-            1 => self.all[at].start(&[]),
-            _ => self.all[at].start(&["--join", &urls, "--token", &token]),
+            1 => self.all[index].start(&[]),
+            _ => self.all[index].start(&["--join", &urls, "--token", &token]),
         }
     }
 
     /// Joins a new server and waits until it is a voter. Servers must join in index order.
-    pub fn join(&mut self, at: usize) -> Result<()> {
+    pub fn join(&mut self, index: usize) -> Result<()> {
         let (first, token) = (format!("https://{}:6443", self.all[0].host.address), self.token.clone());
-        self.all[at].start(&["--join", &first, "--token", &token])?;
-        self.wait_members(at + 1)
+        self.all[index].start(&["--join", &first, "--token", &token])?;
+        self.wait_members(index + 1)
     }
 
-    pub fn status(&self, at: usize) -> Result<Status> {
-        let (client, address) = (self.client.clone(), self.all[at].host.address.clone());
+    pub fn status(&self, index: usize) -> Result<Status> {
+        let (client, address) = (self.client.clone(), self.all[index].host.address.clone());
         self.runtime.run(async move { kube::status(&client, &address).await })?
     }
 
-    pub fn ready(&self, at: usize) -> Result<()> {
-        let (client, address) = (self.client.clone(), self.all[at].host.address.clone());
+    pub fn ready(&self, index: usize) -> Result<()> {
+        let (client, address) = (self.client.clone(), self.all[index].host.address.clone());
         self.runtime.run(async move { kube::ready(&client, &address).await })?
     }
 
     /// Waits until the first `count` servers are ready and agree on the leader, with all of them as voting members.
     pub fn wait_members(&mut self, count: usize) -> Result<()> {
-        wait(&format!("{count} servers that are one cluster"), READY_TIMEOUT, || {
+        wait(&format!("{count} servers in one cluster"), READY_TIMEOUT, || {
             let mut leaders = Vec::new();
-            for at in 0..count {
-                if let Err(ended) = self.all[at].ensure_running() {
-                    return Ok(Some(Err(ended)));
+            for index in 0..count {
+                if let Err(error) = self.all[index].ensure_running() {
+                    return Ok(Some(Err(error)));
                 }
-                self.ready(at).with_context(|| format!("server {at}"))?;
+                self.ready(index).with_context(|| format!("server {index}"))?;
                 if self.all.len() == 1 {
                     return Ok(Some(Ok(())));
                 }
-                let status = self.status(at).with_context(|| format!("server {at}"))?;
-                let wanted = (0..count).map(|at| (self.all[at].host.address.clone(), true)).collect();
-                ensure!(status.members == wanted, "server {at} has {:?}", status.members);
-                leaders.push(status.leader.with_context(|| format!("server {at} has no leader"))?);
+                let status = self.status(index).with_context(|| format!("server {index}"))?;
+                let expected = (0..count).map(|index| (self.all[index].host.address.clone(), true)).collect();
+                ensure!(status.members == expected, "server {index} has {:?}", status.members);
+                leaders.push(status.leader.with_context(|| format!("server {index} has no leader"))?);
             }
             leaders.dedup();
             ensure!(leaders.len() == 1, "the leaders are {leaders:?}");
@@ -359,8 +361,8 @@ impl Servers {
         }
         let addresses = self.addresses();
         wait("leader", READY_TIMEOUT, || {
-            for at in 0..self.all.len() {
-                let Ok(status) = self.status(at) else { continue };
+            for index in 0..self.all.len() {
+                let Ok(status) = self.status(index) else { continue };
                 let found = status.leader.and_then(|leader| addresses.iter().position(|address| *address == leader));
                 if found.is_some() {
                     return Ok(found);
@@ -378,10 +380,10 @@ impl Servers {
     }
 
     /// Copies the logs to a directory that outlives the test.
-    pub fn keep_logs(&self, place: &std::path::Path) -> Result<()> {
-        fs::create_dir_all(place)?;
+    pub fn keep_logs(&self, dir: &std::path::Path) -> Result<()> {
+        fs::create_dir_all(dir)?;
         for server in &self.all {
-            fs::copy(&server.log, place.join(format!("{}.log", server.name)))?;
+            fs::copy(&server.log, dir.join(format!("{}.log", server.name)))?;
         }
         Ok(())
     }

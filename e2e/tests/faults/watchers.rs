@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     clients::Shared,
     history::{History, Outcome, Request, Revision, WatchLog},
-    kube::{Line, line, watch},
+    kube::{WatchLine, parse_watch_line, watch},
 };
 
 /// The server-side timeout of each watch.
@@ -34,9 +34,9 @@ pub struct Goal {
 }
 
 impl Goal {
-    fn reached(&self, at: Revision) -> bool {
+    fn reached(&self, current_revision: Revision) -> bool {
         let revision = self.revision.load(Ordering::Relaxed);
-        revision != 0 && at >= revision || self.give_up.load(Ordering::Relaxed)
+        revision != 0 && current_revision >= revision || self.give_up.load(Ordering::Relaxed)
     }
 }
 
@@ -110,8 +110,8 @@ impl Watcher {
         let name = &self.name;
         let log =
             self.current.get_or_insert_with(|| WatchLog { server: name.clone(), from: after, events: Vec::new() });
-        let opening = watch(&self.client, &self.shared.servers[server], after, WATCH_SECONDS);
-        let mut response = match timeout(REQUEST_TIMEOUT, opening).await {
+        let request = watch(&self.client, &self.shared.servers[server], after, WATCH_SECONDS);
+        let mut response = match timeout(REQUEST_TIMEOUT, request).await {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => return if error.to_string() == "410" { WatchEnd::Expired } else { WatchEnd::Failed },
             Err(_) => return WatchEnd::Failed,
@@ -123,14 +123,14 @@ impl Watcher {
                 Ok(Ok(None)) => return WatchEnd::Finished,
                 Ok(Err(_)) | Err(_) => return WatchEnd::Failed,
             }
-            let moment = self.shared.now();
+            let received_at = self.shared.now();
             let end = buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
             for text in buffer[..end].split(|byte| *byte == b'\n').filter(|text| !text.is_empty()) {
-                match line(text) {
-                    Ok(Line::Event(event)) => log.events.push((moment, event)),
-                    Ok(Line::Other) => {}
-                    Ok(Line::Error(410)) => return WatchEnd::Expired,
-                    Ok(Line::Error(_)) => return WatchEnd::Failed,
+                match parse_watch_line(text) {
+                    Ok(WatchLine::Event(event)) => log.events.push((received_at, event)),
+                    Ok(WatchLine::Other) => {}
+                    Ok(WatchLine::Error(410)) => return WatchEnd::Expired,
+                    Ok(WatchLine::Error(_)) => return WatchEnd::Failed,
                     // A line with a newline is complete, so it must parse.
                     Err(error) => panic!("{error:#}: {}", String::from_utf8_lossy(text)),
                 }

@@ -39,7 +39,7 @@ fn ingress_guards_fail_closed_and_large_policies_apply() -> Result<()> {
     let node = &cluster.workers[0].host;
     let status = |url: &str| {
         let curl = "curl -sk -m 10 -o /dev/null -w '%{http_code}'";
-        cluster.x.sh(&format!("{curl} --connect-to ::{}: {url}", node.address))
+        cluster.client_host.sh(&format!("{curl} --connect-to ::{}: {url}", node.address))
     };
     cluster.wait("the open route", seconds(90), || Ok((status("http://web.test/")? == "200").then_some(())))?;
     for (url, expected) in [

@@ -25,21 +25,22 @@ spec:
   {type: LoadBalancer, selector: {app: web}, ipFamilyPolicy: RequireDualStack, externalTrafficPolicy: Local, ports: [{port: 80}]}
 ";
 
-fn wait_for_ips(cluster: &Cluster, service: &str, wanted: &str) -> Result<()> {
-    cluster.wait(&format!("{service} at {wanted}"), seconds(30), || {
-        let has = cluster.kubectl(&["get", "service", service, "-o=jsonpath={.status.loadBalancer.ingress[*].ip}"])?;
-        ensure!(has == wanted, "it is at {has:?}");
+fn wait_for_ips(cluster: &Cluster, service: &str, expected: &str) -> Result<()> {
+    cluster.wait(&format!("{service} at {expected}"), seconds(30), || {
+        let actual =
+            cluster.kubectl(&["get", "service", service, "-o=jsonpath={.status.loadBalancer.ingress[*].ip}"])?;
+        ensure!(actual == expected, "the addresses are {actual:?}");
         Ok(Some(()))
     })
 }
 
-fn wait_for_event(cluster: &Cluster, what: &str) -> Result<()> {
-    cluster.wait(what, seconds(30), || Ok(cluster.kubectl(&["get", "events"])?.contains(what).then_some(())))
+fn wait_for_event(cluster: &Cluster, message: &str) -> Result<()> {
+    cluster.wait(message, seconds(30), || Ok(cluster.kubectl(&["get", "events"])?.contains(message).then_some(())))
 }
 
 fn wait_for_response(cluster: &Cluster, host: &str) -> Result<String> {
-    let call = format!("--connect-timeout 0.1 -g 'http://{host}/'");
-    cluster.wait(&format!("answer at {host}"), seconds(15), || cluster.x.curl(&call).map(Some))
+    let curl_args = format!("--connect-timeout 0.1 -g 'http://{host}/'");
+    cluster.wait(&format!("response from {host}"), seconds(15), || cluster.client_host.curl(&curl_args).map(Some))
 }
 
 #[test]
@@ -61,7 +62,7 @@ fn pool_address_fails_over_without_a_server() -> Result<()> {
     // A restarted agent announces the address again, also to a client with an empty neighbor cache.
     cluster.kill_agent(0)?;
     let killed = Instant::now();
-    cluster.x.sh("ip neigh flush dev eth0")?;
+    cluster.client_host.sh("ip neigh flush dev eth0")?;
     cluster.start_agent(0)?;
     wait_for_response(&cluster, hosts[0])?;
     println!(
@@ -82,15 +83,15 @@ fn pool_address_fails_over_without_a_server() -> Result<()> {
     wait_for_ips(&cluster, "third", "10.77.0.14")?;
     // This shows that node b has caught up with the server.
     cluster.kubectl(&["patch", "service", "third", "-p", r#"{"spec": {"selector": {"app": "web"}}}"#])?;
-    cluster.wait("answer to node b", seconds(30), || cluster.workers[1].host.curl("http://10.77.0.14/").map(Some))?;
+    cluster.wait("response to node b", seconds(30), || cluster.workers[1].host.curl("http://10.77.0.14/").map(Some))?;
 
     cluster.kill_server()?;
-    let died = Instant::now();
+    let killed_at = Instant::now();
     cluster.kill_agent(0)?;
     cluster.network.link("a", "down")?;
     for (host, before) in hosts.into_iter().zip(before) {
         let after = wait_for_response(&cluster, host)?;
-        println!("{host} answers again {} ms after its node died", died.elapsed().as_millis());
+        println!("{host} answers again {} ms after its node died", killed_at.elapsed().as_millis());
         ensure!(after != before && after.contains(" saw "), "expected a response from another pod: {before} {after}");
     }
     Ok(())

@@ -14,23 +14,23 @@ use e2e::{
 
 /// Runs the binary on the server's host, and fails if it does not exit by itself.
 fn run(cluster: &Cluster, args: &[&str]) -> Result<Output> {
-    let mut command = cluster.m.command(binary()?.to_str().context("a path in UTF-8")?);
+    let mut command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
     let mut child = command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let done = wait(&format!("end of {args:?}"), seconds(30), || Ok(child.try_wait()?));
-    if done.is_err() {
+    let exit = wait(&format!("exit of {args:?}"), seconds(30), || Ok(child.try_wait()?));
+    if exit.is_err() {
         child.kill()?;
     }
     let output = child.wait_with_output()?;
-    done.with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
+    exit.with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
     Ok(output)
 }
 
-fn fails(cluster: &Cluster, args: &[&str], code: i32, parts: &[&str]) -> Result<()> {
+fn assert_fails(cluster: &Cluster, args: &[&str], code: i32, fragments: &[&str]) -> Result<()> {
     let output = run(cluster, args)?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(code), "{args:?}: {} {error}", output.status);
-    for part in parts {
-        ensure!(error.contains(part), "{args:?}: no {part:?} in {error}");
+    for fragment in fragments {
+        ensure!(error.contains(fragment), "{args:?}: no {fragment:?} in {error}");
     }
     // Usage errors show usage; everything else is one line.
     ensure!(code == 2 || error.lines().filter(|l| l.starts_with("minik8s:")).count() == 1, "{error}");
@@ -42,33 +42,48 @@ fn invalid_input_fails_with_a_clear_error() -> Result<()> {
     let cluster = Cluster::start("bad", &["a"])?;
     let token = fs::read_to_string(cluster.path("m/token"))?.trim().to_owned();
     let (head, secret) = token.rsplit_once('.').context("a token of three parts")?;
-    let server = format!("https://{}:6443", cluster.m.address);
+    let server = format!("https://{}:6443", cluster.server_host.address);
     let (data, run_dir) = (cluster.path("bad").display().to_string(), cluster.path("bad-run").display().to_string());
     let agent = |token: &str| {
         let dirs = ["--data-dir", &data, "--run-dir", &run_dir, "--node-name", "bad"];
-        fails(&cluster, &[&["agent", "--join", &server, "--token", token], &dirs[..]].concat(), 1, &["token"])
+        assert_fails(&cluster, &[&["agent", "--join", &server, "--token", token], &dirs[..]].concat(), 1, &["token"])
     };
     agent(&format!("{head}.0000"))?;
     agent(&format!("m8s1.{}.{secret}", "0".repeat(64)))?;
     agent("nonsense")?;
 
     let second = cluster.path("second").display().to_string();
-    fails(&cluster, &["server", "--data-dir", &second], 1, &["6443", "in use"])?;
+    assert_fails(&cluster, &["server", "--data-dir", &second], 1, &["6443", "in use"])?;
     ensure!(!cluster.path("second/store").exists(), "a failed start left a store, which would block a join");
-    let (running, nowhere) = (cluster.path("m").display().to_string(), cluster.path("none").display().to_string());
+    let (running, missing_dir) = (cluster.path("m").display().to_string(), cluster.path("none").display().to_string());
     let recover = ["server", "recover", "--data-dir"];
-    fails(&cluster, &[&recover[..], &[&running]].concat(), 1, &["--force"])?;
-    fails(&cluster, &[&recover[..], &[&running, "--force"]].concat(), 1, &["is running: stop it"])?;
-    fails(&cluster, &[&recover[..], &[&nowhere, "--force"]].concat(), 1, &["no server in", &nowhere])?;
-    fails(&cluster, &[&recover[..], &[&nowhere]].concat(), 1, &["no server in", &nowhere])?;
-    fails(&cluster, &["remove", "--data-dir", &running, "x"], 1, &["cannot remove x: ", "\"x\" is not a server"])?;
+    assert_fails(&cluster, &[&recover[..], &[&running]].concat(), 1, &["--force"])?;
+    assert_fails(&cluster, &[&recover[..], &[&running, "--force"]].concat(), 1, &["is running: stop it"])?;
+    assert_fails(&cluster, &[&recover[..], &[&missing_dir, "--force"]].concat(), 1, &["no server in", &missing_dir])?;
+    assert_fails(&cluster, &[&recover[..], &[&missing_dir]].concat(), 1, &["no server in", &missing_dir])?;
+    assert_fails(
+        &cluster,
+        &["remove", "--data-dir", &running, "x"],
+        1,
+        &["cannot remove x: ", "\"x\" is not a server"],
+    )?;
 
     let file = cluster.path("file").display().to_string();
     fs::write(&file, "")?;
-    fails(&cluster, &["server", "--data-dir", &format!("{file}/below"), "--bind", "127.0.0.1:7443"], 1, &[&file])?;
-    fails(&cluster, &["server", "--no-such-flag"], 2, &["--no-such-flag"])?;
-    fails(&cluster, &["agent", "--join", &server, "--token", &token, "--node-ip", "nonsense"], 2, &["--node-ip"])?;
-    images(&cluster)
+    assert_fails(
+        &cluster,
+        &["server", "--data-dir", &format!("{file}/below"), "--bind", "127.0.0.1:7443"],
+        1,
+        &[&file],
+    )?;
+    assert_fails(&cluster, &["server", "--no-such-flag"], 2, &["--no-such-flag"])?;
+    assert_fails(
+        &cluster,
+        &["agent", "--join", &server, "--token", &token, "--node-ip", "nonsense"],
+        2,
+        &["--node-ip"],
+    )?;
+    check_bad_images(&cluster)
 }
 
 #[test]
@@ -80,7 +95,7 @@ fn refused_first_start_leaves_nothing_behind() -> Result<()> {
     let (invalid, policy, no_dir) = (path("invalid.yaml"), path("policy.yaml"), path("no-dir/audit.log"));
     fs::write(&invalid, "mirrors: 7\n")?;
     fs::write(&policy, "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n")?;
-    let join = format!("--join https://{}:6443", cluster.m.address);
+    let join = format!("--join https://{}:6443", cluster.server_host.address);
     let (bind, node) = ("--bind 0.0.0.0:7443", format!("--node-name refused --run-dir {}", path("new-run")));
     let mut failures = Vec::new();
     for (command, message) in [
@@ -98,10 +113,10 @@ fn refused_first_start_leaves_nothing_behind() -> Result<()> {
     ] {
         let data_dir = path("new/data");
         let args: Vec<&str> = command.split(' ').chain(["--data-dir", &data_dir]).collect();
-        failures.extend(fails(&cluster, &args, 1, &[message]).err().map(|error| format!("{error:#}")));
+        failures.extend(assert_fails(&cluster, &args, 1, &[message]).err().map(|error| format!("{error:#}")));
         for dir in ["new", "new-run"].map(|name| cluster.path(name)).into_iter().filter(|dir| dir.exists()) {
-            let left = cluster.m.sh(&format!("find {}", dir.display()))?;
-            failures.push(format!("{command} has left:\n{left}"));
+            let leftovers = cluster.server_host.sh(&format!("find {}", dir.display()))?;
+            failures.push(format!("{command} has left:\n{leftovers}"));
             fs::remove_dir_all(dir)?;
         }
     }
@@ -116,7 +131,7 @@ fn refused_token_does_not_replace_the_join_token() -> Result<()> {
     let read = |name: &str| fs::read_to_string(cluster.path(name));
     let (before, server_token, data_dir) = (read("m/token")?, read("m/server-token")?, cluster.path("m"));
     let args = ["server", "--data-dir", &data_dir.display().to_string(), "--token", server_token.trim()];
-    fails(&cluster, &args, 1, &["--token"])?;
+    assert_fails(&cluster, &args, 1, &["--token"])?;
     ensure!(read("m/token")? == before, "the join token has changed");
     Ok(())
 }
@@ -133,7 +148,7 @@ fn closed_stdout_is_not_an_error() -> Result<()> {
 }
 
 /// Pulls an image that does not exist, and one with a layer that does not match its digest.
-fn images(cluster: &Cluster) -> Result<()> {
+fn check_bad_images(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["run", "missing", "--image=nowhere:latest"])?;
     cluster.wait("ErrImagePull", seconds(30), || {
         let listed = cluster.kubectl(&["get", "pod", "missing"])?;
@@ -148,7 +163,7 @@ fn images(cluster: &Cluster) -> Result<()> {
         .args(["-c", &format!("find {} -name data -size +200k | head -20", registry.display())])
         .output()?;
     let blobs = String::from_utf8(out.stdout)?;
-    ensure!(!blobs.is_empty(), "the registry holds layers");
+    ensure!(!blobs.is_empty(), "the registry has no layers");
     for blob in blobs.lines() {
         sh(&format!("dd if=/dev/zero of={blob} bs=1 seek=100000 count=64 conv=notrunc status=none"))?;
     }

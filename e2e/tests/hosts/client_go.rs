@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, host::text, tools};
+use e2e::{Cluster, host::stdout_of, tools};
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/client-go");
 
@@ -15,10 +15,10 @@ fn client_go_controllers_work_with_leader_election() -> Result<()> {
     // `go vet`, which share the compiled packages with it.
     let mut build = Command::new("nice");
     build.arg(tools::find("go")?).args(["build", "-ldflags=-s -w", "-o", built]).env("CGO_ENABLED", "0");
-    text(build.current_dir(CLIENT).output().context("run go")?, "go build")?;
+    stdout_of(build.current_dir(CLIENT).output().context("run go")?, "go build")?;
     let cluster = Cluster::start("go", &[])?;
-    let mut command = cluster.x.command(built);
-    let output = text(command.env("KUBECONFIG", cluster.kubeconfig()).output()?, "client-go test program")?;
+    let mut command = cluster.client_host.command(built);
+    let output = stdout_of(command.env("KUBECONFIG", cluster.kubeconfig()).output()?, "client-go test program")?;
     ensure!(output == "opened\nrefused\nopened again\n", "{output}");
     Ok(())
 }

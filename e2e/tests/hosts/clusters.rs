@@ -19,7 +19,7 @@ use crate::faults::Traffic;
 
 const WEB_APP: &str = include_str!("../../manifests/web-app.yaml");
 
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+fn string_at<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
@@ -39,21 +39,21 @@ fn clusters_on_one_kernel_are_isolated() -> Result<()> {
         cluster.apply(&WEB_APP.replacen("replicas: 2", "replicas: 3", 1))?;
         pods.push(cluster.pods_ready("app=web-app", 3, seconds(90))?);
         let service = cluster.get("service web-app-service")?;
-        let url = format!("http://{}/", text(&service[0], "/spec/clusterIP"));
-        cluster.wait("answer from the service", seconds(20), || cluster.workers[0].host.curl(&url).map(Some))?;
+        let url = format!("http://{}/", string_at(&service[0], "/spec/clusterIP"));
+        cluster.wait("response from the service", seconds(20), || cluster.workers[0].host.curl(&url).map(Some))?;
         traffic.push(Traffic::start(&cluster.workers[0].host, url));
     }
     // Neither an agent restart nor the teardown of one cluster affects the other.
     right.stop_agent(1)?;
     right.start_agent(1)?;
     right.wait_nodes_ready()?;
-    let (sent, failed) = traffic.remove(1).end()?;
+    let (sent, failed) = traffic.remove(1).finish()?;
     ensure!(failed == 0 && sent > 0, "{failed} of {sent} requests failed during an agent restart");
     drop(right);
-    let (sent, failed) = traffic.remove(0).end()?;
+    let (sent, failed) = traffic.remove(0).finish()?;
     ensure!(failed == 0 && sent > 0, "{failed} of {sent} requests failed while the other cluster was torn down");
     let after = left.pods_ready("app=web-app", 3, seconds(5))?;
-    let uids = |pods: &[Value]| pods.iter().map(|pod| text(pod, "/metadata/uid").to_owned()).collect::<Vec<_>>();
+    let uids = |pods: &[Value]| pods.iter().map(|pod| string_at(pod, "/metadata/uid").to_owned()).collect::<Vec<_>>();
     ensure!(uids(&after) == uids(&pods[0]) && restarts(&after) == 0, "{after:?}");
     Ok(())
 }
@@ -85,7 +85,7 @@ impl Dev {
     fn kubectl(&self, args: &[&str]) -> Result<String> {
         let mut command = self.host.command("kubectl");
         command.arg("--kubeconfig").arg(self.data.join("kubeconfig.yaml")).args(args);
-        e2e::host::text(command.env("HOME", &self.data).output()?, &format!("kubectl {}", args.join(" ")))
+        e2e::host::stdout_of(command.env("HOME", &self.data).output()?, &format!("kubectl {}", args.join(" ")))
     }
 
     /// Deploys the web app and returns the URL of its Service.
@@ -100,7 +100,7 @@ impl Dev {
         self.kubectl(&["wait", "--for=condition=Ready", "pod", "-l", "app=web-app", "--timeout=90s"])?;
         let ip = self.kubectl(&["get", "service", "web-app-service", "-o", "jsonpath={.spec.clusterIP}"])?;
         let url = format!("http://{ip}/");
-        wait("answer from the service", seconds(20), || self.host.curl(&url).map(Some))?;
+        wait("response from the service", seconds(20), || self.host.curl(&url).map(Some))?;
         Ok(url)
     }
 
@@ -111,9 +111,9 @@ impl Dev {
 
     /// Stops the cluster and its pods with SIGTERM.
     fn stop(&mut self) -> Result<()> {
-        let mut child = self.child.take().context("it runs")?;
+        let mut child = self.child.take().context("the dev cluster is not running")?;
         sh(&format!("kill -TERM {}", child.id()))?;
-        let status = wait("end after SIGTERM", seconds(60), || Ok(child.try_wait()?))?;
+        let status = wait("exit after SIGTERM", seconds(60), || Ok(child.try_wait()?))?;
         ensure!(status.success(), "{status}");
         Ok(())
     }
@@ -170,19 +170,19 @@ fn dev_clusters_share_one_host() -> Result<()> {
     ensure!(logs.is_ok(), "the server cannot reach its node: {logs:?}");
 
     // A third cluster with the first one's CIDRs fails with one line and changes nothing.
-    let both = host_state(&cluster, &host)?;
+    let state_with_both = host_state(&cluster, &host)?;
     let mut third = Dev::command(&cluster, &host, "third")?;
     let refused = third.args(["--bind", "0.0.0.0:7443", "--kubelet-port", "10999"]).output()?;
     let line = stderr(&refused);
     ensure!(refused.status.code() == Some(1) && line.lines().count() == 1, "{:?}: {line}", refused.status);
     ensure!(line.contains("10.244.0.0/16") && line.contains("--name") && line.contains("first"), "{line}");
-    ensure!(host_state(&cluster, &host)? == both, "the rejected cluster changed the host");
+    ensure!(host_state(&cluster, &host)? == state_with_both, "the rejected cluster changed the host");
     // So does one with the same directories.
-    let again = Dev::command(&cluster, &host, "first")?.args(["--bind", "0.0.0.0:7443"]).output()?;
-    ensure!(again.status.code() == Some(1) && stderr(&again).lines().count() == 1, "{}", stderr(&again));
+    let duplicate = Dev::command(&cluster, &host, "first")?.args(["--bind", "0.0.0.0:7443"]).output()?;
+    ensure!(duplicate.status.code() == Some(1) && stderr(&duplicate).lines().count() == 1, "{}", stderr(&duplicate));
 
     second.stop()?;
-    let (sent, failed) = traffic.end()?;
+    let (sent, failed) = traffic.finish()?;
     ensure!(failed == 0 && sent > 0, "{failed} of {sent} requests failed while the other cluster stopped");
     let pods = first.pods()?;
     ensure!(restarts(&pods) == 0 && pods.iter().all(|pod| condition(pod, "Ready") == "True"), "{pods:?}");
@@ -192,7 +192,7 @@ fn dev_clusters_share_one_host() -> Result<()> {
     first.stop()?;
     host.curl(&url)?;
     second.stop()?;
-    ensure!(host_state(&cluster, &host)? == before, "something is left: {:?}", host_state(&cluster, &host)?);
+    ensure!(host_state(&cluster, &host)? == before, "host state was left behind: {:?}", host_state(&cluster, &host)?);
     Ok(())
 }
 
@@ -204,31 +204,34 @@ fn preflight_fails_before_any_change() -> Result<()> {
     let before = host_state(&cluster, &host)?;
     let data = cluster.path("none");
     let binary = binary()?;
-    let run = |prefix: &str, words: &str| {
-        let line =
-            format!("{prefix} {} {words} --data-dir {d} --run-dir {d}-run", binary.display(), d = data.display());
+    let run = |prefix: &str, args: &str| {
+        let line = format!("{prefix} {} {args} --data-dir {d} --run-dir {d}-run", binary.display(), d = data.display());
         host.command("sh").args(["-c", &line]).output()
     };
     let agent = &*format!(
         "agent --join https://10.77.0.1:6443 --token {}",
         std::fs::read_to_string(cluster.path("m/token"))?.trim()
     );
-    let nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups";
+    let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups";
     let without_nft = r#"exec unshare --mount sh -c 'mount -t tmpfs none /usr/sbin; exec "$0" "$@"'"#;
-    for (prefix, part) in [(nobody, "root: "), (without_nft, "apt install nftables")] {
-        for words in [agent, "dev"] {
-            let refused = run(prefix, words)?;
+    for (prefix, part) in [(as_nobody, "root: "), (without_nft, "apt install nftables")] {
+        for args in [agent, "dev"] {
+            let refused = run(prefix, args)?;
             let line = stderr(&refused);
-            let good = refused.status.code() == Some(1) && line.lines().count() == 1 && line.contains(part);
-            ensure!(good && refused.stdout.is_empty(), "{prefix} {words}: {:?}: {line}", refused.status);
-            ensure!(!data.exists(), "{prefix} {words} made a directory");
+            let is_expected = refused.status.code() == Some(1) && line.lines().count() == 1 && line.contains(part);
+            ensure!(is_expected && refused.stdout.is_empty(), "{prefix} {args}: {:?}: {line}", refused.status);
+            ensure!(!data.exists(), "{prefix} {args} made a directory");
         }
     }
-    ensure!(host_state(&cluster, &host)? == before, "something was changed");
-    let good = host.sh(&format!("{} check", binary.display()))?;
-    ensure!(good.lines().count() >= 8 && good.lines().any(|line| line == "ok        nftables"), "{good}");
-    let bad = host.command("sh").args(["-c", &format!("{without_nft} {} check", binary.display())]).output()?;
-    let listed = String::from_utf8_lossy(&bad.stdout).into_owned();
-    ensure!(bad.status.code() == Some(1) && listed.contains("missing   nft: "), "{listed}");
+    ensure!(host_state(&cluster, &host)? == before, "the host state changed");
+    let check_output = host.sh(&format!("{} check", binary.display()))?;
+    ensure!(
+        check_output.lines().count() >= 8 && check_output.lines().any(|line| line == "ok        nftables"),
+        "{check_output}"
+    );
+    let failed_check =
+        host.command("sh").args(["-c", &format!("{without_nft} {} check", binary.display())]).output()?;
+    let listed = String::from_utf8_lossy(&failed_check.stdout).into_owned();
+    ensure!(failed_check.status.code() == Some(1) && listed.contains("missing   nft: "), "{listed}");
     Ok(())
 }

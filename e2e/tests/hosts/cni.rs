@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use e2e::{
     Cluster,
     cluster::condition,
-    host::{binary, text},
+    host::{binary, stdout_of},
     wait::seconds,
 };
 use serde_json::{Value, json};
@@ -68,7 +68,7 @@ fn restart(cluster: &mut Cluster, flags: &[String]) -> Result<()> {
 }
 
 /// Waits until a pod is Ready with an IP that starts with `prefix`, and returns the IP.
-fn address(cluster: &Cluster, pod: &str, prefix: &str) -> Result<String> {
+fn wait_pod_ip(cluster: &Cluster, pod: &str, prefix: &str) -> Result<String> {
     cluster.wait(&format!("{pod} at {prefix}"), seconds(60), || {
         let pod = cluster.get(&format!("pods {pod}"))?.remove(0);
         let ip = pod["status"]["podIP"].as_str().filter(|ip| ip.starts_with(prefix));
@@ -76,7 +76,7 @@ fn address(cluster: &Cluster, pod: &str, prefix: &str) -> Result<String> {
     })
 }
 
-fn not_ready(cluster: &Cluster, message: &str) -> Result<()> {
+fn wait_not_ready(cluster: &Cluster, message: &str) -> Result<()> {
     cluster.wait(message, seconds(60), || {
         let node = cluster.get("nodes a")?.remove(0);
         Ok((condition(&node, "Ready") == "False" && node["status"]["conditions"].to_string().contains(message))
@@ -84,15 +84,15 @@ fn not_ready(cluster: &Cluster, message: &str) -> Result<()> {
     })
 }
 
-fn call(cluster: &Cluster, pod: &str) -> Result<String> {
+fn curl_service(cluster: &Cluster, pod: &str) -> Result<String> {
     cluster.kubectl(&["exec", pod, "--", "curl", "-sSf", "-m", "1", "http://web.default/"])
 }
 
 /// Lists the plugins' per-pod state: leases, interfaces and iptables rules.
 fn plugin_state(cluster: &Cluster) -> Result<String> {
     let leases = cluster.path("leases/test");
-    let all = format!("ls {}; ip -o link; iptables-save", leases.display());
-    cluster.workers[0].host.sh(&format!("({all}) | grep -E '^10\\.88|: (veth|bwp)|10\\.88\\.0\\.' || true"))
+    let commands = format!("ls {}; ip -o link; iptables-save", leases.display());
+    cluster.workers[0].host.sh(&format!("({commands}) | grep -E '^10\\.88|: (veth|bwp)|10\\.88\\.0\\.' || true"))
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     cluster.apply(WEB)?;
     cluster.kubectl(&["run", "caller", "--image=nginx"])?;
     for pod in ["web", "caller"] {
-        address(&cluster, pod, "10.244.")?;
+        wait_pod_ip(&cluster, pod, "10.244.")?;
     }
 
     let conf = cluster.path("cni/net.d");
@@ -112,21 +112,22 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     fs::write(cluster.path("cni/network"), network(&cluster).to_string())?;
     let flags = [format!("--cni-conf={}", conf.display()), "--cni-bin=/usr/lib/cni".to_owned()];
     restart(&mut cluster, &flags)?;
-    not_ready(&cluster, "there is no network configuration in")?;
+    wait_not_ready(&cluster, "there is no network configuration in")?;
     cluster.apply(&INSTALLER.replace("HOST", &cluster.path("cni").display().to_string()))?;
     cluster.wait_nodes_ready()?;
-    let (web, caller) = (address(&cluster, "web", "10.88.")?, address(&cluster, "caller", "10.88.")?);
-    let own = host.sh("ip -o link; ip route; nft list tables bridge")?;
-    ensure!(!own.contains("mk8") && !own.contains("minik8s"), "{own}");
+    let (web, caller) = (wait_pod_ip(&cluster, "web", "10.88.")?, wait_pod_ip(&cluster, "caller", "10.88.")?);
+    let host_network = host.sh("ip -o link; ip route; nft list tables bridge")?;
+    ensure!(!host_network.contains("mk8") && !host_network.contains("minik8s"), "{host_network}");
 
     // Reach the Service by name from the same bridge and from its own pod (hairpin), then from outside.
-    for (pod, seen) in [("caller", &*caller), ("web", "10.88.0.1")] {
-        let response = cluster.wait("an answer of the service", seconds(30), || call(&cluster, pod).map(Some))?;
-        ensure!(response.trim() == format!("web saw {seen}"), "{response}");
+    for (pod, source_ip) in [("caller", &*caller), ("web", "10.88.0.1")] {
+        let response =
+            cluster.wait("response from the Service", seconds(30), || curl_service(&cluster, pod).map(Some))?;
+        ensure!(response.trim() == format!("web saw {source_ip}"), "{response}");
     }
     for port in [8080, 30080] {
-        let response = cluster.x.curl(&format!("http://{}:{port}/", host.address))?;
-        ensure!(response.trim() == format!("web saw {}", cluster.x.address), "{response}");
+        let response = cluster.client_host.curl(&format!("http://{}:{port}/", host.address))?;
+        ensure!(response.trim() == format!("web saw {}", cluster.client_host.address), "{response}");
     }
     let rules = host.sh("nft list ruleset 2>&1 | sed -n '/^table ip minik8s/,/^}/p'")?;
     ensure!(rules.contains("30080") && !rules.contains("8080"), "portmap should handle host ports: {rules}");
@@ -137,29 +138,29 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     restart(&mut cluster, &flags)?;
     cluster.apply(DENY_ALL_POLICY)?;
     cluster.wait("the policy", seconds(30), || {
-        Ok(call(&cluster, "caller").err().filter(|error| error.to_string().contains("timed out")))
+        Ok(curl_service(&cluster, "caller").err().filter(|error| error.to_string().contains("timed out")))
     })?;
-    ensure!(address(&cluster, "web", "10.88.")? == web && plugin_state(&cluster)?.lines().count() == before);
+    ensure!(wait_pod_ip(&cluster, "web", "10.88.")? == web && plugin_state(&cluster)?.lines().count() == before);
     cluster.kubectl(&["delete", "pod", "web"])?;
     cluster.wait("cleanup of the pod's network", seconds(30), || {
-        let left = plugin_state(&cluster)?;
-        ensure!(!left.contains(&web) && !left.contains("bwp"), "{left}");
+        let leftovers = plugin_state(&cluster)?;
+        ensure!(!leftovers.contains(&web) && !leftovers.contains("bwp"), "{leftovers}");
         Ok(Some(()))
     })?;
 
     // Switch back to the built-in network, which waits until the plugins' bridge is removed.
     host.sh("ip addr add 10.244.0.1/24 dev cni0")?;
     restart(&mut cluster, &[])?;
-    not_ready(&cluster, "ip link delete cni0")?;
+    wait_not_ready(&cluster, "ip link delete cni0")?;
     ensure!(plugin_state(&cluster)?.is_empty(), "{}", plugin_state(&cluster)?);
     host.sh("ip link delete cni0")?;
-    address(&cluster, "caller", "10.244.")?;
+    wait_pod_ip(&cluster, "caller", "10.244.")?;
 
     restart(&mut cluster, &flags)?;
-    address(&cluster, "caller", "10.88.")?;
+    wait_pod_ip(&cluster, "caller", "10.88.")?;
     cluster.stop_agent(0)?;
     let mut uninstall = host.command(&binary()?.display().to_string());
-    text(uninstall.args(["uninstall", "--yes", "--data-dir"]).arg(cluster.path("a")).output()?, "uninstall")?;
+    stdout_of(uninstall.args(["uninstall", "--yes", "--data-dir"]).arg(cluster.path("a")).output()?, "uninstall")?;
     ensure!(plugin_state(&cluster)?.is_empty(), "{}", plugin_state(&cluster)?);
     Ok(())
 }

@@ -54,11 +54,11 @@ fn expansion_is_bounded_and_never_shows_a_secret() -> Result<()> {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "stringData": {"k": SECRET}});
     cluster.create(&[secret])?;
     cluster.create(&cases.each_ref().map(|(name, container, _)| pod(name, container.clone())))?;
-    let mut faults = Vec::new();
+    let mut failures = Vec::new();
     for (name, _, expected) in cases {
         let found = outcome(&cluster, name)?;
         if !found.contains(expected) {
-            faults.push(format!("pod {name}: {found:.200}"));
+            failures.push(format!("pod {name}: {found:.200}"));
         }
     }
     let mut texts = vec![("API objects".to_owned(), cluster.kubectl(&["get", "pods,events", "-o", "json"])?)];
@@ -68,17 +68,18 @@ fn expansion_is_bounded_and_never_shows_a_secret() -> Result<()> {
         let log = dir?.path().join("shim.log");
         texts.push((log.display().to_string(), fs::read_to_string(log).unwrap_or_default()));
     }
-    faults
-        .extend(texts.iter().filter(|(_, text)| text.contains(SECRET)).map(|(place, _)| format!("secret in {place}")));
+    failures.extend(
+        texts.iter().filter(|(_, text)| text.contains(SECRET)).map(|(source, _)| format!("secret in {source}")),
+    );
 
     // Without CAP_SYS_RESOURCE the score cannot be set, and the process logs that.
     for (pid, log) in [(cluster.server_pid()?, "server.log"), (cluster.agent_pid(0)?, "a.log")] {
         let score = fs::read_to_string(format!("/proc/{pid}/oom_score_adj"))?;
         let refused = fs::read_to_string(cluster.path(log))?.contains("cannot set oom_score_adj to -999");
         if (score.trim() == "-999") == refused {
-            faults.push(format!("oom_score_adj is {score}, see {log}"));
+            failures.push(format!("oom_score_adj is {score}, see {log}"));
         }
     }
-    ensure!(faults.is_empty(), "{faults:#?}");
+    ensure!(failures.is_empty(), "{failures:#?}");
     Ok(())
 }

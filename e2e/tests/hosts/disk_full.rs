@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
-    host::{sh, text},
+    host::{sh, stdout_of},
     wait::{seconds, wait},
 };
 
@@ -48,8 +48,8 @@ fn cluster_recovers_when_the_claim_that_filled_the_disk_is_deleted() -> Result<(
     let bulk = format!("--from-file={}", cluster.path("bulk").display());
     let create =
         |number| Some((number, node.kubectl(&["create", "configmap", &format!("bulk-{number}"), &bulk]).err()?));
-    let (acknowledged, refusal) = (0..BULK_COUNT).find_map(create).context("no write was refused")?;
-    ensure!(refusal.to_string().contains("disk is full"), "{refusal}");
+    let (acknowledged, write_error) = (0..BULK_COUNT).find_map(create).context("no write was refused")?;
+    ensure!(write_error.to_string().contains("disk is full"), "{write_error}");
     check_reported(&node)?;
 
     node.stop_server()?;
@@ -68,7 +68,7 @@ fn cluster_recovers_when_the_claim_that_filled_the_disk_is_deleted() -> Result<(
 
 fn check_reported(node: &SingleNode<'_>) -> Result<()> {
     let readyz = node.kubectl(&["get", "--raw", "/readyz?verbose"]).unwrap_or_else(|error| error.to_string());
-    let status = text(node.minik8s(&["status"])?, "status")?;
+    let status = stdout_of(node.minik8s(&["status"])?, "status")?;
     for report in [readyz, status, node.log()] {
         ensure!(report.contains("disk is full"), "{report}");
     }

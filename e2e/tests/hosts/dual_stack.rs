@@ -45,9 +45,9 @@ spec:
   ingress: [{from: [{ipBlock: {cidr: FIRST}}, {ipBlock: {cidr: SECOND}}]}]
 ";
 
-fn texts(list: &Value, key: &str) -> Vec<String> {
-    let all = list.as_array().into_iter().flatten();
-    all.filter_map(|one| one.get(key).unwrap_or(one).as_str().map(str::to_owned)).collect()
+fn strings(list: &Value, key: &str) -> Vec<String> {
+    let items = list.as_array().into_iter().flatten();
+    items.filter_map(|item| item.get(key).unwrap_or(item).as_str().map(str::to_owned)).collect()
 }
 
 fn url(ip: &str, port: u16) -> String {
@@ -55,9 +55,9 @@ fn url(ip: &str, port: u16) -> String {
 }
 
 /// Waits until a request from a pod succeeds or fails as expected, and returns the response.
-fn call(cluster: &Cluster, pod: &str, words: &str, should_succeed: bool) -> Result<String> {
-    cluster.wait(&format!("{pod} calls {words}: {should_succeed}"), seconds(30), || {
-        let line = format!("curl -gsf -m 1 {words}");
+fn wait_curl(cluster: &Cluster, pod: &str, curl_args: &str, should_succeed: bool) -> Result<String> {
+    cluster.wait(&format!("{pod} calls {curl_args}: {should_succeed}"), seconds(30), || {
+        let line = format!("curl -gsf -m 1 {curl_args}");
         let response = cluster.kubectl(&["exec", pod, "--", "sh", "-c", &line]).ok();
         Ok(Some(response.clone().unwrap_or_default()).filter(|_| response.is_some() == should_succeed))
     })
@@ -67,73 +67,76 @@ fn call(cluster: &Cluster, pod: &str, words: &str, should_succeed: bool) -> Resu
 fn dual_stack_cluster_serves_both_families() -> Result<()> {
     let cluster = Cluster::start_with("dual", &["a", "b"], Families::Both)?;
     for (node, worker) in cluster.get("nodes")?.iter().zip(&cluster.workers) {
-        let addresses = texts(&node["status"]["addresses"], "address");
+        let addresses = strings(&node["status"]["addresses"], "address");
         ensure!(addresses == [worker.host.address.clone(), worker.host.address_v6(), worker.name.clone()], "{node}");
-        ensure!(texts(&node["spec"]["podCIDRs"], "").len() == 2, "{node}");
+        ensure!(strings(&node["spec"]["podCIDRs"], "").len() == 2, "{node}");
     }
     cluster.apply(WEB)?;
     let pods = cluster.pods_ready("app=web", 2, seconds(60))?;
     let name = |pod: &Value| pod["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    let (caller, ips) = (name(&pods[0]), texts(&pods[0]["status"]["podIPs"], "ip"));
+    let (caller, ips) = (name(&pods[0]), strings(&pods[0]["status"]["podIPs"], "ip"));
     ensure!(ips.len() == 2 && ips[1].starts_with("fd00:10:244:"), "{ips:?}");
-    let inside = cluster.kubectl(&["exec", &caller, "--", "sh", "-c", "echo $IPS; cat /etc/hosts"])?;
-    ensure!(inside.starts_with(&ips.join(",")) && inside.contains(&format!("\n{}\t{caller}", ips[1])), "{inside}");
+    let pod_view = cluster.kubectl(&["exec", &caller, "--", "sh", "-c", "echo $IPS; cat /etc/hosts"])?;
+    ensure!(
+        pod_view.starts_with(&ips.join(",")) && pod_view.contains(&format!("\n{}\t{caller}", ips[1])),
+        "{pod_view}"
+    );
 
     // The other pod is reachable at both addresses, and sees the client's own.
-    for (own, ip) in ips.iter().zip(texts(&pods[1]["status"]["podIPs"], "ip")) {
-        let response = call(&cluster, &caller, &format!("'{}'", url(&ip, 80)), true)?;
-        ensure!(response.trim() == format!("{} saw {own}", name(&pods[1])), "{response}");
+    for (client_ip, ip) in ips.iter().zip(strings(&pods[1]["status"]["podIPs"], "ip")) {
+        let response = wait_curl(&cluster, &caller, &format!("'{}'", url(&ip, 80)), true)?;
+        ensure!(response.trim() == format!("{} saw {client_ip}", name(&pods[1])), "{response}");
     }
     // The Service is reachable by cluster IP and by name in both families.
     let service = || -> Result<Value> { Ok(cluster.get("services web")?.remove(0)) };
-    let addresses = texts(&service()?["spec"]["clusterIPs"], "");
+    let addresses = strings(&service()?["spec"]["clusterIPs"], "");
     ensure!(addresses.len() == 2, "{addresses:?}");
     for address in &addresses {
-        call(&cluster, &caller, &format!("'{}'", url(address, 80)), true)?;
+        wait_curl(&cluster, &caller, &format!("'{}'", url(address, 80)), true)?;
     }
     for family in ["-4", "-6"] {
-        call(&cluster, &caller, &format!("{family} http://web/"), true)?;
+        wait_curl(&cluster, &caller, &format!("{family} http://web/"), true)?;
     }
     // The NodePort is reachable from outside on every node.
     for host in cluster.workers.iter().map(|worker| &worker.host) {
         for ip in [host.address.clone(), host.address_v6()] {
-            cluster.wait("an answer from outside", seconds(20), || {
-                Ok(cluster.x.curl(&format!("-g '{}'", url(&ip, 30080))).ok())
+            cluster.wait("response to an external client", seconds(20), || {
+                Ok(cluster.client_host.curl(&format!("-g '{}'", url(&ip, 30080))).ok())
             })?;
         }
     }
 
     cluster.kubectl(&["create", "ingress", "web", "--rule=/*=web:80"])?;
     for ip in [cluster.workers[0].host.address.clone(), cluster.workers[1].host.address_v6()] {
-        cluster.wait("an answer to an ingress", seconds(20), || {
-            Ok(cluster.x.curl(&format!("-g '{}'", url(&ip, 80))).ok())
+        cluster.wait("response through the Ingress", seconds(20), || {
+            Ok(cluster.client_host.curl(&format!("-g '{}'", url(&ip, 80))).ok())
         })?;
     }
 
     // NetworkPolicies apply to both families.
-    let only =
+    let allow_only =
         |cidrs: [&str; 2]| cluster.apply(&ALLOW_CIDRS_POLICY.replace("FIRST", cidrs[0]).replace("SECOND", cidrs[1]));
-    only(["192.0.2.0/24", "2001:db8::/32"])?;
-    let other = texts(&pods[1]["status"]["podIPs"], "ip");
-    for ip in &other {
-        call(&cluster, &caller, &format!("'{}'", url(ip, 80)), false)?;
+    allow_only(["192.0.2.0/24", "2001:db8::/32"])?;
+    let peer_ips = strings(&pods[1]["status"]["podIPs"], "ip");
+    for ip in &peer_ips {
+        wait_curl(&cluster, &caller, &format!("'{}'", url(ip, 80)), false)?;
     }
-    only(["192.0.2.0/24", "fd00:10:244::/56"])?;
-    call(&cluster, &caller, &format!("'{}'", url(&other[1], 80)), true)?;
-    call(&cluster, &caller, &format!("'{}'", url(&other[0], 80)), false)?;
+    allow_only(["192.0.2.0/24", "fd00:10:244::/56"])?;
+    wait_curl(&cluster, &caller, &format!("'{}'", url(&peer_ips[1], 80)), true)?;
+    wait_curl(&cluster, &caller, &format!("'{}'", url(&peer_ips[0], 80)), false)?;
     cluster.kubectl(&["delete", "networkpolicy", "shy"])?;
 
     // Switching to single-stack releases the second cluster IP, and switching back allocates one.
     let policy = |policy: &str| -> Result<Vec<String>> {
         let patch = format!("{{\"spec\": {{\"ipFamilyPolicy\": \"{policy}\"}}}}");
         cluster.kubectl(&["patch", "service", "web", "-p", &patch])?;
-        Ok(texts(&service()?["spec"]["clusterIPs"], ""))
+        Ok(strings(&service()?["spec"]["clusterIPs"], ""))
     };
     ensure!(policy("SingleStack")? == addresses[..1]);
-    call(&cluster, &caller, &format!("'{}'", url(&addresses[1], 80)), false)?;
-    let again = policy("RequireDualStack")?;
-    ensure!(again.len() == 2 && again[0] == addresses[0], "{again:?}");
-    call(&cluster, &caller, &format!("'{}'", url(&again[1], 80)), true).map(drop)
+    wait_curl(&cluster, &caller, &format!("'{}'", url(&addresses[1], 80)), false)?;
+    let reallocated = policy("RequireDualStack")?;
+    ensure!(reallocated.len() == 2 && reallocated[0] == addresses[0], "{reallocated:?}");
+    wait_curl(&cluster, &caller, &format!("'{}'", url(&reallocated[1], 80)), true).map(drop)
 }
 
 #[test]
@@ -142,19 +145,19 @@ fn ipv6_only_cluster_works() -> Result<()> {
     cluster.apply(WEB)?;
     let pods = cluster.pods_ready("app=web", 2, seconds(60))?;
     let caller = pods[0]["metadata"]["name"].as_str().context("a name")?;
-    ensure!(texts(&pods[0]["status"]["podIPs"], "ip").len() == 1, "{}", pods[0]);
-    call(&cluster, caller, "http://web/", true)?;
-    call(&cluster, caller, "-k https://kubernetes/version", true)?;
+    ensure!(strings(&pods[0]["status"]["podIPs"], "ip").len() == 1, "{}", pods[0]);
+    wait_curl(&cluster, caller, "http://web/", true)?;
+    wait_curl(&cluster, caller, "-k https://kubernetes/version", true)?;
     // A pod on the same node is reachable too, repeatedly.
     let node = pods[0]["spec"]["nodeName"].as_str().context("a node")?;
     cluster.apply(&NEIGHBOUR.replace("NODE", node))?;
     let neighbour = cluster.pods_ready("app=neighbour", 1, seconds(60))?;
-    let there = url(neighbour[0]["status"]["podIP"].as_str().context("an address")?, 80);
-    let often = format!("for i in 1 2 3 4 5 6; do curl -gsf -m 5 '{there}' || exit 1; done");
-    cluster.kubectl(&["exec", caller, "--", "sh", "-c", &often])?;
+    let neighbour_url = url(neighbour[0]["status"]["podIP"].as_str().context("an address")?, 80);
+    let repeat_script = format!("for i in 1 2 3 4 5 6; do curl -gsf -m 5 '{neighbour_url}' || exit 1; done");
+    cluster.kubectl(&["exec", caller, "--", "sh", "-c", &repeat_script])?;
     let node = cluster.workers[1].host.address_v6();
-    cluster.wait("an answer from outside", seconds(20), || {
-        Ok(cluster.x.curl(&format!("-g '{}'", url(&node, 30080))).ok())
+    cluster.wait("response to an external client", seconds(20), || {
+        Ok(cluster.client_host.curl(&format!("-g '{}'", url(&node, 30080))).ok())
     })?;
     ensure!(cluster.kubectl(&["logs", "-l", "app=web"])?.contains("GET / HTTP"), "no pod logged a request");
     Ok(())

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
-    host::{binary, text},
+    host::{binary, stdout_of},
     wait::seconds,
 };
 
@@ -16,14 +16,14 @@ const CONTROL: &str = "the-visible-marker";
 
 fn encryption(cluster: &Cluster, action: &str) -> Result<String> {
     let data = cluster.path("m").display().to_string();
-    let mut command = cluster.m.command(binary()?.to_str().context("a path in UTF-8")?);
-    text(command.args(["encryption", action, "--data-dir", &data]).output()?, action)
+    let mut command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
+    stdout_of(command.args(["encryption", action, "--data-dir", &data]).output()?, action)
 }
 
 /// Lists the files in the server's data directory that contain any of `texts`.
 fn files_with(cluster: &Cluster, texts: &[&str]) -> Result<String> {
     let data = cluster.path("m").display().to_string();
-    cluster.m.sh(&format!("grep -rlaF -e {} {data} || test $? = 1", texts.join(" -e ")))
+    cluster.server_host.sh(&format!("grep -rlaF -e {} {data} || test $? = 1", texts.join(" -e ")))
 }
 
 /// Checks that no file in the data directory contains the Secret.
@@ -60,15 +60,15 @@ fn secrets_are_encrypted_on_disk() -> Result<()> {
 
     // Without its key file the server fails, and does not generate a new key.
     cluster.stop_server()?;
-    let (file, aside) = (cluster.path("m/tls/encryption.key"), cluster.path("aside"));
-    fs::rename(&file, &aside)?;
-    let mut command = cluster.m.command(binary()?.to_str().context("a path in UTF-8")?);
+    let (file, backup) = (cluster.path("m/tls/encryption.key"), cluster.path("aside"));
+    fs::rename(&file, &backup)?;
+    let mut command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
     let data = cluster.path("m").display().to_string();
     let output = command.args(["server", "--data-dir", &data]).output()?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(1) && error.contains("tls/encryption.key is missing"), "{error}");
     ensure!(!file.exists());
-    fs::rename(&aside, &file)?;
+    fs::rename(&backup, &file)?;
     cluster.start_server()?;
     ensure!(value(&cluster)? == ENCODED);
     Ok(())

@@ -21,7 +21,7 @@ use serde_json::Value;
 
 const WEB_APP: &str = include_str!("../../manifests/web-app.yaml");
 
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+fn string_at<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
@@ -50,7 +50,7 @@ impl Traffic {
         Traffic { stop, failed, thread }
     }
 
-    pub fn end(self) -> Result<(usize, usize)> {
+    pub fn finish(self) -> Result<(usize, usize)> {
         self.stop.store(true, Ordering::Relaxed);
         let sent = self.thread.join().map_err(|_| anyhow::anyhow!("the traffic thread panicked"))?;
         Ok((sent, self.failed.load(Ordering::Relaxed)))
@@ -67,7 +67,7 @@ struct Creates(std::process::Child);
 
 impl Creates {
     fn start(cluster: &Cluster) -> Result<Creates> {
-        let url = format!("https://{}:6443/api/v1/namespaces/default/configmaps", cluster.m.address);
+        let url = format!("https://{}:6443/api/v1/namespaces/default/configmaps", cluster.server_host.address);
         let cert = cluster.client_certificate()?;
         let mut requests = String::new();
         for n in 0..CREATES {
@@ -80,7 +80,7 @@ impl Creates {
         }
         let file = cluster.path("creates");
         std::fs::write(&file, requests.trim_end_matches("next\n"))?;
-        let mut command = cluster.x.command("curl");
+        let mut command = cluster.client_host.command("curl");
         command.args(["--parallel", "--parallel-immediate", "--parallel-max", &IN_FLIGHT.to_string(), "--config"]);
         let child = command.arg(&file).stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::null());
         Ok(Creates(child.spawn()?))
@@ -101,8 +101,8 @@ fn killed_server_loses_nothing() -> Result<()> {
     cluster.apply(WEB_APP)?;
     cluster.pods_ready("app=web-app", 2, seconds(60))?;
     let service = cluster.get("service web-app-service")?;
-    let url = format!("http://{}/", text(&service[0], "/spec/clusterIP"));
-    cluster.wait("answer from the service", seconds(20), || cluster.workers[0].host.curl(&url).map(Some))?;
+    let url = format!("http://{}/", string_at(&service[0], "/spec/clusterIP"));
+    cluster.wait("response from the service", seconds(20), || cluster.workers[0].host.curl(&url).map(Some))?;
     let traffic = Traffic::start(&cluster.workers[0].host, url);
 
     let writers = Creates::start(&cluster)?;
@@ -116,7 +116,7 @@ fn killed_server_loses_nothing() -> Result<()> {
     ensure!(created.len() >= IN_FLIGHT && created.len() < CREATES, "{} were acknowledged", created.len());
     cluster.start_server()?;
     let listed: Vec<String> =
-        cluster.get("configmaps -l kills=yes")?.iter().map(|c| text(c, "/metadata/name").to_owned()).collect();
+        cluster.get("configmaps -l kills=yes")?.iter().map(|c| string_at(c, "/metadata/name").to_owned()).collect();
     let existing: BTreeSet<&String> = listed.iter().collect();
     ensure!(existing.len() == listed.len(), "an object is listed twice");
     let lost: Vec<_> = created.iter().filter(|name| !existing.contains(name)).collect();
@@ -125,15 +125,15 @@ fn killed_server_loses_nothing() -> Result<()> {
     // The control plane works again: a new pod starts.
     cluster.kubectl(&["scale", "deployment/web-app", "--replicas=3"])?;
     cluster.pods_ready("app=web-app", 3, seconds(60))?;
-    let (sent, failed) = traffic.end()?;
+    let (sent, failed) = traffic.finish()?;
     ensure!(failed == 0 && sent > 0, "{failed} of {sent} requests failed");
     Ok(())
 }
 
 /// Lists the PIDs of a node's containers from their cgroups.
 fn container_pids(cluster: &Cluster, worker: usize) -> Result<BTreeSet<u32>> {
-    let group = cluster.cgroup(worker)?;
-    let line = format!("find /sys/fs/cgroup/pids/minik8s/{group} -path '*pod*' -name cgroup.procs -exec cat {{}} +");
+    let cgroup = cluster.cgroup(worker)?;
+    let line = format!("find /sys/fs/cgroup/pids/minik8s/{cgroup} -path '*pod*' -name cgroup.procs -exec cat {{}} +");
     let output = std::process::Command::new("sh").args(["-c", &line]).output()?;
     Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(|l| l.parse().ok()).collect())
 }
@@ -154,13 +154,16 @@ fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
     let ids = |pods: &[Value]| -> BTreeMap<String, String> {
         pods.iter()
             .map(|p| {
-                (text(p, "/metadata/uid").to_owned(), text(p, "/status/containerStatuses/0/containerID").to_owned())
+                (
+                    string_at(p, "/metadata/uid").to_owned(),
+                    string_at(p, "/status/containerStatuses/0/containerID").to_owned(),
+                )
             })
             .collect()
     };
     ensure!(ids(&before) == ids(&after) && container_pids(&cluster, 0)? == pids, "the containers were replaced");
 
-    let name = text(&after[0], "/metadata/name").to_owned();
+    let name = string_at(&after[0], "/metadata/name").to_owned();
     let restarts = |n: i64| {
         cluster.wait(&format!("restart {n}"), seconds(40), || {
             let pod = cluster.get(&format!("pod {name}"))?;
@@ -169,11 +172,11 @@ fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
         })
     };
     // A container's PID 1 ignores unhandled signals from inside, so kill it from the host.
-    let group = cluster.cgroup(0)?;
+    let cgroup = cluster.cgroup(0)?;
     let kill = || {
-        let uid = text(&after[0], "/metadata/uid");
+        let uid = string_at(&after[0], "/metadata/uid");
         sh(&format!(
-            "kill -KILL $(find /sys/fs/cgroup/pids/minik8s/{group} -path '*{uid}*' -name cgroup.procs -exec cat {{}} + | sort -n | head -1)"
+            "kill -KILL $(find /sys/fs/cgroup/pids/minik8s/{cgroup} -path '*{uid}*' -name cgroup.procs -exec cat {{}} + | sort -n | head -1)"
         ))
     };
     kill()?;
@@ -194,30 +197,30 @@ fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
 #[test]
 fn partitioned_node_is_evicted_and_recovers() -> Result<()> {
     let cluster = Cluster::start("cut", &["a", "b"])?;
-    let short = "tolerations:
+    let short_tolerations = "tolerations:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
       containers:";
-    cluster.apply(&WEB_APP.replacen("containers:", short, 1))?;
+    cluster.apply(&WEB_APP.replacen("containers:", short_tolerations, 1))?;
     let pods = cluster.pods_ready("app=web-app", 2, seconds(60))?;
     // This pod's toleration outlasts the partition, so the same pod must become Ready again.
-    let stays = ["run", "stays", "--image=nginx:latest", r#"--overrides={"spec":{"nodeName":"b"}}"#];
-    cluster.kubectl(&stays)?;
-    let stays = cluster.pods_ready("run=stays", 1, seconds(60))?;
-    let on_b = pods.iter().find(|p| text(p, "/spec/nodeName") == "b").context("a pod on b")?;
-    let (name, ip) = (text(on_b, "/metadata/name").to_owned(), text(on_b, "/status/podIP").to_owned());
+    let tolerating_pod = ["run", "stays", "--image=nginx:latest", r#"--overrides={"spec":{"nodeName":"b"}}"#];
+    cluster.kubectl(&tolerating_pod)?;
+    let tolerating_pod = cluster.pods_ready("run=stays", 1, seconds(60))?;
+    let on_b = pods.iter().find(|p| string_at(p, "/spec/nodeName") == "b").context("a pod on b")?;
+    let (name, ip) = (string_at(on_b, "/metadata/name").to_owned(), string_at(on_b, "/status/podIP").to_owned());
 
     cluster.network.link("b", "down")?;
-    let cut = Instant::now();
+    let partitioned_at = Instant::now();
     cluster.wait("NotReady", seconds(60), || {
         let nodes = cluster.get("node b")?;
         let pod = cluster.get("pod stays")?;
         Ok((condition(&nodes[0], "Ready") == "Unknown" && condition(&pod[0], "Ready") == "False").then_some(()))
     })?;
     // The lease expires 40 s after its last renewal, which was before the partition. Allow 1 s for polling.
-    let took = cut.elapsed();
-    eprintln!("NotReady {:.1} s after the cut", took.as_secs_f64());
-    ensure!(took <= seconds(41), "NotReady after {took:?}");
+    let elapsed = partitioned_at.elapsed();
+    eprintln!("NotReady {:.1} s after the partition", elapsed.as_secs_f64());
+    ensure!(elapsed <= seconds(41), "NotReady after {elapsed:?}");
     cluster.wait("endpoints without b", seconds(20), || {
         let endpoints = cluster.get("endpoints web-app-service")?;
         let ready = endpoints[0]["subsets"][0]["addresses"].as_array().cloned().unwrap_or_default();
@@ -225,23 +228,28 @@ fn partitioned_node_is_evicted_and_recovers() -> Result<()> {
     })?;
     cluster.wait("replacement on a", seconds(60), || {
         let pods = cluster.get("pods -l app=web-app")?;
-        let on_a = pods.iter().filter(|p| text(p, "/spec/nodeName") == "a" && condition(p, "Ready") == "True").count();
+        let on_a =
+            pods.iter().filter(|p| string_at(p, "/spec/nodeName") == "a" && condition(p, "Ready") == "True").count();
         Ok((on_a == 2).then_some(()))
     })?;
 
     cluster.network.link("b", "up")?;
     cluster.wait_nodes_ready()?;
-    cluster.wait("end of the old pod", seconds(60), || {
+    cluster.wait("deletion of the old pod", seconds(60), || {
         let pods = cluster.get("pods -l app=web-app")?;
-        Ok((pods.len() == 2 && pods.iter().all(|p| text(p, "/metadata/name") != name)).then_some(()))
+        Ok((pods.len() == 2 && pods.iter().all(|p| string_at(p, "/metadata/name") != name)).then_some(()))
     })?;
-    let same = cluster.pods_ready("run=stays", 1, seconds(30))?;
-    ensure!(text(&same[0], "/metadata/uid") == text(&stays[0], "/metadata/uid"), "the pod was replaced");
-    let restarts = &same[0]["status"]["containerStatuses"][0]["restartCount"];
+    let pod_after = cluster.pods_ready("run=stays", 1, seconds(30))?;
+    ensure!(
+        string_at(&pod_after[0], "/metadata/uid") == string_at(&tolerating_pod[0], "/metadata/uid"),
+        "the pod was replaced"
+    );
+    let restarts = &pod_after[0]["status"]["containerStatuses"][0]["restartCount"];
     ensure!(restarts == 0, "it was restarted {restarts} times");
     cluster.kubectl(&["delete", "pod", "stays"])?;
-    cluster
-        .wait("end of all processes on b", seconds(30), || Ok(container_pids(&cluster, 1)?.is_empty().then_some(())))?;
+    cluster.wait("exit of all processes on b", seconds(30), || {
+        Ok(container_pids(&cluster, 1)?.is_empty().then_some(()))
+    })?;
     let node = cluster.get("node b")?;
     ensure!(node[0]["spec"]["taints"].is_null(), "{}", node[0]["spec"]);
     Ok(())

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use e2e::{Cluster, host::text, tools};
+use e2e::{Cluster, host::stdout_of, tools};
 use serde_json::Value;
 
 #[test]
@@ -18,9 +18,9 @@ fn kubectl_output_matches_golden_files() -> Result<()> {
     let clusters = [Some(&cluster), second.as_ref()].into_iter().flatten();
     let runs =
         clusters.zip(&kubectls).map(|(cluster, kubectl)| spawn_script(cluster, kubectl)).collect::<Result<Vec<_>>>()?;
-    let ended: Vec<_> = runs.into_iter().map(Child::wait_with_output).collect();
-    ended.into_iter().try_for_each(|run| {
-        print!("{}", text(run?, "kubectl.sh")?);
+    let outputs: Vec<_> = runs.into_iter().map(Child::wait_with_output).collect();
+    outputs.into_iter().try_for_each(|run| {
+        print!("{}", stdout_of(run?, "kubectl.sh")?);
         Ok(())
     })
 }
@@ -29,10 +29,11 @@ fn kubectl_output_matches_golden_files() -> Result<()> {
 fn kubectls() -> Result<Vec<String>> {
     // Some installations keep several versions beside the default one.
     let list = "command -v kubectl; find $(dirname $(realpath $(command -v kubectl))) -maxdepth 1 -name 'kubectl.1.*'";
-    let installed = text(Command::new("sh").args(["-c", list]).output()?, list)?;
+    let installed = stdout_of(Command::new("sh").args(["-c", list]).output()?, list)?;
     let mut recorded = BTreeMap::new();
     for kubectl in installed.lines().map(str::to_owned).chain([tools::find("kubectl.1.20")?]) {
-        let version = text(Command::new(&kubectl).args(["version", "--client", "-o", "json"]).output()?, &kubectl)?;
+        let version =
+            stdout_of(Command::new(&kubectl).args(["version", "--client", "-o", "json"]).output()?, &kubectl)?;
         let version: Value = serde_json::from_str(&version)?;
         let minor = version["clientVersion"]["minor"].as_str().unwrap_or_default().trim_end_matches('+');
         if Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("testdata/kubectl/1.{minor}.txt")).exists() {
@@ -44,9 +45,12 @@ fn kubectls() -> Result<Vec<String>> {
 }
 
 fn spawn_script(cluster: &Cluster, kubectl: &str) -> Result<Child> {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut command = cluster.x.command("bash");
-    command.arg(here.join("differential/kubectl.sh")).arg(cluster.kubeconfig()).arg(here.join("testdata/kubectl"));
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut command = cluster.client_host.command("bash");
+    command
+        .arg(manifest_dir.join("differential/kubectl.sh"))
+        .arg(cluster.kubeconfig())
+        .arg(manifest_dir.join("testdata/kubectl"));
     command.env("KUBECTL", kubectl).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().context("start kubectl.sh")
 }

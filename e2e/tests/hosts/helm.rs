@@ -1,7 +1,7 @@
 //! Helm installs, upgrades, rolls back and uninstalls a chart with a hook and a CRD.
 
 use anyhow::{Result, ensure};
-use e2e::{Cluster, host::text, tools};
+use e2e::{Cluster, host::stdout_of, tools};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/hosts/chart");
 
@@ -10,9 +10,9 @@ fn helm_installs_upgrades_rolls_back_and_uninstalls() -> Result<()> {
     let program = tools::find("helm")?;
     let cluster = Cluster::start("hm", &[])?;
     let helm = |args: &[&str]| {
-        let mut command = cluster.x.command(&program);
+        let mut command = cluster.client_host.command(&program);
         command.env("KUBECONFIG", cluster.kubeconfig()).env("HOME", cluster.dir.path()).args(args);
-        text(command.output()?, &format!("helm {}", args.join(" ")))
+        stdout_of(command.output()?, &format!("helm {}", args.join(" ")))
     };
     let state = || {
         let drawers = cluster.kubectl(&["get", "till", "one", "-o", "jsonpath={.spec.drawers}"])?;
@@ -29,7 +29,7 @@ fn helm_installs_upgrades_rolls_back_and_uninstalls() -> Result<()> {
     let history = helm(&["history", "one"])?;
     ensure!(history.contains("Rollback to 1"), "{history}");
     helm(&["uninstall", "one"])?;
-    let left = cluster.kubectl(&["get", "deployments,tills", "-o", "name"])?;
-    ensure!(left.trim().is_empty(), "{left}");
+    let leftovers = cluster.kubectl(&["get", "deployments,tills", "-o", "name"])?;
+    ensure!(leftovers.trim().is_empty(), "{leftovers}");
     Ok(())
 }

@@ -45,7 +45,7 @@ fn hollow_nodes_behave_like_real_nodes() -> Result<()> {
     sh(&format!("chown 65534:65534 {}", data.path().display()))?;
     let token = fs::read_to_string(cluster.path("m/token")).context("read the join token")?;
     let log = fs::File::create(cluster.path("hollow.log"))?;
-    let mut command = cluster.x.command("setpriv");
+    let mut command = cluster.client_host.command("setpriv");
     command.args(["--reuid", "65534", "--regid", "65534", "--clear-groups"]).arg(binary()?);
     command.args(["agent", "--join", "https://10.77.0.1:6443", "--token", token.trim(), "--node-name", "test"]);
     command.args(["--hollow", &NODES.to_string(), "--data-dir"]).arg(data.path());
@@ -63,8 +63,8 @@ fn hollow_nodes_behave_like_real_nodes() -> Result<()> {
     let ready = |count: usize| {
         cluster.wait("Ready hollow nodes", seconds(30), || {
             let nodes = cluster.get(HOLLOW_NODES)?;
-            let all = nodes.len() == count && nodes.iter().all(|node| condition(node, "Ready") == "True");
-            Ok(all.then_some(nodes))
+            let all_ready = nodes.len() == count && nodes.iter().all(|node| condition(node, "Ready") == "True");
+            Ok(all_ready.then_some(nodes))
         })
     };
     let nodes = ready(NODES)?;
@@ -77,7 +77,7 @@ fn hollow_nodes_behave_like_real_nodes() -> Result<()> {
     cluster.pods_ready("app=many", 60, seconds(30))?;
     cluster.kubectl(&["wait", "--for=condition=Complete", "job/done", "--timeout=30s"])?;
     cluster.kubectl(&["delete", "deployment/many", "job/done"])?;
-    cluster.wait("end of all pods", seconds(30), || Ok(cluster.get("pods")?.is_empty().then_some(())))?;
+    cluster.wait("deletion of all pods", seconds(30), || Ok(cluster.get("pods")?.is_empty().then_some(())))?;
 
     // Like any node, a deleted hollow node is re-registered by its agent.
     cluster.kubectl(&["delete", "node", "hollow-7.test"])?;

@@ -118,27 +118,29 @@ pub fn check_annotations(cluster: &Cluster) -> Result<()> {
     let curl =
         |from: &Host, args: &str| from.sh(&format!("curl -sSki -m 20 --connect-to ::{node}: {args} 2>&1 || true"));
     cluster.wait("all ingresses and both pods", seconds(60), || {
-        let pages: Result<Vec<String>> = (0..8).map(|_| curl(&cluster.x, "http://plain.test")).collect();
-        Ok((pods(&pages?.concat()) == 2 && curl(&cluster.x, "http://wrong.test")?.contains(" 500 ")).then_some(()))
+        let pages: Result<Vec<String>> = (0..8).map(|_| curl(&cluster.client_host, "http://plain.test")).collect();
+        Ok((count_backends(&pages?.concat()) == 2
+            && curl(&cluster.client_host, "http://wrong.test")?.contains(" 500 "))
+        .then_some(()))
     })?;
-    for (from, all) in [(&cluster.x, &TRUSTED_CASES[..]), (&cluster.m, &UNTRUSTED_CASES[..])] {
-        for (args, wanted) in all {
-            let shown = curl(from, args)?;
-            ensure!(shown.contains(wanted), "curl {args} shows no {wanted:?}:\n{shown}");
+    for (from, cases) in [(&cluster.client_host, &TRUSTED_CASES[..]), (&cluster.server_host, &UNTRUSTED_CASES[..])] {
+        for (args, expected) in cases {
+            let output = curl(from, args)?;
+            ensure!(output.contains(expected), "curl {args} shows no {expected:?}:\n{output}");
         }
     }
     for args in REJECTED_CASES {
-        let shown = curl(&cluster.m, args)?;
-        ensure!(pods(&shown) == 0, "curl {args} is served:\n{shown}");
+        let output = curl(&cluster.server_host, args)?;
+        ensure!(count_backends(&output) == 0, "curl {args} is served:\n{output}");
     }
     // After a PROXY header, the request's own forwarding headers come from the client and are not trusted.
     let request = r"GET / HTTP/1.0\r\nHost: some.test\r\nX-Forwarded-For: 192.0.2.9\r\n\r\n";
-    let talk =
+    let script =
         format!(r#"exec 3<>/dev/tcp/{node}/80; printf "PROXY TCP4 192.0.2.7 {node} 1 80\r\n{request}" >&3; cat <&3"#);
-    let shown = cluster.x.sh(&format!("timeout 20 bash -c '{talk}'"))?;
-    ensure!(shown.contains("for=192.0.2.7,"), "{shown}");
-    let shown = curl(&cluster.x, "-b '' 'http://sticky.test/[1-16]'")?;
-    ensure!((pods(&shown), shown.matches("set-cookie").count()) == (1, 1), "{shown}");
+    let output = cluster.client_host.sh(&format!("timeout 20 bash -c '{script}'"))?;
+    ensure!(output.contains("for=192.0.2.7,"), "{output}");
+    let output = curl(&cluster.client_host, "-b '' 'http://sticky.test/[1-16]'")?;
+    ensure!((count_backends(&output), output.matches("set-cookie").count()) == (1, 1), "{output}");
     check_observability(cluster)
 }
 
@@ -148,7 +150,7 @@ fn deploy(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["create", "secret", "tls", "echo", "--cert", &pem, "--key", &pem])?;
     let ingress = |(name, port, annotations): (&str, u16, &[&str])| {
         let annotations: String =
-            annotations.iter().map(|one| format!("\n    nginx.ingress.kubernetes.io/{one}")).collect();
+            annotations.iter().map(|annotation| format!("\n    nginx.ingress.kubernetes.io/{annotation}")).collect();
         format!(
             "---
 apiVersion: networking.k8s.io/v1
@@ -167,24 +169,27 @@ spec:
 }
 
 /// Counts the distinct pods that responded.
-fn pods(shown: &str) -> usize {
-    let names = shown.split_whitespace().filter(|word| word.starts_with("echo-"));
+fn count_backends(output: &str) -> usize {
+    let names = output.split_whitespace().filter(|word| word.starts_with("echo-"));
     names.collect::<BTreeSet<&str>>().len()
 }
 
 /// Checks the event, the access log and the metrics. The metrics must disappear with the Ingress.
 fn check_observability(cluster: &Cluster) -> Result<()> {
     let metrics = || cluster.kubectl(&["get", "--raw", "/api/v1/nodes/b/proxy/metrics"]);
-    let counted = r#"_requests{kind="Ingress",namespace="default",ingress="small",service="echo",status="4xx"} 4"#;
-    cluster.wait("an event, a line and a count", seconds(30), || {
+    let expected_metric =
+        r#"_requests{kind="Ingress",namespace="default",ingress="small",service="echo",status="4xx"} 4"#;
+    cluster.wait("event, access log line and metric", seconds(30), || {
         let events = cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=wrong"])?;
         let log = fs::read_to_string(cluster.path("b.log"))?;
         let is_logged_request =
             |line: &str| line.contains("\"GET /logged HTTP/1.1\" 200 ") && line.contains(r#""a\x22b""#);
         let is_logged = log.lines().any(is_logged_request) && log.contains("\n192.0.2.66 - - [");
-        Ok((events.contains("auth-url must be") && is_logged && metrics()?.contains(counted)).then_some(()))
+        Ok((events.contains("auth-url must be") && is_logged && metrics()?.contains(expected_metric)).then_some(()))
     })?;
     cluster.kubectl(&["delete", "ingresses", "--all"])?;
     cluster.kubectl(&["delete", "deployment,service", "echo"])?;
-    cluster.wait("no counts", seconds(30), || Ok((!metrics()?.contains("kind=\"Ingress\"")).then_some(())))
+    cluster.wait("removal of the Ingress metrics", seconds(30), || {
+        Ok((!metrics()?.contains("kind=\"Ingress\"")).then_some(()))
+    })
 }

@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use e2e::{
     Cluster,
-    host::{Running, binary, text},
+    host::{Running, binary, stdout_of},
     wait,
     wait::seconds,
 };
@@ -28,10 +28,10 @@ fn files_are_read_as_editors_save_them() -> Result<()> {
     ];
     results.push(("token file", token_file(&mut cluster)));
     results.push(("registries", registries(&mut cluster)));
-    all(results)
+    report_failures(results)
 }
 
-fn all<'a>(results: impl IntoIterator<Item = (&'a str, Result<()>)>) -> Result<()> {
+fn report_failures<'a>(results: impl IntoIterator<Item = (&'a str, Result<()>)>) -> Result<()> {
     let failures: Vec<String> =
         results.into_iter().filter_map(|(name, result)| Some(format!("{name}: {:#}", result.err()?))).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
@@ -58,7 +58,7 @@ fn write(cluster: &Cluster, name: &str, content: impl AsRef<[u8]>) -> Result<Str
 
 /// Runs a command on the server's host.
 fn minik8s(cluster: &Cluster, args: &[&str]) -> Result<String> {
-    text(cluster.m.command(&binary()?.to_string_lossy()).args(args).output()?, &args.join(" "))
+    stdout_of(cluster.server_host.command(&binary()?.to_string_lossy()).args(args).output()?, &args.join(" "))
 }
 
 fn config_map(name: &str) -> String {
@@ -117,7 +117,7 @@ fn objects_appear(cluster: &Cluster, expected: &[(&str, &str, Value)]) -> Result
         ensure!(found.as_ref() == Some(value), "{pointer} is {found:?}");
         Ok(())
     };
-    wait("objects", seconds(60), || all(expected.iter().map(|it| (it.0, check(it)))).map(Some))
+    wait("objects", seconds(60), || report_failures(expected.iter().map(|it| (it.0, check(it)))).map(Some))
 }
 
 const MODE: &str = "/spec/volumes/0/downwardAPI/defaultMode";
@@ -150,11 +150,11 @@ fn static_pods(cluster: &Cluster) -> Result<()> {
 fn log(cluster: &Cluster) -> Result<()> {
     wait("log lines", seconds(60), || {
         let log = fs::read_to_string(cluster.path("server.log"))? + &fs::read_to_string(cluster.path("a.log"))?;
-        let appears = |part: &'static str, times: usize| {
-            let found = log.matches(part).count();
-            (part, if found == times { Ok(()) } else { Err(anyhow::anyhow!("appears {found} times")) })
+        let appears = |fragment: &'static str, expected_count: usize| {
+            let found = log.matches(fragment).count();
+            (fragment, if found == expected_count { Ok(()) } else { Err(anyhow::anyhow!("appears {found} times")) })
         };
-        all([
+        report_failures([
             appears("duplicate.yaml: line 6: duplicate key \"a\"", 1),
             appears("wrong.yaml: line 13: spec.volumes[0].downwardAPI.defaultMode: ", 1),
             appears("skipped\\nFORGED name.txt", 1),
@@ -171,13 +171,13 @@ fn log(cluster: &Cluster) -> Result<()> {
 fn request_bodies(cluster: &Cluster) -> Result<()> {
     let certificate = cluster.client_certificate()?;
     let post = |format: &str, body: Vec<u8>| -> Result<Value> {
-        let response = cluster.m.sh(&format!(
+        let response = cluster.server_host.sh(&format!(
             "curl -sS --cacert {} --cert {} -H 'Content-Type: application/{format}' --data-binary @{} \
              https://{}:6443/api/v1/namespaces/default/configmaps",
             cluster.path("m/tls/ca.crt").display(),
             certificate.display(),
             write(cluster, "body", body)?,
-            cluster.m.address,
+            cluster.server_host.address,
         ))?;
         Ok(serde_json::from_str(&response)?)
     };
@@ -187,39 +187,42 @@ fn request_bodies(cluster: &Cluster) -> Result<()> {
         Ok(())
     };
     let json = |name: &str| json!({"metadata": {"name": name}, "data": {"a": "caf\u{e9}"}}).to_string();
-    let refusal = post("yaml", (config_map("x") + "  b: hunter2: x\n").into())?["message"].to_string();
-    let is_clear = refusal.contains("line 6: ") && !refusal.contains("hunter2");
-    all([
+    let message = post("yaml", (config_map("x") + "  b: hunter2: x\n").into())?["message"].to_string();
+    let is_clear = message.contains("line 6: ") && !message.contains("hunter2");
+    report_failures([
         ("trailing marker", creates("yaml", (config_map("post-marker") + "---\n").into())),
         ("UTF-16", creates("yaml", utf16(&config_map("post-utf16")))),
         ("aliases", creates("yaml", many_aliases("post-aliases").into())),
         ("JSON with a byte order mark", creates("json", format!("\u{feff}{}", json("post-bom")).into())),
         ("JSON in UTF-16", creates("json", utf16(&json("post-json16")))),
-        ("syntax error", is_clear.then_some(()).context(refusal)),
+        ("syntax error", is_clear.then_some(()).context(message)),
     ])
 }
 
 fn kubeconfigs(cluster: &Cluster) -> Result<()> {
     let admin = write(cluster, "admin.yaml", utf16(&(fs::read_to_string(cluster.kubeconfig())? + "\n---\n")))?;
     let merge = || {
-        let own = write(cluster, "own.yaml", "users:\n- name: other\n  user: {token: 012345}\n---\n")?;
-        let mut command = cluster.m.command(&binary()?.to_string_lossy());
-        command.env("KUBECONFIG", &own).args(["kubeconfig", "--merge", "--data-dir"]).arg(cluster.path("m"));
-        text(command.output()?, "kubeconfig --merge")?;
+        let user_kubeconfig = write(cluster, "own.yaml", "users:\n- name: other\n  user: {token: 012345}\n---\n")?;
+        let mut command = cluster.server_host.command(&binary()?.to_string_lossy());
+        command
+            .env("KUBECONFIG", &user_kubeconfig)
+            .args(["kubeconfig", "--merge", "--data-dir"])
+            .arg(cluster.path("m"));
+        stdout_of(command.output()?, "kubeconfig --merge")?;
         let token = "jsonpath={.users[?(@.name==\"other\")].user.token}";
-        let token = cluster.kubectl(&["--kubeconfig", &own, "config", "view", "--raw", "-o", token])?;
+        let token = cluster.kubectl(&["--kubeconfig", &user_kubeconfig, "config", "view", "--raw", "-o", token])?;
         ensure!(token == "012345", "the other user's token became {token}");
         Ok(())
     };
-    all([("UTF-16", minik8s(cluster, &["status", "--kubeconfig", &admin]).map(drop)), ("merge", merge())])
+    report_failures([("UTF-16", minik8s(cluster, &["status", "--kubeconfig", &admin]).map(drop)), ("merge", merge())])
 }
 
 fn passphrase(cluster: &Cluster) -> Result<()> {
     let path = |name: &str| cluster.path(name).display().to_string();
-    let (marked, plain) =
+    let (with_bom, plain) =
         (write(cluster, "marked", "\u{feff}correct horse\r\n")?, write(cluster, "plain", "correct horse")?);
     let snapshot = path("saved.snapshot");
-    minik8s(cluster, &["snapshot", "save", "--data-dir", &path("m"), "--passphrase-file", &marked, &snapshot])?;
+    minik8s(cluster, &["snapshot", "save", "--data-dir", &path("m"), "--passphrase-file", &with_bom, &snapshot])?;
     minik8s(
         cluster,
         &["snapshot", "restore", "--data-dir", &path("restored"), "--passphrase-file", &plain, &snapshot],
@@ -231,8 +234,10 @@ fn passphrase(cluster: &Cluster) -> Result<()> {
 fn server_starts(cluster: &Cluster, flags: &[String]) -> Result<()> {
     let dir = tempfile::tempdir_in(cluster.dir.path())?;
     let log = dir.path().join("log");
-    let mut command = cluster.x.command(&binary()?.to_string_lossy());
-    command.args(["server", "--advertise-address", &cluster.x.address, "--data-dir"]).arg(dir.path().join("data"));
+    let mut command = cluster.client_host.command(&binary()?.to_string_lossy());
+    command
+        .args(["server", "--advertise-address", &cluster.client_host.address, "--data-dir"])
+        .arg(dir.path().join("data"));
     let file = fs::File::create(&log)?;
     let mut server = Running(command.args(flags).stdout(Stdio::from(file.try_clone()?)).stderr(file).spawn()?);
     let started = wait("start or exit", seconds(60), || match server.0.try_wait()? {
@@ -278,7 +283,7 @@ fn server_files(cluster: &Cluster) -> Result<()> {
     ];
     // After a failure, each flag is tried alone to name all that are refused.
     server_starts(cluster, &flags).or_else(|error| {
-        all(flags.iter().map(|flag| (flag.as_str(), server_starts(cluster, std::slice::from_ref(flag)))))
+        report_failures(flags.iter().map(|flag| (flag.as_str(), server_starts(cluster, std::slice::from_ref(flag)))))
             .and(Err(error))
     })
 }
@@ -293,7 +298,7 @@ fn errors(cluster: &Cluster) -> Result<()> {
         Ok(())
     };
     let scheduler = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n\"x\\e[2J\\r\": 1";
-    all([
+    report_failures([
         ("syntax", refuses("config", "token: hunter2\nbind: [", "line 2: invalid YAML")),
         ("type", refuses("config", "\ntoken: {a: hunter2}", "line 2: token: ")),
         ("flag value", refuses("config", "\n\nbind: hunter2", "line 3: invalid value for --bind")),

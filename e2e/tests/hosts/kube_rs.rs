@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, host::text};
+use e2e::{Cluster, host::stdout_of};
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/kube-rs");
 
@@ -13,10 +13,10 @@ fn kube_rs_controller_reconciles() -> Result<()> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kube-rs");
     let mut command = Command::new(env!("CARGO"));
     command.args(["install", "--locked", "--debug", "--force", "--quiet", "--path", CLIENT, "--root"]).arg(&dir);
-    text(command.arg("--target-dir").arg(dir.join("target")).output()?, "cargo install")?;
+    stdout_of(command.arg("--target-dir").arg(dir.join("target")).output()?, "cargo install")?;
     let cluster = Cluster::start("rs", &["w1"])?;
-    let mut command = cluster.x.command(dir.join("bin/kube-rs").to_str().context("a path in UTF-8")?);
-    let output = text(command.env("KUBECONFIG", cluster.kubeconfig()).output()?, "kube-rs test program")?;
+    let mut command = cluster.client_host.command(dir.join("bin/kube-rs").to_str().context("a path in UTF-8")?);
+    let output = stdout_of(command.env("KUBECONFIG", cluster.kubeconfig()).output()?, "kube-rs test program")?;
     ensure!(output == "opened\nserved\nopened again\nclosed\n", "{output}");
     Ok(())
 }

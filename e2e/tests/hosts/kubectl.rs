@@ -83,10 +83,10 @@ struct Lines {
 
 impl Lines {
     fn start(cluster: &Cluster, args: &[&str]) -> Result<Lines> {
-        Lines::of(cluster.kubectl_command().args(args))
+        Lines::target(cluster.kubectl_command().args(args))
     }
 
-    fn of(command: &mut Command) -> Result<Lines> {
+    fn target(command: &mut Command) -> Result<Lines> {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let out = BufReader::new(child.stdout.take().context("kubectl's output")?);
         let (sender, lines) = mpsc::channel();
@@ -94,8 +94,8 @@ impl Lines {
         Ok(Lines { _child: Running(child), lines, seen: Vec::new() })
     }
 
-    fn until(&mut self, what: &str, found: impl Fn(&[String]) -> bool) -> Result<()> {
-        wait(what, seconds(30), || {
+    fn until(&mut self, description: &str, found: impl Fn(&[String]) -> bool) -> Result<()> {
+        wait(description, seconds(30), || {
             self.seen.extend(self.lines.try_iter());
             ensure!(found(&self.seen), "{:?}", self.seen);
             Ok(Some(()))
@@ -113,7 +113,7 @@ fn scale_and_watch(cluster: &Cluster) -> Result<()> {
         running.len() >= 4
     })?;
     cluster.kubectl(&["scale", "deployment/site", "--replicas=1"])?;
-    watch.until("pods that go", |lines| lines.iter().filter(|l| l.contains("Terminating")).count() >= 3)?;
+    watch.until("terminating pods", |lines| lines.iter().filter(|l| l.contains("Terminating")).count() >= 3)?;
     cluster.pods_ready("app=site", 1, seconds(60)).map(drop)
 }
 
@@ -162,11 +162,11 @@ fn logs_and_exec(cluster: &Cluster) -> Result<()> {
         "stty rows 33 cols 77; kubectl --kubeconfig {} exec -it {pod} -- timeout 10 sh -c 'tty; until stty size | grep 77; do :; done; exit 3'",
         cluster.kubeconfig().display()
     );
-    let out = cluster.x.command("script").args(["-qec", &line, "/dev/null"]).output()?;
-    let shown = String::from_utf8_lossy(&out.stdout);
+    let out = cluster.client_host.command("script").args(["-qec", &line, "/dev/null"]).output()?;
+    let output = String::from_utf8_lossy(&out.stdout);
     ensure!(
-        shown.contains("/dev/pts/") && shown.contains("33 77") && out.status.code() == Some(3),
-        "{:?}: {shown}",
+        output.contains("/dev/pts/") && output.contains("33 77") && out.status.code() == Some(3),
+        "{:?}: {output}",
         out.status
     );
     // kubectl used SPDY until 1.29, and newer versions still support it.
@@ -208,8 +208,8 @@ fn debug_container(cluster: &Cluster) -> Result<()> {
         Ok((!pod["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"].is_null()).then_some(pod))
     })?;
     ensure!(condition(&debugged, "Ready") == "True" && debugged["status"]["phase"] == "Running", "{debugged}");
-    let seen = cluster.kubectl(&["logs", &name, "-c", "look"])?;
-    ensure!(seen.contains("nginx"), "{seen}");
+    let processes = cluster.kubectl(&["logs", &name, "-c", "look"])?;
+    ensure!(processes.contains("nginx"), "{processes}");
     Ok(())
 }
 
@@ -220,20 +220,20 @@ fn port_forward_and_proxy(cluster: &Cluster) -> Result<()> {
     for websockets in ["true", "false"] {
         let mut command = cluster.kubectl_command();
         command.env("KUBECTL_PORT_FORWARD_WEBSOCKETS", websockets).args(["port-forward", pod, ":80"]);
-        let mut forward = Lines::of(&mut command)?;
+        let mut forward = Lines::target(&mut command)?;
         forward.until("a port", |lines| lines.iter().any(|line| line.starts_with("Forwarding from 127.0.0.1")))?;
         let port = forward.seen[0].split([':', ' ']).nth(3).context("a port")?;
         // The port-forward must survive its first connection.
         for _ in 0..2 {
-            let page = cluster.x.curl(&format!("http://127.0.0.1:{port}/"))?;
+            let page = cluster.client_host.curl(&format!("http://127.0.0.1:{port}/"))?;
             ensure!(page.contains("saw"), "WebSockets: {websockets}: {page}");
         }
     }
     cluster.kubectl(&["expose", "deployment", "site", "--port=8080", "--target-port=80"])?;
-    for of in [format!("pods/{pod}"), "services/site:8080".to_owned()] {
-        let path = format!("/api/v1/namespaces/default/{of}/proxy/");
+    for target in [format!("pods/{pod}"), "services/site:8080".to_owned()] {
+        let path = format!("/api/v1/namespaces/default/{target}/proxy/");
         let page = cluster.wait("a page", seconds(20), || Ok(cluster.kubectl(&["get", "--raw", &path]).ok()))?;
-        ensure!(page.contains("saw"), "{of}: {page}");
+        ensure!(page.contains("saw"), "{target}: {page}");
     }
     cluster.kubectl(&["delete", "service", "site"]).map(drop)
 }
@@ -298,14 +298,16 @@ fn in_cluster_access(cluster: &Cluster) -> Result<()> {
     let server = cluster.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
     let (ca, token) = (ca.display(), read("token")?);
     let pods = format!("{server}/api/v1/namespaces/default/pods");
-    let list_pods = || cluster.x.sh(&format!("curl -s --cacert {ca} -H 'Authorization: Bearer {token}' {pods}"));
+    let list_pods =
+        || cluster.client_host.sh(&format!("curl -s --cacert {ca} -H 'Authorization: Bearer {token}' {pods}"));
     let refused = list_pods()?;
     ensure!(refused.contains("system:serviceaccount:default:default\\\" cannot list resource"), "{refused}");
     cluster.kubectl(&["create", "rolebinding", "readers", "--clusterrole=view", "--serviceaccount=default:default"])?;
     cluster.wait("a list", seconds(20), || Ok(list_pods()?.contains("\"PodList\"").then_some(())))?;
-    let can =
-        |what: &str| cluster.kubectl(&["auth", "can-i", what, "pods", "--as=system:serviceaccount:default:default"]);
-    ensure!(can("list")?.trim() == "yes" && can("delete").is_err());
+    let can_i = |description: &str| {
+        cluster.kubectl(&["auth", "can-i", description, "pods", "--as=system:serviceaccount:default:default"])
+    };
+    ensure!(can_i("list")?.trim() == "yes" && can_i("delete").is_err());
     cluster.kubectl(&["delete", "rolebinding", "readers"]).map(drop)
 }
 
@@ -372,8 +374,8 @@ fn custom_resources(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["wait", "--for=condition=Established", "crd/widgets.example.org", "--timeout=30s"])?;
     ensure!(cluster.apply(&widget("{color: red}"))?.contains("created"));
     ensure!(cluster.apply(&widget("{color: red}"))?.contains("unchanged"));
-    let shown = cluster.kubectl(&["get", "wd"])?;
-    ensure!(shown.contains("SIZE") && shown.lines().any(|line| line.split_whitespace().eq(["a", "3"])), "{shown}");
+    let output = cluster.kubectl(&["get", "wd"])?;
+    ensure!(output.contains("SIZE") && output.lines().any(|line| line.split_whitespace().eq(["a", "3"])), "{output}");
     for (spec, message) in [("{color: green}", "spec.color"), ("{color: red, colour: red}", "colour")] {
         let refused = cluster.apply(&widget(spec)).map_err(|error| error.to_string());
         ensure!(refused.as_ref().is_err_and(|error| error.contains(message)), "{spec}: {refused:?}");
@@ -381,10 +383,10 @@ fn custom_resources(cluster: &Cluster) -> Result<()> {
     let explained = cluster.kubectl(&["explain", "widget.spec.color"])?;
     ensure!(explained.contains("How it looks."), "{explained}");
     cluster.kubectl(&["delete", "crd", "widgets.example.org", "--timeout=60s"])?;
-    let gone = cluster.kubectl(&["get", "widgets"]).map_err(|error| error.to_string());
+    let get_result = cluster.kubectl(&["get", "widgets"]).map_err(|error| error.to_string());
     ensure!(
-        gone.as_ref().is_err_and(|error| error.contains("NotFound") || error.contains("resource type")),
-        "{gone:?}"
+        get_result.as_ref().is_err_and(|error| error.contains("NotFound") || error.contains("resource type")),
+        "{get_result:?}"
     );
     Ok(())
 }
@@ -413,10 +415,10 @@ fn create_by_command(cluster: &Cluster) -> Result<()> {
     ensure!(cluster.kubectl(&["explain", "pod.spec.containers.image"])?.contains("string"));
     ensure!(cluster.kubectl(&["api-resources"])?.contains("deployments"));
     // Older kubectl versions lack `auth whoami`.
-    let who = cluster.kubectl(&["auth", "whoami"]).unwrap_or_else(|error| error.to_string());
-    ensure!(who.contains("system:masters") || who.contains("unknown command"), "{who}");
+    let identity = cluster.kubectl(&["auth", "whoami"]).unwrap_or_else(|error| error.to_string());
+    ensure!(identity.contains("system:masters") || identity.contains("unknown command"), "{identity}");
     cluster.kubectl(&["delete", "namespace", "team", "--timeout=60s"])?;
-    let gone = cluster.kubectl(&["get", "namespace", "team"]).map_err(|e| e.to_string());
-    ensure!(gone.as_ref().is_err_and(|e| e.contains("NotFound")), "{gone:?}");
+    let get_result = cluster.kubectl(&["get", "namespace", "team"]).map_err(|e| e.to_string());
+    ensure!(get_result.as_ref().is_err_and(|e| e.contains("NotFound")), "{get_result:?}");
     Ok(())
 }

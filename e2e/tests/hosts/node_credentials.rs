@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
-    host::{binary, text},
+    host::{binary, stdout_of},
     wait::{seconds, wait},
 };
 use serde_json::Value;
@@ -23,23 +23,23 @@ fn identity(cluster: &Cluster, worker: &str) -> Result<Value> {
 /// Builds a kubectl command with a worker's node credentials.
 fn kubectl_as(cluster: &Cluster, worker: &str) -> Result<Command> {
     let identity = identity(cluster, worker)?;
-    let mut command = cluster.x.command("kubectl");
+    let mut command = cluster.client_host.command("kubectl");
     command.env("HOME", cluster.dir.path()).args(["--kubeconfig", "/dev/null"]);
-    command.arg("--server").arg(format!("https://{}:6443", cluster.m.address));
-    for (flag, part) in
+    command.arg("--server").arg(format!("https://{}:6443", cluster.server_host.address));
+    for (flag, fragment) in
         [("--certificate-authority", "ca"), ("--client-certificate", "certificate"), ("--client-key", "key")]
     {
-        let file = cluster.path(&format!("{worker}.{part}"));
-        fs::write(&file, identity[part].as_str().context("a text")?)?;
+        let file = cluster.path(&format!("{worker}.{fragment}"));
+        fs::write(&file, identity[fragment].as_str().context("a text")?)?;
         command.arg(flag).arg(file);
     }
     Ok(command)
 }
 
-fn refused(mut command: Command, part: &str) -> Result<()> {
+fn assert_refused(mut command: Command, fragment: &str) -> Result<()> {
     let output = command.output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(!output.status.success() && stderr.contains(part), "{command:?}: {stderr}");
+    ensure!(!output.status.success() && stderr.contains(fragment), "{command:?}: {stderr}");
     Ok(())
 }
 
@@ -77,26 +77,30 @@ fn node_credentials_grant_access_only_to_own_objects() -> Result<()> {
         Ok(command)
     };
     ensure!(node(&["get", "secret", "own"])?.output()?.status.success());
-    refused(node(&["get", "secret", "foreign"])?, "no relationship found between node 'a' and this object")?;
-    refused(node(&["get", "secrets", "-A"])?, "forbidden")?;
-    refused(node(&["get", "pods", "-A"])?, "spec.nodeName field selector")?;
-    refused(node(&["label", "node", "a", "node-role.kubernetes.io/control-plane="])?, "is not allowed to modify")?;
-    refused(node(&["label", "node", "b", "x=y"])?, "forbidden")?;
+    assert_refused(node(&["get", "secret", "foreign"])?, "no relationship found between node 'a' and this object")?;
+    assert_refused(node(&["get", "secrets", "-A"])?, "forbidden")?;
+    assert_refused(node(&["get", "pods", "-A"])?, "spec.nodeName field selector")?;
+    assert_refused(
+        node(&["label", "node", "a", "node-role.kubernetes.io/control-plane="])?,
+        "is not allowed to modify",
+    )?;
+    assert_refused(node(&["label", "node", "b", "x=y"])?, "forbidden")?;
 
-    let mut command = cluster.m.command(binary()?.to_str().context("a path in UTF-8")?);
-    let shown = text(command.args(["token", "--data-dir"]).arg(cluster.path("m")).output()?, "minik8s token")?;
-    ensure!(shown.trim() != token, "the non-expiring token was printed");
-    name_takeover_is_rejected(&cluster, &shown)?;
+    let mut command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
+    let printed_token =
+        stdout_of(command.args(["token", "--data-dir"]).arg(cluster.path("m")).output()?, "minik8s token")?;
+    ensure!(printed_token.trim() != token, "the non-expiring token was printed");
+    name_takeover_is_rejected(&cluster, &printed_token)?;
 
     // The original machine authenticates with its node secret, and gets a lost certificate reissued.
     cluster.stop_agent(1)?;
-    let mut lacking = identity(&cluster, "b")?;
-    let before = lacking["servingCertificate"].take();
-    fs::write(cluster.path("b/agent/identity.json"), lacking.to_string())?;
+    let mut without_certificate = identity(&cluster, "b")?;
+    let before = without_certificate["servingCertificate"].take();
+    fs::write(cluster.path("b/agent/identity.json"), without_certificate.to_string())?;
     cluster.start_agent(1)?;
-    cluster.wait("a certificate to serve with", seconds(30), || {
-        let now = &identity(&cluster, "b")?["servingCertificate"];
-        Ok((now.is_string() && *now != before).then_some(()))
+    cluster.wait("new serving certificate", seconds(30), || {
+        let current = &identity(&cluster, "b")?["servingCertificate"];
+        Ok((current.is_string() && *current != before).then_some(()))
     })?;
     cluster.apply(&web("on-b", "b"))?;
     cluster.pods_ready("app=web", 2, seconds(60))?;
@@ -107,21 +111,21 @@ fn node_credentials_grant_access_only_to_own_objects() -> Result<()> {
 
 /// Lists abstract Unix sockets, which any process in the same network namespace can connect to.
 fn abstract_sockets(cluster: &Cluster) -> Result<Vec<String>> {
-    let open = cluster.workers[0].host.sh("cat /proc/net/unix")?;
-    Ok(open.lines().filter_map(|line| line.split_once(" @")).map(|(_, name)| name.to_owned()).collect())
+    let sockets = cluster.workers[0].host.sh("cat /proc/net/unix")?;
+    Ok(sockets.lines().filter_map(|line| line.split_once(" @")).map(|(_, name)| name.to_owned()).collect())
 }
 
 #[test]
 fn pods_cannot_reach_abstract_sockets_of_others() -> Result<()> {
     let cluster = Cluster::start("sockets", &["a"])?;
-    let pod = |name: &str, more: &str| {
+    let pod = |name: &str, extra_spec: &str| {
         format!(
-            r#"{{"apiVersion": "v1", "kind": "Pod", "metadata": {{"name": "{name}", "labels": {{"app": "x"}}}}, "spec": {{{more}
+            r#"{{"apiVersion": "v1", "kind": "Pod", "metadata": {{"name": "{name}", "labels": {{"app": "x"}}}}, "spec": {{{extra_spec}
             "containers": [{{"name": "c", "image": "busybox", "command": ["sleep", "1000"]}}]}}}}"#
         )
     };
-    for (name, more) in [("one", ""), ("two", ""), ("beside", r#""hostNetwork": true,"#)] {
-        cluster.apply(&pod(name, more))?;
+    for (name, extra_spec) in [("one", ""), ("two", ""), ("beside", r#""hostNetwork": true,"#)] {
+        cluster.apply(&pod(name, extra_spec))?;
     }
     cluster.pods_ready("app=x", 3, seconds(60))?;
     ensure!(abstract_sockets(&cluster)?.is_empty(), "the node exposes an abstract socket to hostNetwork pods");
@@ -129,14 +133,15 @@ fn pods_cannot_reach_abstract_sockets_of_others() -> Result<()> {
     let listen =
         r#"socket(S, PF_UNIX, SOCK_STREAM, 0); bind(S, pack_sockaddr_un("\0door")) && listen(S, 1) && sleep 1000"#;
     let mut listener = cluster.workers[0].host.command("perl").args(["-MSocket", "-e", listen]).spawn()?;
-    let listening =
-        cluster.wait("door on the host", seconds(10), || Ok((abstract_sockets(&cluster)? == ["door"]).then_some(())));
-    let seen = |name: &str| cluster.kubectl(&["exec", name, "--", "cat", "/proc/net/unix"]);
-    let seen = listening.and_then(|()| Ok([seen("one")?, seen("beside")?]));
+    let listening = cluster.wait("abstract socket on the host", seconds(10), || {
+        Ok((abstract_sockets(&cluster)? == ["door"]).then_some(()))
+    });
+    let unix_sockets = |name: &str| cluster.kubectl(&["exec", name, "--", "cat", "/proc/net/unix"]);
+    let unix_sockets = listening.and_then(|()| Ok([unix_sockets("one")?, unix_sockets("beside")?]));
     listener.kill()?;
     listener.wait()?;
-    let [one, beside] = seen?;
-    ensure!(!one.contains("@door") && beside.contains("@door"), "{one}{beside}");
+    let [isolated_pod, host_network_pod] = unix_sockets?;
+    ensure!(!isolated_pod.contains("@door") && host_network_pod.contains("@door"), "{isolated_pod}{host_network_pod}");
     let network = |name: &str| cluster.kubectl(&["exec", name, "--", "readlink", "/proc/self/ns/net"]);
     ensure!(network("one")? != network("two")?, "the pods share a network namespace");
     Ok(())
@@ -147,18 +152,18 @@ fn name_takeover_is_rejected(cluster: &Cluster, token: &str) -> Result<()> {
     let file = cluster.path("the-token");
     fs::write(&file, token)?;
     let path = |path: &Path| path.display().to_string();
-    let mut command = cluster.x.command(binary()?.to_str().context("a path in UTF-8")?);
-    command.args(["agent", "--join", &format!("https://{}:6443", cluster.m.address), "--node-name", "b"]);
-    command.args(["--token-file", &path(&file), "--node-ip", &cluster.x.address]);
+    let mut command = cluster.client_host.command(binary()?.to_str().context("a path in UTF-8")?);
+    command.args(["agent", "--join", &format!("https://{}:6443", cluster.server_host.address), "--node-name", "b"]);
+    command.args(["--token-file", &path(&file), "--node-ip", &cluster.client_host.address]);
     command.args(["--data-dir", &path(&cluster.path("thief")), "--run-dir", &path(&cluster.path("thief-run"))]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let done = wait("the end of an agent that is refused", seconds(30), || Ok(child.try_wait()?));
-    if done.is_err() {
+    let exit = wait("exit of the rejected agent", seconds(30), || Ok(child.try_wait()?));
+    if exit.is_err() {
         child.kill()?;
     }
     let output = child.wait_with_output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(done.is_ok() && output.status.code() == Some(1) && stderr.contains("`kubectl delete node b`"), "{stderr}");
+    ensure!(exit.is_ok() && output.status.code() == Some(1) && stderr.contains("`kubectl delete node b`"), "{stderr}");
     ensure!(!cluster.path("thief/agent/identity.json").exists(), "the rejected agent got a certificate");
     Ok(())
 }
@@ -167,19 +172,22 @@ fn name_takeover_is_rejected(cluster: &Cluster, token: &str) -> Result<()> {
 fn fresh_cluster_fails_only_the_audit_log_checks() -> Result<()> {
     let cluster = Cluster::start("check", &["a"])?;
     let worker = &cluster.workers[0].host;
-    for (host, name, want) in [(&cluster.m, "m", &["1.2.16", "3.2.1"][..]), (worker, "a", &[])] {
+    for (host, name, expected_failures) in [(&cluster.server_host, "m", &["1.2.16", "3.2.1"][..]), (worker, "a", &[])] {
         let mut command = host.command(binary()?.to_str().context("a path in UTF-8")?);
         let output = command.args(["check", "-o", "json", "--data-dir"]).arg(cluster.path(name)).output()?;
         let report: Value = serde_json::from_slice(&output.stdout)?;
-        let of = |result: &str| -> Vec<&str> {
+        let ids_with_result = |result: &str| -> Vec<&str> {
             let checks = report["checks"].as_array().into_iter().flatten().filter(|check| check["result"] == result);
             checks.filter_map(|check| check["id"].as_str()).collect()
         };
-        ensure!(of("FAIL") == want && output.status.success() == want.is_empty(), "{name}: {report:#}");
+        ensure!(
+            ids_with_result("FAIL") == expected_failures && output.status.success() == expected_failures.is_empty(),
+            "{name}: {report:#}"
+        );
         // The checks that probe a live endpoint have passed.
-        let seen =
+        let live_checks =
             if name == "m" { ["1.1.21", "1.2.1", "1.2.28", "1.2.29"] } else { ["4.1.5", "4.2.1", "4.2.2", "4.2.12"] };
-        ensure!(seen.iter().all(|id| of("PASS").contains(id)), "{name}: {report:#}");
+        ensure!(live_checks.iter().all(|id| ids_with_result("PASS").contains(id)), "{name}: {report:#}");
     }
     Ok(())
 }

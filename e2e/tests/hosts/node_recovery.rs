@@ -41,8 +41,8 @@ fn wait_for_starts(cluster: &Cluster, name: &str, count: usize) -> Result<Vec<St
     })
 }
 
-fn get(cluster: &Cluster, what: &str) -> Result<Value> {
-    cluster.get(what)?.pop().with_context(|| format!("no {what}"))
+fn get(cluster: &Cluster, query: &str) -> Result<Value> {
+    cluster.get(query)?.pop().with_context(|| format!("no {query}"))
 }
 
 fn uid(object: &Value) -> &str {
@@ -71,9 +71,9 @@ fn running_agent_resends_status_after_restore() -> Result<()> {
     let snapshot = |verb: &str| -> Result<String> {
         Ok(format!("{} snapshot {verb} --data-dir {} {}", binary()?.display(), data.display(), file.display()))
     };
-    cluster.m.sh(&snapshot("save")?)?;
+    cluster.server_host.sh(&snapshot("save")?)?;
     before.iter().try_for_each(|pod| kill(&cluster, &format!("*pod{}*", uid(pod))))?;
-    let shows_the_kills = |cluster: &Cluster, when: &str| {
+    let wait_status_current = |cluster: &Cluster, when: &str| {
         cluster.wait(&format!("current pod status {when}"), seconds(60), || {
             let (once, restarted) = (get(cluster, "pod once")?, get(cluster, "pod restarted")?);
             let count = &restarted["status"]["containerStatuses"][0]["restartCount"];
@@ -81,12 +81,12 @@ fn running_agent_resends_status_after_restore() -> Result<()> {
             Ok((is_current && condition(&restarted, "Ready") == "True").then_some(()))
         })
     };
-    shows_the_kills(&cluster, "before the restore")?;
+    wait_status_current(&cluster, "before the restore")?;
     cluster.kill_server()?;
     fs::rename(&data, cluster.path("lost"))?;
-    cluster.m.sh(&snapshot("restore")?)?;
+    cluster.server_host.sh(&snapshot("restore")?)?;
     cluster.start_server()?;
-    shows_the_kills(&cluster, "after the restore")
+    wait_status_current(&cluster, "after the restore")
 }
 
 #[test]
@@ -125,17 +125,17 @@ fn restarted_agent_restarts_containers_without_a_server() -> Result<()> {
 #[test]
 fn only_static_pods_start_after_a_reboot_without_a_server() -> Result<()> {
     let mut cluster = Cluster::start("coldboot", &["a"])?;
-    let [deleted, kept, mut own] = ["deleted", "kept", "static"].map(|name| {
+    let [deleted, kept, mut static_pod] = ["deleted", "kept", "static"].map(|name| {
         let mut pod = logging_pod(&cluster, name, "api=$KUBERNETES_SERVICE_HOST");
         pod["spec"]["automountServiceAccountToken"] = false.into();
         pod["spec"]["hostNetwork"] = true.into();
         pod
     });
     // The init container makes the static pod the last to start, if the others start at all.
-    own["spec"]["initContainers"] = json!([pod("", "sleep 2")["spec"]["containers"][0]]);
-    own["spec"]["initContainers"][0]["name"] = "delay".into();
+    static_pod["spec"]["initContainers"] = json!([pod("", "sleep 2")["spec"]["containers"][0]]);
+    static_pod["spec"]["initContainers"][0]["name"] = "delay".into();
     cluster.create(&[deleted, kept])?;
-    write_static_pod(&cluster, &own)?;
+    write_static_pod(&cluster, &static_pod)?;
     cluster.pods_ready("test=recovery", 3, seconds(60))?;
     ["deleted", "kept", "static"].iter().try_for_each(|name| wait_for_starts(&cluster, name, 1).map(drop))?;
 
@@ -146,8 +146,8 @@ fn only_static_pods_start_after_a_reboot_without_a_server() -> Result<()> {
     cluster.kill_server()?;
     cluster.start_agent(0)?;
     wait_for_starts(&cluster, "static", 2)?;
-    let all = ["deleted", "kept", "static"].map(|name| starts(&cluster, name).join(" "));
-    ensure!(all == ["api=10.96.0.1", "api=10.96.0.1", "api=10.96.0.1 api=10.96.0.1"], "{all:?}");
+    let logged_starts = ["deleted", "kept", "static"].map(|name| starts(&cluster, name).join(" "));
+    ensure!(logged_starts == ["api=10.96.0.1", "api=10.96.0.1", "api=10.96.0.1 api=10.96.0.1"], "{logged_starts:?}");
 
     cluster.start_server()?;
     let kept = wait_for_starts(&cluster, "kept", 2)?;
@@ -183,11 +183,13 @@ fn deleted_live_node_keeps_its_settings_and_pods() -> Result<()> {
         [
             node["metadata"]["labels"][ROLE] == "yes",
             node["metadata"]["annotations"]["rack"] == "7",
-            node["spec"]["taints"].as_array().is_some_and(|all| all.iter().any(|taint| taint["key"] == "dedicated")),
+            node["spec"]["taints"]
+                .as_array()
+                .is_some_and(|logged_starts| logged_starts.iter().any(|taint| taint["key"] == "dedicated")),
             node["spec"]["unschedulable"] == true,
         ]
     };
-    let successor = |cluster: &Cluster, previous: &Value| {
+    let wait_recreated_node = |cluster: &Cluster, previous: &Value| {
         cluster.wait("a new Node that owns the mirror pod", seconds(60), || {
             let (node, mirror) = (get(cluster, "node a")?, get(cluster, "pod static-a")?);
             let owns = mirror["metadata"]["ownerReferences"][0]["uid"] == uid(&node);
@@ -197,7 +199,7 @@ fn deleted_live_node_keeps_its_settings_and_pods() -> Result<()> {
 
     let first = get(&cluster, "node a")?;
     cluster.kubectl(&["delete", "node", "a", "--wait=false"])?;
-    let second = successor(&cluster, &first)?;
+    let second = wait_recreated_node(&cluster, &first)?;
     let (kept, after) = (settings(&second), containers(&cluster.get("pods")?));
     ensure!(kept == [true; 4] && after == running, "settings kept: {kept:?}; {running:?} became {after:?}");
 
@@ -205,7 +207,7 @@ fn deleted_live_node_keeps_its_settings_and_pods() -> Result<()> {
     cluster.stop_agent(0)?;
     cluster.kubectl(&["delete", "node", "a"])?;
     cluster.start_agent(0)?;
-    let third = successor(&cluster, &second)?;
+    let third = wait_recreated_node(&cluster, &second)?;
     ensure!(settings(&third) == [false; 4], "{third}");
     Ok(())
 }

@@ -78,5 +78,5 @@ fn resolve(cluster: &Cluster) -> Result<String> {
 fn fetch(cluster: &Cluster) -> Result<String> {
     let (node, ca) = (&cluster.workers[0].host.address, cluster.path("tls.crt"));
     let curl = format!("curl -sS -m 10 --cacert {} --connect-to ::{node}: https://web.test/", ca.display());
-    Ok(cluster.x.sh(&curl).context("call the ingress")?.trim().to_owned())
+    Ok(cluster.client_host.sh(&curl).context("call the ingress")?.trim().to_owned())
 }

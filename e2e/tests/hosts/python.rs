@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, host::text};
+use e2e::{Cluster, host::stdout_of};
 
 /// The release that matches the served Kubernetes version.
 const PACKAGE: &str = "kubernetes==37.0.3";
@@ -15,9 +15,9 @@ const PACKAGE: &str = "kubernetes==37.0.3";
 fn python_client_works() -> Result<()> {
     let python = environment().context("install the Python client")?;
     let cluster = Cluster::start("py", &[])?;
-    let mut command = cluster.x.command(python.to_str().context("a path in UTF-8")?);
+    let mut command = cluster.client_host.command(python.to_str().context("a path in UTF-8")?);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hosts/client.py")).arg(cluster.kubeconfig());
-    let output = text(command.output()?, "client.py")?;
+    let output = stdout_of(command.output()?, "client.py")?;
     ensure!(output.matches(" ok\n").count() == 4, "{output}");
     Ok(())
 }
@@ -27,8 +27,8 @@ fn environment() -> Result<PathBuf> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE);
     let (python, complete_marker) = (dir.join("bin/python"), dir.join("whole"));
     if !complete_marker.exists() {
-        text(Command::new("python3").args(["-m", "venv"]).arg(&dir).output()?, "python3 -m venv")?;
-        text(Command::new(&python).args(["-m", "pip", "install", "--quiet", PACKAGE]).output()?, "pip install")?;
+        stdout_of(Command::new("python3").args(["-m", "venv"]).arg(&dir).output()?, "python3 -m venv")?;
+        stdout_of(Command::new(&python).args(["-m", "pip", "install", "--quiet", PACKAGE]).output()?, "pip install")?;
         std::fs::write(complete_marker, "")?;
     }
     Ok(python)

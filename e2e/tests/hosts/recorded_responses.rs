@@ -5,7 +5,7 @@ use std::env::current_exe;
 use anyhow::{Context, Result};
 use e2e::{
     Cluster,
-    host::{Running, text},
+    host::{Running, stdout_of},
     wait::{seconds, wait},
 };
 
@@ -21,5 +21,6 @@ fn responses_match_recorded_kubernetes_responses() -> Result<()> {
     let target_dir = tests.parent().and_then(|deps| deps.parent()).context("a directory of tests")?;
     let mut command = std::process::Command::new(target_dir.join("examples/differential"));
     let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/answers.json.gz");
-    text(command.arg("--ours").arg(&socket).args(["--replay", recording]).output()?, "differential --replay").map(drop)
+    stdout_of(command.arg("--ours").arg(&socket).args(["--replay", recording]).output()?, "differential --replay")
+        .map(drop)
 }

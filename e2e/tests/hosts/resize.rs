@@ -5,8 +5,8 @@ use e2e::{Cluster, cluster::condition, wait::seconds};
 use serde_json::{Value, json};
 
 fn resources(millis: i64, memory: &str) -> Value {
-    let all = json!({"cpu": format!("{millis}m"), "memory": memory});
-    json!({"requests": all, "limits": all})
+    let amounts = json!({"cpu": format!("{millis}m"), "memory": memory});
+    json!({"requests": amounts, "limits": amounts})
 }
 
 fn run(cluster: &Cluster, name: &str, resources: &Value) -> Result<()> {
@@ -18,8 +18,8 @@ fn run(cluster: &Cluster, name: &str, resources: &Value) -> Result<()> {
 }
 
 /// Waits until a pod is Ready and satisfies `predicate`.
-fn wait_for_pod(cluster: &Cluster, name: &str, what: &str, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
-    cluster.wait(what, seconds(60), || {
+fn wait_for_pod(cluster: &Cluster, name: &str, description: &str, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
+    cluster.wait(description, seconds(60), || {
         let pod = cluster.get(&format!("pod {name}"))?.remove(0);
         Ok((condition(&pod, "Ready") == "True" && predicate(&pod)).then_some(pod))
     })
@@ -44,23 +44,24 @@ fn deferred_resize_completes_when_capacity_is_free() -> Result<()> {
     let cpus: i64 = node["status"]["allocatable"]["cpu"].as_str().context("an amount")?.parse()?;
     run(&cluster, "grower", &resources(100, "64Mi"))?;
     run(&cluster, "neighbour", &resources(cpus * 1000 - 600, "64Mi"))?;
-    let has = |pod: &Value, millis: i64| {
+    let has_cpu = |pod: &Value, millis: i64| {
         let container = &pod["status"]["containerStatuses"][0];
         container["resources"] == resources(millis, "96Mi") && container["restartCount"] == 0
     };
-    let waits = |pod: &Value| condition(pod, "PodResizePending") == "True";
+    let is_resize_pending = |pod: &Value| condition(pod, "PodResizePending") == "True";
     resize(&cluster, resources(200, "96Mi"))?;
-    let before = wait_for_pod(&cluster, "grower", "a larger pod", |pod| has(pod, 200) && !waits(pod))?;
+    let before = wait_for_pod(&cluster, "grower", "a larger pod", |pod| has_cpu(pod, 200) && !is_resize_pending(pod))?;
     resize(&cluster, resources(800, "96Mi"))?;
-    wait_for_pod(&cluster, "grower", "pending resize", |pod| has(pod, 200) && waits(pod))?;
+    wait_for_pod(&cluster, "grower", "pending resize", |pod| has_cpu(pod, 200) && is_resize_pending(pod))?;
 
     cluster.kill_agent(0)?;
     cluster.start_agent(0)?;
     run(&cluster, "later", &json!({}))?;
     let pod = cluster.get("pod grower")?.remove(0);
-    ensure!(has(&pod, 200) && waits(&pod), "{pod}");
+    ensure!(has_cpu(&pod, 200) && is_resize_pending(&pod), "{pod}");
     cluster.kubectl(&["delete", "pod", "neighbour"])?;
-    let after = wait_for_pod(&cluster, "grower", "completed resize", |pod| has(pod, 800) && !waits(pod))?;
+    let after =
+        wait_for_pod(&cluster, "grower", "completed resize", |pod| has_cpu(pod, 800) && !is_resize_pending(pod))?;
     let id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
     ensure!(id(&before) == id(&after), "the container was restarted: {after}");
     Ok(())

@@ -18,7 +18,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
     cluster::condition,
-    host::{Host, binary, sh, text},
+    host::{Host, binary, sh, stdout_of},
     wait::{seconds, wait},
 };
 use serde_json::Value;
@@ -29,7 +29,7 @@ const MAX_OUTAGE: Duration = seconds(10);
 /// The monitor's poll interval, long enough not to add significant load.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-fn at<'a>(object: &'a Value, pointer: &str) -> &'a str {
+fn string_at<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
@@ -44,16 +44,16 @@ struct Server {
 struct ServerGroup {
     cluster: Cluster,
     servers: Vec<Server>,
-    living: Arc<Mutex<Vec<String>>>,
+    live_addresses: Arc<Mutex<Vec<String>>>,
     added: usize,
 }
 
 impl ServerGroup {
     fn start(test: &str) -> Result<ServerGroup> {
         let cluster = Cluster::start(test, &["a", "b"])?;
-        let first = Server { name: "m".to_owned(), host: cluster.m.clone(), child: None };
-        let living = Arc::new(Mutex::new(vec![first.host.address.clone()]));
-        let mut group = ServerGroup { cluster, servers: vec![first], living, added: 0 };
+        let first = Server { name: "m".to_owned(), host: cluster.server_host.clone(), child: None };
+        let live_addresses = Arc::new(Mutex::new(vec![first.host.address.clone()]));
+        let mut group = ServerGroup { cluster, servers: vec![first], live_addresses, added: 0 };
         group.add()?;
         group.add()?;
         Ok(group)
@@ -64,14 +64,14 @@ impl ServerGroup {
     }
 
     fn live(&self) -> Vec<String> {
-        self.living.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.live_addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set_living(&self, address: &str, lives: bool) {
-        let mut living = self.living.lock().unwrap_or_else(PoisonError::into_inner);
-        living.retain(|other| other != address);
-        if lives {
-            living.push(address.to_owned());
+    fn set_live(&self, address: &str, is_live: bool) {
+        let mut live_addresses = self.live_addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        live_addresses.retain(|other| other != address);
+        if is_live {
+            live_addresses.push(address.to_owned());
         }
     }
 
@@ -104,22 +104,25 @@ impl ServerGroup {
         wait(&format!("ready server {address}"), seconds(30), || {
             Ok((self.kubectl(&address, &["get", "--raw", "/readyz"])? == "ok").then_some(()))
         })?;
-        self.set_living(&address, true);
+        self.set_live(&address, true);
         Ok(())
     }
 
     fn kubectl(&self, server: &str, args: &[&str]) -> Result<String> {
-        text(kubectl(&self.cluster.x, self.cluster.kubeconfig(), server).args(args).output()?, &args.join(" "))
+        stdout_of(
+            kubectl(&self.cluster.client_host, self.cluster.kubeconfig(), server).args(args).output()?,
+            &args.join(" "),
+        )
     }
 
     /// Takes a server out of the clients' list, then stops it with a signal.
-    fn end(&mut self, index: usize, signal: &str) -> Result<()> {
+    fn stop_server(&mut self, index: usize, signal: &str) -> Result<()> {
         let address = self.servers[index].host.address.clone();
-        self.set_living(&address, false);
+        self.set_live(&address, false);
         match (&mut self.servers[index].child, signal) {
             (Some(child), _) => {
                 sh(&format!("kill -{signal} {}", child.id()))?;
-                wait("end of a server", seconds(20), || Ok(child.try_wait()?)).map(drop)
+                wait("exit of a server", seconds(20), || Ok(child.try_wait()?)).map(drop)
             }
             (None, "TERM") => self.cluster.stop_server(),
             (None, _) => self.cluster.kill_server(),
@@ -128,29 +131,30 @@ impl ServerGroup {
 
     /// Waits until exactly the current servers are members, and all are voters.
     fn wait_voters(&self) -> Result<()> {
-        let mut wanted: Vec<String> = self.servers.iter().map(|s| s.host.address.clone()).collect();
-        wanted.sort();
+        let mut expected: Vec<String> = self.servers.iter().map(|s| s.host.address.clone()).collect();
+        expected.sort();
         self.cluster.wait("servers that vote", seconds(40), || {
-            let server = self.live().pop().context("a server lives")?;
+            let server = self.live().pop().context("no live server")?;
             let status: Value = serde_json::from_str(&self.kubectl(&server, &["get", "--raw", "/minik8s/v1/status"])?)?;
             let members = status["members"].as_array().cloned().unwrap_or_default();
             ensure!(members.iter().all(|member| member["voter"] == true), "{members:?}");
-            let mut there: Vec<String> = members.iter().map(|member| host(at(member, "/url"))).collect();
-            there.sort();
-            ensure!(there == wanted, "{there:?}, not {wanted:?}");
+            let mut actual: Vec<String> = members.iter().map(|member| host(string_at(member, "/url"))).collect();
+            actual.sort();
+            ensure!(actual == expected, "{actual:?}, not {expected:?}");
             Ok(Some(()))
         })
     }
 
     /// Waits until each agent has persisted exactly the current servers.
-    fn wait_known(&self) -> Result<()> {
-        let mut wanted: Vec<String> = self.servers.iter().map(|s| format!("https://{}:6443", s.host.address)).collect();
-        wanted.sort();
+    fn wait_agents_know_servers(&self) -> Result<()> {
+        let mut expected: Vec<String> =
+            self.servers.iter().map(|s| format!("https://{}:6443", s.host.address)).collect();
+        expected.sort();
         for node in ["a", "b"] {
             let file = self.path(&format!("{node}/agent/servers.json"));
             self.cluster.wait(&format!("list of servers of {node}"), seconds(20), || {
-                let known: Vec<String> = serde_json::from_slice(&fs::read(&file)?)?;
-                ensure!(known == wanted, "{known:?}, not {wanted:?}");
+                let persisted: Vec<String> = serde_json::from_slice(&fs::read(&file)?)?;
+                ensure!(persisted == expected, "{persisted:?}, not {expected:?}");
                 Ok(Some(()))
             })?;
             let mode = fs::metadata(&file)?.permissions().mode();
@@ -159,8 +163,8 @@ impl ServerGroup {
         Ok(())
     }
 
-    fn count_in_log(&self, node: &str, what: &str) -> Result<usize> {
-        Ok(fs::read_to_string(self.path(&format!("{node}.log")))?.matches(what).count())
+    fn count_in_log(&self, node: &str, message: &str) -> Result<usize> {
+        Ok(fs::read_to_string(self.path(&format!("{node}.log")))?.matches(message).count())
     }
 
     /// Restarts an agent with its original `--join` URL, even if that server is gone.
@@ -177,11 +181,11 @@ impl ServerGroup {
 
     /// Removes a server and adds one at another address.
     fn replace(&mut self, index: usize) -> Result<()> {
-        let gone = self.servers.remove(index);
-        let lives = self.servers.last().context("a server lives")?;
-        let mut command = lives.host.command(binary()?.to_str().context("a path in UTF-8")?);
-        command.args(["remove", &gone.host.address, "--data-dir"]).arg(self.path(&lives.name));
-        text(command.output()?, "minik8s remove")?;
+        let removed = self.servers.remove(index);
+        let survivor = self.servers.last().context("no live server")?;
+        let mut command = survivor.host.command(binary()?.to_str().context("a path in UTF-8")?);
+        command.args(["remove", &removed.host.address, "--data-dir"]).arg(self.path(&survivor.name));
+        stdout_of(command.output()?, "minik8s remove")?;
         self.wait_voters()?;
         self.add()
     }
@@ -225,51 +229,51 @@ struct Monitor {
 impl Monitor {
     fn start(group: &ServerGroup, pods: &[Value]) -> Monitor {
         let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, living) = (Arc::clone(&stop), Arc::clone(&group.living));
-        let (x, kubeconfig) = (group.cluster.x.clone(), group.cluster.kubeconfig());
-        let names: Vec<String> = pods.iter().map(|pod| at(pod, "/metadata/name").to_owned()).collect();
+        let (stopped, live_addresses) = (Arc::clone(&stop), Arc::clone(&group.live_addresses));
+        let (client_host, kubeconfig) = (group.cluster.client_host.clone(), group.cluster.kubeconfig());
+        let names: Vec<String> = pods.iter().map(|pod| string_at(pod, "/metadata/name").to_owned()).collect();
         let thread = thread::spawn(move || {
-            let began = Instant::now();
-            let mut last: BTreeMap<String, Instant> = BTreeMap::new();
+            let started = Instant::now();
+            let mut last_success: BTreeMap<String, Instant> = BTreeMap::new();
             // For each check: the longest outage, and its error.
-            let mut worst: BTreeMap<String, (Duration, String)> = BTreeMap::new();
-            let mut turn = 0_usize;
+            let mut longest_outages: BTreeMap<String, (Duration, String)> = BTreeMap::new();
+            let mut round = 0_usize;
             while !stopped.load(Ordering::Relaxed) {
-                let pod = &names[turn % names.len()];
+                let pod = &names[round % names.len()];
                 for query in [
                     &["get", "nodes", "-o", "json"][..],
                     &["exec", pod, "--", "echo", "here"],
                     &["logs", pod, "--tail=1"],
                 ] {
-                    let living = living.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                    turn += 1;
-                    let server = &living[turn % living.len()];
-                    let output = kubectl(&x, kubeconfig.clone(), server).args(query).output();
-                    let response = output.map_err(Into::into).and_then(|output| text(output, query[0]));
-                    let there: Vec<String> = match (&response, query[0]) {
+                    let live_addresses = live_addresses.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                    round += 1;
+                    let server = &live_addresses[round % live_addresses.len()];
+                    let output = kubectl(&client_host, kubeconfig.clone(), server).args(query).output();
+                    let response = output.map_err(Into::into).and_then(|output| stdout_of(output, query[0]));
+                    let succeeded: Vec<String> = match (&response, query[0]) {
                         (Err(_), _) => Vec::new(),
                         (Ok(nodes), "get") => ready(nodes),
-                        (Ok(_), what) => vec![what.to_owned()],
+                        (Ok(_), check) => vec![check.to_owned()],
                     };
                     let error = response.err().map(|e| format!("{server}: {e:#}")).unwrap_or_default();
-                    let known: Vec<String> = last.keys().cloned().collect();
-                    for what in known.iter().chain(&there) {
-                        let since = *last.entry(what.clone()).or_insert(began);
-                        let entry = worst.entry(what.clone()).or_default();
+                    let checks: Vec<String> = last_success.keys().cloned().collect();
+                    for check in checks.iter().chain(&succeeded) {
+                        let since = *last_success.entry(check.clone()).or_insert(started);
+                        let entry = longest_outages.entry(check.clone()).or_default();
                         if since.elapsed() > entry.0 {
                             *entry = (since.elapsed(), error.clone());
                         }
                     }
-                    last.extend(there.into_iter().map(|what| (what, Instant::now())));
+                    last_success.extend(succeeded.into_iter().map(|check| (check, Instant::now())));
                 }
                 thread::park_timeout(POLL_INTERVAL);
             }
-            worst
+            longest_outages
         });
         Monitor { stop, thread }
     }
 
-    fn end(self) -> Result<BTreeMap<String, (Duration, String)>> {
+    fn finish(self) -> Result<BTreeMap<String, (Duration, String)>> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().map_err(|_| anyhow::anyhow!("the monitor thread panicked"))
     }
@@ -280,15 +284,15 @@ fn ready(nodes: &str) -> Vec<String> {
     let nodes: Value = serde_json::from_str(nodes).unwrap_or_default();
     let nodes = nodes["items"].as_array().cloned().unwrap_or_default();
     let ready = nodes.iter().filter(|node| condition(node, "Ready") == "True");
-    ready.map(|node| format!("node {}", at(node, "/metadata/name"))).collect()
+    ready.map(|node| format!("node {}", string_at(node, "/metadata/name"))).collect()
 }
 
 fn ready_since(group: &ServerGroup, node: &str) -> Result<String> {
-    let server = group.live().pop().context("a server lives")?;
+    let server = group.live().pop().context("no live server")?;
     let node: Value = serde_json::from_str(&group.kubectl(&server, &["get", "node", node, "-o", "json"])?)?;
     let conditions = node["status"]["conditions"].as_array().cloned().unwrap_or_default();
     let ready = conditions.iter().find(|condition| condition["type"] == "Ready").context("a condition")?;
-    Ok(format!("{} since {}", at(ready, "/status"), at(ready, "/lastTransitionTime")))
+    Ok(format!("{} since {}", string_at(ready, "/status"), string_at(ready, "/lastTransitionTime")))
 }
 
 #[test]
@@ -303,7 +307,7 @@ fn nodes_survive_replacement_of_every_server() -> Result<()> {
 fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
     group.cluster.apply(WEB_APP)?;
     let pods = group.cluster.pods_ready("app=web-app", 2, seconds(60))?;
-    group.wait_known()?;
+    group.wait_agents_know_servers()?;
     // This agent is never restarted and cannot be dialed, so it must open a tunnel to each new server.
     group.cluster.workers[1].host.block_kubelet_port()?;
     let before = ready_since(group, "b")?;
@@ -312,51 +316,48 @@ fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
 
     for round in 0..3 {
         // Index 0 is always the oldest remaining server.
-        group.end(0, "TERM")?;
+        group.stop_server(0, "TERM")?;
         if round == 0 {
             group.restart_agent(0)?;
         }
         group.start_server(0)?;
         group.wait_voters()?;
-        group.end(0, "KILL")?;
+        group.stop_server(0, "KILL")?;
         group.replace(0)?;
-        group.wait_known()?;
+        group.wait_agents_know_servers()?;
         group.restart_agent(0)?;
     }
     ensure!(group.live().iter().all(|address| !first.contains(address)), "{first:?} {:?}", group.live());
 
     // A paused server accepts connections but never responds.
     let paused = group.servers.remove(2);
-    let pid = paused.child.as_ref().context("it runs")?.id();
-    group.set_living(&paused.host.address, false);
+    let pid = paused.child.as_ref().context("the server is not running")?.id();
+    group.set_live(&paused.host.address, false);
     sh(&format!("kill -STOP {pid}"))?;
     group.servers.push(paused);
-    let server = group.live().pop().context("a server lives")?;
+    let server = group.live().pop().context("no live server")?;
     group.kubectl(&server, &["scale", "deployment/web-app", "--replicas=4"])?;
     group.cluster.wait("pods on both nodes without the paused server", seconds(40), || {
-        let server = group.live().pop().context("a server lives")?;
+        let server = group.live().pop().context("no live server")?;
         let ready =
             group.kubectl(&server, &["get", "deployment", "web-app", "-o", "jsonpath={.status.readyReplicas}"])?;
         Ok((ready == "4").then_some(()))
     })?;
     sh(&format!("kill -CONT {pid}"))?;
 
-    let worst = monitor.end()?;
-    eprintln!("longest outages: {worst:#?}");
-    for what in ["node a", "node b", "exec", "logs"] {
-        let (gap, error) = worst.get(what).with_context(|| format!("{what} never succeeded"))?;
-        ensure!(*gap <= MAX_OUTAGE, "{what} was unavailable for {gap:?}: {error}");
+    let longest_outages = monitor.finish()?;
+    eprintln!("longest outages: {longest_outages:#?}");
+    for check in ["node a", "node b", "exec", "logs"] {
+        let (gap, error) = longest_outages.get(check).with_context(|| format!("{check} never succeeded"))?;
+        ensure!(*gap <= MAX_OUTAGE, "{check} was unavailable for {gap:?}: {error}");
     }
     ensure!(ready_since(group, "b")? == before, "b was not Ready all the time: {before}");
     for node in ["a", "b"] {
         ensure!(
             group.count_in_log(node, "lost connection to API server https://")? > 0,
-            "{node} does not say that it lost a server"
+            "{node} did not log the lost connection"
         );
-        ensure!(
-            group.count_in_log(node, "failed over to API server https://")? > 0,
-            "{node} does not say that it found one"
-        );
+        ensure!(group.count_in_log(node, "failed over to API server https://")? > 0, "{node} did not log the failover");
     }
 
     for server in group.live() {
@@ -371,12 +372,12 @@ fn replace_all_servers(group: &mut ServerGroup) -> Result<()> {
             .kubectl(&server, &["get", "endpoints", "kubernetes", "-o", "jsonpath={.subsets[0].addresses[*].ip}"])?;
         let mut ips: Vec<&str> = ips.split(' ').collect();
         ips.sort_unstable();
-        let mut wanted: Vec<&str> = addresses.iter().map(String::as_str).collect();
-        wanted.sort_unstable();
-        ensure!(ips == wanted, "{ips:?}, not {wanted:?}");
+        let mut expected: Vec<&str> = addresses.iter().map(String::as_str).collect();
+        expected.sort_unstable();
+        ensure!(ips == expected, "{ips:?}, not {expected:?}");
         Ok(Some(()))
     })?;
-    let pod = at(&pods[0], "/metadata/name");
+    let pod = string_at(&pods[0], "/metadata/name");
     let response =
         group.kubectl(&server, &["exec", pod, "--", "curl", "-sk", "-m", "3", "https://10.96.0.1/readyz"])?;
     ensure!(response == "ok", "{response}");
@@ -390,41 +391,50 @@ fn deleted_node_keeps_its_pod_cidr() -> Result<()> {
     cluster.apply(WEB_APP)?;
     cluster.pods_ready("app=web-app", 2, seconds(60))?;
     let range = |cluster: &Cluster, node: &str| -> Result<String> {
-        Ok(at(&cluster.get(&format!("node {node}"))?[0], "/spec/podCIDR").to_owned())
+        Ok(string_at(&cluster.get(&format!("node {node}"))?[0], "/spec/podCIDR").to_owned())
     };
     let mut ranges = [("a", range(&cluster, "a")?), ("b", range(&cluster, "b")?)];
     ranges.sort_by_key(|(_, range)| range.clone());
-    let [(lower, _), (upper, kept)] = ranges;
+    let [(lower, _), (upper, original_cidr)] = ranges;
     cluster.stop_agent(usize::from(lower == "b"))?;
     cluster.kubectl(&["delete", "node", lower])?;
     let field = format!("spec.nodeName={lower}");
     cluster.kubectl(&["delete", "pods", "--force", "--grace-period=0", "--field-selector", &field])?;
     let pods = cluster.pods_ready("app=web-app", 2, seconds(60))?;
 
-    let uid = at(&cluster.get(&format!("node {upper}"))?[0], "/metadata/uid").to_owned();
+    let uid = string_at(&cluster.get(&format!("node {upper}"))?[0], "/metadata/uid").to_owned();
     cluster.kubectl(&["delete", "node", upper])?;
     cluster.wait("node that comes back", seconds(20), || {
         let node = cluster.get(&format!("node {upper}"))?;
-        let back = at(&node[0], "/metadata/uid") != uid && condition(&node[0], "Ready") == "True";
-        Ok(back.then_some(()))
+        let is_recreated = string_at(&node[0], "/metadata/uid") != uid && condition(&node[0], "Ready") == "True";
+        Ok(is_recreated.then_some(()))
     })?;
-    ensure!(range(&cluster, upper)? == kept, "{upper} has {} and had {kept}", range(&cluster, upper)?);
+    ensure!(
+        range(&cluster, upper)? == original_cidr,
+        "{upper} has {} and had {original_cidr}",
+        range(&cluster, upper)?
+    );
     let after = cluster.pods_ready("app=web-app", 2, seconds(30))?;
     for (before, after) in pods.iter().zip(&after) {
-        for what in ["/metadata/uid", "/status/podIP"] {
-            ensure!(at(before, what) == at(after, what), "{what} changed: {before} {after}");
+        for pointer in ["/metadata/uid", "/status/podIP"] {
+            ensure!(string_at(before, pointer) == string_at(after, pointer), "{pointer} changed: {before} {after}");
         }
-        cluster.workers[usize::from(upper == "b")].host.curl(&format!("http://{}/", at(after, "/status/podIP")))?;
+        cluster.workers[usize::from(upper == "b")]
+            .host
+            .curl(&format!("http://{}/", string_at(after, "/status/podIP")))?;
     }
 
     // Without a server the agent immediately logs which address it tries and why that fails.
-    let is_logged = |cluster: &Cluster, what: &str| -> Result<bool> {
-        Ok(fs::read_to_string(cluster.path(&format!("{upper}.log")))?.contains(what))
+    let is_logged = |cluster: &Cluster, message: &str| -> Result<bool> {
+        Ok(fs::read_to_string(cluster.path(&format!("{upper}.log")))?.contains(message))
     };
     cluster.kill_server()?;
-    let alone = "failed to reach any API server; retrying: https://10.77.0.1:6443 (Connection refused)";
-    cluster.wait("log line about the lost server", seconds(5), || Ok(is_logged(&cluster, alone)?.then_some(())))?;
+    let disconnected_message = "failed to reach any API server; retrying: https://10.77.0.1:6443 (Connection refused)";
+    cluster.wait("log line about the lost server", seconds(5), || {
+        Ok(is_logged(&cluster, disconnected_message)?.then_some(()))
+    })?;
     cluster.start_server()?;
-    let found = "connected to API server https://10.77.0.1:6443";
-    cluster.wait("log line about the reconnect", seconds(5), || Ok(is_logged(&cluster, found)?.then_some(())))
+    let connected_message = "connected to API server https://10.77.0.1:6443";
+    cluster
+        .wait("log line about the reconnect", seconds(5), || Ok(is_logged(&cluster, connected_message)?.then_some(())))
 }

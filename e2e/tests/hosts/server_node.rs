@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
     cluster::condition,
-    host::{Host, binary, sh, text},
+    host::{Host, binary, sh, stdout_of},
     wait::{seconds, wait},
 };
 use serde_json::Value;
@@ -28,21 +28,21 @@ struct Machine {
 
 impl Machine {
     /// Starts `server --node` or `agent`, with address autodetection.
-    fn start(cluster: &Cluster, host: Host, command: &str, name: &'static str, more: &[&str]) -> Result<Machine> {
+    fn start(cluster: &Cluster, host: Host, command: &str, name: &'static str, extra_args: &[&str]) -> Result<Machine> {
         let log = fs::File::create(cluster.path(&format!("{name}.log")))?;
         let mut run = minik8s(cluster, &host, command, name)?;
         run.arg("--run-dir").arg(cluster.path(&format!("{name}-run")));
         run.arg("--registries").arg(cluster.path("registries.yaml"));
-        run.args(["--node-name", name]).args(more);
+        run.args(["--node-name", name]).args(extra_args);
         let child = run.stdout(log.try_clone()?).stderr(log).spawn()?;
         let mut uninstall = minik8s(cluster, &host, "uninstall", name)?;
         uninstall.args(["--yes", "--force"]);
         let machine = Machine { name, host, run, child, uninstall };
-        machine.is_ready(cluster)?;
+        machine.wait_ready(cluster)?;
         Ok(machine)
     }
 
-    fn is_ready(&self, cluster: &Cluster) -> Result<()> {
+    fn wait_ready(&self, cluster: &Cluster) -> Result<()> {
         let ready = format!("node {} is Ready", self.name);
         // A node that takes over a name waits until the previous one is considered gone.
         wait(&ready, seconds(90), || Ok(self.read_log(cluster)?.contains(&ready).then_some(())))
@@ -51,30 +51,30 @@ impl Machine {
 
     fn stop(&mut self, cluster: &Cluster) -> Result<()> {
         sh(&format!("kill -TERM {}", self.child.id()))?;
-        let status = wait("end after SIGTERM", seconds(20), || Ok(self.child.try_wait()?))?;
+        let status = wait("exit after SIGTERM", seconds(20), || Ok(self.child.try_wait()?))?;
         ensure!(status.success(), "{status}: {}", self.read_log(cluster)?);
         Ok(())
     }
 
     /// Restarts the process with a fresh log.
-    fn start_again(&mut self, cluster: &Cluster) -> Result<()> {
+    fn restart(&mut self, cluster: &Cluster) -> Result<()> {
         let log = fs::File::create(cluster.path(&format!("{}.log", self.name)))?;
         self.child = self.run.stdout(log.try_clone()?).stderr(log).spawn()?;
-        self.is_ready(cluster)
+        self.wait_ready(cluster)
     }
 
     fn read_log(&self, cluster: &Cluster) -> Result<String> {
         Ok(fs::read_to_string(cluster.path(&format!("{}.log", self.name)))?)
     }
 
-    fn uninstall(&self, cluster: &Cluster, more: &[&str]) -> Result<Output> {
-        Ok(minik8s(cluster, &self.host, "uninstall", self.name)?.args(more).output()?)
+    fn uninstall(&self, cluster: &Cluster, extra_args: &[&str]) -> Result<Output> {
+        Ok(minik8s(cluster, &self.host, "uninstall", self.name)?.args(extra_args).output()?)
     }
 
-    fn refused(&self, cluster: &Cluster, more: &[&str], part: &str) -> Result<()> {
-        let output = self.uninstall(cluster, more)?;
+    fn assert_uninstall_refused(&self, cluster: &Cluster, extra_args: &[&str], fragment: &str) -> Result<()> {
+        let output = self.uninstall(cluster, extra_args)?;
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(output.status.code() == Some(1) && error.contains(part), "{}: {error}", output.status);
+        ensure!(output.status.code() == Some(1) && error.contains(fragment), "{}: {error}", output.status);
         Ok(())
     }
 }
@@ -115,46 +115,46 @@ fn host_state(cluster: &Cluster, host: &Host, name: &str) -> Result<String> {
 #[test]
 fn server_with_node_uninstalls_cleanly() -> Result<()> {
     let mut cluster = Cluster::start("machine", &[])?;
-    let status = text(minik8s(&cluster, &cluster.m, "status", "m")?.output()?, "status")?;
+    let status = stdout_of(minik8s(&cluster, &cluster.server_host, "status", "m")?.output()?, "status")?;
     ensure!(status.contains("no node") && status.contains("--node"), "{status}");
     let log = fs::read_to_string(cluster.path("server.log"))?;
     ensure!(log.contains("this server does not run pods") && log.contains("--node"), "{log}");
-    let bare = cluster.network.host("machine", "mn", "10.77.0.50")?;
-    let other = cluster.network.host("machine", "mo", "10.77.0.51")?;
-    join_remove_and_uninstall(&cluster, other)?;
-    run_and_uninstall(&cluster, bare)
+    let standalone_host = cluster.network.host("machine", "mn", "10.77.0.50")?;
+    let joining_host = cluster.network.host("machine", "mo", "10.77.0.51")?;
+    join_remove_and_uninstall(&cluster, joining_host)?;
+    run_and_uninstall(&cluster, standalone_host)
 }
 
 /// Joins a second server with a node. It must be removed from the cluster before it can be uninstalled.
 fn join_remove_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
     let token = fs::read_to_string(cluster.path("m/server-token"))?;
-    let join = format!("https://{}:6443", cluster.m.address);
+    let join = format!("https://{}:6443", cluster.server_host.address);
     let (before, address) = (host_state(cluster, &host, "mo")?, host.address.clone());
     let mut joining =
         Machine::start(cluster, host, "server", "mo", &["--node", "--join", &join, "--token", token.trim()])?;
     let node = cluster.get("node mo")?;
     ensure!(condition(&node[0], "Ready") == "True", "{}", node[0]);
-    cluster.wait("role of the further server", seconds(20), || {
+    cluster.wait("role of the second server", seconds(20), || {
         Ok(cluster.kubectl(&["get", "node", "mo"])?.contains(" control-plane ").then_some(()))
     })?;
-    let status = text(minik8s(cluster, &cluster.m, "status", "m")?.output()?, "status")?;
+    let status = stdout_of(minik8s(cluster, &cluster.server_host, "status", "m")?.output()?, "status")?;
     ensure!(!status.contains("no node"), "{status}");
-    cluster.wait("further server that votes", seconds(20), || {
-        let status = text(minik8s(cluster, &cluster.m, "status", "m")?.output()?, "status")?;
+    cluster.wait("second voting server", seconds(20), || {
+        let status = stdout_of(minik8s(cluster, &cluster.server_host, "status", "m")?.output()?, "status")?;
         Ok(status.contains("with 2 voting servers none can fail").then_some(()))
     })?;
     joining.stop(cluster)?;
     // One of two servers has no quorum, and the error must explain that.
-    let mut tokens = cluster.m.command(binary()?.to_str().context("a path in UTF-8")?);
+    let mut tokens = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
     let refused = tokens.args(["token", "ls", "--data-dir"]).arg(cluster.path("m")).output()?;
     let error = String::from_utf8_lossy(&refused.stderr);
     ensure!(error.contains("more than half of its 2 servers"), "{error}");
-    joining.refused(cluster, &["--yes"], "minik8s remove")?;
-    joining.start_again(cluster)?;
+    joining.assert_uninstall_refused(cluster, &["--yes"], "minik8s remove")?;
+    joining.restart(cluster)?;
 
-    text(minik8s(cluster, &cluster.m, "remove", "m")?.arg(address).output()?, "remove")?;
-    wait("end of a server that was removed", seconds(20), || Ok(joining.child.try_wait()?))?;
-    let output = text(joining.uninstall(cluster, &["--yes"])?, "uninstall")?;
+    stdout_of(minik8s(cluster, &cluster.server_host, "remove", "m")?.arg(address).output()?, "remove")?;
+    wait("exit of the removed server", seconds(20), || Ok(joining.child.try_wait()?))?;
+    let output = stdout_of(joining.uninstall(cluster, &["--yes"])?, "uninstall")?;
     ensure!(output.contains("kubectl delete node mo"), "{output}");
     let after = host_state(cluster, &joining.host, "mo")?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
@@ -168,36 +168,36 @@ fn run_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
     let kubeconfig = cluster.path("mn/kubeconfig.yaml");
     let kubectl = |args: &[&str]| {
         let output = host_kubectl(&host, &kubeconfig).args(args).output()?;
-        text(output, &args.join(" "))
+        stdout_of(output, &args.join(" "))
     };
     kubectl(&["run", "web", "--image=nginx:latest", "--port=80", "--expose"])?;
     kubectl(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"])?;
     let service = kubectl(&["get", "service", "web", "-o", "jsonpath={.spec.clusterIP}"])?;
-    wait("answer from the service", seconds(20), || host.curl(&format!("http://{service}/")).map(Some))?;
+    wait("response from the service", seconds(20), || host.curl(&format!("http://{service}/")).map(Some))?;
     let pod: Value = serde_json::from_str(&kubectl(&["get", "pod", "web", "-o", "json"])?)?;
     ensure!(pod["spec"]["nodeName"] == "mn", "{pod}");
 
     ensure!(host_state(cluster, &host, "mn")? != before, "the host state capture misses a running node");
-    first.refused(cluster, &["--yes"], "is running: stop it first")?;
+    first.assert_uninstall_refused(cluster, &["--yes"], "is running: stop it first")?;
     first.stop(cluster)?;
     let ip = pod["status"]["podIP"].as_str().unwrap_or_default();
     host.curl(&format!("http://{ip}/")).context("the pod outlives the server")?;
-    first.start_again(cluster)?;
+    first.restart(cluster)?;
     first.stop(cluster)?;
     let (logged, token) = (first.read_log(cluster)?, fs::read_to_string(cluster.path("mn/token"))?);
-    let by = "to get a join command, run:  minik8s token create --print-join-command --data-dir ";
+    let join_hint = "to get a join command, run:  minik8s token create --print-join-command --data-dir ";
     ensure!(
-        logged.contains(by) && !logged.contains(token.trim()),
+        logged.contains(join_hint) && !logged.contains(token.trim()),
         "the log must show the command, not the token: {logged}"
     );
     ensure!(!logged.contains("read-only view"), "unexpected warning: {logged}");
-    first.refused(cluster, &[], "--yes")?;
+    first.assert_uninstall_refused(cluster, &[], "--yes")?;
     ensure!(cluster.path("mn/store").exists(), "uninstall deleted the store without confirmation");
-    let output = text(first.uninstall(cluster, &["--yes"])?, "uninstall")?;
+    let output = stdout_of(first.uninstall(cluster, &["--yes"])?, "uninstall")?;
     ensure!(output.contains("removed /") && !output.contains("kubectl"), "{output}");
     let after = host_state(cluster, &host, "mn")?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
-    first.refused(cluster, &["--yes"], "no minik8s data found")
+    first.assert_uninstall_refused(cluster, &["--yes"], "no minik8s data found")
 }
 
 /// A server whose node cannot start is rejected before it joins, so the cluster does not lose quorum.
@@ -205,12 +205,12 @@ fn run_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
 fn worker_can_become_a_server() -> Result<()> {
     let mut cluster = Cluster::start("worker", &[])?;
     let host = cluster.network.host("worker", "w", "10.77.0.50")?;
-    let join = format!("https://{}:6443", cluster.m.address);
-    let (agents, servers) =
+    let join = format!("https://{}:6443", cluster.server_host.address);
+    let (agent_token, server_token) =
         (fs::read_to_string(cluster.path("m/token"))?, fs::read_to_string(cluster.path("m/server-token"))?);
     let mut worker =
-        Machine::start(&cluster, host.clone(), "agent", "w", &["--join", &join, "--token", agents.trim()])?;
-    let joining = ["--node", "--join", &join, "--token", servers.trim()];
+        Machine::start(&cluster, host.clone(), "agent", "w", &["--join", &join, "--token", agent_token.trim()])?;
+    let joining = ["--node", "--join", &join, "--token", server_token.trim()];
     // It conflicts with the running agent even with a separate data directory.
     for (data, message) in [("w", "in use by another agent"), ("w-other", "are those of the node w")] {
         let mut run = minik8s(&cluster, &host, "server", data)?;
@@ -219,12 +219,12 @@ fn worker_can_become_a_server() -> Result<()> {
         let error = String::from_utf8_lossy(&refused.stderr).into_owned();
         ensure!(refused.status.code() == Some(1) && error.contains(message), "{error}");
     }
-    let status = text(minik8s(&cluster, &cluster.m, "status", "m")?.output()?, "status")?;
+    let status = stdout_of(minik8s(&cluster, &cluster.server_host, "status", "m")?.output()?, "status")?;
     ensure!(!status.contains("learner") && !status.contains("voting servers"), "{status}");
 
     // The Node object remains, but its node secret is deleted.
     worker.stop(&cluster)?;
-    text(worker.uninstall(&cluster, &["--yes"])?, "uninstall")?;
+    stdout_of(worker.uninstall(&cluster, &["--yes"])?, "uninstall")?;
     let server = Machine::start(&cluster, host, "server", "w", &joining)?;
     let logged = server.read_log(&cluster)?;
     ensure!(logged.matches("not renewed its lease").count() == 1, "{logged}");
@@ -237,16 +237,16 @@ fn restored_server_reregisters_its_node() -> Result<()> {
     let host = cluster.network.host("restored", "rs", "10.77.0.50")?;
     let mut machine = Machine::start(&cluster, host.clone(), "server", "rs", &["--node"])?;
     let file = cluster.path("rs.tar");
-    let snapshot = |what: &str| {
+    let snapshot = |verb: &str| {
         let mut run = host.command(binary()?.to_str().context("a path in UTF-8")?);
-        run.args(["snapshot", what, "--data-dir"]).arg(cluster.path("rs")).arg(&file);
-        text(run.output()?, what)
+        run.args(["snapshot", verb, "--data-dir"]).arg(cluster.path("rs")).arg(&file);
+        stdout_of(run.output()?, verb)
     };
     snapshot("save")?;
     machine.stop(&cluster)?;
-    text(machine.uninstall(&cluster, &["--yes"])?, "uninstall")?;
+    stdout_of(machine.uninstall(&cluster, &["--yes"])?, "uninstall")?;
     snapshot("restore")?;
-    machine.start_again(&cluster)?;
+    machine.restart(&cluster)?;
     let logged = machine.read_log(&cluster)?;
     ensure!(logged.matches("not renewed its lease").count() == 1, "{logged}");
     Ok(())
@@ -256,40 +256,42 @@ fn restored_server_reregisters_its_node() -> Result<()> {
 #[test]
 fn node_is_ready_promptly_after_ip_change() -> Result<()> {
     let cluster = &mut Cluster::start("moves", &[])?;
-    let join = format!("https://{}:6443", cluster.m.address);
+    let join = format!("https://{}:6443", cluster.server_host.address);
     let token = fs::read_to_string(cluster.path("m/token"))?;
     let machines: [(&str, &str, &[&str], [&str; 3]); 2] = [
         ("server", "sv", &["--node"], ["10.77.0.60", "10.77.0.61", "10.77.0.62"]),
         ("agent", "ag", &["--join", &join, "--token", token.trim()], ["10.77.0.70", "10.77.0.71", "10.77.0.72"]),
     ];
-    for (command, name, more, [first, second, third]) in machines {
+    for (command, name, extra_args, [first, second, third]) in machines {
         let mut host = cluster.network.host("moves", name, first)?;
-        let mut machine = Machine::start(cluster, host.clone(), command, name, more)?;
+        let mut machine = Machine::start(cluster, host.clone(), command, name, extra_args)?;
         let kubeconfig = if command == "server" { cluster.path("sv/kubeconfig.yaml") } else { cluster.kubeconfig() };
         let kubectl = |args: &[&str]| {
             let output = host_kubectl(&machine.host, &kubeconfig).args(args).output()?;
-            text(output, &args.join(" "))
+            stdout_of(output, &args.join(" "))
         };
         let overrides = format!(r#"{{"spec": {{"nodeName": "{name}"}}}}"#);
         kubectl(&["run", "web", "--image=nginx:latest", "--overrides", &overrides])?;
         kubectl(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"])?;
-        let is_at = |address: &str| {
+        let wait_at_address = |address: &str| {
             wait(&format!("{name} at {address}, with its pod"), seconds(25), || {
                 let node: Value = serde_json::from_str(&kubectl(&["get", "node", name, "-o", "json"])?)?;
-                let at = node["status"]["addresses"][0]["address"] == address && condition(&node, "Ready") == "True";
-                Ok((at && kubectl(&["exec", "web", "--", "echo", "through"])?.trim() == "through").then_some(()))
+                let has_address =
+                    node["status"]["addresses"][0]["address"] == address && condition(&node, "Ready") == "True";
+                Ok((has_address && kubectl(&["exec", "web", "--", "echo", "through"])?.trim() == "through")
+                    .then_some(()))
             })
         };
         cluster.network.move_host(name, &mut host, second)?;
-        is_at(second).inspect_err(|_| eprintln!("{}", machine.read_log(cluster).unwrap_or_default()))?;
+        wait_at_address(second).inspect_err(|_| eprintln!("{}", machine.read_log(cluster).unwrap_or_default()))?;
         let pod: Value = serde_json::from_str(&kubectl(&["get", "pod", "web", "-o", "json"])?)?;
         ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0, "the pod was restarted: {pod}");
 
         machine.stop(cluster)?;
         cluster.network.move_host(name, &mut host, third)?;
-        let begun = Instant::now();
-        machine.start_again(cluster)?;
-        ensure!(begun.elapsed() < seconds(25), "{name} was Ready only after {:?}", begun.elapsed());
+        let started = Instant::now();
+        machine.restart(cluster)?;
+        ensure!(started.elapsed() < seconds(25), "{name} was Ready only after {:?}", started.elapsed());
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
-    host::{Host, Running, binary, sh, text},
+    host::{Host, Running, binary, sh, stdout_of},
     wait::{seconds, wait},
 };
 
@@ -74,7 +74,7 @@ impl<'a> SingleNode<'a> {
     pub fn kubectl(&self, args: &[&str]) -> Result<String> {
         let mut command = self.host.command("kubectl");
         command.arg("--kubeconfig").arg(self.data_dir.join("kubeconfig.yaml")).env("HOME", self.cluster.dir.path());
-        text(command.args(args).output()?, &args.join(" "))
+        stdout_of(command.args(args).output()?, &args.join(" "))
     }
 
     /// Runs minik8s with this server's data directory.

@@ -16,7 +16,7 @@ use e2e::{
 use crate::single_node::SingleNode;
 
 fn snapshot(cluster: &Cluster, args: &[&str]) -> Result<Output> {
-    let mut command: Command = cluster.m.command(binary()?.to_str().context("a path in UTF-8")?);
+    let mut command: Command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
     Ok(command.arg("snapshot").args(args).env_remove("KUBECONFIG").output()?)
 }
 
@@ -26,10 +26,10 @@ fn succeeded(output: Output) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn refused(output: Output, parts: &[&str]) -> Result<()> {
+fn assert_refused(output: Output, fragments: &[&str]) -> Result<()> {
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(1), "{}: {error}", output.status);
-    parts.iter().try_for_each(|part| {
+    fragments.iter().try_for_each(|part| {
         ensure!(error.contains(part), "no {part:?} in {error}");
         Ok(())
     })
@@ -43,7 +43,7 @@ fn restored_snapshot_is_the_same_cluster() -> Result<()> {
     cluster.kubectl(&["create", "configmap", "before", "--from-literal=k=v"])?;
     // One token signed by the initial key, which is a file, and one by a rotated key, which is only in the store.
     let mut tokens = vec![cluster.kubectl(&["create", "token", "default"])?];
-    let mut rotate: Command = cluster.m.command(binary()?.to_str().context("a path in UTF-8")?);
+    let mut rotate: Command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
     let stdout = succeeded(rotate.args(["signing", "rotate", "--data-dir", &data]).output()?)?;
     ensure!(stdout.lines().count() == 2, "{stdout}");
     tokens.push(cluster.kubectl(&["create", "token", "default"])?);
@@ -52,38 +52,49 @@ fn restored_snapshot_is_the_same_cluster() -> Result<()> {
     let stdout = succeeded(snapshot(&cluster, &["save", "--data-dir", &data, &name])?)?;
     ensure!(stdout.contains("keys") && stdout.contains(&name), "{stdout}");
     ensure!(fs::metadata(&file)?.permissions().mode() & 0o777 == 0o600);
-    refused(snapshot(&cluster, &["save", "--data-dir", &data, &name])?, &[&name, "already exists"])?;
-    let (secret, other) = (cluster.path("passphrase"), cluster.path("another"));
-    fs::write(&secret, "correct horse battery\n")?;
-    fs::write(&other, "incorrect horse battery\n")?;
-    let (secret, other) = (secret.display().to_string(), other.display().to_string());
-    let sealed = cluster.path("sealed").display().to_string();
-    succeeded(snapshot(&cluster, &["save", "--data-dir", &data, "--passphrase-file", &secret, &sealed])?)?;
+    assert_refused(snapshot(&cluster, &["save", "--data-dir", &data, &name])?, &[&name, "already exists"])?;
+    let (passphrase_file, wrong_passphrase_file) = (cluster.path("passphrase"), cluster.path("another"));
+    fs::write(&passphrase_file, "correct horse battery\n")?;
+    fs::write(&wrong_passphrase_file, "incorrect horse battery\n")?;
+    let (passphrase_file, wrong_passphrase_file) =
+        (passphrase_file.display().to_string(), wrong_passphrase_file.display().to_string());
+    let encrypted = cluster.path("sealed").display().to_string();
+    succeeded(snapshot(&cluster, &["save", "--data-dir", &data, "--passphrase-file", &passphrase_file, &encrypted])?)?;
     ensure!(
-        !fs::read(&sealed)?.windows(14).any(|part| part == b"tls/ca.key\0\0\0\0"),
+        !fs::read(&encrypted)?.windows(14).any(|part| part == b"tls/ca.key\0\0\0\0"),
         "an encrypted archive shows its files"
     );
-    refused(snapshot(&cluster, &["restore", "--data-dir", &data, &name])?, &["m/store", "empty --data-dir"])?;
+    assert_refused(snapshot(&cluster, &["restore", "--data-dir", &data, &name])?, &["m/store", "empty --data-dir"])?;
     // Pipe a snapshot straight into a restore, as between two machines.
     let (run, copy) = (format!("{} snapshot", binary()?.display()), cluster.path("copy").display().to_string());
-    let stdout = cluster.m.sh(&format!("{run} save --data-dir {data} - | {run} restore --data-dir {copy} -"))?;
+    let stdout =
+        cluster.server_host.sh(&format!("{run} save --data-dir {data} - | {run} restore --data-dir {copy} -"))?;
     ensure!(stdout.starts_with("restored"), "{stdout}");
     cluster.kubectl(&["create", "configmap", "after"])?;
 
     // Lose the server's data, leaving only the snapshot.
     cluster.kill_server()?;
     fs::rename(cluster.path("m"), cluster.path("lost"))?;
-    let mut half = fs::read(&file)?;
-    half.truncate(half.len() / 2);
-    fs::write(cluster.path("half"), half)?;
-    let half = cluster.path("half").display().to_string();
-    refused(snapshot(&cluster, &["restore", "--data-dir", &data, &half])?, &[&half, "a truncated one"])?;
-    refused(snapshot(&cluster, &["save", "--data-dir", &data, "x"])?, &["no server found", &data])?;
-    refused(snapshot(&cluster, &["restore", "--data-dir", &data, &sealed])?, &[&sealed, "--passphrase-file"])?;
-    let wrong = ["restore", "--data-dir", &data, "--passphrase-file", &other, &sealed];
-    refused(snapshot(&cluster, &wrong)?, &[&sealed, "wrong passphrase"])?;
-    let stdout =
-        succeeded(snapshot(&cluster, &["restore", "--data-dir", &data, "--passphrase-file", &secret, &sealed])?)?;
+    let mut truncated = fs::read(&file)?;
+    truncated.truncate(truncated.len() / 2);
+    fs::write(cluster.path("half"), truncated)?;
+    let truncated = cluster.path("half").display().to_string();
+    assert_refused(
+        snapshot(&cluster, &["restore", "--data-dir", &data, &truncated])?,
+        &[&truncated, "a truncated one"],
+    )?;
+    assert_refused(snapshot(&cluster, &["save", "--data-dir", &data, "x"])?, &["no server found", &data])?;
+    assert_refused(
+        snapshot(&cluster, &["restore", "--data-dir", &data, &encrypted])?,
+        &[&encrypted, "--passphrase-file"],
+    )?;
+    let wrong_passphrase_args =
+        ["restore", "--data-dir", &data, "--passphrase-file", &wrong_passphrase_file, &encrypted];
+    assert_refused(snapshot(&cluster, &wrong_passphrase_args)?, &[&encrypted, "wrong passphrase"])?;
+    let stdout = succeeded(snapshot(
+        &cluster,
+        &["restore", "--data-dir", &data, "--passphrase-file", &passphrase_file, &encrypted],
+    )?)?;
     ensure!(stdout.contains("restored") && stdout.contains("minik8s server --node --data-dir"), "{stdout}");
     cluster.start_server()?;
 
@@ -91,11 +102,12 @@ fn restored_snapshot_is_the_same_cluster() -> Result<()> {
     let names = cluster.kubectl(&["get", "configmaps", "-o", "name"])?;
     ensure!(!names.contains("configmap/after"), "{names}");
     // The old tokens still authenticate: the response is 403, not 401.
-    let url = format!("https://{}:6443/api/v1/namespaces/default/pods", cluster.m.address);
+    let url = format!("https://{}:6443/api/v1/namespaces/default/pods", cluster.server_host.address);
     for token in &tokens {
         let header = format!("Authorization: Bearer {}", token.trim());
         ensure!(
-            cluster.m.sh(&format!("curl -sk -o /dev/null -w '%{{http_code}}' -H '{header}' {url}"))?.trim() == "403"
+            cluster.server_host.sh(&format!("curl -sk -o /dev/null -w '%{{http_code}}' -H '{header}' {url}"))?.trim()
+                == "403"
         );
     }
     // The agent kept running, and works with the restored server using its existing certificate.
@@ -109,26 +121,26 @@ fn restore_in_place_keeps_the_node_and_its_volumes() -> Result<()> {
     let mut cluster = Cluster::start("inplace", &[])?;
     let host = cluster.network.host("inplace", "single", "10.77.0.50")?;
     let mut node = SingleNode::start(&cluster, host, cluster.path("single"))?;
-    let [own, foreign, damaged, other_server] =
+    let [own_snapshot, foreign, damaged, other_server] =
         ["own", "foreign", "damaged", "m"].map(|name| cluster.path(name).display().to_string());
     node.kubectl(&["exec", "writer", "--", "sh", "-c", "echo kept >/data/file"])?;
-    succeeded(node.minik8s(&["snapshot", "save", &own])?)?;
+    succeeded(node.minik8s(&["snapshot", "save", &own_snapshot])?)?;
     succeeded(snapshot(&cluster, &["save", "--data-dir", &other_server, &foreign])?)?;
-    let mut bytes = fs::read(&own)?;
+    let mut bytes = fs::read(&own_snapshot)?;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&damaged, bytes)?;
     node.kubectl(&["create", "configmap", "after"])?;
     succeeded(node.minik8s(&["token", "rotate"])?)?;
 
-    refused(node.minik8s(&["snapshot", "restore", &own])?, &["--in-place"])?;
-    refused(node.minik8s(&["snapshot", "restore", "--in-place", &own])?, &["is running"])?;
+    assert_refused(node.minik8s(&["snapshot", "restore", &own_snapshot])?, &["--in-place"])?;
+    assert_refused(node.minik8s(&["snapshot", "restore", "--in-place", &own_snapshot])?, &["is running"])?;
     node.stop_server()?;
     let before = fs::read_dir(&node.data_dir)?.count();
-    refused(node.minik8s(&["snapshot", "restore", "--in-place", &foreign])?, &["another cluster"])?;
-    refused(node.minik8s(&["snapshot", "restore", "--in-place", &damaged])?, &[&damaged])?;
+    assert_refused(node.minik8s(&["snapshot", "restore", "--in-place", &foreign])?, &["another cluster"])?;
+    assert_refused(node.minik8s(&["snapshot", "restore", "--in-place", &damaged])?, &[&damaged])?;
     ensure!(fs::read_dir(&node.data_dir)?.count() == before, "a refused restore has left files");
-    let output = succeeded(node.minik8s(&["snapshot", "restore", "--in-place", &own])?)?;
+    let output = succeeded(node.minik8s(&["snapshot", "restore", "--in-place", &own_snapshot])?)?;
     let replaced = output.split([' ', ':']).find(|word| word.contains("store.before-")).context(output.clone())?;
     ensure!(fs::exists(format!("{replaced}/log"))?, "{output}");
 
@@ -145,10 +157,10 @@ fn restore_in_place_keeps_the_node_and_its_volumes() -> Result<()> {
 fn snapshots_are_taken_on_a_schedule() -> Result<()> {
     let cluster = Cluster::start("sched", &[])?;
     let data = cluster.path("other").display().to_string();
-    let mut command: Command = cluster.m.command(binary()?.to_str().context("a path in UTF-8")?);
+    let mut command: Command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
     let server = ["server", "--data-dir", &data, "--bind", "127.0.0.1:7443", "--snapshot-interval", "1s"];
     let mut child = command.args(server).args(["--snapshot-keep", "2"]).spawn()?;
-    let taken = wait("snapshots on schedule, the first ones gone", seconds(30), || {
+    let result = wait("two scheduled snapshots", seconds(30), || {
         let mut names: Vec<_> = match fs::read_dir(cluster.path("other/snapshots")) {
             Ok(entries) => entries.filter_map(|entry| Some(entry.ok()?.file_name())).collect(),
             Err(_) => return Ok(None),
@@ -158,14 +170,14 @@ fn snapshots_are_taken_on_a_schedule() -> Result<()> {
         Ok(Some(names).filter(|names| names.len() == 2))
     })
     .and_then(|first| {
-        wait("newer ones in their place", seconds(30), || {
-            let gone = first.iter().all(|name| !cluster.path("other/snapshots").join(name).exists());
+        wait("pruning of the first snapshots", seconds(30), || {
+            let are_pruned = first.iter().all(|name| !cluster.path("other/snapshots").join(name).exists());
             let listed = succeeded(snapshot(&cluster, &["ls", "--data-dir", &data])?)?;
             ensure!(!listed.contains("damaged"), "{listed}");
-            Ok((gone && listed.lines().all(|line| line.contains("revision"))).then_some(()))
+            Ok((are_pruned && listed.lines().all(|line| line.contains("revision"))).then_some(()))
         })
     });
     child.kill()?;
     child.wait()?;
-    taken
+    result
 }

@@ -26,7 +26,7 @@ pub fn check_static_pods(cluster: &Cluster) -> Result<()> {
     let file = cluster.path(&format!("{}/agent/pod-manifests/own.yaml", worker.name));
     let uid = |pod: &Value| pod["metadata"]["uid"].clone();
     // Waits for a new, Ready mirror pod with this image.
-    let follows = |image: &str, before: &Value| {
+    let wait_mirror_pod = |image: &str, before: &Value| {
         cluster.wait("the static pod", seconds(60), || {
             let pods = cluster.get("pods -n kube-system -l app=own")?;
             let is_match = |pod: &Value| {
@@ -37,14 +37,14 @@ pub fn check_static_pods(cluster: &Cluster) -> Result<()> {
         })
     };
     fs::write(&file, manifest("nginx:latest"))?;
-    let first = follows("nginx:latest", &Value::Null)?;
+    let first = wait_mirror_pod("nginx:latest", &Value::Null)?;
     ensure!(first["metadata"]["name"] == format!("own-{}", worker.node), "{first}");
     cluster.kubectl(&["delete", "pod", "-n", "kube-system", "-l", "app=own"])?;
-    let second = follows("nginx:latest", &uid(&first))?;
+    let second = wait_mirror_pod("nginx:latest", &uid(&first))?;
     fs::write(&file, manifest("nginx:2"))?;
-    follows("nginx:2", &uid(&second))?;
+    wait_mirror_pod("nginx:2", &uid(&second))?;
     fs::remove_file(&file)?;
-    cluster.wait("the end of the static pod", seconds(60), || {
+    cluster.wait("deletion of the static pod", seconds(60), || {
         Ok(cluster.get("pods -n kube-system -l app=own")?.is_empty().then_some(()))
     })
 }

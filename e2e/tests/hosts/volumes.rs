@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf, process::Output};
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
-    host::{binary, text},
+    host::{binary, stdout_of},
     wait::seconds,
 };
 use serde_json::{Value, json};
@@ -80,7 +80,8 @@ fn orphaned_directory_is_listed_and_can_be_bound(cluster: &mut Cluster) -> Resul
     let volume = write(cluster, "orphan")?;
     release_retained(cluster, "orphan", &volume)?;
     cluster.kubectl(&["delete", "pv", &volume, TIMEOUT])?;
-    let listed: Value = serde_json::from_str(&text(minik8s(cluster, &["volume", "ls", "-o", "json"])?, "volume ls")?)?;
+    let listed: Value =
+        serde_json::from_str(&stdout_of(minik8s(cluster, &["volume", "ls", "-o", "json"])?, "volume ls")?)?;
     let found = listed["volumes"].as_array().into_iter().flatten().find(|it| it["claim"] == "orphan");
     let found = found.with_context(|| format!("the claim in {listed}"))?;
     ensure!(

@@ -80,8 +80,8 @@ fn jobs(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["wait", "--for=condition=complete", "job/parts", "--timeout=60s"])?;
     let logs = cluster.kubectl(&["logs", "-l", "job-name=parts"])?;
     ensure!((0..3).all(|part| logs.contains(&format!("part {part} of parts-{part}"))), "{logs}");
-    let shown = cluster.kubectl(&["get", "jobs"])?;
-    ensure!(shown.lines().any(|line| line.starts_with("parts") && line.contains("3/3")), "{shown}");
+    let output = cluster.kubectl(&["get", "jobs"])?;
+    ensure!(output.lines().any(|line| line.starts_with("parts") && line.contains("3/3")), "{output}");
     cluster.kubectl(&["delete", "jobs", "--all", "--timeout=30s"])?;
     cluster.wait("no pods", seconds(30), || Ok(cluster.get("pods")?.is_empty().then_some(())))
 }
@@ -121,7 +121,7 @@ fn cron_jobs(cluster: &Cluster) -> Result<()> {
         Ok(tick["status"]["lastSuccessfulTime"].is_string().then_some(()))
     })?;
     cluster.kubectl(&["delete", "cronjob", "tick"])?;
-    cluster.wait("the end of its jobs", seconds(30), || Ok(cluster.get("jobs")?.is_empty().then_some(())))
+    cluster.wait("deletion of its Jobs", seconds(30), || Ok(cluster.get("jobs")?.is_empty().then_some(())))
 }
 
 fn daemon_sets(cluster: &Cluster) -> Result<()> {
@@ -146,7 +146,7 @@ fn stateful_sets(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["rollout", "status", "statefulset/db", "--timeout=90s"])?;
     let reach = |from: &str, to: &str| {
         let url = format!("http://{to}.db/");
-        cluster.wait("an answer to a name", seconds(30), || {
+        cluster.wait("response via the pod's DNS name", seconds(30), || {
             Ok(cluster.kubectl(&["exec", from, "--", "curl", "-sf", &url]).ok().map(drop))
         })
     };
@@ -154,7 +154,7 @@ fn stateful_sets(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["exec", "db-0", "--", "sh", "-c", "echo kept >/data/file"])?;
     let old = cluster.get("pods db-0")?.remove(0);
     cluster.kubectl(&["delete", "pod", "db-0"])?;
-    cluster.wait("another of the same name", seconds(60), || {
+    cluster.wait("replacement pod", seconds(60), || {
         let pods = cluster.get("pods -l app=db")?;
         let new = pods.iter().find(|pod| pod["metadata"]["name"] == "db-0");
         Ok(new
@@ -164,7 +164,7 @@ fn stateful_sets(cluster: &Cluster) -> Result<()> {
     reach("db-1", "db-0")?;
     ensure!(cluster.kubectl(&["exec", "db-0", "--", "cat", "/data/file"])? == "kept\n", "the volume lost its data");
     cluster.kubectl(&["scale", "statefulset/db", "--replicas=1"])?;
-    cluster.wait("the first alone", seconds(60), || {
+    cluster.wait("scale-down to db-0", seconds(60), || {
         let pods = cluster.get("pods -l app=db")?;
         Ok((pods.len() == 1 && pods[0]["metadata"]["name"] == "db-0").then_some(()))
     })?;
@@ -179,7 +179,7 @@ fn volume_expansion(cluster: &Cluster, node: &str) -> Result<()> {
     let size = r#"{"spec":{"resources":{"requests":{"storage":"2Mi"}}}}"#;
     cluster.kubectl(&["patch", "pvc", "data-db-0", "-p", size])?;
     cluster.kubectl(&["wait", "pvc/data-db-0", "--for=jsonpath={.status.capacity.storage}=2Mi", "--timeout=20s"])?;
-    cluster.wait("a warning that it holds too much", seconds(30), || {
+    cluster.wait("warning that usage exceeds capacity", seconds(30), || {
         let described = cluster.kubectl(&["describe", "pvc", "data-db-0"])?;
         Ok(described.contains("holds 3Mi, and its capacity is 2Mi").then_some(()))
     })?;
@@ -217,8 +217,8 @@ fn ephemeral_and_image_volumes(cluster: &Cluster) -> Result<()> {
     let ready = cluster.kubectl(&["wait", "pod/scratch", "--for=condition=Ready", "--timeout=60s"]);
     ready.with_context(|| cluster.kubectl(&["describe", "pod", "scratch"]).unwrap_or_default())?;
     ensure!(cluster.kubectl(&["get", "pvc", "scratch-x"])?.contains("Bound"));
-    let tried = cluster.kubectl(&["exec", "scratch", "--", "sh", "-c", "ls /web; touch /web/x 2>&1 || true"])?;
-    ensure!(tried.contains("busybox") && tried.contains("Read-only"), "{tried}");
+    let output = cluster.kubectl(&["exec", "scratch", "--", "sh", "-c", "ls /web; touch /web/x 2>&1 || true"])?;
+    ensure!(output.contains("busybox") && output.contains("Read-only"), "{output}");
     cluster.kubectl(&["delete", "pod", "scratch"])?;
     cluster.wait("no volume", seconds(60), || Ok(cluster.get("pv")?.is_empty().then_some(())))
 }
@@ -237,10 +237,10 @@ fn volume_deletion(cluster: &Cluster) -> Result<()> {
     };
     ensure!(count() == 2 && cluster.get("persistentvolumes")?.len() == 2, "{} directories", count());
     cluster.kubectl(&["delete", "pvc", "--all", "--wait=false"])?;
-    cluster.wait("the end of the unused one", seconds(30), || Ok((cluster.get("pvc")?.len() == 1).then_some(())))?;
+    cluster.wait("deletion of the unused claim", seconds(30), || Ok((cluster.get("pvc")?.len() == 1).then_some(())))?;
     ensure!(cluster.kubectl(&["exec", "db-0", "--", "cat", "/data/file"])? == "kept\n");
     cluster.kubectl(&["delete", "statefulset", "db"])?;
-    cluster.wait("the end of all volumes", seconds(60), || {
+    cluster.wait("deletion of all volumes", seconds(60), || {
         Ok((cluster.get("persistentvolumes")?.is_empty() && count() == 0).then_some(()))
     })
 }
@@ -283,7 +283,7 @@ spec:
 /// A NetworkPolicy admits the selected pods from both nodes, and no others.
 fn network_policies(cluster: &Cluster) -> Result<()> {
     cluster.apply(POLICY_PODS)?;
-    let calls = |app: &str, reaches: bool| {
+    let wait_reachability = |app: &str, reaches: bool| {
         for caller in cluster.pods_ready(&format!("app={app}"), 2, seconds(60))? {
             let name = caller["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             let call = || cluster.kubectl(&["exec", &name, "--", "curl", "-sf", "-m", "1", "http://shy/"]).is_ok();
@@ -293,26 +293,26 @@ fn network_policies(cluster: &Cluster) -> Result<()> {
         }
         Ok::<_, anyhow::Error>(())
     };
-    calls("stranger", true)?;
+    wait_reachability("stranger", true)?;
     cluster.apply(POLICY)?;
-    calls("stranger", false)?;
-    calls("friend", true)?;
-    traced(cluster, "stranger", Some("no rule of network policy default/shy allows it in"))?;
-    traced(cluster, "friend", None)?;
+    wait_reachability("stranger", false)?;
+    wait_reachability("friend", true)?;
+    check_trace(cluster, "stranger", Some("no rule of network policy default/shy allows it in"))?;
+    check_trace(cluster, "friend", None)?;
     let metrics = cluster.kubectl(&["get", "--raw", "/api/v1/nodes/a/proxy/metrics"])?;
     let programmed = "kubeproxy_network_programming_duration_seconds_count ";
     let count = metrics.lines().find_map(|line| line.strip_prefix(programmed)?.parse::<u32>().ok());
     ensure!(count.is_some_and(|count| count > 0), "{metrics}");
     cluster.kubectl(&["delete", "networkpolicy", "shy"])?;
-    calls("stranger", true)?;
+    wait_reachability("stranger", true)?;
     cluster.kubectl(&["delete", "daemonset,pod,service", "friend", "stranger", "shy", "--ignore-not-found"]).map(drop)
 }
 
 /// Checks that `minik8s trace` reports the expected denial, or none, for clients on both nodes.
-fn traced(cluster: &Cluster, app: &str, denial: Option<&str>) -> Result<()> {
+fn check_trace(cluster: &Cluster, app: &str, denial: Option<&str>) -> Result<()> {
     for caller in cluster.pods_ready(&format!("app={app}"), 2, seconds(60))? {
         let from = format!("default/{}", caller["metadata"]["name"].as_str().unwrap_or_default());
-        let mut command = cluster.x.command(binary()?.to_str().context("a path in UTF-8")?);
+        let mut command = cluster.client_host.command(binary()?.to_str().context("a path in UTF-8")?);
         command.args(["trace", &from, "default/shy:80", "--kubeconfig"]).arg(cluster.kubeconfig());
         let output = command.output()?;
         let [stdout, error] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
@@ -383,10 +383,10 @@ spec: {deviceSelector: {driver: v.com}, taint: {key: broken, effect: NoExecute}}
 /// A device is allocated to one pod at a time, and to none while it is tainted.
 fn dynamic_resources(cluster: &Cluster) -> Result<()> {
     cluster.apply(DEVICES)?;
-    let place = |name: &str, wanted: &str| {
+    let wait_scheduling_result = |name: &str, expected: &str| {
         let path = "jsonpath={.spec.nodeName}{.status.conditions[?(@.type=='PodScheduled')].message}";
-        cluster.wait(&format!("{name}: {wanted}"), seconds(30), || {
-            Ok((cluster.kubectl(&["get", "pod", name, "-o", path])? == wanted).then_some(()))
+        cluster.wait(&format!("{name}: {expected}"), seconds(30), || {
+            Ok((cluster.kubectl(&["get", "pod", name, "-o", path])? == expected).then_some(()))
         })
     };
     for name in ["first", "second"] {
@@ -396,8 +396,8 @@ fn dynamic_resources(cluster: &Cluster) -> Result<()> {
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec: {{{claims}, containers: [{container}]}}"
         ))?;
         match name {
-            "first" => place(name, "a")?,
-            _ => place(name, "0/2 nodes are available: 2 cannot allocate all claims.")?,
+            "first" => wait_scheduling_result(name, "a")?,
+            _ => wait_scheduling_result(name, "0/2 nodes are available: 2 cannot allocate all claims.")?,
         }
     }
     cluster.apply(DEVICE_TAINT)?;
@@ -406,9 +406,9 @@ fn dynamic_resources(cluster: &Cluster) -> Result<()> {
         let rule = cluster.get("devicetaintrules broken")?.remove(0);
         Ok((rule["status"]["conditions"][0]["reason"] == "Completed").then_some(()))
     })?;
-    place("second", "0/2 nodes are available: 2 cannot allocate all claims.")?;
+    wait_scheduling_result("second", "0/2 nodes are available: 2 cannot allocate all claims.")?;
     cluster.kubectl(&["delete", "devicetaintrule", "broken"])?;
-    place("second", "a")?;
+    wait_scheduling_result("second", "a")?;
     cluster.kubectl(&["delete", "pod", "second", "--timeout=30s"])?;
     cluster.wait("no claims", seconds(30), || Ok(cluster.get("resourceclaims")?.is_empty().then_some(())))?;
     cluster.kubectl(&["delete", "deviceclasses,resourceslices,resourceclaimtemplates", "--all"]).map(drop)
@@ -446,7 +446,7 @@ spec:
 fn ingress_routing(cluster: &Cluster) -> Result<()> {
     let address = &cluster.workers[0].host.address;
     let fetch = |scheme: &str, host: &str, path: &str| {
-        cluster.x.sh(&format!("curl -sk --max-time 5 -H 'Host: {host}' {scheme}://{address}{path}"))
+        cluster.client_host.sh(&format!("curl -sk --max-time 5 -H 'Host: {host}' {scheme}://{address}{path}"))
     };
     ensure!(fetch("http", "shop.example.com", "/").is_err());
     for (name, image) in [("front", "nginx:latest"), ("new", "nginx:2")] {
@@ -455,10 +455,10 @@ fn ingress_routing(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["expose", "deployment", "front", "--port=80"])?;
     cluster.apply(SERVICE)?;
     cluster.apply(INGRESS)?;
-    let wait_for_page = |scheme: &str, path: &str, wanted: &str| {
+    let wait_for_page = |scheme: &str, path: &str, expected: &str| {
         cluster.wait("a page", seconds(60), || {
             let page = fetch(scheme, "shop.example.com", path).unwrap_or_default();
-            Ok(page.contains(wanted).then_some(()))
+            Ok(page.contains(expected).then_some(()))
         })
     };
     wait_for_page("http", "/", " saw")?;
@@ -467,7 +467,7 @@ fn ingress_routing(cluster: &Cluster) -> Result<()> {
     ensure!(fetch("http", "other.example.com", "/")?.contains("no Ingress or HTTPRoute matches"));
     // A new pod gets traffic even though connections to the first are pooled.
     cluster.kubectl(&["scale", "deployment", "front", "--replicas=2"])?;
-    cluster.wait("answers of both pods", seconds(60), || {
+    cluster.wait("responses from both pods", seconds(60), || {
         let pages: Vec<String> = (0..8).filter_map(|_| fetch("http", "shop.example.com", "/").ok()).collect();
         let pods: BTreeSet<&str> = pages.iter().filter_map(|page| Some(page.split_once(" saw ")?.0)).collect();
         Ok((pods.len() == 2).then_some(()))
@@ -552,12 +552,13 @@ spec:
 /// The Gateway API works as soon as its CRDs are installed, and each Gateway gets an address.
 fn gateway_routing(cluster: &Cluster) -> Result<()> {
     let address = &cluster.workers[0].host.address;
-    let fetch = |at: &str, header: &str| {
-        let line = format!("curl -s --max-time 5 -H 'Host: shop.example.com' -H '{header}' http://{address}{at}");
-        cluster.x.sh(&line).unwrap_or_default()
+    let fetch = |url_suffix: &str, header: &str| {
+        let line =
+            format!("curl -s --max-time 5 -H 'Host: shop.example.com' -H '{header}' http://{address}{url_suffix}");
+        cluster.client_host.sh(&line).unwrap_or_default()
     };
-    let wait_for_page = |at: &str, header: &str, wanted: &str| {
-        cluster.wait("a page", seconds(60), || Ok(fetch(at, header).contains(wanted).then_some(())))
+    let wait_for_page = |url_suffix: &str, header: &str, expected: &str| {
+        cluster.wait("a page", seconds(60), || Ok(fetch(url_suffix, header).contains(expected).then_some(())))
     };
     cluster.apply(&gateway_crds())?;
     cluster.wait("a class", seconds(60), || {
@@ -569,15 +570,18 @@ fn gateway_routing(cluster: &Cluster) -> Result<()> {
     wait_for_page(":8088/new/things", "version: one", "version-two-saw")?;
     wait_for_page("/", "version: two", "version-two-saw")?;
     cluster.apply(SECOND_GATEWAY)?;
-    let late = cluster.wait("an address of its own", seconds(60), || {
-        let late = cluster.get("gateway late")?.remove(0);
-        let address = late["status"]["addresses"][0]["value"].as_str().map(str::to_owned);
-        Ok(address.filter(|_| condition(&late, "Programmed") == "True"))
+    let second_gateway = cluster.wait("address for the second Gateway", seconds(60), || {
+        let second_gateway = cluster.get("gateway late")?.remove(0);
+        let address = second_gateway["status"]["addresses"][0]["value"].as_str().map(str::to_owned);
+        Ok(address.filter(|_| condition(&second_gateway, "Programmed") == "True"))
     })?;
     let shop = cluster.get("gateway shop")?.remove(0)["status"]["addresses"].take();
-    ensure!(late != *address && shop.to_string().contains(address.as_str()), "{late} beside {shop}");
+    ensure!(
+        second_gateway != *address && shop.to_string().contains(address.as_str()),
+        "{second_gateway} beside {shop}"
+    );
     cluster.wait("the other page", seconds(60), || {
-        let url = format!("http://{late}/");
+        let url = format!("http://{second_gateway}/");
         let page = cluster.kubectl(&["exec", "deployment/front", "--", "curl", "-s", "--max-time", "5", &url]);
         Ok(page.unwrap_or_default().contains("version-two-saw").then_some(()))
     })?;

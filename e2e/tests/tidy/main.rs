@@ -51,7 +51,7 @@ fn files(path: &Path, extension: &str) -> Vec<PathBuf> {
 
 #[test]
 fn crates_have_only_allowed_dependencies() {
-    let ours: Vec<&str> = EDGES.iter().map(|(_, name, _)| *name).collect();
+    let workspace_crates: Vec<&str> = EDGES.iter().map(|(_, name, _)| *name).collect();
     for (folder, name, allowed) in EDGES {
         let manifest = fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a manifest");
         // Dev-dependencies are unrestricted.
@@ -59,7 +59,7 @@ fn crates_have_only_allowed_dependencies() {
             manifest.split("[dependencies]").nth(1).and_then(|d| d.split("\n[").next()).unwrap_or_default();
         for line in dependencies.lines() {
             let used = line.split(['.', ' ', '=']).next().unwrap_or_default();
-            assert!(!ours.contains(&used) || allowed.contains(&used), "{name} must not use {used}");
+            assert!(!workspace_crates.contains(&used) || allowed.contains(&used), "{name} must not use {used}");
         }
     }
 }

@@ -109,8 +109,8 @@ fn impure_uses(source: &str) -> Vec<(usize, &'static str)> {
             test_item_indent = Some(indent);
         } else {
             // `Operand::` is not `rand::`.
-            let starts_word = |at| !code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
-            let used = IMPURE.iter().filter(|word| code.match_indices(**word).any(|(at, _)| starts_word(at)));
+            let starts_word = |offset| !code[..offset].ends_with(|c: char| c.is_alphanumeric() || c == '_');
+            let used = IMPURE.iter().filter(|word| code.match_indices(**word).any(|(offset, _)| starts_word(offset)));
             found.extend(used.map(|word| (number, *word)));
         }
     }

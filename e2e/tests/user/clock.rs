@@ -32,8 +32,8 @@ pub fn step(pid: u32, seconds_ahead: i32) -> Result<()> {
         let memory = File::options().read(true).write(true).open(format!("/proc/{pid}/mem"))?;
         let mut image = vec![0; usize::try_from(end - start)?];
         memory.read_exact_at(&mut image, start)?;
-        let at = start + symbol(&image, b"__vdso_clock_gettime\0").context("the vDSO has no clock_gettime")?;
-        Ok(Some(memory.write_all_at(&code(seconds_ahead), at)?))
+        let address = start + symbol(&image, b"__vdso_clock_gettime\0").context("the vDSO has no clock_gettime")?;
+        Ok(Some(memory.write_all_at(&code(seconds_ahead), address)?))
     })
 }
 
@@ -79,8 +79,8 @@ fn instruction_pointers(pid: u32) -> Result<Option<Vec<u64>>> {
     let mut instruction_pointers = Vec::new();
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         match fs::read_to_string(thread?.path().join("syscall")) {
-            Ok(line) => match line.split_whitespace().last().and_then(|at| at.strip_prefix("0x")) {
-                Some(at) => instruction_pointers.push(u64::from_str_radix(at, 16)?),
+            Ok(line) => match line.split_whitespace().last().and_then(|field| field.strip_prefix("0x")) {
+                Some(hex) => instruction_pointers.push(u64::from_str_radix(hex, 16)?),
                 None => return Ok(None),
             },
             // The thread has exited.
@@ -92,25 +92,27 @@ fn instruction_pointers(pid: u32) -> Result<Option<Vec<u64>>> {
 
 /// Finds a function's offset in a mapped ELF image.
 fn symbol(image: &[u8], name: &[u8]) -> Option<u64> {
-    let number = |at: usize, length: usize| {
-        let bytes = image.get(at..at + length)?;
+    let read_uint = |offset: usize, length: usize| {
+        let bytes = image.get(offset..offset + length)?;
         usize::try_from(bytes.iter().rev().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte))).ok()
     };
     // PT_DYNAMIC, DT_STRTAB and DT_SYMTAB of the kernel's linux/elf.h.
     const DYNAMIC: usize = 2;
     const STRINGS: usize = 5;
     const SYMBOLS: usize = 6;
-    let headers = number(0x20, 8)?;
-    let dynamic = (0..number(0x38, 2)?).map(|i| headers + i * 56).find(|at| number(*at, 4) == Some(DYNAMIC))?;
-    let dynamic = number(dynamic + 8, 8)?;
+    let headers = read_uint(0x20, 8)?;
+    let dynamic =
+        (0..read_uint(0x38, 2)?).map(|i| headers + i * 56).find(|offset| read_uint(*offset, 4) == Some(DYNAMIC))?;
+    let dynamic = read_uint(dynamic + 8, 8)?;
     let table = |tag: usize| {
-        let mut all = (0..).map(|i| dynamic + i * 16).take_while(|at| number(*at, 8).is_some_and(|tag| tag != 0));
-        number(all.find(|at| number(*at, 8) == Some(tag))? + 8, 8)
+        let mut entries =
+            (0..).map(|i| dynamic + i * 16).take_while(|offset| read_uint(*offset, 8).is_some_and(|tag| tag != 0));
+        read_uint(entries.find(|offset| read_uint(*offset, 8) == Some(tag))? + 8, 8)
     };
     let (strings, symbols) = (table(STRINGS)?, table(SYMBOLS)?);
-    let mut all = (1..).map(|i| symbols + i * 24).take_while(|at| at + 24 <= image.len());
-    let found = all.find(|at| {
-        number(*at, 4).and_then(|text| image.get(strings + text..)).is_some_and(|text| text.starts_with(name))
+    let mut entries = (1..).map(|i| symbols + i * 24).take_while(|offset| offset + 24 <= image.len());
+    let found = entries.find(|offset| {
+        read_uint(*offset, 4).and_then(|text| image.get(strings + text..)).is_some_and(|text| text.starts_with(name))
     })?;
-    number(found + 8, 8)?.try_into().ok()
+    read_uint(found + 8, 8)?.try_into().ok()
 }

@@ -10,13 +10,13 @@ pub struct Observed {
     /// The errors of failed requests, by Service and client node.
     pub unreachable: BTreeMap<(String, String), String>,
     /// The server's failing readyz checks.
-    pub failing: Vec<String>,
+    pub failing_checks: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Deployment {
     pub name: String,
-    pub wanted: u64,
+    pub desired: u64,
     pub available: u64,
 }
 
@@ -37,20 +37,20 @@ pub struct Node {
     /// The number of pod network interfaces.
     pub links: usize,
     /// The pod UIDs found on the host, each with where: cgroup, mount, directory or process.
-    pub traces: BTreeSet<(&'static str, String)>,
+    pub pod_resources: BTreeSet<(&'static str, String)>,
     /// Pods whose container has an empty root directory.
-    pub emptied: Vec<String>,
+    pub pods_with_empty_root: Vec<String>,
 }
 
 /// Returns all violated invariants.
 pub fn violations(observed: &Observed) -> Vec<String> {
     let mut found = Vec::new();
-    for check in &observed.failing {
+    for check in &observed.failing_checks {
         found.push(format!("readyz check failed: {check}"));
     }
-    for Deployment { name, wanted, available } in &observed.deployments {
-        if wanted != available {
-            found.push(format!("{name} has {available} pods available of {wanted}"));
+    for Deployment { name, desired, available } in &observed.deployments {
+        if desired != available {
+            found.push(format!("{name} has {available} pods available of {desired}"));
         }
     }
     for ((service, node), error) in &observed.unreachable {
@@ -63,20 +63,20 @@ pub fn violations(observed: &Observed) -> Vec<String> {
 }
 
 fn node_violations(node: &Node, pods: &[Pod]) -> Vec<String> {
-    let here: Vec<&Pod> = pods.iter().filter(|p| p.node == node.name).collect();
+    let local_pods: Vec<&Pod> = pods.iter().filter(|p| p.node == node.name).collect();
     let mut found = Vec::new();
     if !node.ready {
         found.push(format!("{} is not Ready", node.name));
     }
-    for (place, uid) in node.traces.iter().filter(|(_, uid)| here.iter().all(|p| p.uid != *uid)) {
-        found.push(format!("{} has a {place} of pod {uid}, which no longer exists", node.name));
+    for (resource, uid) in node.pod_resources.iter().filter(|(_, uid)| local_pods.iter().all(|p| p.uid != *uid)) {
+        found.push(format!("{} has a {resource} of pod {uid}, which no longer exists", node.name));
     }
-    let active = here.iter().filter(|p| p.is_active).count();
+    let active = local_pods.iter().filter(|p| p.is_active).count();
     if node.links != active {
-        let names: Vec<&str> = here.iter().filter(|p| p.is_active).map(|p| p.name.as_str()).collect();
+        let names: Vec<&str> = local_pods.iter().filter(|p| p.is_active).map(|p| p.name.as_str()).collect();
         found.push(format!("{} has {} links for {active} pods: {}", node.name, node.links, names.join(", ")));
     }
-    for pod in &node.emptied {
+    for pod in &node.pods_with_empty_root {
         found.push(format!("{pod} on {} has lost its files", node.name));
     }
     found
@@ -94,9 +94,9 @@ mod tests {
     fn healthy() -> Observed {
         let pod = Pod { name: "p".into(), uid: "u".into(), node: "a".into(), is_active: true };
         let finished = Pod { name: "f".into(), uid: "f".into(), node: "a".into(), is_active: false };
-        let traces = [("mount", "u".to_owned()), ("cgroup", "f".to_owned())].into();
-        let node = Node { name: "a".into(), ready: true, links: 1, traces, emptied: Vec::new() };
-        let deployment = Deployment { name: "d".into(), wanted: 1, available: 1 };
+        let pod_resources = [("mount", "u".to_owned()), ("cgroup", "f".to_owned())].into();
+        let node = Node { name: "a".into(), ready: true, links: 1, pod_resources, pods_with_empty_root: Vec::new() };
+        let deployment = Deployment { name: "d".into(), desired: 1, available: 1 };
         Observed { deployments: vec![deployment], pods: vec![pod, finished], nodes: vec![node], ..Observed::default() }
     }
 
@@ -107,10 +107,10 @@ mod tests {
         let changes: [(Change, &str); 7] = [
             (|s| s.nodes[0].ready = false, "a is not Ready"),
             (|s| s.nodes[0].links = 2, "a has 2 links for 1 pods: p"),
-            (|s| s.nodes[0].emptied.push("p".into()), "p on a has lost its files"),
+            (|s| s.nodes[0].pods_with_empty_root.push("p".into()), "p on a has lost its files"),
             (|s| s.pods[0].uid = "v".into(), "a has a mount of pod u, which no longer exists"),
             (|s| s.deployments[0].available = 0, "d has 0 pods available of 1"),
-            (|s| s.failing.push("[-]cache failed".into()), "readyz check failed: [-]cache failed"),
+            (|s| s.failing_checks.push("[-]cache failed".into()), "readyz check failed: [-]cache failed"),
             (
                 |s| drop(s.unreachable.insert(("d".into(), "a".into()), "timeout".into())),
                 "d is unreachable from a: timeout",
@@ -124,15 +124,15 @@ mod tests {
         // A pod that is on another node must leave nothing behind on this one.
         let mut moved = healthy();
         moved.pods[0].node = "b".into();
-        assert_eq!(violations(&moved).len(), 2, "a trace and a link");
+        assert_eq!(violations(&moved).len(), 2, "a leaked mount and a leaked link");
     }
 
     #[test]
     fn server_errors_are_not_acceptable() {
-        let fair: Vec<u16> = [0, 200, 201, 400, 404, 409, 413, 422, 429, 499, 500, 503]
+        let acceptable: Vec<u16> = [0, 200, 201, 400, 404, 409, 413, 422, 429, 499, 500, 503]
             .into_iter()
             .filter(|c| is_acceptable(*c))
             .collect();
-        assert_eq!(fair, [200, 201, 400, 404, 409, 413, 422, 429, 499]);
+        assert_eq!(acceptable, [200, 201, 400, 404, 409, 413, 422, 429, 499]);
     }
 }

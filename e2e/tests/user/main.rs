@@ -29,17 +29,17 @@ use anyhow::{Context, Result};
 
 use plan::{Rounds, Size};
 
-const SECONDS: u64 = 60;
+const DEFAULT_SECONDS: u64 = 60;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
 #[test]
 fn random_actions_keep_the_cluster_consistent() -> Result<()> {
-    let seconds = number("USER_SECONDS").unwrap_or(SECONDS);
+    let seconds = env_number("USER_SECONDS").unwrap_or(DEFAULT_SECONDS);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-    let seed = number("USER_SEED").unwrap_or(now.as_secs());
+    let seed = env_number("USER_SEED").unwrap_or(now.as_secs());
     let replay = format!("USER_SECONDS={seconds} USER_SEED={seed} cargo test -p e2e --test user -- --nocapture");
     eprintln!("to reproduce:  {replay}");
     let mut user = run::User::start()?;

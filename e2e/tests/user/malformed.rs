@@ -19,7 +19,7 @@ impl Body {
     pub fn text(&self) -> String {
         match self {
             Body::Text(text) => (*text).to_owned(),
-            Body::Long(before, part, times, after) => format!("{before}{}{after}", part.repeat(*times)),
+            Body::Long(prefix, part, count, suffix) => format!("{prefix}{}{suffix}", part.repeat(*count)),
         }
     }
 }

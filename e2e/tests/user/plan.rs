@@ -131,12 +131,12 @@ pub struct Rounds {
     rng: Rng,
     size: Size,
     deck: Vec<Action>,
-    begun: bool,
+    has_started: bool,
 }
 
 impl Rounds {
     pub fn new(seed: u64, size: Size) -> Rounds {
-        Rounds { rng: Rng::with_seed(seed), size, deck: Vec::new(), begun: false }
+        Rounds { rng: Rng::with_seed(seed), size, deck: Vec::new(), has_started: false }
     }
 
     fn draw(&mut self) -> Action {
@@ -144,8 +144,8 @@ impl Rounds {
             if let Some(action) = self.deck.pop() {
                 return action;
             }
-            for (make, times) in DECK {
-                self.deck.extend((0..*times).map(|_| make(&mut self.rng, &self.size)));
+            for (make, count) in DECK {
+                self.deck.extend((0..*count).map(|_| make(&mut self.rng, &self.size)));
             }
             self.rng.shuffle(&mut self.deck);
         }
@@ -157,8 +157,8 @@ impl Iterator for Rounds {
 
     /// The first round starts by deploying an application, so that there is something to break.
     fn next(&mut self) -> Option<Vec<Action>> {
-        let first = (!self.begun).then_some(Action::Apply { app: 0, replicas: 3 });
-        self.begun = true;
+        let first = (!self.has_started).then_some(Action::Apply { app: 0, replicas: 3 });
+        self.has_started = true;
         let rest: Vec<Action> = (0..ACTIONS_PER_ROUND).map(|_| self.draw()).collect();
         Some(first.into_iter().chain(rest).collect())
     }
@@ -174,11 +174,11 @@ mod tests {
         let rounds = |seed| Rounds::new(seed, size).take(5).collect::<Vec<_>>();
         assert_eq!(rounds(7), rounds(7));
         assert_ne!(rounds(7), rounds(8));
-        let all: Vec<Action> = rounds(7).concat();
-        let deck: usize = DECK.iter().map(|(_, times)| times).sum();
-        assert!(all.len() > deck, "the rounds do not cover a full deck");
-        assert!(all.iter().any(|a| matches!(a, Action::DeleteNode { .. })));
-        assert!(all.iter().any(|a| matches!(a, Action::DiskFull { .. })));
-        assert!(all.iter().any(|a| matches!(a, Action::Clock { .. })));
+        let actions: Vec<Action> = rounds(7).concat();
+        let deck: usize = DECK.iter().map(|(_, count)| count).sum();
+        assert!(actions.len() > deck, "the rounds do not cover a full deck");
+        assert!(actions.iter().any(|a| matches!(a, Action::DeleteNode { .. })));
+        assert!(actions.iter().any(|a| matches!(a, Action::DiskFull { .. })));
+        assert!(actions.iter().any(|a| matches!(a, Action::Clock { .. })));
     }
 }

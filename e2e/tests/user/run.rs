@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, mem::ManuallyDrop, time::Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use e2e::{
     Cluster,
-    host::{binary, sh, text},
+    host::{binary, sh, stdout_of},
     wait::seconds,
 };
 
@@ -71,11 +71,11 @@ spec:
 }
 
 /// Moves the data directory of a stopped process to its own disk.
-fn own_disk(cluster: &Cluster, name: &str) -> Result<ManuallyDrop<Disk>> {
-    let (dir, aside) = (cluster.path(name), cluster.path(&format!("{name}-aside")));
-    fs::rename(&dir, &aside)?;
+fn move_to_own_disk(cluster: &Cluster, name: &str) -> Result<ManuallyDrop<Disk>> {
+    let (dir, backup) = (cluster.path(name), cluster.path(&format!("{name}-aside")));
+    fs::rename(&dir, &backup)?;
     let disk = Disk::new(cluster.dir.path(), name)?;
-    sh(&format!("cp -a {}/. {}/ && rm -rf {}", aside.display(), dir.display(), aside.display()))?;
+    sh(&format!("cp -a {}/. {}/ && rm -rf {}", backup.display(), dir.display(), backup.display()))?;
     Ok(ManuallyDrop::new(disk))
 }
 
@@ -84,7 +84,7 @@ impl User {
         let mut cluster = Cluster::start("user", &NODES)?;
         cluster.stop_agent(0)?;
         cluster.stop_server()?;
-        let disks = [own_disk(&cluster, "m")?, own_disk(&cluster, NODES[0])?];
+        let disks = [move_to_own_disk(&cluster, "m")?, move_to_own_disk(&cluster, NODES[0])?];
         cluster.start_server()?;
         cluster.start_agent(0)?;
         cluster.wait_nodes_ready()?;
@@ -95,7 +95,7 @@ impl User {
 
     pub fn round(&mut self, number: usize, actions: &[Action]) -> Result<()> {
         for action in actions {
-            let begun = Instant::now();
+            let started = Instant::now();
             let description = match action {
                 Action::Malformed { body } => {
                     let MalformedRequest { method, path, .. } = malformed::BODIES[*body];
@@ -104,9 +104,9 @@ impl User {
                 _ => format!("{action:?}"),
             };
             self.act(action).with_context(|| description.clone())?;
-            eprintln!("round {number}: {description}, {} ms", begun.elapsed().as_millis());
+            eprintln!("round {number}: {description}, {} ms", started.elapsed().as_millis());
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let marker = format!("marker-{number}");
         self.cluster.apply(&service(&marker, STEADY))?;
         self.cluster.wait("converged cluster", seconds(CONVERGE_SECONDS), || {
@@ -114,7 +114,7 @@ impl User {
             if found.is_empty() { Ok(Some(())) } else { Err(anyhow!("{}", found.join("\n"))) }
         })?;
         self.cluster.kubectl(&["delete", "service", &marker])?;
-        eprintln!("round {number}: converged after {} ms", begun.elapsed().as_millis());
+        eprintln!("round {number}: converged after {} ms", started.elapsed().as_millis());
         Ok(())
     }
 
@@ -122,8 +122,8 @@ impl User {
         match *action {
             Action::Apply { app, replicas } => self.apply(app, replicas),
             Action::Scale { app, replicas } if self.apps.contains(&app) => {
-                let (what, replicas) = (format!("deployment/{}", name(app)), format!("--replicas={replicas}"));
-                self.cluster.kubectl(&["scale", &what, &replicas]).map(drop)
+                let (target, replicas) = (format!("deployment/{}", name(app)), format!("--replicas={replicas}"));
+                self.cluster.kubectl(&["scale", &target, &replicas]).map(drop)
             }
             Action::Scale { app, replicas } => self.apply(app, replicas),
             Action::DeletePods { app } => {
@@ -139,24 +139,24 @@ impl User {
             Action::Malformed { body } => self.bad_request(&malformed::BODIES[body]),
             Action::Images { node } => self.images(node),
             Action::DeleteNode { node } => self.cluster.kubectl(&["delete", "node", NODES[node]]).map(drop),
-            Action::RestartAgent { node, mode: how } => {
-                match how {
+            Action::RestartAgent { node, mode: stop_mode } => {
+                match stop_mode {
                     StopMode::Stop => self.cluster.stop_agent(node)?,
                     StopMode::Kill => self.cluster.kill_agent(node)?,
                 }
                 self.cluster.start_agent(node)
             }
-            Action::RestartServer { mode: how } => {
-                match how {
+            Action::RestartServer { mode: stop_mode } => {
+                match stop_mode {
                     StopMode::Stop => self.cluster.stop_server()?,
                     StopMode::Kill => self.cluster.kill_server()?,
                 }
                 self.cluster.start_server()
             }
-            Action::DiskFull { victim: Victim::Server } => self.full_server(),
-            Action::DiskFull { victim: Victim::Node } => self.full_node(),
+            Action::DiskFull { victim: Victim::Server } => self.fill_server_disk(),
+            Action::DiskFull { victim: Victim::Node } => self.fill_node_disk(),
             Action::Clock { .. } if !clock::CAN_STEP => Ok(()),
-            Action::Clock { victim: Victim::Server, seconds_ahead } => self.step_server(seconds_ahead),
+            Action::Clock { victim: Victim::Server, seconds_ahead } => self.step_server_clock(seconds_ahead),
             Action::Clock { victim: Victim::Node, seconds_ahead } => {
                 clock::step(self.cluster.agent_pid(0)?, seconds_ahead)
             }
@@ -181,24 +181,24 @@ impl User {
     }
 
     /// Sends the body with curl, because kubectl would reject most of these on the client.
-    fn bad_request(&self, bad_request: &MalformedRequest) -> Result<()> {
+    fn bad_request(&self, malformed: &MalformedRequest) -> Result<()> {
         let app = self.apps.first().map_or_else(|| STEADY.to_owned(), |app| name(*app));
-        let path = bad_request.path.replace("{app}", &app).replace("{node}", NODES[1]);
+        let path = malformed.path.replace("{app}", &app).replace("{node}", NODES[1]);
         let file = self.cluster.path("odd-body");
-        fs::write(&file, bad_request.body.text())?;
-        let response = self.cluster.x.sh(&format!(
+        fs::write(&file, malformed.body.text())?;
+        let response = self.cluster.client_host.sh(&format!(
             "curl -sk -m 20 -o {answer} -w '%{{http_code}}' --cert {cert} -X {method} -H 'content-type: {kind}' \
              --data-binary @{file} https://{server}:6443{path} || true",
             answer = self.cluster.path("odd-answer").display(),
             cert = self.certificate,
-            method = bad_request.method,
-            kind = bad_request.content_type,
+            method = malformed.method,
+            kind = malformed.content_type,
             file = file.display(),
-            server = self.cluster.m.address,
+            server = self.cluster.server_host.address,
         ))?;
-        let code: u16 = response.trim().parse().with_context(|| format!("curl said {response:?}"))?;
+        let code: u16 = response.trim().parse().with_context(|| format!("curl printed {response:?}"))?;
         let body = || fs::read_to_string(self.cluster.path("odd-answer")).unwrap_or_default();
-        ensure!(is_acceptable(code), "the server answered {code}: {}", body());
+        ensure!(is_acceptable(code), "the server responded with {code}: {}", body());
         Ok(())
     }
 
@@ -208,14 +208,14 @@ impl User {
         for verb in [&["rm", IMAGE][..], &["gc"]] {
             let mut command = self.cluster.workers[node].host.command(binary()?.to_str().context("a path in UTF-8")?);
             command.arg("image").arg("--data-dir").arg(&data).arg("--run-dir").arg(&run).args(verb);
-            let body = text(command.output()?, "minik8s image");
-            eprintln!("image {}: {}", verb.join(" "), body.unwrap_or_else(|e| format!("{e:#}")).trim());
+            let output = stdout_of(command.output()?, "minik8s image");
+            eprintln!("image {}: {}", verb.join(" "), output.unwrap_or_else(|e| format!("{e:#}")).trim());
         }
         Ok(())
     }
 
     /// Fills the server's disk, and checks that it recovers once there is space again.
-    fn full_server(&mut self) -> Result<()> {
+    fn fill_server_disk(&mut self) -> Result<()> {
         self.disks[0].fill()?;
         // The write may or may not be acknowledged. Either is fine, as long as no acknowledged write is lost.
         let _ = self.cluster.kubectl(&[
@@ -231,21 +231,21 @@ impl User {
         self.cluster.start_server()
     }
 
-    fn step_server(&self, seconds_ahead: i32) -> Result<()> {
+    fn step_server_clock(&self, seconds_ahead: i32) -> Result<()> {
         clock::step(self.cluster.server_pid()?, seconds_ahead)?;
         let args = ["create", "namespace", "x", "--dry-run=server", "-o", "jsonpath={.metadata.creationTimestamp}"];
-        let description = self.cluster.kubectl(&args)?;
-        let offset = self.cluster.x.sh(&format!("echo $(($(date -d {description} +%s) - $(date +%s)))"))?;
+        let server_time = self.cluster.kubectl(&args)?;
+        let offset = self.cluster.client_host.sh(&format!("echo $(($(date -d {server_time} +%s) - $(date +%s)))"))?;
         let offset: i32 = offset.trim().parse()?;
         ensure!((offset - seconds_ahead).abs() < 20, "the server's clock is {offset} s ahead");
         Ok(())
     }
 
-    fn full_node(&mut self) -> Result<()> {
+    fn fill_node_disk(&mut self) -> Result<()> {
         self.disks[1].fill()?;
         // The node must recover from whatever fails now. It may also free some space itself.
-        let done = self.apply(0, 4).and_then(|()| self.cluster.kubectl(&["get", "pods"]).map(drop));
+        let result = self.apply(0, 4).and_then(|()| self.cluster.kubectl(&["get", "pods"]).map(drop));
         self.disks[1].free_space()?;
-        done
+        result
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use api::{
     net::{
         cidr::Cidr,
-        ip_family::{Family, OfFamily},
+        ip_family::{Family, HasIpFamily},
     },
     util::hollow::HOLLOW,
 };
@@ -39,9 +39,9 @@ const SILENT_FAILURE_THRESHOLD: u32 = 8;
 pub struct Target {
     pub node: String,
     pub peer: Peer,
-    pub way: RouteKind,
+    pub route: RouteKind,
     /// This node.
-    pub own: Peer,
+    pub local: Peer,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,25 +62,25 @@ pub fn is_eligible(node: &Node) -> bool {
 }
 
 /// Selects the peers to probe. `links` are this node's directly connected networks.
-pub fn targets<'a>(own: &Node, nodes: impl Iterator<Item = &'a Node>, links: &[Cidr]) -> Vec<Target> {
-    let name = object::name(own);
-    let mut others: Vec<&Node> = nodes.filter(|node| is_eligible(own) && is_eligible(node)).collect();
-    others.retain(|node| object::name(*node) != name);
+pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, links: &[Cidr]) -> Vec<Target> {
+    let name = object::name(local_node);
+    let mut peers: Vec<&Node> = nodes.filter(|node| is_eligible(local_node) && is_eligible(node)).collect();
+    peers.retain(|node| object::name(*node) != name);
     // Rendezvous hashing: adding or removing a node changes at most one selection.
-    others.sort_by_cached_key(|node| BuildHasherDefault::<DefaultHasher>::new().hash_one((name, object::name(*node))));
+    peers.sort_by_cached_key(|node| BuildHasherDefault::<DefaultHasher>::new().hash_one((name, object::name(*node))));
     let target = |node: &Node, family| {
-        let encrypted = wireguard::plan::route_kind(own, node);
+        let encrypted = wireguard::plan::route_kind(local_node, node);
         // One WireGuard session, between the primary-family addresses, carries both families.
-        if encrypted.is_some() && routes::pod_cidrs(own)?.first().family() != family {
+        if encrypted.is_some() && routes::pod_cidrs(local_node)?.first().family() != family {
             return None;
         }
-        let (own, peer) = (routes::peer(own, family)?, routes::peer(node, family)?);
-        let (_, way) = *routes::plan(std::slice::from_ref(&peer), own.ip, links).to.get(&peer.pods)?;
-        Some(Target { node: object::name(node).to_owned(), peer, way: encrypted.unwrap_or(way), own })
+        let (local, peer) = (routes::peer(local_node, family)?, routes::peer(node, family)?);
+        let (_, route) = *routes::plan(std::slice::from_ref(&peer), local.ip, links).to.get(&peer.pods)?;
+        Some(Target { node: object::name(node).to_owned(), peer, route: encrypted.unwrap_or(route), local })
     };
-    let both =
-        others.into_iter().take(MAX_PEERS).flat_map(|node| [Family::V4, Family::V6].map(|family| target(node, family)));
-    both.flatten().collect()
+    let candidates =
+        peers.into_iter().take(MAX_PEERS).flat_map(|node| [Family::V4, Family::V6].map(|family| target(node, family)));
+    candidates.flatten().collect()
 }
 
 /// Returns the delay before the next probe after `failures` consecutive failures.
@@ -91,7 +91,7 @@ pub fn backoff(failures: u32) -> Duration {
 impl Target {
     /// Returns the largest packet size on this route for a link with the given MTU.
     pub fn full_size(&self, mtu: u32) -> u32 {
-        match self.way {
+        match self.route {
             RouteKind::Direct | RouteKind::Closed => mtu,
             RouteKind::WireGuard { .. } => mtu.saturating_sub(wireguard::plan::overhead(Family::of(self.peer.ip))),
             RouteKind::Vxlan => mtu.saturating_sub(route_sync::overhead(Family::of(self.peer.ip))),
@@ -99,37 +99,38 @@ impl Target {
     }
 
     /// Returns the event to record, if the result differs from `reported` and has persisted for long enough.
-    pub fn event(&self, found: ProbeResult, failures: u32, reported: ProbeResult) -> Option<EventNote> {
-        let (Target { node, peer, way, own }, port) = (self, route_sync::PORT);
+    pub fn event(&self, result: ProbeResult, failures: u32, reported: ProbeResult) -> Option<EventNote> {
+        let (Target { node, peer, route, local }, port) = (self, route_sync::PORT);
         let (pods, between) =
-            (format!("pods on node {node} ({})", peer.ip), format!("between {} and {}", own.ip, peer.ip));
-        let blocked = match way {
+            (format!("pods on node {node} ({})", peer.ip), format!("between {} and {}", local.ip, peer.ip));
+        let blocked = match route {
             RouteKind::Vxlan => format!("UDP port {port} {between} is blocked"),
             RouteKind::WireGuard { port } => format!("UDP port {port} {between} is blocked"),
             RouteKind::Closed => "only one of the two nodes has --wireguard".to_owned(),
             RouteKind::Direct => format!(
                 "packets from {} to {} or back are dropped {between}, by a firewall or a source/destination check",
-                own.pods, peer.pods
+                local.pods, peer.pods
             ),
         };
-        let unreached =
+        let unreachable =
             |reason: String| EventNote::warning("PodNetworkUnreachable", format!("{pods} are unreachable{reason}"));
-        let (threshold, note) = match found {
+        let (threshold, note) = match result {
             ProbeResult::Reached => {
                 (0, EventNote::normal("PodNetworkReachable", format!("{pods} are reachable again")))
             }
             ProbeResult::TooLarge(size) => (
                 FAILURE_THRESHOLD,
-                unreached(format!(
+                unreachable(format!(
                     " for packets of {size} bytes: set the MTU of both nodes' interfaces to that of the path {between}"
                 )),
             ),
-            ProbeResult::Blocked => (FAILURE_THRESHOLD, unreached(format!(": {blocked}"))),
-            ProbeResult::Silent => {
-                (SILENT_FAILURE_THRESHOLD, unreached(format!(", and so is its agent: the node is down, or {blocked}")))
-            }
+            ProbeResult::Blocked => (FAILURE_THRESHOLD, unreachable(format!(": {blocked}"))),
+            ProbeResult::Silent => (
+                SILENT_FAILURE_THRESHOLD,
+                unreachable(format!(", and so is its agent: the node is down, or {blocked}")),
+            ),
         };
-        (found != reported && failures >= threshold).then_some(note)
+        (result != reported && failures >= threshold).then_some(note)
     }
 
     /// Returns the peer's gateway address in its pod CIDR.
@@ -162,16 +163,16 @@ mod tests {
         ];
         let nodes: Vec<Node> = real.iter().map(|(name, ip, ready)| node(name, ip, ready)).chain([hollow]).collect();
         assert_eq!(targets(&nodes[3], nodes.iter(), &[]), [], "a node that is not Ready has no targets");
-        let mut all = targets(&nodes[0], nodes.iter(), &["10.0.0.0/24".parse().unwrap()]);
-        all.sort();
-        all
+        let mut all_targets = targets(&nodes[0], nodes.iter(), &["10.0.0.0/24".parse().unwrap()]);
+        all_targets.sort();
+        all_targets
     }
 
     #[test]
     fn probes_only_ready_real_nodes() {
-        let shown = |it: &Target| format!("{} {} {:?} {}", it.node, it.gateway(), it.way, it.full_size(1500));
+        let describe = |it: &Target| format!("{} {} {:?} {}", it.node, it.gateway(), it.route, it.full_size(1500));
         assert_eq!(
-            targets_of_a().iter().map(shown).collect::<Vec<_>>(),
+            targets_of_a().iter().map(describe).collect::<Vec<_>>(),
             ["b 10.244.3.1 Direct 1500", "c 10.244.4.1 Vxlan 1450"]
         );
     }
@@ -184,64 +185,64 @@ mod tests {
             let identity = wireguard::plan::Identity { key: [key; 32], port: 51821 };
             node.metadata.annotations = Some([(wireguard::plan::ANNOTATION.to_owned(), identity.to_string())].into());
         }
-        let mut all = targets(&nodes[0], nodes.iter(), &[]);
-        all.sort();
+        let mut all_targets = targets(&nodes[0], nodes.iter(), &[]);
+        all_targets.sort();
         let message =
             |it: &Target| it.event(ProbeResult::Blocked, FAILURE_THRESHOLD, ProbeResult::Reached).unwrap().message;
         let expected = [
             "pods on node b (10.0.0.3) are unreachable: UDP port 51821 between 10.0.0.2 and 10.0.0.3 is blocked",
             "pods on node c (10.0.0.4) are unreachable: only one of the two nodes has --wireguard",
         ];
-        assert_eq!(all.iter().map(message).collect::<Vec<_>>(), expected);
-        assert_eq!(all[0].full_size(1500), 1440);
+        assert_eq!(all_targets.iter().map(message).collect::<Vec<_>>(), expected);
+        assert_eq!(all_targets[0].full_size(1500), 1440);
     }
 
     #[test]
     fn probes_are_spread_evenly() {
         let nodes: Vec<Node> = (0..250).map(|n| node(&format!("node-{n}"), &format!("10.0.0.{n}"), "True")).collect();
         let mut probed = std::collections::BTreeMap::<String, usize>::new();
-        for own in &nodes {
-            let all = targets(own, nodes.iter(), &[]);
-            assert_eq!(all.len(), MAX_PEERS);
-            all.into_iter().for_each(|target| *probed.entry(target.node).or_default() += 1);
+        for local in &nodes {
+            let all_targets = targets(local, nodes.iter(), &[]);
+            assert_eq!(all_targets.len(), MAX_PEERS);
+            all_targets.into_iter().for_each(|target| *probed.entry(target.node).or_default() += 1);
         }
-        assert!(probed.len() == nodes.len() && probed.values().all(|times| *times <= 3 * MAX_PEERS), "{probed:?}");
+        assert!(probed.len() == nodes.len() && probed.values().all(|count| *count <= 3 * MAX_PEERS), "{probed:?}");
     }
 
     #[test]
     fn persistent_result_is_reported_once() {
-        let [near, far] = &targets_of_a()[..] else { panic!("two targets") };
+        let [direct, tunneled] = &targets_of_a()[..] else { panic!("two targets") };
         let port = "UDP port 8472 between 10.0.0.2 and 10.0.1.4 is blocked";
         let warning = |text: String| Some(EventNote::warning("PodNetworkUnreachable", format!("pods on node {text}")));
         let dropped = "b (10.0.0.3) are unreachable: packets from 10.244.2.0/24 to 10.244.3.0/24 or back are dropped between \
             10.0.0.2 and 10.0.0.3, by a firewall or a source/destination check";
         let large = "c (10.0.1.4) are unreachable for packets of 1450 bytes: set the MTU of both nodes' interfaces to that of \
             the path between 10.0.0.2 and 10.0.1.4";
-        let again = EventNote::normal("PodNetworkReachable", "pods on node c (10.0.1.4) are reachable again");
-        for (target, found, failures, reported, expected) in [
-            (far, ProbeResult::Reached, 0, ProbeResult::Reached, None),
-            (far, ProbeResult::Blocked, 3, ProbeResult::Reached, None),
+        let recovered = EventNote::normal("PodNetworkReachable", "pods on node c (10.0.1.4) are reachable again");
+        for (target, result, failures, reported, expected) in [
+            (tunneled, ProbeResult::Reached, 0, ProbeResult::Reached, None),
+            (tunneled, ProbeResult::Blocked, 3, ProbeResult::Reached, None),
             (
-                far,
+                tunneled,
                 ProbeResult::Blocked,
                 4,
                 ProbeResult::Reached,
                 warning(format!("c (10.0.1.4) are unreachable: {port}")),
             ),
-            (far, ProbeResult::Blocked, 5, ProbeResult::Blocked, None),
-            (near, ProbeResult::Blocked, 4, ProbeResult::Reached, warning(dropped.to_owned())),
-            (far, ProbeResult::TooLarge(1450), 5, ProbeResult::Blocked, warning(large.to_owned())),
-            (far, ProbeResult::Silent, 7, ProbeResult::Reached, None),
+            (tunneled, ProbeResult::Blocked, 5, ProbeResult::Blocked, None),
+            (direct, ProbeResult::Blocked, 4, ProbeResult::Reached, warning(dropped.to_owned())),
+            (tunneled, ProbeResult::TooLarge(1450), 5, ProbeResult::Blocked, warning(large.to_owned())),
+            (tunneled, ProbeResult::Silent, 7, ProbeResult::Reached, None),
             (
-                far,
+                tunneled,
                 ProbeResult::Silent,
                 8,
                 ProbeResult::Reached,
                 warning(format!("c (10.0.1.4) are unreachable, and so is its agent: the node is down, or {port}")),
             ),
-            (far, ProbeResult::Reached, 0, ProbeResult::Silent, Some(again)),
+            (tunneled, ProbeResult::Reached, 0, ProbeResult::Silent, Some(recovered)),
         ] {
-            assert_eq!(target.event(found, failures, reported), expected, "{found:?} {failures} {reported:?}");
+            assert_eq!(target.event(result, failures, reported), expected, "{result:?} {failures} {reported:?}");
         }
         assert_eq!([1, 2, 6, 7, u32::MAX].map(|failures| backoff(failures).as_secs()), [1, 2, 32, 60, 60]);
     }

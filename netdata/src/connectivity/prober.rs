@@ -65,25 +65,24 @@ impl Prober<'_> {
         loop {
             heartbeat.beat();
             changes.skip();
-            let begin = ProbeState { failures: 0, due: Some(Instant::now()) };
-            let with_progress = |target: Target| (target.clone(), targets.get(&target).copied().unwrap_or(begin));
-            targets = self.targets().await.into_iter().map(with_progress).collect();
+            let initial = ProbeState { failures: 0, due: Some(Instant::now()) };
+            let with_state = |target: Target| (target.clone(), targets.get(&target).copied().unwrap_or(initial));
+            targets = self.targets().await.into_iter().map(with_state).collect();
             reported.retain(|(node, _), _| self.nodes.get("", node).is_some());
-            let due = targets.iter_mut().filter(|(_, progress)| progress.due.is_some_and(|due| Some(due) <= begin.due));
-            let probes = due.map(|(target, progress)| async move { (self.probe(target).await, target, progress) });
-            for (found, target, progress) in join_all(probes).await {
-                let failures = if found == ProbeResult::Reached { 0 } else { progress.failures.saturating_add(1) };
-                *progress =
-                    ProbeState { failures, due: (failures > 0).then(|| Instant::now() + plan::backoff(failures)) };
-                let last =
+            let due = targets.iter_mut().filter(|(_, state)| state.due.is_some_and(|due| Some(due) <= initial.due));
+            let probes = due.map(|(target, state)| async move { (self.probe(target).await, target, state) });
+            for (result, target, state) in join_all(probes).await {
+                let failures = if result == ProbeResult::Reached { 0 } else { state.failures.saturating_add(1) };
+                *state = ProbeState { failures, due: (failures > 0).then(|| Instant::now() + plan::backoff(failures)) };
+                let last_reported =
                     reported.entry((target.node.clone(), Family::of(target.peer.ip))).or_insert(ProbeResult::Reached);
-                if let Some(note) = target.event(found, failures, *last) {
-                    *last = found;
+                if let Some(note) = target.event(result, failures, *last_reported) {
+                    *last_reported = result;
                     tracing::warn!("{}", note.message);
                     (self.record_event)(note);
                 }
             }
-            let next = targets.values().filter_map(|progress| progress.due).min();
+            let next = targets.values().filter_map(|state| state.due).min();
             let is_due = async {
                 match next {
                     Some(next) => sleep_until(next).await,
@@ -98,23 +97,24 @@ impl Prober<'_> {
     }
 
     async fn targets(&self) -> Vec<Target> {
-        let (Some(own), Ok(links)) = (self.nodes.get("", self.node_name), RouteSyncer::local_links(self.links).await)
+        let (Some(local_node), Ok(links)) =
+            (self.nodes.get("", self.node_name), RouteSyncer::local_links(self.links).await)
         else {
             return Vec::new();
         };
-        plan::targets(&own, self.nodes.list().iter().map(Arc::as_ref), &links)
+        plan::targets(&local_node, self.nodes.list().iter().map(Arc::as_ref), &links)
     }
 
     async fn probe(&self, target: &Target) -> ProbeResult {
         let gateway = target.gateway();
         if !ping_succeeds(gateway, SMALL_PACKET_BYTES).await {
-            let found = self.probe_tcp(target).await;
+            let result = self.probe_tcp(target).await;
             // Either the peer ignores pings or the route has only just come up.
-            if found != ProbeResult::Reached || !ping_succeeds(gateway, SMALL_PACKET_BYTES).await {
-                return found;
+            if result != ProbeResult::Reached || !ping_succeeds(gateway, SMALL_PACKET_BYTES).await {
+                return result;
             }
         }
-        let size = target.full_size(self.links.mtu_of(target.own.ip).await.ok().flatten().unwrap_or(DEFAULT_MTU));
+        let size = target.full_size(self.links.mtu_of(target.local.ip).await.ok().flatten().unwrap_or(DEFAULT_MTU));
         if ping_succeeds(gateway, size).await { ProbeResult::Reached } else { ProbeResult::TooLarge(size) }
     }
 
@@ -124,8 +124,8 @@ impl Prober<'_> {
         let Some(agent) = self.nodes.get("", &target.node).as_deref().and_then(kubelet_endpoint) else {
             return ProbeResult::Silent;
         };
-        let call = |to: SocketAddr| timeout(PROBE_TIMEOUT, TcpStream::connect(to).map_err(|error| error.kind()));
-        match tokio::join!(call((target.gateway(), agent.port()).into()), call(agent)) {
+        let connect = |to: SocketAddr| timeout(PROBE_TIMEOUT, TcpStream::connect(to).map_err(|error| error.kind()));
+        match tokio::join!(connect((target.gateway(), agent.port()).into()), connect(agent)) {
             (Ok(Ok(_) | Err(io::ErrorKind::ConnectionRefused)), _) => ProbeResult::Reached,
             (_, Ok(Ok(_))) => ProbeResult::Blocked,
             _ => ProbeResult::Silent,

@@ -47,7 +47,7 @@ struct Generation {
 #[derive(Clone, Debug)]
 struct CacheEntry {
     response: Arc<[u8]>,
-    since: Instant,
+    stored_at: Instant,
     ttl: Duration,
 }
 
@@ -68,11 +68,11 @@ impl Cache {
 
     /// Stores a response if it is cacheable.
     pub fn put(&mut self, query: &[u8], response: &Message, now: Instant) {
-        let Some(lasts) = cache_ttl(response) else { return };
+        let Some(ttl) = cache_ttl(response) else { return };
         let Ok(bytes) = response.to_vec() else { return };
         self.old.take(query);
         self.new.take(query);
-        self.insert(query.into(), CacheEntry { response: bytes.into(), since: now, ttl: lasts });
+        self.insert(query.into(), CacheEntry { response: bytes.into(), stored_at: now, ttl: ttl });
     }
 
     pub fn len(&self) -> usize {
@@ -99,17 +99,17 @@ impl Generation {
 
 impl CacheEntry {
     fn lookup(&self, now: Instant) -> Option<CacheHit> {
-        let age = now.saturating_duration_since(self.since);
+        let age = now.saturating_duration_since(self.stored_at);
         if age >= self.ttl + MAX_STALE {
             return None;
         }
         let mut response = Message::from_vec(&self.response).ok()?;
         let is_fresh = age < self.ttl;
         let seconds = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
-        let left = |ttl: u32| if is_fresh { ttl.saturating_sub(seconds) } else { ttl.min(STALE_TTL) };
+        let remaining_ttl = |ttl: u32| if is_fresh { ttl.saturating_sub(seconds) } else { ttl.min(STALE_TTL) };
         let Message { answers, authorities, additionals, .. } = &mut response;
         for record in answers.iter_mut().chain(authorities).chain(additionals) {
-            record.ttl = left(record.ttl);
+            record.ttl = remaining_ttl(record.ttl);
         }
         Some(if is_fresh { CacheHit::Fresh(response) } else { CacheHit::Stale(response) })
     }
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn cache_ttl_follows_record_ttls() {
         use ResponseCode::{NXDomain, NoError, ServFail};
-        for (what, code, answers, authorities, seconds) in [
+        for (case, code, answers, authorities, seconds) in [
             ("the shortest", NoError, vec![address(60), address(20)], vec![], Some(20)),
             ("capped", NoError, vec![address(86_400)], vec![], Some(300)),
             ("zero TTL", NoError, vec![address(0)], vec![], None),
@@ -179,19 +179,19 @@ mod tests {
             ("a failure", ServFail, vec![], vec![soa(60, 30)], None),
         ] {
             let response = message(code, answers, authorities);
-            assert_eq!(cache_ttl(&response), seconds.map(Duration::from_secs), "{what}");
+            assert_eq!(cache_ttl(&response), seconds.map(Duration::from_secs), "{case}");
         }
-        let mut cut = message(NoError, vec![address(60)], vec![]);
-        cut.metadata.truncation = true;
-        assert_eq!(cache_ttl(&cut), None);
+        let mut truncated = message(NoError, vec![address(60)], vec![]);
+        truncated.metadata.truncation = true;
+        assert_eq!(cache_ttl(&truncated), None);
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "it is about the clock")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an Instant")]
     fn entry_goes_stale_then_expires() {
         let (mut cache, now) = (Cache::default(), Instant::now());
         cache.put(b"q", &message(ResponseCode::NoError, vec![address(60)], vec![]), now);
-        let mut after = |seconds| {
+        let mut lookup_after = |seconds| {
             let found = cache.get(b"q", now + Duration::from_secs(seconds))?;
             let (CacheHit::Fresh(response) | CacheHit::Stale(response)) = &found;
             Some((matches!(found, CacheHit::Fresh(_)), response.answers[0].ttl))
@@ -203,13 +203,13 @@ mod tests {
             (239, Some((false, STALE_TTL))),
             (240, None),
         ] {
-            assert_eq!(after(seconds), expected, "{seconds}");
+            assert_eq!(lookup_after(seconds), expected, "{seconds}");
         }
         assert_eq!(cache.get(b"r", now), None);
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "it is about the clock")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an Instant")]
     fn unused_entries_are_evicted() {
         let (mut cache, now) = (Cache::default(), Instant::now());
         let response = message(ResponseCode::NoError, vec![address(60)], vec![]);
@@ -224,9 +224,9 @@ mod tests {
             cache.put(&[&[number][..], &long].concat(), &response, now);
         }
         assert!(cache.new.bytes + cache.old.bytes <= MAX_BYTES && cache.len() < 16);
-        let all = [&cache.new, &cache.old].map(|generation| {
+        let actual_bytes = [&cache.new, &cache.old].map(|generation| {
             generation.entries.iter().map(|(query, entry)| query.len() + entry.response.len()).sum::<usize>()
         });
-        assert_eq!(all, [cache.new.bytes, cache.old.bytes]);
+        assert_eq!(actual_bytes, [cache.new.bytes, cache.old.bytes]);
     }
 }

@@ -23,7 +23,7 @@ const MAX_UPSTREAMS: usize = 15;
 impl StubConfig {
     /// Parses `(file name, content)` pairs.
     pub fn parse<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> StubConfig {
-        let mut all = StubConfig::default();
+        let mut config = StubConfig::default();
         for (file, text) in files {
             // The current block's domains and the brace depth.
             let (mut domains, mut depth) =
@@ -32,23 +32,24 @@ impl StubConfig {
                 let line = line.split('#').next().unwrap_or_default();
                 let words: Vec<&str> = line.split_whitespace().collect();
                 if let (1, ["forward", from, to @ ..]) = (depth, &*words) {
-                    let servers: Vec<SocketAddr> = to.iter().filter_map(|to| server(to)).take(MAX_UPSTREAMS).collect();
-                    let from = Some(domain(from)).filter(|from| !from.is_empty());
+                    let servers: Vec<SocketAddr> =
+                        to.iter().filter_map(|to| parse_upstream(to)).take(MAX_UPSTREAMS).collect();
+                    let from = Some(parse_domain(from)).filter(|from| !from.is_empty());
                     // As in CoreDNS, the first `forward .` of a block takes all its names.
                     let domains = from.map_or_else(|| std::mem::take(&mut domains), |from| vec![from]);
-                    all.servers.extend(domains.into_iter().map(|domain| (domain, servers.clone())));
+                    config.servers.extend(domains.into_iter().map(|domain| (domain, servers.clone())));
                 }
                 if let Some((ip, names)) = words.split_first().filter(|_| depth > 0)
                     && let Ok(ip) = ip.parse::<IpAddr>()
                 {
                     for name in names {
-                        all.hosts.entry(normalize(name)).or_default().push(ip);
+                        config.hosts.entry(normalize(name)).or_default().push(ip);
                     }
                 }
                 match *words {
                     [ref names @ .., "{"] => {
                         if depth == 0 {
-                            domains = names.iter().map(|name| domain(name)).collect();
+                            domains = names.iter().map(|name| parse_domain(name)).collect();
                         }
                         depth += 1;
                     }
@@ -57,8 +58,8 @@ impl StubConfig {
                 }
             }
         }
-        all.servers.retain(|_, servers| !servers.is_empty());
-        all
+        config.servers.retain(|_, servers| !servers.is_empty());
+        config
     }
 
     /// Returns the upstreams of the longest domain that contains `name`.
@@ -80,8 +81,8 @@ impl StubConfig {
     }
 }
 
-/// `dns://Corp.Example.:53`
-fn domain(text: &str) -> String {
+/// Parses a zone such as `dns://Corp.Example.:53`.
+fn parse_domain(text: &str) -> String {
     let text = text.trim_end_matches(',').trim_start_matches("dns://");
     let name = text.rsplit_once(':').map_or(text, |(name, _)| name);
     normalize(name)
@@ -92,7 +93,7 @@ fn normalize(name: &str) -> String {
 }
 
 /// Parses an address with an optional port. TLS upstreams are not supported.
-fn server(text: &str) -> Option<SocketAddr> {
+fn parse_upstream(text: &str) -> Option<SocketAddr> {
     let text = text.trim_start_matches("dns://");
     text.parse().ok().or_else(|| Some(SocketAddr::new(text.parse().ok()?, super::PORT)))
 }
@@ -111,7 +112,8 @@ mod tests {
             ),
             ("x.server", "log\nother.example {\n  forward . /etc/resolv.conf\n}\n"),
         ]);
-        let of_all = |name: &str| StubConfig::parse([(name, "forward . 9.9.9.9\nforward one.example 8.8.8.8 {\n}\n")]);
+        let catch_all =
+            |name: &str| StubConfig::parse([(name, "forward . 9.9.9.9\nforward one.example 8.8.8.8 {\n}\n")]);
         let corp = "10.0.0.1:53 10.0.0.2:5353";
         for (stubs, name, expected) in [
             (&stubs, "corp.example.", corp),
@@ -122,10 +124,10 @@ mod tests {
             (&stubs, "other.example.", ""),
             (&stubs, "example.", ""),
             (&stubs, ".", ""),
-            (&of_all("all.override"), "corp.example.", "9.9.9.9:53"),
-            (&of_all("all.override"), ".", "9.9.9.9:53"),
-            (&of_all("all.override"), "a.one.example.", "8.8.8.8:53"),
-            (&of_all("no-block.server"), "corp.example.", ""),
+            (&catch_all("all.override"), "corp.example.", "9.9.9.9:53"),
+            (&catch_all("all.override"), ".", "9.9.9.9:53"),
+            (&catch_all("all.override"), "a.one.example.", "8.8.8.8:53"),
+            (&catch_all("no-block.server"), "corp.example.", ""),
             (&StubConfig::parse([("root.server", ".:53 {\n  forward . 9.9.9.9\n}")]), "corp.example.", "9.9.9.9:53"),
         ] {
             let found = stubs.upstreams(name).unwrap_or_default().iter().map(SocketAddr::to_string);
@@ -136,8 +138,8 @@ mod tests {
     #[test]
     fn parses_hosts_entries() {
         let hosts = "hosts {\n  10.0.0.1 One.example two.example\n  fd00::1 one.example\n  ttl 60\n  fallthrough\n}\n";
-        let within = format!("three.example {{\n{hosts}}}\n");
-        for (file, text) in [("a.override", hosts), ("a.server", &*within)] {
+        let nested = format!("three.example {{\n{hosts}}}\n");
+        for (file, text) in [("a.override", hosts), ("a.server", &*nested)] {
             let stubs = StubConfig::parse([(file, text)]);
             for (name, expected) in
                 [("one.Example.", "10.0.0.1 fd00::1"), ("two.example.", "10.0.0.1"), ("example.", ""), ("60.", "")]

@@ -73,9 +73,9 @@ pub enum Transport {
 /// Resolves names outside the cluster domain.
 pub struct Forwarder {
     /// This server's address; excluded from the upstreams to avoid a loop.
-    own: IpAddr,
+    own_ip: IpAddr,
     permits: Semaphore,
-    waiting: Semaphore,
+    waiters: Semaphore,
     stubs: Mutex<StubConfig>,
     /// When each currently unresponsive upstream last failed.
     unresponsive: Mutex<BTreeMap<SocketAddr, Instant>>,
@@ -93,22 +93,22 @@ type PendingResponse = Shared<BoxFuture<'static, Option<Arc<Message>>>>;
 
 /// Removes a query from the in-flight map on drop.
 struct InFlightGuard {
-    forward: Arc<Forwarder>,
+    forwarder: Arc<Forwarder>,
     key: QueryKey,
 }
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        lock(&self.forward.in_flight).remove(&self.key);
+        lock(&self.forwarder.in_flight).remove(&self.key);
     }
 }
 
 impl Forwarder {
-    pub fn new(own: IpAddr) -> Forwarder {
+    pub fn pending(own_ip: IpAddr) -> Forwarder {
         Forwarder {
-            own,
+            own_ip,
             permits: Semaphore::new(MAX_IN_FLIGHT),
-            waiting: Semaphore::new(MAX_WAITERS),
+            waiters: Semaphore::new(MAX_WAITERS),
             stubs: Mutex::default(),
             unresponsive: Mutex::default(),
             cache: Mutex::default(),
@@ -131,12 +131,12 @@ impl Forwarder {
                 // Keep the previous configuration while the API server is unreachable.
                 Err(_) => None,
             };
-            let pause = if files.is_some() { CONFIG_POLL_INTERVAL } else { CONFIG_RETRY_INTERVAL };
+            let delay = if files.is_some() { CONFIG_POLL_INTERVAL } else { CONFIG_RETRY_INTERVAL };
             if let Some(files) = files {
                 self.configure(&files);
                 last_known.save(files).await;
             }
-            sleep(pause).await;
+            sleep(delay).await;
         }
     }
 
@@ -163,7 +163,7 @@ impl Forwarder {
     pub async fn resolve(self: &Arc<Forwarder>, question: &[u8], transport: Transport) -> Option<Message> {
         let count = |counter: &AtomicU64| counter.fetch_add(1, Ordering::Relaxed);
         let found = lock(&self.cache).get(question.get(ID_LEN..)?, now().into_std());
-        let old = match found {
+        let stale = match found {
             Some(CacheHit::Fresh(response)) => {
                 count(&self.metrics.hits);
                 return Some(response);
@@ -172,18 +172,18 @@ impl Forwarder {
             None => None,
         };
         count(&self.metrics.misses);
-        let Ok(_place) = self.waiting.try_acquire() else { return old };
-        let new = self.start_query(question, transport);
-        let Some(old) = old else { return new.await.map(Arc::unwrap_or_clone) };
+        let Ok(_waiter) = self.waiters.try_acquire() else { return stale };
+        let pending = self.start_query(question, transport);
+        let Some(stale) = stale else { return pending.await.map(Arc::unwrap_or_clone) };
         // After a timeout the query continues and refreshes the cache.
         let wait = if self.upstreams_down.load(Ordering::Relaxed) { Duration::ZERO } else { STALE_FALLBACK_TIMEOUT };
-        match timeout(wait, new).await {
+        match timeout(wait, pending).await {
             Ok(Some(response)) if !is_upstream_error(response.metadata.response_code) => {
                 Some(Arc::unwrap_or_clone(response))
             }
             _ => {
                 count(&self.metrics.stale);
-                Some(old)
+                Some(stale)
             }
         }
     }
@@ -191,18 +191,18 @@ impl Forwarder {
     /// Starts an upstream query or joins an identical one in flight.
     fn start_query(self: &Arc<Forwarder>, question: &[u8], transport: Transport) -> PendingResponse {
         let key: QueryKey = (transport, question[ID_LEN..].into());
-        let mut all = lock(&self.in_flight);
-        if let Some(response) = all.get(&key) {
+        let mut in_flight = lock(&self.in_flight);
+        if let Some(response) = in_flight.get(&key) {
             return response.clone();
         }
-        let (guard, question) = (InFlightGuard { forward: Arc::clone(self), key: key.clone() }, question.to_vec());
+        let (guard, question) = (InFlightGuard { forwarder: Arc::clone(self), key: key.clone() }, question.to_vec());
         let exchange = async move {
-            let InFlightGuard { forward, .. } = &guard;
-            forward.exchange(&question, transport).await.map(Arc::new)
+            let InFlightGuard { forwarder, .. } = &guard;
+            forwarder.exchange(&question, transport).await.map(Arc::new)
         };
         // Spawned, so that one cancelled client does not cancel the query for the others.
         let response = async move { tokio::spawn(exchange).await.ok().flatten() }.boxed().shared();
-        all.insert(key, response.clone());
+        in_flight.insert(key, response.clone());
         response
     }
 
@@ -210,21 +210,21 @@ impl Forwarder {
     async fn exchange(&self, question: &[u8], transport: Transport) -> Option<Message> {
         let _permit = self.permits.try_acquire().ok()?;
         let queries = Message::from_vec(question).ok()?.queries;
-        let of_domain: Option<Vec<SocketAddr>> = queries.first().and_then(|asked| {
+        let stub_upstreams: Option<Vec<SocketAddr>> = queries.first().and_then(|query| {
             let stubs = lock(&self.stubs);
             Some(
                 stubs
-                    .upstreams(&asked.name.to_ascii())?
+                    .upstreams(&query.name.to_ascii())?
                     .iter()
-                    .filter(|server| server.ip() != self.own)
+                    .filter(|server| server.ip() != self.own_ip)
                     .copied()
                     .collect(),
             )
         });
-        let servers = match of_domain {
+        let servers = match stub_upstreams {
             Some(servers) => servers,
             // Read on every query: the file is small, and DHCP may change it at any time.
-            None => servers(&tokio::fs::read_to_string(RESOLV_CONF).await.ok()?, self.own),
+            None => parse_resolv_conf(&tokio::fs::read_to_string(RESOLV_CONF).await.ok()?, self.own_ip),
         };
         let servers = order_upstreams(servers, &mut lock(&self.unresponsive), now());
         let mut error_response = None;
@@ -276,14 +276,14 @@ fn order_upstreams(
     servers
 }
 
-fn servers(resolv_conf: &str, own: IpAddr) -> Vec<SocketAddr> {
+fn parse_resolv_conf(resolv_conf: &str, own_ip: IpAddr) -> Vec<SocketAddr> {
     let lines = resolv_conf.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
-    let all = lines.filter_map(|rest| server(rest.split_whitespace().next()?));
-    all.filter(|server| server.ip() != own).take(MAX_NAMESERVERS).collect()
+    let nameservers = lines.filter_map(|rest| parse_nameserver(rest.split_whitespace().next()?));
+    nameservers.filter(|server| server.ip() != own_ip).take(MAX_NAMESERVERS).collect()
 }
 
 /// Parses a nameserver. Router advertisements may yield a scoped link-local address, such as `fe80::1%eth0`.
-fn server(text: &str) -> Option<SocketAddr> {
+fn parse_nameserver(text: &str) -> Option<SocketAddr> {
     let Some((ip, link)) = text.split_once('%') else { return Some(SocketAddr::new(text.parse().ok()?, PORT)) };
     let link = link.parse().ok().or_else(|| nix::net::if_::if_nametoindex(link).ok())?;
     Some(SocketAddrV6::new(ip.parse().ok()?, PORT, 0, link).into())
@@ -309,8 +309,8 @@ fn accept(bytes: &[u8], id: u16) -> Option<Message> {
 
 async fn query_udp(server: SocketAddr, question: &[u8]) -> Option<Message> {
     let (question, id) = with_random_id(question)?;
-    let any: SocketAddr = if server.is_ipv4() { "0.0.0.0:0".parse().ok()? } else { "[::]:0".parse().ok()? };
-    let socket = UdpSocket::bind(any).await.ok()?;
+    let bind_address: SocketAddr = if server.is_ipv4() { "0.0.0.0:0".parse().ok()? } else { "[::]:0".parse().ok()? };
+    let socket = UdpSocket::bind(bind_address).await.ok()?;
     socket.connect(server).await.ok()?;
     socket.send(&question).await.ok()?;
     let mut buffer = vec![0; UDP_BUFFER_BYTES];
@@ -345,30 +345,30 @@ mod tests {
 
     #[test]
     fn nameservers_exclude_own_address() {
-        let own = IpAddr::from([10, 96, 0, 10]);
+        let own_ip = IpAddr::from([10, 96, 0, 10]);
         let text = "# a\nsearch x\nnameserver 10.96.0.10\n nameserver 9.9.9.9 # b\nnameserver ::1\nnameserver nonsense\n\
                     nameserver 1.1.1.1\nnameserver 8.8.8.8\n";
         let expected: Vec<SocketAddr> =
             ["9.9.9.9:53", "[::1]:53", "1.1.1.1:53"].iter().map(|s| s.parse().unwrap()).collect();
-        assert_eq!(servers(text, own), expected);
-        assert_eq!(servers("", own), []);
-        let of_a_link: SocketAddr = SocketAddrV6::new("fe80::1".parse().unwrap(), 53, 0, 1).into();
+        assert_eq!(parse_resolv_conf(text, own_ip), expected);
+        assert_eq!(parse_resolv_conf("", own_ip), []);
+        let link_local: SocketAddr = SocketAddrV6::new("fe80::1".parse().unwrap(), 53, 0, 1).into();
         assert_eq!(
-            servers("nameserver fe80::1%lo\nnameserver fe80::1%1\nnameserver fe80::1%none", own),
-            [of_a_link; 2]
+            parse_resolv_conf("nameserver fe80::1%lo\nnameserver fe80::1%1\nnameserver fe80::1%none", own_ip),
+            [link_local; 2]
         );
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "it is about the clock")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an Instant")]
     fn unresponsive_upstream_is_tried_last() {
         let [a, b, other] = [1, 2, 3].map(|n| SocketAddr::from(([10, 0, 0, n], 53)));
         let now = Instant::now();
-        for (after, expected, left) in [(Duration::ZERO, [b, a], 2), (UNRESPONSIVE_PENALTY, [a, b], 0)] {
+        for (after, expected, remaining) in [(Duration::ZERO, [b, a], 2), (UNRESPONSIVE_PENALTY, [a, b], 0)] {
             let mut unresponsive = BTreeMap::from([(a, now), (other, now)]);
             assert_eq!(
                 (order_upstreams(vec![a, b], &mut unresponsive, now + after), unresponsive.len()),
-                (expected.to_vec(), left)
+                (expected.to_vec(), remaining)
             );
         }
     }
@@ -376,47 +376,51 @@ mod tests {
     #[tokio::test]
     async fn identical_queries_are_deduplicated() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let (at, asked) = (socket.local_addr().unwrap(), Arc::new(AtomicU64::new(0)));
-        let counted = Arc::clone(&asked);
+        let (upstream, query_count) = (socket.local_addr().unwrap(), Arc::new(AtomicU64::new(0)));
+        let counter = Arc::clone(&query_count);
         tokio::spawn(async move {
             let mut buffer = [0; 512];
             while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-                counted.fetch_add(1, Ordering::Relaxed);
+                counter.fetch_add(1, Ordering::Relaxed);
                 let mut response = Message::from_vec(&buffer[..length]).unwrap();
                 let address = RData::A(A::new(192, 0, 2, 1));
                 response.add_answer(Record::from_rdata(response.queries[0].name.clone(), 60, address));
                 socket.send_to(&response.to_vec().unwrap(), from).await.unwrap();
             }
         });
-        let forward = Arc::new(Forwarder::new([10, 96, 0, 10].into()));
-        *lock(&forward.stubs) = StubConfig::parse([("a.server", &*format!("example {{\nforward . {at}\n}}"))]);
-        let ask = async |kind| {
+        let forwarder = Arc::new(Forwarder::pending([10, 96, 0, 10].into()));
+        *lock(&forwarder.stubs) = StubConfig::parse([("a.server", &*format!("example {{\nforward . {upstream}\n}}"))]);
+        let lookup = async |kind| {
             let mut question = Message::query();
             question.add_query(Query::query(Name::from_ascii("a.example.").unwrap(), kind));
-            let response = forward.resolve(&question.to_vec().unwrap(), Transport::Udp).await;
+            let response = forwarder.resolve(&question.to_vec().unwrap(), Transport::Udp).await;
             response.map(|response| response.answers.len())
         };
-        let all = futures_util::future::join_all((0..20).map(|_| ask(RecordType::A))).await;
-        assert_eq!((all, asked.load(Ordering::Relaxed)), (vec![Some(1); 20], 1));
-        assert_eq!((ask(RecordType::A).await, asked.load(Ordering::Relaxed)), (Some(1), 1), "served from the cache");
+        let responses = futures_util::future::join_all((0..20).map(|_| lookup(RecordType::A))).await;
+        assert_eq!((responses, query_count.load(Ordering::Relaxed)), (vec![Some(1); 20], 1));
         assert_eq!(
-            (ask(RecordType::TXT).await, asked.load(Ordering::Relaxed)),
+            (lookup(RecordType::A).await, query_count.load(Ordering::Relaxed)),
+            (Some(1), 1),
+            "served from the cache"
+        );
+        assert_eq!(
+            (lookup(RecordType::TXT).await, query_count.load(Ordering::Relaxed)),
             (Some(1), 2),
             "another type is a cache miss"
         );
-        assert!(lock(&forward.in_flight).is_empty());
+        assert!(lock(&forwarder.in_flight).is_empty());
     }
 
     #[tokio::test]
     async fn serves_stale_when_waiters_are_at_limit() {
-        let forward = Arc::new(Forwarder::new([10, 96, 0, 10].into()));
+        let forwarder = Arc::new(Forwarder::pending([10, 96, 0, 10].into()));
         let (question, mut response) = (Message::query().to_vec().unwrap(), Message::query());
         response.add_answer(Record::from_rdata(Name::root(), 60, RData::A(A::new(192, 0, 2, 1))));
-        let then = now() - Duration::from_secs(61);
-        lock(&forward.cache).put(&question[ID_LEN..], &response, then.into_std());
-        let _all = forward.waiting.try_acquire_many(u32::try_from(MAX_WAITERS).unwrap()).unwrap();
-        let told = forward.resolve(&question, Transport::Udp).await;
-        assert_eq!(told.map(|response| response.answers.len()), Some(1));
+        let cached_at = now() - Duration::from_secs(61);
+        lock(&forwarder.cache).put(&question[ID_LEN..], &response, cached_at.into_std());
+        let _permits = forwarder.waiters.try_acquire_many(u32::try_from(MAX_WAITERS).unwrap()).unwrap();
+        let stale_response = forwarder.resolve(&question, Transport::Udp).await;
+        assert_eq!(stale_response.map(|response| response.answers.len()), Some(1));
     }
 
     #[test]

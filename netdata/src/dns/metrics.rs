@@ -37,9 +37,9 @@ pub struct DnsMetrics {
 
 impl Default for DnsMetrics {
     fn default() -> DnsMetrics {
-        let none = || AtomicU64::new(0);
+        let zero = || AtomicU64::new(0);
         let (requests, responses, duration) = (Mutex::default(), Mutex::default(), Histogram::new(DURATION_BUCKETS));
-        DnsMetrics { requests, responses, duration, hits: none(), misses: none(), stale: none() }
+        DnsMetrics { requests, responses, duration, hits: zero(), misses: zero(), stale: zero() }
     }
 }
 

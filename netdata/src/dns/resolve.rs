@@ -89,21 +89,21 @@ impl Zone {
     pub fn resolve(&self, index: Option<&Index>, name: &Name, kind: RecordType) -> Resolution {
         let lower = &normalize(name);
         let Some(index) = index else {
-            let nothing = Index::default();
-            let elsewhere = self.resolve(Some(&nothing), name, kind) == Resolution::OutOfZone;
-            return if elsewhere { Resolution::OutOfZone } else { Resolution::NotSynced };
+            let empty_index = Index::default();
+            let is_out_of_zone = self.resolve(Some(&empty_index), name, kind) == Resolution::OutOfZone;
+            return if is_out_of_zone { Resolution::OutOfZone } else { Resolution::NotSynced };
         };
         if lower.ends_with(".arpa") {
             return parse_reverse_name(lower).map_or(Resolution::OutOfZone, |ip| self.reverse(index, name, ip, kind));
         }
-        let Some(within) = lower.strip_suffix(&self.domain) else { return Resolution::OutOfZone };
-        if within.is_empty() {
+        let Some(relative_name) = lower.strip_suffix(&self.domain) else { return Resolution::OutOfZone };
+        if relative_name.is_empty() {
             return self.apex(name, kind);
         }
-        let Some(within) = within.strip_suffix('.') else { return Resolution::OutOfZone };
-        let labels: Vec<&str> = within.split('.').rev().collect();
+        let Some(relative_name) = relative_name.strip_suffix('.') else { return Resolution::OutOfZone };
+        let labels: Vec<&str> = relative_name.split('.').rev().collect();
         match *labels {
-            ["dns-version"] => of_kind(kind, RecordType::TXT, || {
+            ["dns-version"] => records_of_type(kind, RecordType::TXT, || {
                 vec![record(name, RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()])))]
             }),
             // The target of the zone's NS record.
@@ -149,7 +149,7 @@ impl Zone {
     }
 
     fn service(&self, index: &Index, name: &Name, kind: RecordType, query: &ServiceQuery<'_>) -> Resolution {
-        if let ServiceKind::ExternalName(target) = &query.service.sort {
+        if let ServiceKind::ExternalName(target) = &query.service.kind {
             // An IP address is not a valid ExternalName target.
             let target = Some(&**target).filter(|name| !name.is_empty() && name.parse::<IpAddr>().is_err());
             return match (query.rest, target.map(absolute)) {
@@ -158,7 +158,7 @@ impl Zone {
             };
         }
         let slices = index.slices(&query.key);
-        let headless = query.service.sort == ServiceKind::Headless;
+        let headless = query.service.kind == ServiceKind::Headless;
         match *query.rest {
             [] if headless => match &*hosts(&slices, |_| true) {
                 [] => Resolution::NxDomain,
@@ -179,45 +179,45 @@ impl Zone {
             // `_<protocol>.<service>` is an empty non-terminal.
             [protocol] if self.has_port(query, &slices, |_, p| p == protocol) => Resolution::no_data(),
             [protocol, port] => {
-                let wanted = |name: &str, p: &str| name == port && p == protocol;
-                if !self.has_port(query, &slices, wanted) {
+                let filter = |name: &str, p: &str| name == port && p == protocol;
+                if !self.has_port(query, &slices, filter) {
                     Resolution::NxDomain
                 } else if kind != RecordType::SRV {
                     Resolution::no_data()
                 } else if headless {
-                    self.host_ports(name, query, &slices, wanted)
+                    self.host_ports(name, query, &slices, filter)
                 } else {
-                    self.service_ports(name, query, wanted)
+                    self.service_ports(name, query, filter)
                 }
             }
             _ => Resolution::NxDomain,
         }
     }
 
-    /// Returns whether a named port matches. `wanted` receives `_<name>` and `_<protocol>`.
+    /// Returns whether a named port matches. `filter` receives `_<name>` and `_<protocol>`.
     fn has_port(
         &self,
         query: &ServiceQuery<'_>,
         slices: &[&EndpointSlice],
-        wanted: impl Fn(&str, &str) -> bool,
+        filter: impl Fn(&str, &str) -> bool,
     ) -> bool {
-        let of_service = query.service.ports.iter().map(|port| (&port.name, port.protocol));
-        let of_slices = slices.iter().flat_map(|slice| &slice.ports).map(|port| (&port.name, port.protocol));
-        of_service.chain(of_slices).any(|(name, protocol)| {
+        let service_ports = query.service.ports.iter().map(|port| (&port.name, port.protocol));
+        let slice_ports = slices.iter().flat_map(|slice| &slice.ports).map(|port| (&port.name, port.protocol));
+        service_ports.chain(slice_ports).any(|(name, protocol)| {
             let (name, protocol) = underscored(name, protocol);
-            name.len() > 1 && wanted(&name, &protocol)
+            name.len() > 1 && filter(&name, &protocol)
         })
     }
 
-    fn service_ports(&self, name: &Name, query: &ServiceQuery<'_>, wanted: impl Fn(&str, &str) -> bool) -> Resolution {
+    fn service_ports(&self, name: &Name, query: &ServiceQuery<'_>, filter: impl Fn(&str, &str) -> bool) -> Resolution {
         let Ok(target) = self.service_name(&query.key, "") else { return Resolution::NxDomain };
         let ports = query.service.ports.iter().filter(|port| {
             let (name, protocol) = underscored(&port.name, port.protocol);
-            wanted(&name, &protocol)
+            filter(&name, &protocol)
         });
         let answers: Vec<Record> = ports.map(|port| srv(name, port.number, &target)).collect();
         let ips = query.service.cluster_ips.iter().copied();
-        let additionals = if answers.is_empty() { Vec::new() } else { with_addresses(&target, ips) };
+        let additionals = if answers.is_empty() { Vec::new() } else { address_records(&target, ips) };
         Resolution::Records { answers, additionals }
     }
 
@@ -228,13 +228,13 @@ impl Zone {
         name: &Name,
         query: &ServiceQuery<'_>,
         slices: &[&EndpointSlice],
-        wanted: impl Fn(&str, &str) -> bool,
+        filter: impl Fn(&str, &str) -> bool,
     ) -> Resolution {
         let mut found: BTreeSet<(Host, u16)> = BTreeSet::new();
         for slice in slices {
             let ports = slice.ports.iter().filter(|port| {
                 let (name, protocol) = underscored(&port.name, port.protocol);
-                wanted(&name, &protocol)
+                filter(&name, &protocol)
             });
             let ports: Vec<u16> = ports.filter_map(|port| port.number).collect();
             let hosts = hosts(&[slice], |_| true);
@@ -242,12 +242,12 @@ impl Zone {
             found.extend(pairs.take(MAX_SRV_RECORDS - found.len()));
         }
         let (mut answers, mut additionals) = (Vec::new(), Vec::new());
-        let mut before = None;
+        let mut previous_host = None;
         for (host, port) in &found {
             let Ok(target) = self.service_name(&query.key, &host.name) else { continue };
             answers.push(srv(name, *port, &target));
-            if before.replace(host) != Some(host) {
-                additionals.extend(with_addresses(&target, [host.ip]));
+            if previous_host.replace(host) != Some(host) {
+                additionals.extend(address_records(&target, [host.ip]));
             }
         }
         Resolution::Records { answers, additionals }
@@ -261,7 +261,7 @@ impl Zone {
         };
         if !names.is_empty() {
             let pointers = || names.into_iter().map(|target| record(name, RData::PTR(PTR(target)))).collect();
-            return of_kind(kind, RecordType::PTR, pointers);
+            return records_of_type(kind, RecordType::PTR, pointers);
         }
         if self.networks.iter().any(|network| network.contains(ip)) {
             Resolution::NxDomain
@@ -313,8 +313,8 @@ fn absolute(name: &str) -> Result<Name, hickory_proto::ProtoError> {
     Name::from_str(&format!("{}.", name.trim_end_matches('.')))
 }
 
-fn of_kind(kind: RecordType, has: RecordType, records: impl FnOnce() -> Vec<Record>) -> Resolution {
-    if kind == has || kind == RecordType::ANY { Resolution::records(records()) } else { Resolution::no_data() }
+fn records_of_type(kind: RecordType, record_type: RecordType, records: impl FnOnce() -> Vec<Record>) -> Resolution {
+    if kind == record_type || kind == RecordType::ANY { Resolution::records(records()) } else { Resolution::no_data() }
 }
 
 fn alias(name: &Name, kind: RecordType, target: Name) -> Resolution {
@@ -327,16 +327,16 @@ fn alias(name: &Name, kind: RecordType, target: Name) -> Resolution {
 }
 
 fn addresses(name: &Name, ips: impl IntoIterator<Item = IpAddr>, kind: RecordType) -> Vec<Record> {
-    let of_kind = |ip: &IpAddr| match kind {
+    let matches_type = |ip: &IpAddr| match kind {
         RecordType::A => ip.is_ipv4(),
         RecordType::AAAA => ip.is_ipv6(),
         RecordType::ANY => true,
         _ => false,
     };
-    with_addresses(name, ips.into_iter().filter(of_kind))
+    address_records(name, ips.into_iter().filter(matches_type))
 }
 
-fn with_addresses(name: &Name, ips: impl IntoIterator<Item = IpAddr>) -> Vec<Record> {
+fn address_records(name: &Name, ips: impl IntoIterator<Item = IpAddr>) -> Vec<Record> {
     let data = ips.into_iter().map(|ip| match ip {
         IpAddr::V4(ip) => RData::A(ip.into()),
         IpAddr::V6(ip) => RData::AAAA(Ipv6Addr::into(ip)),
@@ -369,16 +369,16 @@ fn parse_reverse_name(name: &str) -> Option<IpAddr> {
         return octets.join(".").parse().ok().map(IpAddr::V4);
     }
     let digits: Vec<&str> = name.strip_suffix(".ip6.arpa")?.split('.').rev().collect();
-    let is_whole = digits.len() == 32 && digits.concat().len() == 32 && !digits.contains(&"+");
-    let bits = u128::from_str_radix(&digits.concat(), 16).ok().filter(|_| is_whole)?;
+    let is_complete = digits.len() == 32 && digits.concat().len() == 32 && !digits.contains(&"+");
+    let bits = u128::from_str_radix(&digits.concat(), 16).ok().filter(|_| is_complete)?;
     Some(Ipv6Addr::from_bits(bits).into())
 }
 
 /// Returns the ready endpoints, deduplicated by IP.
-fn hosts(slices: &[&EndpointSlice], wanted: impl Fn(&Host) -> bool) -> Vec<Host> {
+fn hosts(slices: &[&EndpointSlice], filter: impl Fn(&Host) -> bool) -> Vec<Host> {
     let mut found: BTreeMap<IpAddr, Host> = BTreeMap::new();
     for host in slices.iter().flat_map(|slice| slice.ready()).flat_map(hosts_of) {
-        if wanted(&host) {
+        if filter(&host) {
             found.entry(host.ip).or_insert(host);
         }
     }

@@ -55,7 +55,7 @@ pub type SharedIndex = Arc<RwLock<Option<Index>>>;
 /// Running cluster DNS. Dropping it closes the listeners.
 pub struct Server {
     server: Hickory<Handler>,
-    forward: Arc<Forwarder>,
+    forwarder: Arc<Forwarder>,
     _worker: RuntimeThread,
 }
 
@@ -68,29 +68,29 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 impl Server {
     /// Listens on `address`, which must be assigned to this host.
     pub async fn start(address: IpAddr, zone: Zone, index: SharedIndex) -> Result<Server> {
-        let at = SocketAddr::from((address, PORT));
+        let bind_address = SocketAddr::from((address, PORT));
         let listen_error = |protocol| move |source| Error::DnsListen { address, protocol, source: Arc::new(source) };
-        let udp = bind_with_retry(|| UdpSocket::bind(at)).await.map_err(listen_error("UDP"))?;
+        let udp = bind_with_retry(|| UdpSocket::bind(bind_address)).await.map_err(listen_error("UDP"))?;
         drop_responses(&udp).map_err(listen_error("UDP"))?;
-        let tcp = bind_with_retry(|| TcpListener::bind(at)).await.map_err(listen_error("TCP"))?;
-        let forward = Arc::new(Forwarder::new(address));
-        let mut server = Hickory::new(Handler { zone, index, forward: Arc::clone(&forward) });
+        let tcp = bind_with_retry(|| TcpListener::bind(bind_address)).await.map_err(listen_error("TCP"))?;
+        let forwarder = Arc::new(Forwarder::pending(address));
+        let mut server = Hickory::new(Handler { zone, index, forwarder: Arc::clone(&forwarder) });
         let worker = RuntimeThread::start("dns").map_err(listen_error("UDP"))?;
         let runtime = worker.handle.enter();
         server.register_socket(udp.into_std().and_then(UdpSocket::from_std).map_err(listen_error("UDP"))?);
         let tcp = tcp.into_std().and_then(TcpListener::from_std).map_err(listen_error("TCP"))?;
         server.register_listener(tcp, TCP_IDLE_TIMEOUT, TCP_RESPONSE_QUEUE);
         drop(runtime);
-        Ok(Server { server, forward, _worker: worker })
+        Ok(Server { server, forwarder, _worker: worker })
     }
 
     /// Keeps the stub domain configuration current until dropped.
     pub fn poll_config(&self, client: Client, last_known: StateFile) -> impl Future<Output = ()> + use<> {
-        Arc::clone(&self.forward).poll_config(client, last_known)
+        Arc::clone(&self.forwarder).poll_config(client, last_known)
     }
 
     pub fn write_metrics(&self, page: &mut MetricsPage) {
-        self.forward.metrics.write(page, self.forward.cache_len());
+        self.forwarder.metrics.write(page, self.forwarder.cache_len());
     }
 
     /// Stops the server and releases its address.
@@ -135,7 +135,7 @@ struct Handler {
     zone: Zone,
     /// `None` until the caches have synced; until then NXDOMAIN cannot be returned.
     index: SharedIndex,
-    forward: Arc<Forwarder>,
+    forwarder: Arc<Forwarder>,
 }
 
 /// A response before encoding.
@@ -163,14 +163,17 @@ impl Reply {
     /// Drops the records that do not fit in the datagram. The encoder would otherwise emit a partial record.
     fn truncate(&mut self, query: &Query, max_size: u16) {
         /// The header, the query type and class, and the EDNS record.
-        const FIXED: u16 = 12 + 4 + 11;
+        const FIXED_BYTES: u16 = 12 + 4 + 11;
         /// An AAAA record without its name.
-        const ADDRESS: u16 = 26;
+        const AAAA_RECORD_BYTES: u16 = 26;
         // Record names are not compressed against the question section.
         let name = query.name().iter().map(|label| label.len() as u16 + 1).sum::<u16>() + 1;
-        let max_size = max_size.saturating_sub(FIXED + name);
-        let is_one = self.answers.len() + self.authorities.len() + self.additionals.len() <= 1;
-        if is_one && name + ADDRESS <= max_size && matches!(query.query_type(), RecordType::A | RecordType::AAAA) {
+        let max_size = max_size.saturating_sub(FIXED_BYTES + name);
+        let is_single_record = self.answers.len() + self.authorities.len() + self.additionals.len() <= 1;
+        if is_single_record
+            && name + AAAA_RECORD_BYTES <= max_size
+            && matches!(query.query_type(), RecordType::A | RecordType::AAAA)
+        {
             return;
         }
         let mut bytes = Vec::new();
@@ -178,17 +181,17 @@ impl Reply {
         // The encoder writes a name in full before compressing it, so only the same limit fails at the same record.
         encoder.set_max_size(max_size);
         let mut fits = true;
-        let mut is_whole = |records: &mut Vec<Record>| {
-            let all = records.len();
+        let mut retain_fitting = |records: &mut Vec<Record>| {
+            let original_len = records.len();
             records.retain(|record| {
                 fits = fits && record.emit(&mut encoder).is_ok();
                 fits
             });
-            records.len() == all
+            records.len() == original_len
         };
-        self.truncated |= !(is_whole(&mut self.answers) & is_whole(&mut self.authorities));
+        self.truncated |= !(retain_fitting(&mut self.answers) & retain_fitting(&mut self.authorities));
         // Additionals are optional, so dropping them does not set TC.
-        is_whole(&mut self.additionals);
+        retain_fitting(&mut self.additionals);
     }
 
     fn relayed(message: Message) -> Reply {
@@ -205,7 +208,7 @@ impl Reply {
 
 #[async_trait]
 impl RequestHandler for Handler {
-    async fn handle_request<R: ResponseHandler, T: Time>(&self, request: &Request, mut out: R) -> ResponseInfo {
+    async fn handle_request<R: ResponseHandler, T: Time>(&self, request: &Request, mut responder: R) -> ResponseInfo {
         let started = now();
         let is_uncompressed = request.queries.len() <= 1 && is_uncompressed(request.queries.as_bytes());
         let mut reply = if is_uncompressed { self.reply(request).await } else { Reply::failure(ResponseCode::FormErr) };
@@ -214,7 +217,7 @@ impl RequestHandler for Handler {
             reply.truncate(info.query.original(), max_size);
         }
         let kind = request.request_info().ok().map(|info| info.query.original().query_type());
-        self.forward.metrics.record(transport(request.protocol()), kind, reply.code, started.elapsed());
+        self.forwarder.metrics.record(transport(request.protocol()), kind, reply.code, started.elapsed());
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.response_code = reply.code;
         metadata.authoritative = reply.authoritative;
@@ -225,8 +228,8 @@ impl RequestHandler for Handler {
             edns.set_max_payload(max_size);
             edns
         });
-        let none = if is_uncompressed { None } else { Queries::read(&mut BinDecoder::new(&[]), 0).ok() };
-        let builder = MessageResponseBuilder::new(none.as_ref().unwrap_or(&request.queries), edns.as_ref());
+        let empty_queries = if is_uncompressed { None } else { Queries::read(&mut BinDecoder::new(&[]), 0).ok() };
+        let builder = MessageResponseBuilder::new(empty_queries.as_ref().unwrap_or(&request.queries), edns.as_ref());
         let response = builder.build(metadata, &reply.answers, &reply.authorities, &[], &reply.additionals);
         match out.send_response(response).await {
             Ok(info) => info,
@@ -281,10 +284,10 @@ impl Handler {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         match self.zone.resolve(index.as_ref(), name, kind) {
             Resolution::OutOfZone => {
-                let static_ips = self.forward.static_hosts(name);
+                let static_ips = self.forwarder.static_hosts(name);
                 static_ips.map_or(Resolution::OutOfZone, |ips| Resolution::addresses(name, ips, kind))
             }
-            answer => answer,
+            resolution => resolution,
         }
     }
 
@@ -299,7 +302,7 @@ impl Handler {
     }
 
     async fn relay(&self, question: &[u8], transport: Transport) -> Reply {
-        match self.forward.resolve(question, transport).await {
+        match self.forwarder.resolve(question, transport).await {
             Some(message) => Reply::relayed(message),
             None => Reply::failure(ResponseCode::ServFail),
         }
@@ -375,9 +378,9 @@ mod tests {
     async fn socket_filter_drops_responses() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         drop_responses(&socket).expect("a filter");
-        let own = socket.local_addr().expect("an address");
+        let local_address = socket.local_addr().expect("an address");
         for flags in [0x81, 0x01] {
-            socket.send_to(&[0, 7, flags, 0], own).await.expect("it is sent");
+            socket.send_to(&[0, 7, flags, 0], local_address).await.expect("send a datagram");
         }
         let mut received = [0; 4];
         socket.recv(&mut received).await.expect("a datagram");

@@ -17,7 +17,7 @@ const LISTEN_STATES: [&str; 2] = ["0A", "07"];
 
 /// Returns the addresses listening on `port` in `netns`, or in the current namespace. Returns `None` if unknown.
 pub fn listening_addresses(netns: Option<&Path>, protocol: Protocol, port: u16) -> Option<BTreeSet<IpAddr>> {
-    let lists = match protocol {
+    let tables = match protocol {
         Protocol::Tcp => ["tcp", "tcp6"],
         Protocol::Udp => ["udp", "udp6"],
         Protocol::Sctp => return None,
@@ -28,15 +28,16 @@ pub fn listening_addresses(netns: Option<&Path>, protocol: Protocol, port: u16) 
             setns(netns, CloneFlags::CLONE_NEWNET).ok()?;
         }
         // The file is missing if the kernel lacks that IP family.
-        let lists = lists.map(|list| fs::read_to_string(format!("/proc/thread-self/net/{list}")).unwrap_or_default());
-        Some(lists.iter().flat_map(|list| parse_listeners(list, port)).collect())
+        let tables =
+            tables.map(|table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default());
+        Some(tables.iter().flat_map(|table| parse_listeners(table, port)).collect())
     };
     // Use a throwaway thread, since it stays in the namespace it enters.
     thread::Builder::new().name("listeners".into()).spawn(read).ok()?.join().ok()?
 }
 
-fn parse_listeners(list: &str, port: u16) -> impl Iterator<Item = IpAddr> {
-    list.lines().skip(1).filter_map(move |line| {
+fn parse_listeners(table: &str, port: u16) -> impl Iterator<Item = IpAddr> {
+    table.lines().skip(1).filter_map(move |line| {
         let mut words = line.split_whitespace().skip(1);
         let (local, state) = (words.next()?, words.nth(1)?);
         let (ip, number) = local.split_once(':')?;
@@ -65,27 +66,27 @@ mod tests {
     #[test]
     fn finds_listeners_by_port() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let here = listener.local_addr().unwrap();
-        let _caller = TcpStream::connect(here).unwrap();
-        let everywhere = UdpSocket::bind("0.0.0.0:0").unwrap();
-        let port = everywhere.local_addr().unwrap().port();
+        let address = listener.local_addr().unwrap();
+        let _caller = TcpStream::connect(address).unwrap();
+        let wildcard = UdpSocket::bind("0.0.0.0:0").unwrap();
+        let port = wildcard.local_addr().unwrap().port();
         let found =
             |protocol, port| listening_addresses(None, protocol, port).map(|all| all.into_iter().collect::<Vec<_>>());
-        assert_eq!(found(Protocol::Tcp, here.port()), Some(vec![here.ip()]));
-        assert_eq!(found(Protocol::Sctp, here.port()), None);
+        assert_eq!(found(Protocol::Tcp, address.port()), Some(vec![address.ip()]));
+        assert_eq!(found(Protocol::Sctp, address.port()), None);
         assert_eq!(found(Protocol::Udp, port), Some(vec!["0.0.0.0".parse().unwrap()]));
     }
 
     #[test]
     #[cfg(target_endian = "little")]
     fn parses_proc_net_table() {
-        let list = "  sl  local_address rem_address   st tx_queue\n\
+        let table = "  sl  local_address rem_address   st tx_queue\n\
             \x20  0: 0100007F:1F90 00000000:0000 0A 00000000:00000000\n\
             \x20  1: 0200F40A:1F90 0300F40A:C000 01 00000000:00000000\n\
             \x20  2: 00000000:0035 00000000:0000 07 00000000:00000000\n\
             \x20  3: 0000000000000000FFFF00000200F40A:1F90 00000000000000000000000000000000:0000 0A 00000000:00000000\n";
-        let open = |port| parse_listeners(list, port).map(|ip| ip.to_string()).collect::<Vec<_>>();
-        assert_eq!(open(8080), ["127.0.0.1", "10.244.0.2"]);
-        assert_eq!((open(53), open(80)), (vec!["0.0.0.0".to_owned()], vec![]));
+        let listeners_on = |port| parse_listeners(table, port).map(|ip| ip.to_string()).collect::<Vec<_>>();
+        assert_eq!(listeners_on(8080), ["127.0.0.1", "10.244.0.2"]);
+        assert_eq!((listeners_on(53), listeners_on(80)), (vec!["0.0.0.0".to_owned()], vec![]));
     }
 }

@@ -22,47 +22,48 @@ pub fn subscribe(
     families: impl Iterator<Item = Family>,
     is_relevant: fn(&RouteNetlinkMessage) -> bool,
 ) -> mpsc::Receiver<()> {
-    let (send, receive) = mpsc::channel(1);
-    let of_family = |family| match family {
+    let (sender, receiver) = mpsc::channel(1);
+    let groups_for_family = |family| match family {
         Family::V4 => [MulticastGroup::Ipv4Route, MulticastGroup::Ipv4Ifaddr],
         Family::V6 => [MulticastGroup::Ipv6Route, MulticastGroup::Ipv6Ifaddr],
     };
-    let groups: Vec<MulticastGroup> = [MulticastGroup::Link].into_iter().chain(families.flat_map(of_family)).collect();
+    let groups: Vec<MulticastGroup> =
+        [MulticastGroup::Link].into_iter().chain(families.flat_map(groups_for_family)).collect();
     match rtnetlink::new_multicast_connection(&groups) {
         Err(error) => tracing::warn!(%error, "failed to subscribe to link changes"),
         Ok((connection, _, mut messages)) => {
             tokio::spawn(async move {
-                let drive = tokio::spawn(connection);
+                let connection_task = tokio::spawn(connection);
                 while let Some((message, _)) = messages.next().await {
                     let NetlinkPayload::InnerMessage(message) = message.payload else { continue };
-                    if is_relevant(&message) && send.try_send(()) == Err(mpsc::error::TrySendError::Closed(())) {
+                    if is_relevant(&message) && sender.try_send(()) == Err(mpsc::error::TrySendError::Closed(())) {
                         break;
                     }
-                    if send.is_closed() {
+                    if sender.is_closed() {
                         break;
                     }
                 }
-                drive.abort();
+                connection_task.abort();
             });
         }
     }
-    receive
+    receiver
 }
 
 /// Signals that `table` may have been deleted. Restarting a firewall often flushes the whole ruleset.
 pub fn watch_table_deletion(table: String) -> mpsc::Receiver<()> {
-    let (send, receive) = mpsc::channel(1);
+    let (sender, receiver) = mpsc::channel(1);
     match Deletions::subscribe() {
         Err(error) => tracing::debug!(%error, "failed to subscribe to nftables table deletions"),
         Ok(deletions) => {
             tokio::spawn(async move {
                 loop {
                     tokio::select! {
-                        () = send.closed() => return,
-                        gone = deletions.wait_for(&table) => match gone {
+                        () = sender.closed() => return,
+                        result = deletions.wait_for(&table) => match result {
                             Ok(()) => {
                                 // Signals are coalesced.
-                                let _ = send.try_send(());
+                                let _ = sender.try_send(());
                             }
                             Err(error) => return tracing::warn!(%error, "failed to read nftables events; no longer watching for table deletions"),
                         },
@@ -71,7 +72,7 @@ pub fn watch_table_deletion(table: String) -> mpsc::Receiver<()> {
             });
         }
     }
-    receive
+    receiver
 }
 
 /// Waits until the host has lost the address `from` and `find` returns a usable replacement.
@@ -104,11 +105,11 @@ fn may_change_address(message: &RouteNetlinkMessage) -> bool {
 /// Returns whether `to` replaces `from`. An address that is still assigned is kept, except loopback, which is used only
 /// while there is no network. Pure.
 fn has_moved(from: IpAddr, is_assigned: bool, to: IpAddr) -> bool {
-    let lasting = match to {
+    let is_not_link_local = match to {
         IpAddr::V4(v4) => !v4.is_link_local(),
         IpAddr::V6(v6) => !v6.is_unicast_link_local(),
     };
-    let reachable = lasting && !to.is_loopback() && !to.is_unspecified();
+    let reachable = is_not_link_local && !to.is_loopback() && !to.is_unspecified();
     reachable && to != from && (!is_assigned || from.is_loopback())
 }
 

@@ -11,8 +11,8 @@ use crate::error::{Error, Result};
 /// Traffic between local pods enters and leaves through the bridge. With redirects on, the host would tell the pods to
 /// talk directly, and replies would bypass the rules. `all` is ORed with each interface's value, so other interfaces
 /// are unaffected.
-const HOST: [(&str, &str); 2] = [("net/ipv4/ip_forward", "1"), ("net/ipv4/conf/all/send_redirects", "0")];
-const LOOPBACK: &str = "net/ipv4/conf/all/route_localnet";
+const HOST_SETTINGS: [(&str, &str); 2] = [("net/ipv4/ip_forward", "1"), ("net/ipv4/conf/all/send_redirects", "0")];
+const ROUTE_LOCALNET: &str = "net/ipv4/conf/all/route_localnet";
 /// Enabling IPv6 forwarding makes the host ignore router advertisements and drop default routes learned from them,
 /// except on links with `accept_ra=2`.
 const FORWARDING_V6: &str = "net/ipv6/conf/all/forwarding";
@@ -21,23 +21,23 @@ const LINKS_V6: &str = "net/ipv6/conf";
 /// Saved settings, in restore order: disabling forwarding re-enables `accept_redirects`, which the host may have had
 /// off.
 const SAVED_SETTINGS: [&str; 4] =
-    ["net/ipv4/ip_forward", "net/ipv4/conf/all/accept_redirects", "net/ipv4/conf/all/send_redirects", LOOPBACK];
+    ["net/ipv4/ip_forward", "net/ipv4/conf/all/accept_redirects", "net/ipv4/conf/all/send_redirects", ROUTE_LOCALNET];
 
 /// Applies the host settings. The original values are saved to the given file once and survive agent restarts.
 pub fn prepare_host(saved_path: &Path, mut families: impl Iterator<Item = Family>) -> Result<()> {
-    let of_v6 = if families.any(|family| family == Family::V6) { settings_v6() } else { Vec::new() };
-    let known: BTreeMap<String, String> =
+    let v6_settings = if families.any(|family| family == Family::V6) { settings_v6() } else { Vec::new() };
+    let saved: BTreeMap<String, String> =
         fs::read(saved_path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-    let names = || SAVED_SETTINGS.into_iter().chain(of_v6.iter().map(|(name, _)| name.as_str()));
+    let names = || SAVED_SETTINGS.into_iter().chain(v6_settings.iter().map(|(name, _)| name.as_str()));
     // An older agent may have saved fewer settings.
-    if names().any(|name| !known.contains_key(name)) {
-        let now = names().filter_map(|name| Some((name.to_owned(), read(name)?)));
-        let before: BTreeMap<String, String> = now.chain(known).collect();
-        let bytes = serde_json::to_vec(&before).unwrap_or_default();
+    if names().any(|name| !saved.contains_key(name)) {
+        let current = names().filter_map(|name| Some((name.to_owned(), read(name)?)));
+        let originals: BTreeMap<String, String> = current.chain(saved).collect();
+        let bytes = serde_json::to_vec(&originals).unwrap_or_default();
         fs::write(saved_path, bytes).map_err(Error::file("write", saved_path))?;
     }
-    let of_v6 = of_v6.iter().map(|(name, value)| (name.as_str(), *value));
-    HOST.into_iter().chain(of_v6).try_for_each(|(name, value)| set(name, value))
+    let v6_settings = v6_settings.iter().map(|(name, value)| (name.as_str(), *value));
+    HOST_SETTINGS.into_iter().chain(v6_settings).try_for_each(|(name, value)| set(name, value))
 }
 
 /// Returns the IPv6 settings. Per-link settings must be applied before forwarding.
@@ -70,7 +70,7 @@ pub fn raise_conntrack_limits() {
         [("nf_conntrack_buckets", MIN_CONNTRACK_ENTRIES / 4), ("nf_conntrack_max", MIN_CONNTRACK_ENTRIES)]
     {
         let name = format!("net/netfilter/{name}");
-        if read(&name).and_then(|now| now.parse::<u32>().ok()).is_some_and(|now| now < min) {
+        if read(&name).and_then(|current| current.parse::<u32>().ok()).is_some_and(|current| current < min) {
             try_set(&name, &min.to_string());
         }
     }
@@ -79,20 +79,20 @@ pub fn raise_conntrack_limits() {
 /// Enables NodePorts on 127.0.0.1. The Service table must be installed first: it blocks remote access to loopback
 /// listeners.
 pub fn enable_route_localnet() -> Result<()> {
-    set(LOOPBACK, "1")
+    set(ROUTE_LOCALNET, "1")
 }
 
 /// Restores the values saved by `prepare_host`.
 pub fn restore_host(saved_path: &Path) -> Result<()> {
     let Ok(bytes) = fs::read(saved_path) else { return Ok(()) };
-    let before: BTreeMap<String, String> = serde_json::from_slice(&bytes).unwrap_or_default();
+    let originals: BTreeMap<String, String> = serde_json::from_slice(&bytes).unwrap_or_default();
     for name in SAVED_SETTINGS.into_iter().chain([FORWARDING_V6]) {
-        if let Some(value) = before.get(name) {
+        if let Some(value) = originals.get(name) {
             set(name, value)?;
         }
     }
     // Links may no longer exist.
-    for (name, value) in before.iter().filter(|(name, _)| name.starts_with(LINKS_V6)) {
+    for (name, value) in originals.iter().filter(|(name, _)| name.starts_with(LINKS_V6)) {
         try_set(name, value);
     }
     fs::remove_file(saved_path).map_err(Error::file("remove", saved_path))
@@ -153,8 +153,8 @@ pub fn enable_ipv6(interface: &str) -> Result<()> {
 /// Ignores router advertisements and redirects. Only a malicious pod would advertise a router. The host's redirects
 /// would make pods talk directly, which the bridge rules drop, and IPv6 has no `send_redirects`.
 pub fn ignore_adverts_and_redirects(interface: &str) {
-    for word in ["accept_ra", "accept_redirects"] {
-        try_set(&format!("net/ipv6/conf/{interface}/{word}"), "0");
+    for setting in ["accept_ra", "accept_redirects"] {
+        try_set(&format!("net/ipv6/conf/{interface}/{setting}"), "0");
     }
 }
 

@@ -62,66 +62,69 @@ pub struct TickActions {
     /// IPs to announce by gratuitous ARP or neighbor advertisement.
     pub announce: Vec<IpAddr>,
     /// IPs acquired on this tick.
-    pub taken: BTreeSet<IpAddr>,
+    pub acquired: BTreeSet<IpAddr>,
 }
 
 /// One node's election state on one link.
 #[derive(Clone, Debug)]
 pub struct Election {
-    own: NodeId,
+    node_id: NodeId,
     addresses: BTreeMap<IpAddr, (Role, State)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Waits `left` more ticks; an advertisement from the holder resets the count.
+    /// Waits `ticks_left` more ticks; an advertisement from the holder resets the count.
     Standby {
         holder: Option<NodeId>,
-        left: u8,
+        ticks_left: u8,
     },
     Bidding {
-        left: u8,
+        ticks_left: u8,
     },
-    /// `since` counts ticks since the takeover, or since clients may have seen another holder.
+    /// `ticks_held` counts ticks since the takeover, or since clients may have seen another holder.
     Holding {
-        since: u8,
+        ticks_held: u8,
     },
     Releasing {
-        left: u8,
+        ticks_left: u8,
     },
 }
 
 impl Election {
-    pub fn new(own: NodeId) -> Election {
-        Election { own, addresses: BTreeMap::new() }
+    pub fn new(node_id: NodeId) -> Election {
+        Election { node_id, addresses: BTreeMap::new() }
     }
 
     /// Sets the link's IPs and this node's role for each.
-    pub fn set(&mut self, roles: &BTreeMap<IpAddr, Role>) {
-        let state =
-            |ip| self.addresses.get(ip).map_or(State::Standby { holder: None, left: LISTEN_TICKS }, |seat| seat.1);
+    pub fn set_roles(&mut self, roles: &BTreeMap<IpAddr, Role>) {
+        let state = |ip| {
+            self.addresses.get(ip).map_or(State::Standby { holder: None, ticks_left: LISTEN_TICKS }, |entry| entry.1)
+        };
         self.addresses = roles.iter().map(|(ip, role)| (*ip, (*role, state(ip)))).collect();
     }
 
     pub fn receive(&mut self, Advertisement { from, kind, addresses }: &Advertisement) {
         // Some switches reflect frames back to the sender.
-        for ip in addresses.iter().filter(|_| *from != self.own) {
+        for ip in addresses.iter().filter(|_| *from != self.node_id) {
             let Some((_, state)) = self.addresses.get_mut(ip) else { continue };
-            let is_outranked = || rank(*from, *ip) > rank(self.own, *ip);
+            let is_outranked = || rank(*from, *ip) > rank(self.node_id, *ip);
             *state = match (*state, kind) {
                 (State::Standby { .. } | State::Bidding { .. }, MessageKind::Hold) => {
-                    State::Standby { holder: Some(*from), left: HOLDER_TIMEOUT_TICKS }
+                    State::Standby { holder: Some(*from), ticks_left: HOLDER_TIMEOUT_TICKS }
                 }
                 (State::Standby { holder, .. }, MessageKind::Release) if holder == Some(*from) => {
-                    State::Standby { holder: None, left: 0 }
+                    State::Standby { holder: None, ticks_left: 0 }
                 }
                 (State::Bidding { .. }, MessageKind::Bid) if is_outranked() => {
-                    State::Standby { holder: None, left: HOLDER_TIMEOUT_TICKS }
+                    State::Standby { holder: None, ticks_left: HOLDER_TIMEOUT_TICKS }
                 }
                 // A partition healed with a holder on each side. The winner announces again to take over the other's
                 // clients.
-                (State::Holding { .. }, MessageKind::Hold) if is_outranked() => State::Releasing { left: REPEAT_TICKS },
-                (State::Holding { .. }, MessageKind::Hold | MessageKind::Release) => State::Holding { since: 0 },
+                (State::Holding { .. }, MessageKind::Hold) if is_outranked() => {
+                    State::Releasing { ticks_left: REPEAT_TICKS }
+                }
+                (State::Holding { .. }, MessageKind::Hold | MessageKind::Release) => State::Holding { ticks_held: 0 },
                 (state, MessageKind::Hold | MessageKind::Bid | MessageKind::Release) => state,
             };
         }
@@ -130,24 +133,28 @@ impl Election {
     pub fn tick(&mut self) -> TickActions {
         let (mut actions, mut outgoing) = (TickActions::default(), BTreeMap::<MessageKind, Vec<IpAddr>>::new());
         for (ip, (role, state)) in &mut self.addresses {
-            let due = match (*state, *role) {
-                (State::Standby { left: 0, .. }, Role::Candidate) => State::Bidding { left: REPEAT_TICKS },
-                (State::Bidding { left: 0 }, Role::Candidate) => {
-                    actions.taken.insert(*ip);
-                    State::Holding { since: 0 }
+            let current = match (*state, *role) {
+                (State::Standby { ticks_left: 0, .. }, Role::Candidate) => State::Bidding { ticks_left: REPEAT_TICKS },
+                (State::Bidding { ticks_left: 0 }, Role::Candidate) => {
+                    actions.acquired.insert(*ip);
+                    State::Holding { ticks_held: 0 }
                 }
-                (State::Holding { .. }, Role::Observer) => State::Releasing { left: REPEAT_TICKS },
-                (State::Standby { left: 0, .. } | State::Bidding { .. }, Role::Observer)
-                | (State::Releasing { left: 0 }, _) => State::Standby { holder: None, left: LISTEN_TICKS },
+                (State::Holding { .. }, Role::Observer) => State::Releasing { ticks_left: REPEAT_TICKS },
+                (State::Standby { ticks_left: 0, .. } | State::Bidding { .. }, Role::Observer)
+                | (State::Releasing { ticks_left: 0 }, _) => State::Standby { holder: None, ticks_left: LISTEN_TICKS },
                 (state, Role::Candidate | Role::Observer) => state,
             };
-            let (kind, next) = match due {
-                State::Standby { holder, left } => (None, State::Standby { holder, left: left - 1 }),
-                State::Bidding { left } => (Some(MessageKind::Bid), State::Bidding { left: left - 1 }),
-                State::Releasing { left } => (Some(MessageKind::Release), State::Releasing { left: left - 1 }),
-                State::Holding { since } => {
-                    actions.announce.extend(ANNOUNCE_TICKS.contains(&since).then_some(*ip));
-                    (Some(MessageKind::Hold), State::Holding { since: since.saturating_add(1) })
+            let (kind, next) = match current {
+                State::Standby { holder, ticks_left } => (None, State::Standby { holder, ticks_left: ticks_left - 1 }),
+                State::Bidding { ticks_left } => {
+                    (Some(MessageKind::Bid), State::Bidding { ticks_left: ticks_left - 1 })
+                }
+                State::Releasing { ticks_left } => {
+                    (Some(MessageKind::Release), State::Releasing { ticks_left: ticks_left - 1 })
+                }
+                State::Holding { ticks_held } => {
+                    actions.announce.extend(ANNOUNCE_TICKS.contains(&ticks_held).then_some(*ip));
+                    (Some(MessageKind::Hold), State::Holding { ticks_held: ticks_held.saturating_add(1) })
                 }
             };
             *state = next;
@@ -155,11 +162,12 @@ impl Election {
                 outgoing.entry(kind).or_default().push(*ip);
             }
         }
-        let advertise = outgoing.into_iter().map(|(kind, addresses)| Advertisement { from: self.own, kind, addresses });
+        let advertise =
+            outgoing.into_iter().map(|(kind, addresses)| Advertisement { from: self.node_id, kind, addresses });
         TickActions { advertise: advertise.collect(), ..actions }
     }
 
-    pub fn has(&self, ip: IpAddr) -> bool {
+    pub fn contains(&self, ip: IpAddr) -> bool {
         self.addresses.contains_key(&ip)
     }
 
@@ -167,7 +175,7 @@ impl Election {
     pub fn holder(&self, ip: IpAddr) -> Option<NodeId> {
         match self.addresses.get(&ip)?.1 {
             State::Standby { holder, .. } => holder,
-            State::Holding { .. } => Some(self.own),
+            State::Holding { .. } => Some(self.node_id),
             State::Bidding { .. } | State::Releasing { .. } => None,
         }
     }
@@ -193,37 +201,40 @@ mod tests {
             let mut ids = ["one", "two", "three"].map(NodeId::of);
             ids.sort_by_key(|id| std::cmp::Reverse(rank(*id, ADDRESS)));
             let mut link = Link(('a'..).zip(ids).map(|(name, id)| (name, 0, Election::new(id))).collect());
-            link.0.iter_mut().for_each(|node| node.2.set(&addresses.iter().map(|ip| (*ip, Role::Candidate)).collect()));
+            link.0
+                .iter_mut()
+                .for_each(|node| node.2.set_roles(&addresses.iter().map(|ip| (*ip, Role::Candidate)).collect()));
             link
         }
 
         /// Applies an event to a node: `cut`, `joined`, `restarted`, `candidate` or `observer`.
-        fn apply_event(&mut self, what: &str) {
-            let (name, what) = what.split_once(' ').unwrap();
-            let (_, part, election) = self.0.iter_mut().find(|node| name.starts_with(node.0)).unwrap();
-            match what {
-                "cut" => *part = name.as_bytes()[0],
-                "joined" => *part = 0,
-                "restarted" => *election = Election::new(election.own),
+        fn apply_event(&mut self, event: &str) {
+            let (name, event) = event.split_once(' ').unwrap();
+            let (_, partition, election) = self.0.iter_mut().find(|node| name.starts_with(node.0)).unwrap();
+            match event {
+                "cut" => *partition = name.as_bytes()[0],
+                "joined" => *partition = 0,
+                "restarted" => *election = Election::new(election.node_id),
                 _ => {}
             }
-            election.set(&[(ADDRESS, if what == "observer" { Role::Observer } else { Role::Candidate })].into());
+            election.set_roles(&[(ADDRESS, if event == "observer" { Role::Observer } else { Role::Candidate })].into());
         }
 
         /// Ticks every node, starting at `first`. Returns the holders in the main partition, in upper case if they
         /// announced.
         fn tick(&mut self, first: usize) -> String {
             let mut announcing = Vec::new();
-            for at in (0..self.0.len()).map(|at| (at + first) % 3) {
-                let (part, beat) = (self.0[at].1, self.0[at].2.tick());
-                announcing.extend((!beat.announce.is_empty()).then_some(self.0[at].0));
-                for (.., election) in self.0.iter_mut().filter(|node| node.1 == part) {
-                    beat.advertise.iter().for_each(|outgoing| election.receive(outgoing));
+            for index in (0..self.0.len()).map(|index| (index + first) % 3) {
+                let (partition, actions) = (self.0[index].1, self.0[index].2.tick());
+                announcing.extend((!actions.announce.is_empty()).then_some(self.0[index].0));
+                for (.., election) in self.0.iter_mut().filter(|node| node.1 == partition) {
+                    actions.advertise.iter().for_each(|outgoing| election.receive(outgoing));
                 }
             }
-            let holders = self.0.iter().filter(|(_, part, it)| *part == 0 && it.holder(ADDRESS) == Some(it.own));
-            let shown = |name: char| if announcing.contains(&name) { name.to_ascii_uppercase() } else { name };
-            Some(holders.map(|node| shown(node.0)).collect::<String>())
+            let holders =
+                self.0.iter().filter(|(_, partition, it)| *partition == 0 && it.holder(ADDRESS) == Some(it.node_id));
+            let label = |name: char| if announcing.contains(&name) { name.to_ascii_uppercase() } else { name };
+            Some(holders.map(|node| label(node.0)).collect::<String>())
                 .filter(|it| !it.is_empty())
                 .unwrap_or("-".into())
         }
@@ -232,7 +243,7 @@ mod tests {
     #[test]
     fn elects_one_holder_per_address() {
         // Events, each applied in a steady state, and the holders on the ticks after the last one.
-        for (events, wanted) in [
+        for (events, expected) in [
             (&[][..], "---AAaaaAaaaaAaa"),
             (&["a cut"], "-----BBbbbBbbbbB"),
             (&["a cut", "b cut"], "-----CCcccCccccC"),
@@ -248,11 +259,11 @@ mod tests {
             (&["c cut", "c joined"], "aAAAaaaAaaaaAaaa"),
         ] {
             let mut link = Link::new(&[ADDRESS]);
-            for what in events {
+            for event in events {
                 (0..30).for_each(|_| drop(link.tick(0)));
-                link.apply_event(what);
+                link.apply_event(event);
             }
-            assert_eq!((0..16).map(|_| link.tick(0)).collect::<String>(), wanted, "{events:?}");
+            assert_eq!((0..16).map(|_| link.tick(0)).collect::<String>(), expected, "{events:?}");
         }
     }
 
@@ -262,10 +273,10 @@ mod tests {
             let mut link = Link::new(&[ADDRESS]);
             (0..30).for_each(|_| drop(link.tick(first)));
             link.apply_event("a cut");
-            let beats: String = (0..20).map(|_| link.tick(first)).collect();
-            let without = u32::try_from(beats.matches('-').count()).unwrap();
-            assert!(TICK * (without + 1) <= Duration::from_millis(1400), "{beats}");
-            assert!(beats.trim_start_matches('-').chars().all(|holder| "Bb".contains(holder)), "{beats}");
+            let holders: String = (0..20).map(|_| link.tick(first)).collect();
+            let ticks_without_holder = u32::try_from(holders.matches('-').count()).unwrap();
+            assert!(TICK * (ticks_without_holder + 1) <= Duration::from_millis(1400), "{holders}");
+            assert!(holders.trim_start_matches('-').chars().all(|holder| "Bb".contains(holder)), "{holders}");
         }
     }
 
@@ -274,16 +285,19 @@ mod tests {
         let addresses: Vec<IpAddr> = (0..=255).map(|last| [10, 0, 0, last].into()).collect();
         let mut link = Link::new(&addresses);
         (0..30).for_each(|_| drop(link.tick(0)));
-        let mut all = Vec::new();
+        let mut held = Vec::new();
         for (.., election) in &mut link.0 {
-            let TickActions { advertise, announce, taken } = election.tick();
+            let TickActions { advertise, announce, acquired } = election.tick();
             let [Advertisement { kind: MessageKind::Hold, addresses, .. }] = &advertise[..] else {
                 panic!("{advertise:?}")
             };
-            assert!((60..110).contains(&addresses.len()) && announce.is_empty() && taken.is_empty(), "{addresses:?}");
-            all.extend_from_slice(addresses);
+            assert!(
+                (60..110).contains(&addresses.len()) && announce.is_empty() && acquired.is_empty(),
+                "{addresses:?}"
+            );
+            held.extend_from_slice(addresses);
         }
-        all.sort();
-        assert_eq!(all, addresses);
+        held.sort();
+        assert_eq!(held, addresses);
     }
 }

@@ -13,7 +13,7 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const ALL_NODES_MAC: Mac = [0x33, 0x33, 0, 0, 0, 1];
 
 /// IEEE 802 local experimental EtherType 1. IP firewalls do not see it.
-pub const ELECTION: u16 = 0x88b5;
+pub const ELECTION_ETHER_TYPE: u16 = 0x88b5;
 /// Protocol identifier and version.
 const MAGIC: [u8; 4] = *b"mk8\x01";
 /// Fits the IPv6 minimum MTU.
@@ -25,8 +25,8 @@ const REQUEST: [u8; 2] = [0, 1];
 const REPLY: [u8; 2] = [0, 2];
 
 /// Offsets in an IPv6 packet.
-pub const NEXT_HEADER_AT: usize = 6;
-pub const PAYLOAD_AT: usize = 40;
+pub const NEXT_HEADER_OFFSET: usize = 6;
+pub const PAYLOAD_OFFSET: usize = 40;
 pub const ICMPV6: u8 = 58;
 pub const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
@@ -67,47 +67,50 @@ pub fn parse_query(family: Family, bytes: &[u8]) -> Option<NeighborQuery> {
     match family {
         Family::V4 => {
             let rest = bytes.strip_prefix(&ARP_HEAD)?.strip_prefix(&REQUEST)?;
-            let (from, target) = (Ipv4Addr::from(at::<4>(rest, 6)?), Ipv4Addr::from(at::<4>(rest, 16)?));
+            let (from, target) = (Ipv4Addr::from(bytes_at::<4>(rest, 6)?), Ipv4Addr::from(bytes_at::<4>(rest, 16)?));
             // A request for the sender's own address is a gratuitous ARP.
             (from != target).then_some(NeighborQuery { target: target.into(), from: from.into() })
         }
         Family::V6 => {
-            let is_one = at(bytes, NEXT_HEADER_AT)? == [ICMPV6, ON_LINK] && at(bytes, PAYLOAD_AT)? == [SOLICITATION, 0];
-            is_one.then_some(NeighborQuery {
-                target: at::<16>(bytes, PAYLOAD_AT + 8)?.into(),
-                from: at::<16>(bytes, 8)?.into(),
+            let is_solicitation = bytes_at(bytes, NEXT_HEADER_OFFSET)? == [ICMPV6, ON_LINK]
+                && bytes_at(bytes, PAYLOAD_OFFSET)? == [SOLICITATION, 0];
+            is_solicitation.then_some(NeighborQuery {
+                target: bytes_at::<16>(bytes, PAYLOAD_OFFSET + 8)?.into(),
+                from: bytes_at::<16>(bytes, 8)?.into(),
             })
         }
     }
 }
 
-/// Builds the reply that maps the requested address to `own`.
-pub fn reply(query: NeighborQuery, requester: Mac, own: Mac) -> Packet {
+/// Builds the reply that maps the requested address to `own_mac`.
+pub fn reply(query: NeighborQuery, requester: Mac, own_mac: Mac) -> Packet {
     match (query.target, query.from) {
         (IpAddr::V4(target), IpAddr::V4(from)) => {
-            Packet { to: requester, bytes: arp(REPLY, (own, target), (requester, from)) }
+            Packet { to: requester, bytes: arp(REPLY, (own_mac, target), (requester, from)) }
         }
         (IpAddr::V6(target), IpAddr::V6(from)) if !from.is_unspecified() => {
-            Packet { to: requester, bytes: neighbour_advertisement(SOLICITED | OVERRIDE, own, target, from) }
+            Packet { to: requester, bytes: neighbour_advertisement(SOLICITED | OVERRIDE, own_mac, target, from) }
         }
-        (target, _) => announcement(target, own),
+        (target, _) => announcement(target, own_mac),
     }
 }
 
 /// Builds a gratuitous ARP or an unsolicited neighbor advertisement.
-pub fn announcement(ip: IpAddr, own: Mac) -> Packet {
+pub fn announcement(ip: IpAddr, own_mac: Mac) -> Packet {
     match ip {
-        IpAddr::V4(ip) => Packet { to: BROADCAST, bytes: arp(REQUEST, (own, ip), ([0; 6], ip)) },
-        IpAddr::V6(ip) => Packet { to: ALL_NODES_MAC, bytes: neighbour_advertisement(OVERRIDE, own, ip, ALL_NODES) },
+        IpAddr::V4(ip) => Packet { to: BROADCAST, bytes: arp(REQUEST, (own_mac, ip), ([0; 6], ip)) },
+        IpAddr::V6(ip) => {
+            Packet { to: ALL_NODES_MAC, bytes: neighbour_advertisement(OVERRIDE, own_mac, ip, ALL_NODES) }
+        }
     }
 }
 
 /// Encodes an advertisement: magic, sender, kind, address count (short frames are padded), and IPv6-mapped addresses.
 pub fn encode_advertisement(
-    Advertisement { from, kind: word, addresses }: &Advertisement,
+    Advertisement { from, kind: kind, addresses }: &Advertisement,
 ) -> impl Iterator<Item = Packet> {
     addresses.chunks(MAX_ADDRESSES_PER_PACKET).map(move |addresses| {
-        let mut bytes = [&MAGIC[..], &from.0.to_be_bytes(), &[*word as u8, addresses.len() as u8]].concat();
+        let mut bytes = [&MAGIC[..], &from.0.to_be_bytes(), &[*kind as u8, addresses.len() as u8]].concat();
         bytes.extend(addresses.iter().flat_map(|ip| match ip {
             IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
             IpAddr::V6(ip) => ip.octets(),
@@ -118,17 +121,19 @@ pub fn encode_advertisement(
 
 pub fn parse_advertisement(bytes: &[u8]) -> Option<Advertisement> {
     let (from, rest) = bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
-    let (&[word, count], rest) = rest.split_first_chunk()?;
+    let (&[kind_byte, count], rest) = rest.split_first_chunk()?;
     let addresses = rest.as_chunks::<16>().0.get(..count.into())?;
     Some(Advertisement {
         from: NodeId(u64::from_be_bytes(*from)),
-        kind: [MessageKind::Hold, MessageKind::Bid, MessageKind::Release].into_iter().find(|it| *it as u8 == word)?,
+        kind: [MessageKind::Hold, MessageKind::Bid, MessageKind::Release]
+            .into_iter()
+            .find(|it| *it as u8 == kind_byte)?,
         addresses: addresses.iter().map(|octets| Ipv6Addr::from(*octets).to_canonical()).collect(),
     })
 }
 
-fn at<const N: usize>(bytes: &[u8], place: usize) -> Option<[u8; N]> {
-    bytes.get(place..)?.first_chunk().copied()
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
 }
 
 fn arp(operation: [u8; 2], sender: (Mac, Ipv4Addr), target: (Mac, Ipv4Addr)) -> Vec<u8> {
@@ -138,20 +143,20 @@ fn arp(operation: [u8; 2], sender: (Mac, Ipv4Addr), target: (Mac, Ipv4Addr)) -> 
 fn neighbour_advertisement(flags: u8, mac: Mac, ip: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
     // The target is followed by the link-layer address option.
     let mut body = [&[ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0][..], &ip.octets(), &[2, 1], &mac].concat();
-    let (ends, length) = ([ip.octets(), to.octets()].concat(), body.len() as u8);
-    let summed = [&ends[..], &[0, length, 0, ICMPV6], &body].concat();
-    let sum: u32 = summed.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+    let (addresses, length) = ([ip.octets(), to.octets()].concat(), body.len() as u8);
+    let checksum_input = [&addresses[..], &[0, length, 0, ICMPV6], &body].concat();
+    let sum: u32 = checksum_input.as_chunks().0.iter().map(|chunk| u32::from(u16::from_be_bytes(*chunk))).sum();
     // The sum in ones' complement (RFC 1071) is the remainder by 0xffff, and never zero.
     let checksum = !(((sum - 1) % 0xffff + 1) as u16);
     body[2..4].copy_from_slice(&checksum.to_be_bytes());
-    [&[0x60, 0, 0, 0, 0, length, ICMPV6, ON_LINK][..], &ends, &body].concat()
+    [&[0x60, 0, 0, 0, 0, length, ICMPV6, ON_LINK][..], &addresses, &body].concat()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const OWN: Mac = [2, 0, 0, 0, 0, 1];
+    const OWN_MAC: Mac = [2, 0, 0, 0, 0, 1];
     const REQUESTER: Mac = [2, 0, 0, 0, 0, 9];
 
     #[test]
@@ -174,23 +179,27 @@ mod tests {
     #[test]
     fn replies_only_to_neighbor_queries() {
         let (v4, v6) = (Ipv4Addr::new(10, 0, 0, 5), Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0x12, 0x3456));
-        let asks = |from: [u8; 4]| arp(REQUEST, (REQUESTER, from.into()), ([0; 6], v4));
-        let solicits = |from: &str, hops: u8| {
-            let ends = [from.parse::<Ipv6Addr>().unwrap().octets(), solicited_node(v6).octets()].concat();
-            [&[0x60, 0, 0, 0, 0, 24, ICMPV6, hops][..], &ends, &[SOLICITATION, 0, 0, 0, 0, 0, 0, 0], &v6.octets()]
+        let arp_request = |from: [u8; 4]| arp(REQUEST, (REQUESTER, from.into()), ([0; 6], v4));
+        let solicitation = |from: &str, hops: u8| {
+            let addresses = [from.parse::<Ipv6Addr>().unwrap().octets(), solicited_node(v6).octets()].concat();
+            [&[0x60, 0, 0, 0, 0, 24, ICMPV6, hops][..], &addresses, &[SOLICITATION, 0, 0, 0, 0, 0, 0, 0], &v6.octets()]
                 .concat()
         };
-        for (family, bytes, answered) in [
-            (Family::V4, asks([10, 0, 0, 9]), Some(REQUESTER)),
-            (Family::V4, asks([0; 4]), Some(REQUESTER)),
+        for (family, bytes, expected_destination) in [
+            (Family::V4, arp_request([10, 0, 0, 9]), Some(REQUESTER)),
+            (Family::V4, arp_request([0; 4]), Some(REQUESTER)),
             (Family::V4, announcement(v4.into(), REQUESTER).bytes, None),
-            (Family::V4, arp(REPLY, (REQUESTER, [10, 0, 0, 9].into()), (OWN, v4)), None),
-            (Family::V6, solicits("fe80::9", ON_LINK), Some(REQUESTER)),
-            (Family::V6, solicits("::", ON_LINK), Some(ALL_NODES_MAC)),
-            (Family::V6, solicits("fe80::9", 64), None),
+            (Family::V4, arp(REPLY, (REQUESTER, [10, 0, 0, 9].into()), (OWN_MAC, v4)), None),
+            (Family::V6, solicitation("fe80::9", ON_LINK), Some(REQUESTER)),
+            (Family::V6, solicitation("::", ON_LINK), Some(ALL_NODES_MAC)),
+            (Family::V6, solicitation("fe80::9", 64), None),
             (Family::V6, announcement(v6.into(), REQUESTER).bytes, None),
         ] {
-            assert_eq!(parse_query(family, &bytes).map(|it| reply(it, REQUESTER, OWN).to), answered, "{bytes:?}");
+            assert_eq!(
+                parse_query(family, &bytes).map(|it| reply(it, REQUESTER, OWN_MAC).to),
+                expected_destination,
+                "{bytes:?}"
+            );
             assert!((0..bytes.len()).all(|end| parse_query(family, &bytes[..end]).is_none()));
         }
         assert_eq!(solicited_node(v6).to_string(), "ff02::1:ff12:3456");

@@ -47,14 +47,15 @@ pub struct Input<'a> {
 
 pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link, BTreeMap<IpAddr, Role>> {
     let name = node.filter(|node| is_eligible_node(node)).map(object::name);
-    let here = slices.iter().filter(|slice| slice.ready().any(|it| name.is_some() && it.node() == name));
-    let here: BTreeSet<(Key, Family)> = here.filter_map(|slice| Some((slice.service()?, slice.family?))).collect();
+    let local_endpoints = slices.iter().filter(|slice| slice.ready().any(|it| name.is_some() && it.node() == name));
+    let local_endpoints: BTreeSet<(Key, Family)> =
+        local_endpoints.filter_map(|slice| Some((slice.service()?, slice.family?))).collect();
     let mut links = BTreeMap::<Link, BTreeMap<IpAddr, Role>>::new();
     for service in services.iter() {
-        for (ip, link) in service.pooled.iter().filter_map(|&ip| Some((ip, host.link(ip)?))) {
-            let is_reached = service.external_traffic == TrafficPolicy::Cluster
-                || here.contains(&(service.head.key.clone(), link.family));
-            let role = if name.is_some() && is_reached { Role::Candidate } else { Role::Observer };
+        for (ip, link) in service.pool_ips.iter().filter_map(|&ip| Some((ip, host.link(ip)?))) {
+            let can_serve = service.external_traffic == TrafficPolicy::Cluster
+                || local_endpoints.contains(&(service.identity.key.clone(), link.family));
+            let role = if name.is_some() && can_serve { Role::Candidate } else { Role::Observer };
             links.entry(link).or_default().insert(ip, role);
         }
     }
@@ -66,26 +67,29 @@ pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link
 pub fn off_subnet(host: &Host, services: &[Arc<Service>], node_name: &str, nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
     let is_first =
         nodes.iter().filter(|node| is_eligible_node(node)).map(|node| object::name(&**node)).min() == Some(node_name);
-    let all = services
+    let pool_ips = services
         .iter()
         .filter(|_| is_first && !host.addresses.is_empty())
-        .flat_map(|service| service.pooled.iter().copied());
-    all.filter(|ip| host.same_subnet(*ip).next().is_none()).collect()
+        .flat_map(|service| service.pool_ips.iter().copied());
+    pool_ips.filter(|ip| host.same_subnet(*ip).next().is_none()).collect()
 }
 
 impl Host {
     /// Returns the link whose subnet contains `ip`, or `None` for the host's own addresses, for which the kernel
     /// responds.
     fn link(&self, ip: IpAddr) -> Option<Link> {
-        let up =
-            self.same_subnet(ip).filter_map(|own| Some((Reverse(own.prefix), own.index, *self.macs.get(&own.index)?)));
-        let (_, index, mac) = up.min().filter(|_| self.addresses.iter().all(|own| own.ip != ip))?;
+        let candidates = self
+            .same_subnet(ip)
+            .filter_map(|address| Some((Reverse(address.prefix), address.index, *self.macs.get(&address.index)?)));
+        let (_, index, mac) = candidates.min().filter(|_| self.addresses.iter().all(|address| address.ip != ip))?;
         Some(Link { index, mac, family: Family::of(ip) })
     }
 
     /// Returns the host addresses whose subnets contain `ip`.
     fn same_subnet(&self, ip: IpAddr) -> impl Iterator<Item = &Address> {
-        self.addresses.iter().filter(move |own| Cidr::containing(own.ip, own.prefix).is_some_and(|it| it.contains(ip)))
+        self.addresses
+            .iter()
+            .filter(move |address| Cidr::containing(address.ip, address.prefix).is_some_and(|it| it.contains(ip)))
     }
 }
 
@@ -97,14 +101,14 @@ mod tests {
     use super::*;
 
     /// The link and role of node `a`, which has an endpoint of IPv4, for a service with this address.
-    fn link_and_role(ip: &str, marked: &str, spec: &Value, node: &Value) -> Option<(u32, Role)> {
+    fn link_and_role(ip: &str, allocated_ip: &str, spec: &Value, node: &Value) -> Option<(u32, Role)> {
         let addresses = [(2, "10.0.0.1", 16), (2, "fd77::1", 64), (3, "10.0.3.1", 24), (4, "10.4.0.1", 24)];
         let addresses = addresses.map(|(index, ip, prefix)| Address { index, ip: ip.parse().unwrap(), prefix });
         let host = Host { addresses: addresses.into(), macs: [(2, [2; 6]), (3, [4; 6])].into() };
-        let mark = json!({"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": marked,
+        let condition = json!({"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": allocated_ip,
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let service = json!({"metadata": {"name": "web", "namespace": "n"}, "spec": spec,
-            "status": {"loadBalancer": {"ingress": [{"ip": ip}]}, "conditions": [mark]}});
+            "status": {"loadBalancer": {"ingress": [{"ip": ip}]}, "conditions": [condition]}});
         let slice = json!({"metadata": {"namespace": "n", "labels": {SERVICE_NAME: "web"}}, "addressType": "IPv4",
             "endpoints": [{"addresses": ["10.244.0.2"], "nodeName": "a"}]});
         let node: Option<Node> = from_value(node.clone()).unwrap();
@@ -121,28 +125,28 @@ mod tests {
         let node = |ready: &str, labels: Value| json!({"metadata": {"name": "a", "labels": labels}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         let (ready, unready) = (node("True", json!({})), node("Unknown", json!({})));
         let excluded = node("True", json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""}));
-        let ours = json!({"type": "LoadBalancer"});
+        let cluster_policy = json!({"type": "LoadBalancer"});
         let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
         let foreign = json!({"type": "LoadBalancer", "loadBalancerClass": "other"});
-        for (ip, spec, node, wanted) in [
-            ("10.0.0.9", &ours, &ready, Some((2, Role::Candidate))),
-            ("fd77::9", &ours, &ready, Some((2, Role::Candidate))),
-            ("10.0.3.9", &ours, &ready, Some((3, Role::Candidate))),
+        for (ip, spec, node, expected) in [
+            ("10.0.0.9", &cluster_policy, &ready, Some((2, Role::Candidate))),
+            ("fd77::9", &cluster_policy, &ready, Some((2, Role::Candidate))),
+            ("10.0.3.9", &cluster_policy, &ready, Some((3, Role::Candidate))),
             ("10.0.0.9", &local, &ready, Some((2, Role::Candidate))),
             ("fd77::9", &local, &ready, Some((2, Role::Observer))),
-            ("10.0.0.9", &ours, &unready, Some((2, Role::Observer))),
-            ("10.0.0.9", &ours, &excluded, Some((2, Role::Observer))),
-            ("10.0.0.9", &ours, &Value::Null, Some((2, Role::Observer))),
+            ("10.0.0.9", &cluster_policy, &unready, Some((2, Role::Observer))),
+            ("10.0.0.9", &cluster_policy, &excluded, Some((2, Role::Observer))),
+            ("10.0.0.9", &cluster_policy, &Value::Null, Some((2, Role::Observer))),
             ("10.0.0.9", &foreign, &ready, None),
             // On a link that is down, on no link, and the host's own address.
-            ("10.4.0.9", &ours, &ready, None),
-            ("10.5.0.9", &ours, &ready, None),
-            ("10.0.3.1", &ours, &ready, None),
+            ("10.4.0.9", &cluster_policy, &ready, None),
+            ("10.5.0.9", &cluster_policy, &ready, None),
+            ("10.0.3.1", &cluster_policy, &ready, None),
         ] {
-            assert_eq!(link_and_role(ip, ip, spec, node), wanted, "{ip} {spec} {node}");
+            assert_eq!(link_and_role(ip, ip, spec, node), expected, "{ip} {spec} {node}");
         }
         assert_eq!(
-            link_and_role("10.0.0.2", "fd77::9", &ours, &ready),
+            link_and_role("10.0.0.2", "fd77::9", &cluster_policy, &ready),
             None,
             "another node's address is not from the pool"
         );

@@ -20,7 +20,9 @@ use tokio::io::{Interest, unix::AsyncFd};
 
 use super::{
     election::Advertisement,
-    packets::{self, ELECTION, ICMPV6, Mac, NEXT_HEADER_AT, NeighborQuery, PAYLOAD_AT, Packet, SOLICITATION},
+    packets::{
+        self, ELECTION_ETHER_TYPE, ICMPV6, Mac, NEXT_HEADER_OFFSET, NeighborQuery, PAYLOAD_OFFSET, Packet, SOLICITATION,
+    },
     plan::Link,
 };
 
@@ -53,7 +55,7 @@ pub struct Socket {
 
 impl LinkSockets {
     pub fn open(link: Link) -> io::Result<LinkSockets> {
-        let election = Socket::open(link.index, ELECTION)?;
+        let election = Socket::open(link.index, ELECTION_ETHER_TYPE)?;
         let neighbours = Socket::open(link.index, packets::neighbor_ether_type(link.family))?;
         Ok(LinkSockets { link, election, neighbours, groups: BTreeSet::new(), members: Vec::new() })
     }
@@ -78,10 +80,10 @@ impl LinkSockets {
 
     /// Polls the election socket first, so that an ARP flood cannot make the holder appear silent.
     pub fn poll_packet(&self, context: &mut Context<'_>) -> Poll<Received> {
-        let advertised = |bytes: &[u8], _| packets::parse_advertisement(bytes).map(Received::Advertisement);
+        let parse_advertisement = |bytes: &[u8], _| packets::parse_advertisement(bytes).map(Received::Advertisement);
         let parse_query =
             |bytes: &[u8], from| Some(Received::Query(packets::parse_query(self.link.family, bytes)?, from));
-        match self.election.poll_receive(context, advertised) {
+        match self.election.poll_receive(context, parse_advertisement) {
             Poll::Pending => self.neighbours.poll_receive(context, parse_query),
             packet @ Poll::Ready(_) => packet,
         }
@@ -94,7 +96,7 @@ impl Socket {
         let fd =
             socket(AddressFamily::Packet, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
         if ether_type == packets::neighbor_ether_type(Family::V6) {
-            only_solicitations(&fd)?;
+            attach_solicitation_filter(&fd)?;
         }
         // SAFETY: the descriptor is open, and stays so for as long as the `AsyncFd` owns it.
         let socket = Socket { fd: unsafe { AsyncFd::register(fd) }?, index, ether_type };
@@ -120,10 +122,11 @@ impl Socket {
             };
             // An error reports, once, that the link went down. Frames from the link's VLANs also arrive here and are
             // ignored.
-            let is_here =
+            let is_for_this_link =
                 |from: &LinkAddr| from.ifindex() == self.index as usize && from.pkttype() != libc::PACKET_OTHERHOST;
-            let packet =
-                received.ok().and_then(|(length, from)| read(&buffer[..length], from.filter(is_here)?.addr()?));
+            let packet = received
+                .ok()
+                .and_then(|(length, from)| read(&buffer[..length], from.filter(is_for_this_link)?.addr()?));
             return Poll::Ready(packet.unwrap_or(Received::Other));
         }
     }
@@ -144,22 +147,23 @@ impl Socket {
 }
 
 /// Attaches a socket filter that passes only neighbor solicitations.
-fn only_solicitations(socket: &OwnedFd) -> nix::Result<()> {
-    let step = |code: u32, k: usize, jf| libc::sock_filter { code: code as u16, jt: 0, jf, k: k as u32 };
-    let load = |at| step(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, at, 0);
-    let skip_unless = |byte: u8, steps| step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, byte.into(), steps);
-    let keep = |length| step(libc::BPF_RET | libc::BPF_K, length, 0);
-    let mut steps = [
-        load(NEXT_HEADER_AT),
+fn attach_solicitation_filter(socket: &OwnedFd) -> nix::Result<()> {
+    let instruction = |code: u32, k: usize, jf| libc::sock_filter { code: code as u16, jt: 0, jf, k: k as u32 };
+    let load = |offset| instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, offset, 0);
+    let skip_unless =
+        |byte: u8, skip_count| instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, byte.into(), skip_count);
+    let keep = |length| instruction(libc::BPF_RET | libc::BPF_K, length, 0);
+    let mut instructions = [
+        load(NEXT_HEADER_OFFSET),
         skip_unless(ICMPV6, 3),
-        load(PAYLOAD_AT),
+        load(PAYLOAD_OFFSET),
         skip_unless(SOLICITATION, 1),
         keep(MAX_PACKET_BYTES),
         keep(0),
     ];
-    let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+    let program = libc::sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
     let (value, length) = ((&raw const program).cast(), size_of_val(&program) as libc::socklen_t);
-    // SAFETY: the program and its steps outlive the call, which copies them, and their lengths are given.
+    // SAFETY: the program and its instructions outlive the call, which copies them, and their lengths are given.
     Errno::result(unsafe {
         libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)
     })

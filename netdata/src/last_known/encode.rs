@@ -61,7 +61,7 @@ fn without_nulls(value: Value) -> Value {
 
 impl Encode for Service {
     fn encode(&self) -> Value {
-        let (kind, external_name) = match &self.sort {
+        let (kind, external_name) = match &self.kind {
             ServiceKind::ClusterIp | ServiceKind::Headless => ("ClusterIP", None),
             ServiceKind::NodePort => ("NodePort", None),
             ServiceKind::LoadBalancer => ("LoadBalancer", None),
@@ -75,34 +75,34 @@ impl Encode for Service {
             .gateway
             .as_ref()
             .map(|uid| json!([{"apiVersion": GROUP, "kind": "Gateway", "name": "", "uid": uid, "controller": true}]));
-        let pooled: Vec<String> = self.pooled.iter().map(ToString::to_string).collect();
+        let pooled: Vec<String> = self.pool_ips.iter().map(ToString::to_string).collect();
         let conditions = (!pooled.is_empty()).then(|| {
             json!([{"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": pooled.join(","),
                 "lastTransitionTime": "1970-01-01T00:00:00Z"}])
         });
         // An address from the pool to which no rule leads must stay out of `balancer_ips`.
-        let closed = self.pooled.iter().filter(|ip| !self.balancer_ips.contains(ip));
+        let closed = self.pool_ips.iter().filter(|ip| !self.load_balancer_ips.contains(ip));
         let closed = closed.map(|ip| json!({"ip": ip, "ipMode": "Proxy"}));
-        let ingress: Vec<Value> = self.balancer_ips.iter().map(|ip| json!({"ip": ip})).chain(closed).collect();
+        let ingress: Vec<Value> = self.load_balancer_ips.iter().map(|ip| json!({"ip": ip})).chain(closed).collect();
         let policy = |traffic: TrafficPolicy| (traffic == TrafficPolicy::Local).then_some("Local");
         let affinity = self.affinity_seconds.map(|seconds| json!({"clientIP": {"timeoutSeconds": seconds}}));
-        let metadata = json!({"namespace": self.head.key.namespace, "name": self.head.key.name, "ownerReferences": owner,
+        let metadata = json!({"namespace": self.identity.key.namespace, "name": self.identity.key.name, "ownerReferences": owner,
             "labels": {OTHER_PROXY_LABEL: self.has_other_proxy.then_some("")},
             "annotations": {ANY_INGRESS_GUARD: self.has_ingress_guard.then_some("unenforced")}});
         let spec = json!({
             "type": kind,
             "externalName": external_name,
-            "clusterIP": (self.sort == ServiceKind::Headless).then_some("None"),
+            "clusterIP": (self.kind == ServiceKind::Headless).then_some("None"),
             "clusterIPs": self.cluster_ips,
             "externalIPs": self.external_ips,
             "ports": ports.collect::<Value>(),
-            "loadBalancerSourceRanges": self.sources,
+            "loadBalancerSourceRanges": self.source_ranges,
             "internalTrafficPolicy": policy(self.internal_traffic),
             "externalTrafficPolicy": policy(self.external_traffic),
-            "healthCheckNodePort": self.health_port,
+            "healthCheckNodePort": self.health_check_node_port,
             "sessionAffinity": self.affinity_seconds.map(|_| "ClientIP"),
             "sessionAffinityConfig": affinity,
-            "trafficDistribution": self.prefers_near.then_some("PreferClose"),
+            "trafficDistribution": self.has_traffic_distribution.then_some("PreferClose"),
         });
         json!({"metadata": metadata, "spec": spec, "status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}})
     }
@@ -117,7 +117,7 @@ impl Encode for EndpointSlice {
             .iter()
             .map(|port| json!({"name": port.name, "protocol": protocol(port.protocol), "port": port.number}));
         json!({
-            "metadata": {"namespace": self.head.key.namespace, "name": self.head.key.name, "labels": labels},
+            "metadata": {"namespace": self.identity.key.namespace, "name": self.identity.key.name, "labels": labels},
             "addressType": self.family.map_or("FQDN", |family| family.name()),
             "ports": ports.collect::<Value>(),
             "endpoints": self.endpoints.iter().map(Encode::encode).collect::<Value>(),

@@ -125,8 +125,8 @@ pub enum Command {
     AddChain { name: String },
     AddRule { chain: String, rule: Rule },
     FlushChain { name: String },
-    DeleteElement { of: String, key: ElementKey },
-    AddElement { of: String, key: ElementKey, value: Option<MapValue> },
+    DeleteElement { set_name: String, key: ElementKey },
+    AddElement { set_name: String, key: ElementKey, value: Option<MapValue> },
     DeleteChain { name: String },
     DeleteMap { name: String, kind: FrontendKind },
     DeleteSet { name: String },
@@ -143,49 +143,54 @@ impl Items {
     /// references, because the kernel checks references per command even within a batch.
     pub fn diff(old: &Items, new: &Items) -> Batch {
         let mut commands = Vec::new();
-        let sets = extra(&new.sets, &old.sets);
+        let sets = only_in(&new.sets, &old.sets);
         commands.extend(sets.map(|(name, seconds)| Command::AddSet { name, seconds }));
-        commands.extend(extra(&new.maps, &old.maps).map(|(name, kind)| Command::AddMap { name, kind }));
+        commands.extend(only_in(&new.maps, &old.maps).map(|(name, kind)| Command::AddMap { name, kind }));
         for name in new.chains.keys().filter(|name| !old.chains.contains_key(*name)) {
             commands.push(Command::AddChain { name: name.clone() });
         }
         for (name, rules) in &new.chains {
-            let was = old.chains.get(name);
-            if was == Some(rules) {
+            let old_rules = old.chains.get(name);
+            if old_rules == Some(rules) {
                 continue;
             }
-            if was.is_some() {
+            if old_rules.is_some() {
                 commands.push(Command::FlushChain { name: name.clone() });
             }
             let rules = rules.iter().map(|rule| Command::AddRule { chain: name.clone(), rule: rule.clone() });
             commands.extend(rules);
         }
         // The kernel cannot update an element's value, so delete and re-add it.
-        for ((of, key), value) in &old.elements {
-            if new.elements.get(&(of.clone(), *key)) != Some(value) {
-                commands.push(Command::DeleteElement { of: of.clone(), key: *key });
+        for ((set_name, key), value) in &old.elements {
+            if new.elements.get(&(set_name.clone(), *key)) != Some(value) {
+                commands.push(Command::DeleteElement { set_name: set_name.clone(), key: *key });
             }
         }
-        for ((of, key), value) in &new.elements {
-            if old.elements.get(&(of.clone(), *key)) != Some(value) {
-                commands.push(Command::AddElement { of: of.clone(), key: *key, value: value.clone() });
+        for ((set_name, key), value) in &new.elements {
+            if old.elements.get(&(set_name.clone(), *key)) != Some(value) {
+                commands.push(Command::AddElement { set_name: set_name.clone(), key: *key, value: value.clone() });
             }
         }
-        let gone: BTreeSet<&String> = old.chains.keys().filter(|name| !new.chains.contains_key(*name)).collect();
-        commands.extend(gone.iter().map(|name| Command::FlushChain { name: (*name).clone() }));
-        commands.extend(gone.iter().map(|name| Command::DeleteChain { name: (*name).clone() }));
-        commands.extend(extra(&old.maps, &new.maps).map(|(name, kind)| Command::DeleteMap { name, kind }));
-        commands.extend(extra(&old.sets, &new.sets).map(|(name, _)| Command::DeleteSet { name }));
+        let removed_chains: BTreeSet<&String> =
+            old.chains.keys().filter(|name| !new.chains.contains_key(*name)).collect();
+        commands.extend(removed_chains.iter().map(|name| Command::FlushChain { name: (*name).clone() }));
+        commands.extend(removed_chains.iter().map(|name| Command::DeleteChain { name: (*name).clone() }));
+        commands.extend(only_in(&old.maps, &new.maps).map(|(name, kind)| Command::DeleteMap { name, kind }));
+        commands.extend(only_in(&old.sets, &new.sets).map(|(name, _)| Command::DeleteSet { name }));
         Batch { commands }
     }
 }
 
-/// Returns the entries only in `these`. A name determines its declaration, so comparing names is enough.
-fn extra<'a, T: Copy>(
-    these: &'a BTreeMap<String, T>,
-    those: &'a BTreeMap<String, T>,
+/// Returns the entries of `entries` that `other` lacks. A name determines its declaration, so comparing names is
+/// enough.
+fn only_in<'a, T: Copy>(
+    entries: &'a BTreeMap<String, T>,
+    other: &'a BTreeMap<String, T>,
 ) -> impl Iterator<Item = (String, T)> + 'a {
-    these.iter().filter(|(name, _)| !those.contains_key(*name)).map(|(name, what)| (name.clone(), *what))
+    entries
+        .iter()
+        .filter(|(name, _)| !other.contains_key(*name))
+        .map(|(name, declaration)| (name.clone(), *declaration))
 }
 
 impl Batch {
@@ -197,8 +202,8 @@ impl Batch {
     /// statement per group several times faster than one per element.
     pub fn runs(&self) -> impl Iterator<Item = &[Command]> {
         self.commands.chunk_by(|a, b| match (a, b) {
-            (Command::AddElement { of: a, .. }, Command::AddElement { of: b, .. })
-            | (Command::DeleteElement { of: a, .. }, Command::DeleteElement { of: b, .. }) => a == b,
+            (Command::AddElement { set_name: a, .. }, Command::AddElement { set_name: b, .. })
+            | (Command::DeleteElement { set_name: a, .. }, Command::DeleteElement { set_name: b, .. }) => a == b,
             _ => false,
         })
     }

@@ -75,7 +75,7 @@ fn parse_element(element: &[u8], family: Family) -> Option<(Destination, u64)> {
     // The key is `address . protocol . port`, with each field aligned to four bytes.
     let key = find_attribute(element, &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE])?;
     let (ip, rest) = key.split_at_checked(usize::from(family.bits() / 8))?;
-    let protocol = Protocol::numbered(*rest.first()?)?;
+    let protocol = Protocol::from_number(*rest.first()?)?;
     let address = SocketAddr::new(parse_ip(ip).ok()?, parse_u16_be(rest.get(4..6)?).ok()?);
     let packets = find_attribute(element, &[NFTA_SET_ELEM_EXPR, NFTA_EXPR_DATA, NFTA_COUNTER_PACKETS])?;
     Some(((protocol, address), parse_u64_be(packets).ok()?))

@@ -54,8 +54,8 @@ pub struct Frontend {
 
 impl Frontend {
     /// Returns a name for an object private to this frontend.
-    pub fn object_name(&self, what: &str) -> String {
-        format!("{what}-{}-{}-{}-{}", self.kind.name(), ip_label(self.ip), self.protocol, self.port)
+    pub fn object_name(&self, prefix: &str) -> String {
+        format!("{prefix}-{}-{}-{}-{}", self.kind.name(), ip_label(self.ip), self.protocol, self.port)
     }
 }
 

@@ -60,8 +60,8 @@ pub fn delete_table(family: NfFamily, name: &str) -> Nftables<'_> {
 
 fn command<'a>(table: Table<'a>, run: &'a [Command]) -> Option<NfCmd<'a>> {
     Some(match &run[0] {
-        Command::AddElement { of, .. } => NfCmd::Add(elements(table, of, run)),
-        Command::DeleteElement { of, .. } => NfCmd::Delete(elements(table, of, run)),
+        Command::AddElement { set_name, .. } => NfCmd::Add(elements(table, set_name, run)),
+        Command::DeleteElement { set_name, .. } => NfCmd::Delete(elements(table, set_name, run)),
         // nft infers the `dynamic` flag and rejects it in JSON.
         Command::AddSet { name, seconds } => NfCmd::Add(NfListObject::Set(Box::new(Set {
             flags: Some([SetFlag::Timeout].into()),
@@ -115,18 +115,22 @@ fn key_type(family: Family, kind: FrontendKind) -> Vec<SetType> {
     }
 }
 
-fn elements<'a>(table: Table<'a>, of: &'a str, run: &'a [Command]) -> NfListObject<'a> {
-    let all = run.iter().filter_map(|command| match command {
-        Command::AddElement { key: it, value: None, .. } | Command::DeleteElement { key: it, .. } => Some(slot(it)),
-        Command::AddElement { key: it, value: Some(to), .. } => Some(Expression::List(vec![slot(it), value(to)])),
+fn elements<'a>(table: Table<'a>, set_name: &'a str, run: &'a [Command]) -> NfListObject<'a> {
+    let items = run.iter().filter_map(|command| match command {
+        Command::AddElement { key: it, value: None, .. } | Command::DeleteElement { key: it, .. } => {
+            Some(key_expression(it))
+        }
+        Command::AddElement { key: it, value: Some(to), .. } => {
+            Some(Expression::List(vec![key_expression(it), value(to)]))
+        }
         _ => None,
     });
     let family = nf_family(table.family);
-    NfListObject::Element(Element { family, table: table.name.into(), name: of.into(), elem: all.collect() })
+    NfListObject::Element(Element { family, table: table.name.into(), name: set_name.into(), elem: items.collect() })
 }
 
-fn slot(slot: &ElementKey) -> Expression<'static> {
-    match slot {
+fn key_expression(key: &ElementKey) -> Expression<'static> {
+    match key {
         ElementKey::Hairpin(ip) => concat(vec![address(*ip), address(*ip)]),
         ElementKey::Address(ip) => address(*ip),
         ElementKey::Frontend(it) => {
@@ -147,7 +151,7 @@ fn value(value: &MapValue) -> Expression<'_> {
 }
 
 fn statements(family: Family, rule: &Rule) -> Vec<Statement<'_>> {
-    let caller = || payload(keyword(family), "saddr");
+    let source_address = || payload(keyword(family), "saddr");
     match rule {
         Rule::Count => vec![Statement::Jump(JumpTarget { target: COUNT_CHAIN.into() })],
         Rule::DnatByMap { kind, map } => {
@@ -158,8 +162,8 @@ fn statements(family: Family, rule: &Rule) -> Vec<Statement<'_>> {
             vec![Statement::VerdictMap(VerdictMap { key: random(chains.len()), data: numbered(arms) })]
         }
         Rule::DnatRandom { protocol, endpoints } => {
-            let drawn = mapped(random(endpoints.len()), numbered(endpoints.iter().map(endpoint)));
-            vec![match_protocol(*protocol), dnat(drawn, None)]
+            let random_endpoint = mapped(random(endpoints.len()), numbered(endpoints.iter().map(endpoint)));
+            vec![match_protocol(*protocol), dnat(random_endpoint, None)]
         }
         Rule::Dnat { protocol, endpoint } => {
             vec![
@@ -170,20 +174,25 @@ fn statements(family: Family, rule: &Rule) -> Vec<Statement<'_>> {
         Rule::RestrictSources { sources } => {
             let sources = sources.iter().map(|source| SetItem::Element(network(source))).collect();
             let sources = Expression::Named(NamedExpression::Set(sources));
-            let matches = Match { left: caller(), right: sources, op: Operator::NEQ };
+            let matches = Match { left: source_address(), right: sources, op: Operator::NEQ };
             vec![Statement::Match(matches), Statement::Goto(JumpTarget { target: SOURCE_DENIED_CHAIN.into() })]
         }
         Rule::GotoIfAffine { set, chain } => {
             let set = Expression::String(format!("@{set}").into());
-            let matches = Match { left: caller(), right: set, op: Operator::EQ };
+            let matches = Match { left: source_address(), right: set, op: Operator::EQ };
             vec![Statement::Match(matches), Statement::Goto(JumpTarget { target: chain.into() })]
         }
         Rule::RecordAffinity { set, seconds } => {
-            let seen =
-                Elem { val: Box::new(caller()), timeout: Some(*seconds), expires: None, comment: None, counter: None };
+            let element = Elem {
+                val: Box::new(source_address()),
+                timeout: Some(*seconds),
+                expires: None,
+                comment: None,
+                counter: None,
+            };
             vec![Statement::Set(stmt::Set {
                 op: SetOp::Update,
-                elem: Expression::Named(NamedExpression::Elem(seen)),
+                elem: Expression::Named(NamedExpression::Elem(element)),
                 set: format!("@{set}").into(),
             })]
         }
@@ -213,10 +222,10 @@ fn lookup(family: Family, kind: FrontendKind) -> Expression<'static> {
     concat(parts)
 }
 
-/// Builds a random number in `0..below`.
-fn random(below: usize) -> Expression<'static> {
+/// Builds a random number in `0..modulus`.
+fn random(modulus: usize) -> Expression<'static> {
     // A service has thousands of endpoints at most.
-    let ng_mod = u32::try_from(below).unwrap_or(u32::MAX);
+    let ng_mod = u32::try_from(modulus).unwrap_or(u32::MAX);
     Expression::Named(NamedExpression::Numgen(Numgen { mode: NgMode::Random, ng_mod, offset: None }))
 }
 

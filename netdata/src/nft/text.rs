@@ -15,7 +15,7 @@ use crate::nft::{
 pub fn encode(table: Table<'_>, batch: &Batch) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = batch.runs().try_for_each(|run| line(&mut text, table, run));
+    let _ = batch.runs().try_for_each(|run| write_command(&mut text, table, run));
     text
 }
 
@@ -44,83 +44,85 @@ pub fn lookup(family: Family, kind: FrontendKind) -> &'static str {
     }
 }
 
-fn line(to: &mut String, table: Table<'_>, run: &[Command]) -> fmt::Result {
+fn write_command(out: &mut String, table: Table<'_>, run: &[Command]) -> fmt::Result {
     let address = address_type(table.family);
     match &run[0] {
-        Command::AddElement { of, .. } => elements(to, &format!("add element {table} {of}"), run),
-        Command::DeleteElement { of, .. } => elements(to, &format!("delete element {table} {of}"), run),
+        Command::AddElement { set_name: of, .. } => write_elements(out, &format!("add element {table} {of}"), run),
+        Command::DeleteElement { set_name: of, .. } => {
+            write_elements(out, &format!("delete element {table} {of}"), run)
+        }
         Command::AddSet { name, seconds } => {
-            writeln!(to, "add set {table} {name} {{ type {address}; flags dynamic,timeout; timeout {seconds}s; }}")
+            writeln!(out, "add set {table} {name} {{ type {address}; flags dynamic,timeout; timeout {seconds}s; }}")
         }
         Command::AddMap { name, kind } => {
             writeln!(
-                to,
+                out,
                 "add map {table} {name} {{ type {} : {address} . inet_service; }}",
                 key_type(table.family, *kind)
             )
         }
-        Command::AddChain { name } => writeln!(to, "add chain {table} {name}"),
+        Command::AddChain { name } => writeln!(out, "add chain {table} {name}"),
         Command::AddRule { chain, rule: it } => {
-            write!(to, "add rule {table} {chain} ")?;
-            rule(to, table.family, it)?;
-            to.write_char('\n')
+            write!(out, "add rule {table} {chain} ")?;
+            rule(out, table.family, it)?;
+            out.write_char('\n')
         }
-        Command::FlushChain { name } => writeln!(to, "flush chain {table} {name}"),
-        Command::DeleteChain { name } => writeln!(to, "delete chain {table} {name}"),
-        Command::DeleteMap { name, .. } => writeln!(to, "delete map {table} {name}"),
-        Command::DeleteSet { name } => writeln!(to, "delete set {table} {name}"),
+        Command::FlushChain { name } => writeln!(out, "flush chain {table} {name}"),
+        Command::DeleteChain { name } => writeln!(out, "delete chain {table} {name}"),
+        Command::DeleteMap { name, .. } => writeln!(out, "delete map {table} {name}"),
+        Command::DeleteSet { name } => writeln!(out, "delete set {table} {name}"),
     }
 }
 
-fn elements(to: &mut String, what: &str, run: &[Command]) -> fmt::Result {
-    write!(to, "{what} {{ ")?;
+fn write_elements(out: &mut String, prefix: &str, run: &[Command]) -> fmt::Result {
+    write!(out, "{prefix} {{ ")?;
     for (index, command) in run.iter().enumerate() {
         if index > 0 {
-            to.write_str(", ")?;
+            out.write_str(", ")?;
         }
         if let Command::AddElement { key: it, .. } | Command::DeleteElement { key: it, .. } = command {
-            slot(to, it)?;
+            write_element_key(out, it)?;
         }
         match command {
-            Command::AddElement { value: Some(MapValue::Chain(chain)), .. } => write!(to, " : goto {chain}")?,
-            Command::AddElement { value: Some(MapValue::Endpoint(it)), .. } => write!(to, " : {}", endpoint(it))?,
+            Command::AddElement { value: Some(MapValue::Chain(chain)), .. } => write!(out, " : goto {chain}")?,
+            Command::AddElement { value: Some(MapValue::Endpoint(it)), .. } => write!(out, " : {}", endpoint(it))?,
             _ => {}
         }
     }
-    to.write_str(" }\n")
+    out.write_str(" }\n")
 }
 
-fn slot(to: &mut String, slot: &ElementKey) -> fmt::Result {
-    match slot {
-        ElementKey::Hairpin(ip) => write!(to, "{ip} . {ip}"),
-        ElementKey::Address(ip) => write!(to, "{ip}"),
+fn write_element_key(out: &mut String, key: &ElementKey) -> fmt::Result {
+    match key {
+        ElementKey::Hairpin(ip) => write!(out, "{ip} . {ip}"),
+        ElementKey::Address(ip) => write!(out, "{ip}"),
         ElementKey::Frontend(it) => match it.kind {
-            FrontendKind::Vip | FrontendKind::VipOutside => write!(to, "{} . {} . {}", it.ip, it.protocol, it.port),
-            FrontendKind::Node | FrontendKind::NodeOutside => write!(to, "{} . {}", it.protocol, it.port),
+            FrontendKind::Vip | FrontendKind::VipOutside => write!(out, "{} . {} . {}", it.ip, it.protocol, it.port),
+            FrontendKind::Node | FrontendKind::NodeOutside => write!(out, "{} . {}", it.protocol, it.port),
         },
     }
 }
 
-fn rule(to: &mut String, family: Family, rule: &Rule) -> fmt::Result {
+fn rule(out: &mut String, family: Family, rule: &Rule) -> fmt::Result {
     let ip = keyword(family);
     match rule {
-        Rule::Count => write!(to, "jump {COUNT_CHAIN}"),
-        Rule::DnatByMap { kind, map } => write!(to, "dnat to {} map @{map}", lookup(family, *kind)),
+        Rule::Count => write!(out, "jump {COUNT_CHAIN}"),
+        Rule::DnatByMap { kind, map } => write!(out, "dnat to {} map @{map}", lookup(family, *kind)),
         Rule::GotoRandom { chains } => {
             let arms = chains.iter().map(|chain| format!("goto {chain}"));
-            write!(to, "numgen random mod {} vmap {{ {} }}", chains.len(), numbered(arms))
+            write!(out, "numgen random mod {} vmap {{ {} }}", chains.len(), numbered(arms))
         }
         Rule::DnatRandom { protocol, endpoints } => {
             let (count, arms) = (endpoints.len(), numbered(endpoints.iter().map(endpoint)));
-            write!(to, "meta l4proto {protocol} dnat to numgen random mod {count} map {{ {arms} }}")
+            write!(out, "meta l4proto {protocol} dnat to numgen random mod {count} map {{ {arms} }}")
         }
-        Rule::Dnat { protocol, endpoint } => write!(to, "meta l4proto {protocol} dnat to {endpoint}"),
+        Rule::Dnat { protocol, endpoint } => write!(out, "meta l4proto {protocol} dnat to {endpoint}"),
         Rule::RestrictSources { sources } => {
             let sources: Vec<String> = sources.iter().map(ToString::to_string).collect();
-            write!(to, "{ip} saddr != {{ {} }} goto {SOURCE_DENIED_CHAIN}", sources.join(", "))
+            write!(out, "{ip} saddr != {{ {} }} goto {SOURCE_DENIED_CHAIN}", sources.join(", "))
         }
-        Rule::GotoIfAffine { set, chain } => write!(to, "{ip} saddr @{set} goto {chain}"),
-        Rule::RecordAffinity { set, seconds } => write!(to, "update @{set} {{ {ip} saddr timeout {seconds}s }}"),
+        Rule::GotoIfAffine { set, chain } => write!(out, "{ip} saddr @{set} goto {chain}"),
+        Rule::RecordAffinity { set, seconds } => write!(out, "update @{set} {{ {ip} saddr timeout {seconds}s }}"),
     }
 }
 

@@ -23,8 +23,8 @@ pub fn replace(names: &Names, pods: Dual<Cidr>) -> String {
     let (mut sets, mut accept_rules) = (String::new(), String::new());
     for family in pods.families() {
         let mut elements = String::new();
-        for all in ipam::offsets(pods).map(|place| ipam::at(pods, place)) {
-            let (first, Some(ip)) = (all.first(), all.get(family)) else { continue };
+        for pod_ips in ipam::offsets(pods).map(|offset| ipam::ips_at_offset(pods, offset)) {
+            let (first, Some(ip)) = (pod_ips.first(), pod_ips.get(family)) else { continue };
             let separator = if elements.is_empty() { "" } else { ", " };
             // Writing to a string cannot fail.
             let _ = write!(elements, "{separator}\"{}\" . {} . {ip}", names.pod_link(pods.first(), first), mac(first));
@@ -85,8 +85,11 @@ mod tests {
         assert!(text.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . 10.244.1.2, \"mk81"), "{text}");
         assert_eq!(text.matches(" . 02:6d:").count(), 5, "{text}");
         assert!(text.contains("ether daddr != 02:6d:0a:f4:01:01 drop") && !text.contains("pods6"), "{text}");
-        let both = replace(&Names::new("1f2e3d4c"), "10.244.1.0/29,fd00::/64".parse().unwrap());
-        assert!(both.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . fd00::2, \"mk81"), "{both}");
-        assert_eq!(both.matches(" . 02:6d:").count(), 10, "{both}");
+        let dual_stack = replace(&Names::new("1f2e3d4c"), "10.244.1.0/29,fd00::/64".parse().unwrap());
+        assert!(
+            dual_stack.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . fd00::2, \"mk81"),
+            "{dual_stack}"
+        );
+        assert_eq!(dual_stack.matches(" . 02:6d:").count(), 10, "{dual_stack}");
     }
 }

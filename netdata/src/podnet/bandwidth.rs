@@ -12,7 +12,7 @@ const EGRESS: &str = "kubernetes.io/egress-bandwidth";
 /// In bits per second, from 1k to 1P, as in Kubernetes.
 const RATES: std::ops::RangeInclusive<u64> = 1_000..=1_000_000_000_000_000;
 
-/// A burst is what the rate allows in 50 ms: enough for TCP to reach the rate, and little delay where as much is queued.
+/// A burst is 50 ms of traffic at the rate: enough for TCP to reach the rate, while queueing delay stays low.
 const BURSTS_PER_SECOND: u64 = 20;
 /// In bytes. Must exceed the largest packet (64 KiB plus headers), which would otherwise never pass.
 const MIN_BURST: u32 = 66_000;
@@ -66,7 +66,7 @@ mod tests {
 
     use super::*;
 
-    fn of(annotation: &str, value: &str) -> Result<Bandwidth> {
+    fn parse_annotation(annotation: &str, value: &str) -> Result<Bandwidth> {
         Bandwidth::of(&serde_json::from_value(json!({"metadata": {"annotations": {annotation: value}}})).unwrap())
     }
 
@@ -79,11 +79,11 @@ mod tests {
             ("1P", 1_000_000_000_000_000, MAX_BURST),
         ] {
             let rate = Rate { bits_per_second };
-            assert_eq!(of(INGRESS, value).unwrap(), Bandwidth { ingress: Some(rate), egress: None });
-            assert_eq!(of(EGRESS, value).unwrap(), Bandwidth { ingress: None, egress: Some(rate) });
+            assert_eq!(parse_annotation(INGRESS, value).unwrap(), Bandwidth { ingress: Some(rate), egress: None });
+            assert_eq!(parse_annotation(EGRESS, value).unwrap(), Bandwidth { ingress: None, egress: Some(rate) });
             assert_eq!(rate.burst(), burst, "{value}");
         }
-        assert_eq!(of("other", "fast").unwrap(), Bandwidth::default());
+        assert_eq!(parse_annotation("other", "fast").unwrap(), Bandwidth::default());
     }
 
     #[test]
@@ -92,7 +92,7 @@ mod tests {
             let expected = format!(
                 "invalid annotation {EGRESS} value {value:?}: must be bits per second from 1k to 1P, such as 10M"
             );
-            assert_eq!(of(EGRESS, value).unwrap_err().to_string(), expected);
+            assert_eq!(parse_annotation(EGRESS, value).unwrap_err().to_string(), expected);
         }
     }
 }

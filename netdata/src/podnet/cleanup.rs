@@ -20,25 +20,25 @@ use crate::{
 };
 
 /// Removes the objects that have the node's ID in their name.
-pub async fn named(links: &Links, names: &Names, families: impl Iterator<Item = Family>) -> Result<()> {
+pub async fn remove_named_objects(links: &Links, names: &Names, families: impl Iterator<Item = Family>) -> Result<()> {
     let families: Vec<Family> = families.collect();
     let mut results = vec![host_firewall::remove_rules(names).await];
     for &family in &families {
-        let tables = json::nf_family(family);
-        results.push(nft::apply_typed(&json::delete_table(tables, &names.table)).await);
-        results.push(nft::apply_typed(&json::delete_table(tables, &names.policies())).await);
+        let nf_family = json::nf_family(family);
+        results.push(nft::apply_typed(&json::delete_table(nf_family, &names.table)).await);
+        results.push(nft::apply_typed(&json::delete_table(nf_family, &names.policies())).await);
     }
-    results.push(bridge(links, names).await);
-    results.push(wireguard(links, names, families.into_iter()).await);
+    results.push(remove_bridge(links, names).await);
+    results.push(remove_wireguard(links, names, families.into_iter()).await);
     results.into_iter().collect()
 }
 
 /// Removes the bridge, its rules, pod links and tunnels. The bridge goes last, since its absence marks completion.
-pub async fn bridge(links: &Links, names: &Names) -> Result<()> {
+pub async fn remove_bridge(links: &Links, names: &Names) -> Result<()> {
     let Names { table, bridge, .. } = names;
     // The table does not exist on kernels without bridge rules.
     let _ = nft::apply_typed(&json::delete_table(NfFamily::Bridge, table)).await;
-    let mut results = vec![tunnels(links, names).await];
+    let mut results = vec![remove_tunnels(links, names).await];
     results.push(links.delete_ports_of(bridge).await);
     results.push(tc::remove(links, names).await);
     results.push(links.delete(bridge).await);
@@ -46,12 +46,12 @@ pub async fn bridge(links: &Links, names: &Names) -> Result<()> {
 }
 
 /// Removes the VXLAN devices.
-pub async fn tunnels(links: &Links, names: &Names) -> Result<()> {
+pub async fn remove_tunnels(links: &Links, names: &Names) -> Result<()> {
     links.delete(&names.vxlan).await.and(links.delete(&names.vxlan6).await)
 }
 
 /// Removes the WireGuard interface, routes and rules.
-pub async fn wireguard(links: &Links, names: &Names, families: impl Iterator<Item = Family>) -> Result<()> {
+pub async fn remove_wireguard(links: &Links, names: &Names, families: impl Iterator<Item = Family>) -> Result<()> {
     let mut results = vec![links.delete(&names.wireguard).await];
     for family in families {
         results.push(nft::apply_typed(&json::delete_table(json::nf_family(family), &names.encryption())).await);
@@ -61,10 +61,10 @@ pub async fn wireguard(links: &Links, names: &Names, families: impl Iterator<Ite
 
 /// Removes the objects identified only by the cluster's addresses. They belong to whichever node holds those addresses
 /// now.
-pub async fn addressed(links: &Links, networks: &[FamilyNetwork], cluster_dns: IpAddr) -> Result<()> {
+pub async fn remove_addressed_objects(links: &Links, networks: &[FamilyNetwork], cluster_dns: IpAddr) -> Result<()> {
     let mut results = vec![links.remove_host_address(cluster_dns).await];
-    for realm in networks {
-        results.push(route_sync::remove_all_routes(links, realm).await);
+    for network in networks {
+        results.push(route_sync::remove_all_routes(links, network).await);
     }
     results.into_iter().collect()
 }

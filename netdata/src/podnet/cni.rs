@@ -97,30 +97,33 @@ impl Cni {
     /// Runs ADD with the current configuration and returns the pod IPs. Rolls back on failure. `ranges` are the node's
     /// podCIDRs.
     pub async fn add(&self, pod: &Pod, netns: &Path, ranges: Option<Dual<Cidr>>) -> Result<Dual<IpAddr>> {
-        let attachment = Attachment::new(self.read()?, &self.dirs.bin, pod, netns, ranges)?;
+        let attachment = Attachment::new(self.read_config()?, &self.dirs.bin, pod, netns, ranges)?;
         let _guard = self.lock_pod(&attachment.uid).await;
         if let Some(previous) = self.attachments.get(&attachment.uid) {
             self.attachments.del(&previous).await?;
         }
         self.attachments.put(&attachment).await?;
-        let added = self.chain(attachment.clone()).await;
+        let added = self.run_add_chain(attachment.clone()).await;
         if added.is_err() {
             self.attachments.del(&attachment).await?;
         }
         added
     }
 
-    async fn chain(&self, mut attachment: Attachment) -> Result<Dual<IpAddr>> {
+    async fn run_add_chain(&self, mut attachment: Attachment) -> Result<Dual<IpAddr>> {
         let mut result = None;
         for plugin in &attachment.network.plugins {
             let call = attachment.add(plugin, result.as_ref());
-            let printed = serde_json::from_slice(&plugin::run(&attachment.bin, &call).await?).ok();
-            result =
-                Some(printed.filter(Value::is_object).ok_or_else(|| plugin::failed(&call, "no result on stdout"))?);
+            let plugin_result = serde_json::from_slice(&plugin::run(&attachment.bin, &call).await?).ok();
+            result = Some(
+                plugin_result
+                    .filter(Value::is_object)
+                    .ok_or_else(|| plugin::call_error(&call, "no result on stdout"))?,
+            );
         }
         let ips = result.as_ref().and_then(|result| calls::addresses(result, self.families.iter().copied()));
-        let none = || Error::Cni("the CNI plugins assigned no pod IP in the cluster's IP families".to_owned());
-        let ips = ips.ok_or_else(none)?;
+        let missing_error = || Error::Cni("the CNI plugins assigned no pod IP in the cluster's IP families".to_owned());
+        let ips = ips.ok_or_else(missing_error)?;
         attachment.result = result;
         self.attachments.put(&attachment).await?;
         Ok(ips)
@@ -141,13 +144,13 @@ impl Cni {
         self.del_if(uid, |_| true).await
     }
 
-    async fn del_if(&self, uid: &str, is_due: fn(&Attachment) -> bool) -> Result<()> {
+    async fn del_if(&self, uid: &str, should_delete: fn(&Attachment) -> bool) -> Result<()> {
         // hostNetwork pods must not wait for another pod's lock.
         if self.attachments.get(uid).is_none() {
             return Ok(());
         }
         let _guard = self.lock_pod(uid).await;
-        match self.attachments.get(uid).filter(is_due) {
+        match self.attachments.get(uid).filter(should_delete) {
             Some(attachment) => self.attachments.del(&attachment).await,
             None => Ok(()),
         }
@@ -165,34 +168,34 @@ impl Cni {
     }
 
     /// Reports the CNI status immediately, so that the node is not briefly Ready. The future keeps it current.
-    pub fn run(self: Arc<Cni>, client: &Client, problems: NetworkHealth) -> impl Future<Output = ()> + use<> {
-        self.reload(&problems);
+    pub fn run(self: Arc<Cni>, client: &Client, health: NetworkHealth) -> impl Future<Output = ()> + use<> {
+        self.reload(&health);
         let heartbeat = client.watchdog().register("loop/cni", watchdog::CONTROLLER_STALL_TIMEOUT);
-        async move { client::supervise(&heartbeat, || self.run_loop(&problems, &heartbeat)).await }
+        async move { client::supervise(&heartbeat, || self.run_loop(&health, &heartbeat)).await }
     }
 
     /// Reloads the configuration and reports whether it and all its plugins exist.
-    fn reload(&self, problems: &NetworkHealth) {
-        let result = self.read().map(|network| {
-            self.network.send_if_modified(|known| known.replace(network.clone()) != Some(network));
+    fn reload(&self, health: &NetworkHealth) {
+        let result = self.read_config().map(|network| {
+            self.network.send_if_modified(|current| current.replace(network.clone()) != Some(network));
         });
-        problems.record(NetworkComponent::Plugins, &result);
+        health.record(NetworkComponent::Plugins, &result);
     }
 
     /// Polls the configuration and collects garbage whenever it changes.
-    async fn run_loop(&self, problems: &NetworkHealth, heartbeat: &Heartbeat) {
+    async fn run_loop(&self, health: &NetworkHealth, heartbeat: &Heartbeat) {
         let polling = async {
             loop {
                 heartbeat.beat();
                 sleep(CONFIG_POLL_INTERVAL).await;
-                self.reload(problems);
+                self.reload(health);
             }
         };
         let collecting = async {
             let mut networks = self.network.subscribe();
             loop {
                 let network = networks.borrow_and_update().clone();
-                let collected = self.collect(network.as_ref()).await;
+                let collected = self.collect_garbage(network.as_ref()).await;
                 if let Err(error) = &collected {
                     tracing::warn!(%error, "failed to clean up CNI state of deleted pods; retrying");
                 }
@@ -206,7 +209,7 @@ impl Cni {
     }
 
     /// Runs DEL for attachments left by a reboot or crash, then GC for unknown ones.
-    async fn collect(&self, network: Option<&Network>) -> Result<()> {
+    async fn collect_garbage(&self, network: Option<&Network>) -> Result<()> {
         let mut results = Vec::new();
         for attachment in self.attachments.all().into_iter().filter(|attachment| !is_complete(attachment)) {
             results.push(self.del_if(&attachment.uid, |attachment| !is_complete(attachment)).await);
@@ -221,20 +224,23 @@ impl Cni {
     }
 
     async fn lock_pod(&self, uid: &str) -> (MutexGuard<'_, ()>, RwLockReadGuard<'_, ()>) {
-        let own = usize::try_from(fnv(uid.as_bytes()) % LOCK_SHARDS as u64).unwrap_or_default();
-        (self.pod_locks[own].lock().await, self.gc_lock.read().await)
+        let shard = usize::try_from(fnv(uid.as_bytes()) % LOCK_SHARDS as u64).unwrap_or_default();
+        (self.pod_locks[shard].lock().await, self.gc_lock.read().await)
     }
 
     /// Reads the first configuration by name. An invalid one is not skipped, since pods would then join the wrong
     /// network.
-    fn read(&self) -> Result<Network> {
+    fn read_config(&self) -> Result<Network> {
         let Dirs { conf, bin } = &self.dirs;
         let files = fs::read_dir(conf).into_iter().flatten().filter_map(|entry| Some(entry.ok()?.path()));
         let is_config = |file: &PathBuf| input::has_extension(file, &EXTENSIONS) && file.is_file();
         // Other runtimes skip `.CONF`, so such a file never takes the place of one that they would choose.
-        let is_upper_case = |file: &PathBuf| EXTENSIONS.iter().all(|end| file.extension() != Some(end.as_ref()));
-        let none = || Error::Cni(format!("there is no network configuration in {} (--cni-conf)", conf.display()));
-        let file = files.filter(is_config).min_by_key(|file| (is_upper_case(file), file.clone())).ok_or_else(none)?;
+        let is_upper_case =
+            |file: &PathBuf| EXTENSIONS.iter().all(|extension| file.extension() != Some(extension.as_ref()));
+        let missing_error =
+            || Error::Cni(format!("there is no network configuration in {} (--cni-conf)", conf.display()));
+        let file =
+            files.filter(is_config).min_by_key(|file| (is_upper_case(file), file.clone())).ok_or_else(missing_error)?;
         let network = Network::parse(&input::read_bytes(&file).map_err(Error::file("read", &file))?);
         let network = network.map_err(|reason| Error::Cni(format!("{}: {reason}", file.display())))?;
         network.plugins.iter().try_for_each(|it| plugin::find(bin, &it.program).map(drop))?;

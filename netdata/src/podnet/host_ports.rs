@@ -9,7 +9,7 @@ use std::{
 
 use api::{
     kinds::core::pod::is_sidecar,
-    net::ip_family::{Family, OfFamily},
+    net::ip_family::{Family, HasIpFamily},
 };
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, PodSpec};
 
@@ -22,10 +22,10 @@ use crate::{
 };
 
 /// Returns a local pod's rules for one IP family, or `None` if it needs none.
-pub fn pod(local: &ProxyConfig, pod: &Pod) -> Option<Rules> {
+pub fn pod_rules(local: &ProxyConfig, pod: &Pod) -> Option<Rules> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
-    let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    if spec.host_network == Some(true) || ended || spec.node_name.as_deref() != Some(&*local.node_name) {
+    let is_terminal = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    if spec.host_network == Some(true) || is_terminal || spec.node_name.as_deref() != Some(&*local.node_name) {
         return None;
     }
     let family = local.pods.family();
@@ -46,14 +46,17 @@ pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
 
 fn frontend(port: &ContainerPort, pod: IpAddr) -> Option<(Frontend, FrontendAction)> {
     let number = |port: i32| u16::try_from(port).ok().filter(|port| *port > 0);
-    let (host, inside) = (number(port.host_port?)?, number(port.container_port)?);
+    let (host, container_port) = (number(port.host_port?)?, number(port.container_port)?);
     let protocol = Protocol::parse(port.protocol.as_deref())?;
     let ip = match port.host_ip.as_deref() {
         None | Some("") => Family::of(pod).unspecified(),
         Some(ip) => ip.parse().ok().filter(|ip| Family::of(*ip) == Family::of(pod))?,
     };
     let kind = if ip.is_unspecified() { FrontendKind::Node } else { FrontendKind::Vip };
-    Some((Frontend { kind, ip, protocol, port: host }, FrontendAction::Balance(vec![SocketAddr::new(pod, inside)])))
+    Some((
+        Frontend { kind, ip, protocol, port: host },
+        FrontendAction::Balance(vec![SocketAddr::new(pod, container_port)]),
+    ))
 }
 
 #[cfg(test)]
@@ -62,17 +65,17 @@ mod tests {
 
     use super::*;
 
-    fn shown(spec: Value, status: Value) -> Vec<String> {
+    fn render_rules(spec: Value, status: Value) -> Vec<String> {
         let object: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status})).unwrap();
-        let shown = |pods: &str| {
+        let rendered = |pods: &str| {
             let (pods, cluster_dns) = (pods.parse().unwrap(), "10.96.0.10".parse().unwrap());
-            pod(&ProxyConfig { node_name: "a".to_owned(), pods, services: pods, cluster_dns }, &object)
+            pod_rules(&ProxyConfig { node_name: "a".to_owned(), pods, services: pods, cluster_dns }, &object)
                 .unwrap_or_default()
         };
-        let rules = [shown("10.244.0.0/16"), shown("fd00::/56")];
-        let show = |(frontend, load): (&Frontend, &FrontendAction)| {
+        let rules = [rendered("10.244.0.0/16"), rendered("fd00::/56")];
+        let show = |(frontend, action): (&Frontend, &FrontendAction)| {
             let Frontend { kind, ip, protocol, port } = frontend;
-            format!("{} {ip} {protocol} {port} -> {}", kind.name(), load.endpoints()[0])
+            format!("{} {ip} {protocol} {port} -> {}", kind.name(), action.endpoints()[0])
         };
         rules.iter().flat_map(|rules| &rules.frontends).map(show).collect()
     }
@@ -95,23 +98,23 @@ mod tests {
             "node 0.0.0.0 udp 53 -> 10.244.1.2:53",
         ];
         let running = json!({"phase": "Running", "podIP": "10.244.1.2"});
-        assert_eq!(shown(spec.clone(), running.clone()), expected);
-        let both =
+        assert_eq!(render_rules(spec.clone(), running.clone()), expected);
+        let dual_stack =
             json!({"phase": "Running", "podIP": "10.244.1.2", "podIPs": [{"ip": "10.244.1.2"}, {"ip": "fd00::2"}]});
-        let of_v6 =
+        let expected_v6 =
             ["node :: tcp 9 -> [fd00::2]:9", "node :: tcp 8080 -> [fd00::2]:80", "node :: udp 53 -> [fd00::2]:53"];
-        assert_eq!(shown(spec.clone(), both), [&expected[..], &of_v6].concat());
-        let mut on_host = spec.clone();
-        on_host["hostNetwork"] = true.into();
-        let mut elsewhere = spec.clone();
-        elsewhere["nodeName"] = "b".into();
+        assert_eq!(render_rules(spec.clone(), dual_stack), [&expected[..], &expected_v6].concat());
+        let mut host_network = spec.clone();
+        host_network["hostNetwork"] = true.into();
+        let mut on_other_node = spec.clone();
+        on_other_node["nodeName"] = "b".into();
         for (spec, status) in [
-            (on_host, running.clone()),
-            (elsewhere, running),
+            (host_network, running.clone()),
+            (on_other_node, running),
             (spec.clone(), json!({"phase": "Failed", "podIP": "10.244.1.2"})),
             (spec, json!({"phase": "Pending"})),
         ] {
-            assert_eq!(shown(spec.clone(), status.clone()), [""; 0], "{spec} {status}");
+            assert_eq!(render_rules(spec.clone(), status.clone()), [""; 0], "{spec} {status}");
         }
     }
 }

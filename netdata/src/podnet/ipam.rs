@@ -8,7 +8,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family, OfFamily},
+    ip_family::{Dual, Family, HasIpFamily},
 };
 
 use crate::error::{Error, Result};
@@ -27,18 +27,18 @@ pub fn offsets(pods: Dual<Cidr>) -> Range<u32> {
 }
 
 /// Returns the address at an offset in each podCIDR.
-pub fn at(pods: Dual<Cidr>, offset: u32) -> Dual<IpAddr> {
+pub fn ips_at_offset(pods: Dual<Cidr>, offset: u32) -> Dual<IpAddr> {
     pods.map(|cidr| cidr.nth(offset).unwrap_or(cidr.base()))
 }
 
 /// Returns all IPs of the pod with this primary IP.
-pub fn all(pods: Dual<Cidr>, first: IpAddr) -> Dual<IpAddr> {
-    at(pods, pods.first().index_of(first).unwrap_or_default())
+pub fn pod_ips(pods: Dual<Cidr>, first: IpAddr) -> Dual<IpAddr> {
+    ips_at_offset(pods, pods.first().index_of(first).unwrap_or_default())
 }
 
 /// Returns the bridge's addresses, which are the pods' gateways.
 pub fn gateways(pods: Dual<Cidr>) -> Dual<IpAddr> {
-    at(pods, 1)
+    ips_at_offset(pods, 1)
 }
 
 /// Allocates IPs from the primary podCIDR. Secondary IPs derive from them.
@@ -78,13 +78,13 @@ impl Allocator {
             return Ok(ip);
         }
         let (cidr, Range { start, end }) = (self.pods.first(), offsets(self.pods));
-        let ip = (self.next..end).chain(start..self.next.min(end)).find_map(|n| {
-            let ip = cidr.nth(n)?;
-            (!self.used.contains_key(&ip)).then_some((n, ip))
+        let ip = (self.next..end).chain(start..self.next.min(end)).find_map(|offset| {
+            let ip = cidr.nth(offset)?;
+            (!self.used.contains_key(&ip)).then_some((offset, ip))
         });
-        let Some((n, ip)) = ip else { return Err(Error::NoAddress { cidr, used: self.used.len() }) };
-        self.next = n + 1;
-        self.take(ip, pod_uid);
+        let Some((offset, ip)) = ip else { return Err(Error::NoAddress { cidr, used: self.used.len() }) };
+        self.next = offset + 1;
+        self.assign(ip, pod_uid);
         Ok(ip)
     }
 
@@ -93,7 +93,7 @@ impl Allocator {
         let offset = self.pods.first().index_of(ip);
         let offset = offset.filter(|_| !self.used.contains_key(&ip) && !self.holders.contains_key(pod_uid));
         if let Some(offset) = offset {
-            self.take(ip, pod_uid);
+            self.assign(ip, pod_uid);
             self.next = self.next.max(offset + 1);
         }
         offset.is_some()
@@ -113,7 +113,7 @@ impl Allocator {
         }
     }
 
-    fn take(&mut self, ip: IpAddr, pod_uid: &str) {
+    fn assign(&mut self, ip: IpAddr, pod_uid: &str) {
         self.used.insert(ip, Holder::Pod(pod_uid.to_owned()));
         self.holders.insert(pod_uid.to_owned(), ip);
     }
@@ -129,20 +129,21 @@ mod tests {
 
     #[test]
     fn allocates_round_robin_without_duplicates() {
-        let mut all = Allocator::new(cidr().into());
-        let allocate = |all: &mut Allocator, uid: &str| all.allocate(uid).ok().and_then(|ip| cidr().index_of(ip));
-        assert_eq!(["a", "b", "c"].map(|uid| allocate(&mut all, uid)), [Some(2), Some(3), Some(4)]);
-        assert_eq!(allocate(&mut all, "a"), Some(2), "allocation is idempotent");
-        let left = all.release("a").unwrap();
-        assert_eq!(allocate(&mut all, "d"), Some(5));
-        assert_eq!(allocate(&mut all, "e"), Some(6));
-        assert_eq!(allocate(&mut all, "f"), None, "a releasing IP is not reused");
-        all.free(left);
-        assert_eq!(allocate(&mut all, "f"), Some(2));
-        assert!(matches!(all.allocate("g"), Err(Error::NoAddress { used: 5, .. })));
-        assert_eq!(all.release("nobody"), None);
-        all.free(IpAddr::from([10, 244, 1, 3]));
-        assert_eq!(all.get("b"), Some(IpAddr::from([10, 244, 1, 3])), "only released IPs can be freed");
+        let mut allocator = Allocator::new(cidr().into());
+        let allocate =
+            |allocator: &mut Allocator, uid: &str| allocator.allocate(uid).ok().and_then(|ip| cidr().index_of(ip));
+        assert_eq!(["a", "b", "c"].map(|uid| allocate(&mut allocator, uid)), [Some(2), Some(3), Some(4)]);
+        assert_eq!(allocate(&mut allocator, "a"), Some(2), "allocation is idempotent");
+        let released_ip = allocator.release("a").unwrap();
+        assert_eq!(allocate(&mut allocator, "d"), Some(5));
+        assert_eq!(allocate(&mut allocator, "e"), Some(6));
+        assert_eq!(allocate(&mut allocator, "f"), None, "a releasing IP is not reused");
+        allocator.free(released_ip);
+        assert_eq!(allocate(&mut allocator, "f"), Some(2));
+        assert!(matches!(allocator.allocate("g"), Err(Error::NoAddress { used: 5, .. })));
+        assert_eq!(allocator.release("nobody"), None);
+        allocator.free(IpAddr::from([10, 244, 1, 3]));
+        assert_eq!(allocator.get("b"), Some(IpAddr::from([10, 244, 1, 3])), "only released IPs can be freed");
     }
 
     #[test]
@@ -155,7 +156,7 @@ mod tests {
         ] {
             let pods: Dual<Cidr> = pods.parse().unwrap();
             assert_eq!(offsets(pods), 2..last + 1, "{pods}");
-            assert_eq!(all(pods, at(pods, 7).first()).to_string(), addresses);
+            assert_eq!(pod_ips(pods, ips_at_offset(pods, 7).first()).to_string(), addresses);
         }
     }
 }

@@ -111,11 +111,11 @@ mod tests {
         put(200, "of-another-network", "/proc/self/ns/net");
         fs::write(records.dir.join("10.244.1.6"), "torn").unwrap();
 
-        let mut all = records.restore("10.244.1.0/29".parse().unwrap()).unwrap();
-        assert_eq!(all.get("alive"), Some([10, 244, 1, 3].into()));
+        let mut allocator = records.restore("10.244.1.0/29".parse().unwrap()).unwrap();
+        assert_eq!(allocator.get("alive"), Some([10, 244, 1, 3].into()));
         assert_eq!(records.get([10, 244, 1, 3].into()).map(|record| record.pod_uid).as_deref(), Some("alive"));
-        assert_eq!(all.get("dead"), None);
-        assert_eq!(all.allocate("new").unwrap(), IpAddr::from([10, 244, 1, 4]));
+        assert_eq!(allocator.get("dead"), None);
+        assert_eq!(allocator.allocate("new").unwrap(), IpAddr::from([10, 244, 1, 4]));
         assert_eq!(fs::read_dir(&records.dir).unwrap().count(), 1);
         records.remove([10, 244, 1, 3].into()).unwrap();
         records.remove([10, 244, 1, 3].into()).unwrap();

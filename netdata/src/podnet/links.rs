@@ -17,7 +17,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family, OfFamily},
+    ip_family::{Dual, Family, HasIpFamily},
 };
 use futures_util::TryStreamExt;
 use nix::sched::{CloneFlags, setns};
@@ -112,7 +112,7 @@ impl Links {
                 setns(&*netns, CloneFlags::CLONE_NEWNET)
                     .map_err(|e| Error::system("enter the network namespace", subject)(e.into()))?;
                 sysctl::prepare_pod(POD_LINK, ips.families())?;
-                let _inside = runtime.enter();
+                let _runtime_guard = runtime.enter();
                 Links::open()
             };
             // If the receiver is gone, dropping the value closes the socket.
@@ -124,8 +124,8 @@ impl Links {
 
     async fn open_in_pod(pod: &PodLink<'_>) -> Result<(Arc<File>, Links)> {
         let netns = Arc::new(File::open(pod.netns).map_err(Error::file("open", pod.netns))?);
-        let inside = Links::open_in(Arc::clone(&netns), pod.netns.display().to_string(), pod.ips).await?;
-        Ok((netns, inside))
+        let pod_links = Links::open_in(Arc::clone(&netns), pod.netns.display().to_string(), pod.ips).await?;
+        Ok((netns, pod_links))
     }
 
     pub async fn find(&self, name: &str) -> Result<Option<LinkMessage>> {
@@ -163,7 +163,7 @@ impl Links {
     /// Deletes the interfaces that are ports of a bridge.
     pub async fn delete_ports_of(&self, bridge: &str) -> Result<()> {
         let Some(controller) = self.index(bridge).await? else { return Ok(()) };
-        for port in self.all().await?.into_iter().filter(|link| link.controller == Some(controller)) {
+        for port in self.list().await?.into_iter().filter(|link| link.controller == Some(controller)) {
             self.delete_index(port.index, &port.name).await?;
         }
         Ok(())
@@ -172,9 +172,9 @@ impl Links {
     /// Lists the host's addresses, except IPv6 link-local ones.
     pub async fn addresses(&self) -> Result<Vec<Address>> {
         let _guard = self.dump_lock.lock().await;
-        let mut all = self.handle.address().get().execute();
+        let mut entries = self.handle.address().get().execute();
         let mut found = Vec::new();
-        while let Some(message) = all.try_next().await.map_err(Error::netlink("list", "addresses"))? {
+        while let Some(message) = entries.try_next().await.map_err(Error::netlink("list", "addresses"))? {
             let find = |read: fn(&AddressAttribute) -> Option<IpAddr>| message.attributes.iter().find_map(read);
             let local = find(|it| if let AddressAttribute::Local(ip) = it { Some(*ip) } else { None });
             // IPv6 has `Local` only on point-to-point links.
@@ -190,16 +190,16 @@ impl Links {
     pub async fn mtu_of(&self, ip: IpAddr) -> Result<Option<u32>> {
         // Loopback's 64 KiB MTU does not apply to real links.
         let mtu = |link: LinkMessage| mtu_in(&link).filter(|_| link.header.index != LOOPBACK).unwrap_or(DEFAULT_MTU);
-        Ok(self.with_address(ip).await?.map(mtu))
+        Ok(self.link_with_address(ip).await?.map(mtu))
     }
 
     /// Whether a bridge has this address.
     pub async fn is_bridged(&self, ip: IpAddr) -> Result<bool> {
-        let is_bridge = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::LinkInfo(all) if all.contains(&LinkInfo::Kind(InfoKind::Bridge)));
-        Ok(self.with_address(ip).await?.is_some_and(|link| link.attributes.iter().any(is_bridge)))
+        let is_bridge = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::LinkInfo(entries) if entries.contains(&LinkInfo::Kind(InfoKind::Bridge)));
+        Ok(self.link_with_address(ip).await?.is_some_and(|link| link.attributes.iter().any(is_bridge)))
     }
 
-    async fn with_address(&self, ip: IpAddr) -> Result<Option<LinkMessage>> {
+    async fn link_with_address(&self, ip: IpAddr) -> Result<Option<LinkMessage>> {
         let Some(address) = self.addresses().await?.into_iter().find(|address| address.ip == ip) else {
             return Ok(None);
         };
@@ -210,9 +210,9 @@ impl Links {
     /// Lists the bridge ports whose MTU differs from `mtu`.
     pub async fn ports_with_other_mtu(&self, bridge: u32, mtu: u32) -> Result<Vec<String>> {
         let _guard = self.dump_lock.lock().await;
-        let mut all = self.handle.link().get().execute();
+        let mut entries = self.handle.link().get().execute();
         let mut found = Vec::new();
-        while let Some(link) = all.try_next().await.map_err(Error::netlink("list", "interfaces"))? {
+        while let Some(link) = entries.try_next().await.map_err(Error::netlink("list", "interfaces"))? {
             if link.attributes.contains(&LinkAttribute::Controller(bridge)) && mtu_in(&link) != Some(mtu) {
                 let name = link.attributes.into_iter().find_map(|a| match a {
                     LinkAttribute::IfName(name) => Some(name),
@@ -261,8 +261,8 @@ impl Links {
 
     /// Makes `ip` the interface's only address of its family.
     pub(crate) async fn set_only_address(&self, index: u32, ip: IpAddr, prefix: u8) -> Result<()> {
-        let is_other = |a: &Address| a.index == index && a.ip != ip && a.ip.family() == ip.family();
-        for old in self.addresses().await?.into_iter().filter(is_other) {
+        let is_stale = |a: &Address| a.index == index && a.ip != ip && a.ip.family() == ip.family();
+        for old in self.addresses().await?.into_iter().filter(is_stale) {
             self.delete_address(&old).await?;
         }
         self.ensure_address(index, ip, prefix, AddressScope::Universe).await
@@ -270,13 +270,13 @@ impl Links {
 
     /// Renames an interface. Kernels before 6.2 require taking it down briefly.
     pub async fn rename(&self, index: u32, name: &str) -> Result<()> {
-        let of = || LinkMessageBuilder::<LinkUnspec>::new().index(index);
+        let builder = || LinkMessageBuilder::<LinkUnspec>::new().index(index);
         let change = |message| async move { self.handle.link().change(message).execute().await };
-        let renamed = match change(of().name(name.to_owned()).build()).await {
+        let renamed = match change(builder().name(name.to_owned()).build()).await {
             Err(error) if is_errno(&error, nix::libc::EBUSY) => {
-                change(of().down().build()).await.map_err(Error::netlink("set down", name))?;
-                let renamed = change(of().name(name.to_owned()).build()).await;
-                change(of().up().build()).await.map_err(Error::netlink("set up", name))?;
+                change(builder().down().build()).await.map_err(Error::netlink("set down", name))?;
+                let renamed = change(builder().name(name.to_owned()).build()).await;
+                change(builder().up().build()).await.map_err(Error::netlink("set up", name))?;
                 renamed
             }
             result => result,
@@ -285,9 +285,9 @@ impl Links {
     }
 
     /// Lists all interfaces.
-    pub async fn all(&self) -> Result<Vec<Link>> {
+    pub async fn list(&self) -> Result<Vec<Link>> {
         let _guard = self.dump_lock.lock().await;
-        let all: Vec<LinkMessage> =
+        let entries: Vec<LinkMessage> =
             self.handle.link().get().execute().try_collect().await.map_err(Error::netlink("list", "interfaces"))?;
         let read = |link: LinkMessage| {
             let name = link.attributes.iter().find_map(|a| match a {
@@ -300,7 +300,7 @@ impl Links {
             });
             Link { index: link.header.index, name: name.unwrap_or_default(), controller }
         };
-        Ok(all.into_iter().map(read).collect())
+        Ok(entries.into_iter().map(read).collect())
     }
 
     /// Adds a host-scoped address to the loopback interface.
@@ -340,7 +340,7 @@ impl Links {
 
     /// Connects a pod. One message creates the veth pair, with one end on the bridge and the other in the pod.
     pub async fn connect_pod(&self, pod: &PodLink<'_>) -> Result<()> {
-        let (netns, inside) = Links::open_in_pod(pod).await?;
+        let (netns, pod_links) = Links::open_in_pod(pod).await?;
         let pair = || {
             let peer = LinkMessageBuilder::<LinkUnspec>::new()
                 .name(POD_LINK)
@@ -360,18 +360,18 @@ impl Links {
         if created.as_ref().is_err_and(|e| is_errno(e, nix::libc::EEXIST)) {
             // The link is either already working, or left over from an incomplete attempt or from the pod's previous
             // namespace.
-            if inside.addresses().await?.iter().any(|address| address.ip == pod.ips.first()) {
+            if pod_links.addresses().await?.iter().any(|address| address.ip == pod.ips.first()) {
                 return Ok(());
             }
             self.delete(&pod.name).await?;
-            inside.delete(POD_LINK).await?;
+            pod_links.delete(POD_LINK).await?;
             created = self.handle.link().add(pair()).execute().await;
         }
         created.map_err(Error::netlink("create the link of", pod.netns.display().to_string()))?;
         tokio::try_join!(
             self.allow_hairpin(&pod.name),
             self.add_static_neighbor(pod.bridge, pod.ips),
-            inside.set_up_inside(pod)
+            pod_links.configure_pod_netns(pod)
         )?;
         Ok(())
     }
@@ -427,7 +427,7 @@ impl Links {
         self.allow_hairpin(port).await
     }
 
-    async fn set_up_inside(&self, pod: &PodLink<'_>) -> Result<()> {
+    async fn configure_pod_netns(&self, pod: &PodLink<'_>) -> Result<()> {
         let subject = || pod.netns.display().to_string();
         let lo = LinkMessageBuilder::<LinkUnspec>::new().index(LOOPBACK).up().build();
         self.handle.link().change(lo).execute().await.map_err(Error::netlink("set up lo in", subject()))?;
@@ -440,12 +440,12 @@ impl Links {
         for (ip, gateway) in pod.ips.iter().zip(pod.gateways.iter()) {
             self.ensure_address(index, ip, ip.family().bits(), AddressScope::Universe).await?;
             let to = |prefix| Cidr::containing(gateway, prefix).map(route_to);
-            let next = to(gateway.family().bits()).map(|route| route.scope(RouteScope::Link));
+            let gateway_route = to(gateway.family().bits()).map(|route| route.scope(RouteScope::Link));
             let default = to(0).map(|mut route| {
                 route.get_mut().attributes.push(RouteAttribute::Gateway(gateway.into()));
                 route
             });
-            for route in next.into_iter().chain(default) {
+            for route in gateway_route.into_iter().chain(default) {
                 let route = route.output_interface(index).build();
                 let added = self.handle.route().add(route).replace().execute().await;
                 added.map_err(Error::netlink("add a route in", subject()))?;
@@ -467,8 +467,11 @@ fn mtu_in(link: &LinkMessage) -> Option<u32> {
 
 /// The bridge that an interface is a port of.
 fn bridge_of(link: &LinkMessage) -> Option<u32> {
-    let of_bridge = LinkInfo::PortKind(InfoPortKind::Bridge);
-    let is_port = link.attributes.iter().any(|a| matches!(a, LinkAttribute::LinkInfo(all) if all.contains(&of_bridge)));
+    let bridge_port_kind = LinkInfo::PortKind(InfoPortKind::Bridge);
+    let is_port = link
+        .attributes
+        .iter()
+        .any(|a| matches!(a, LinkAttribute::LinkInfo(entries) if entries.contains(&bridge_port_kind)));
     let controller = |a: &LinkAttribute| if let LinkAttribute::Controller(index) = a { Some(*index) } else { None };
     link.attributes.iter().find_map(controller).filter(|_| is_port)
 }

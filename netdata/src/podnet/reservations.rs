@@ -18,7 +18,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family, OfFamily},
+    ip_family::{Dual, Family, HasIpFamily},
 };
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
@@ -74,7 +74,7 @@ pub enum PriorState {
 
 /// What a granted claim covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum ClaimScope {
     Everything,
     /// Only objects named with the node's ID; another node now holds the addresses.
     Names,
@@ -116,7 +116,7 @@ enum Agent {
 /// The other nodes in a network namespace.
 struct Neighbours {
     /// Nodes with a running agent or running pods.
-    living: Vec<Claim>,
+    live: Vec<Claim>,
     dead: Vec<Claim>,
     /// The kernel state without the leftovers of dead nodes.
     kernel: KernelState,
@@ -136,7 +136,7 @@ pub struct HeldClaim {
     dir: PathBuf,
     netns: u64,
     names: Names,
-    extent: Extent,
+    extent: ClaimScope,
     _file: Flock<fs::File>,
 }
 
@@ -145,26 +145,26 @@ impl HeldClaim {
     /// granted.
     pub async fn acquire(dir: &Path, claim: &Claim, prior: PriorState) -> Result<HeldClaim> {
         let (dir_lock, links) = (DirLock::acquire(dir).await?, Links::open()?);
-        let own = file_of(dir, &claim.id);
-        let file = lock(&own)?.ok_or_else(|| {
-            let shown = claim.data_dir.display();
+        let claim_path = claim_file(dir, &claim.id);
+        let file = lock(&claim_path)?.ok_or_else(|| {
+            let data_dir = claim.data_dir.display();
             Error::Conflict(format!(
-                "another agent runs as this node, {}, with the data directory {shown}",
+                "another agent runs as this node, {}, with the data directory {data_dir}",
                 claim.node_name
             ))
         })?;
         // A partial file is left from an interrupted attempt.
-        let before = read(&own);
-        let returning = before.as_ref().is_some_and(|written| written.netns == dir_lock.netns);
-        let prior = if returning && prior == PriorState::New { PriorState::Known } else { prior };
-        let Neighbours { living, dead, kernel } =
+        let previous = read(&claim_path);
+        let is_restart = previous.as_ref().is_some_and(|written| written.netns == dir_lock.netns);
+        let prior = if is_restart && prior == PriorState::New { PriorState::Known } else { prior };
+        let Neighbours { live, dead, kernel } =
             dir_lock.neighbours(&links, &claim.id, claim.cluster_cidr.families()).await?;
-        let extent = match conflict(claim, &living, &kernel, prior) {
-            None => Extent::Everything,
-            Some(_) if prior == PriorState::Removing => Extent::Names,
+        let extent = match conflict(claim, &live, &kernel, prior) {
+            None => ClaimScope::Everything,
+            Some(_) if prior == PriorState::Removing => ClaimScope::Names,
             Some(message) => {
-                if before.is_none() {
-                    let _ = fs::remove_file(&own);
+                if previous.is_none() {
+                    let _ = fs::remove_file(&claim_path);
                 }
                 return Err(Error::Conflict(message));
             }
@@ -175,17 +175,17 @@ impl HeldClaim {
         dir_lock.sweep()?;
         let held =
             HeldClaim { dir: dir.to_owned(), netns: dir_lock.netns, names: Names::new(&claim.id), extent, _file: file };
-        if living.is_empty() && !returning {
+        if live.is_empty() && !is_restart {
             // Any saved sysctls belong to an earlier namespace with the same inode.
             let _ = fs::remove_file(held.sysctl_file());
         }
-        if extent == Extent::Everything {
-            held.write(&own, claim)?;
+        if extent == ClaimScope::Everything {
+            held.write(&claim_path, claim)?;
         }
         Ok(held)
     }
 
-    pub fn extent(&self) -> Extent {
+    pub fn extent(&self) -> ClaimScope {
         self.extent
     }
 
@@ -203,10 +203,10 @@ impl HeldClaim {
     }
 
     fn adopt(&self, legacy_file: &Path) -> Result<()> {
-        let memory = self.sysctl_file();
+        let sysctl_file = self.sysctl_file();
         if legacy_file.exists() {
-            if !memory.exists() {
-                fs::copy(legacy_file, &memory).map_err(Error::file("write", &memory))?;
+            if !sysctl_file.exists() {
+                fs::copy(legacy_file, &sysctl_file).map_err(Error::file("write", &sysctl_file))?;
             }
             fs::remove_file(legacy_file).map_err(Error::file("remove", legacy_file))?;
         }
@@ -216,14 +216,14 @@ impl HeldClaim {
     /// Removes the claim, and restores the sysctls if this was the last node in the namespace.
     pub async fn release(&self) -> Result<()> {
         let dir_lock = DirLock::acquire(&self.dir).await?;
-        let own = file_of(&self.dir, &self.names.id);
-        match fs::remove_file(&own) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(Error::file("remove", &own)(e)),
+        let claim_path = claim_file(&self.dir, &self.names.id);
+        match fs::remove_file(&claim_path) {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(Error::file("remove", &claim_path)(e)),
             _ => {}
         }
         // Routes are irrelevant here.
         let neighbours = dir_lock.neighbours(&Links::open()?, &self.names.id, std::iter::empty()).await?;
-        if neighbours.living.is_empty() { sysctl::restore_host(&self.sysctl_file()) } else { Ok(()) }
+        if neighbours.live.is_empty() { sysctl::restore_host(&self.sysctl_file()) } else { Ok(()) }
     }
 
     fn sysctl_file(&self) -> PathBuf {
@@ -242,20 +242,20 @@ impl HeldClaim {
 /// Checks a claim for conflicts without acquiring it.
 pub async fn check(dir: &Path, claim: &Claim, prior: PriorState) -> Result<()> {
     let dir_lock = DirLock::acquire(dir).await?;
-    let Neighbours { living, kernel, .. } =
+    let Neighbours { live, kernel, .. } =
         dir_lock.neighbours(&Links::open()?, &claim.id, claim.cluster_cidr.families()).await?;
-    let known = read(&file_of(dir, &claim.id)).is_some_and(|written| written.netns == dir_lock.netns);
-    let home = if known { PriorState::Known } else { prior };
-    conflict(claim, &living, &kernel, home).map_or(Ok(()), |message| Err(Error::Conflict(message)))
+    let is_known = read(&claim_file(dir, &claim.id)).is_some_and(|written| written.netns == dir_lock.netns);
+    let prior_state = if is_known { PriorState::Known } else { prior };
+    conflict(claim, &live, &kernel, prior_state).map_or(Ok(()), |message| Err(Error::Conflict(message)))
 }
 
 /// Picks IPv4 ranges for a new cluster that overlap neither other nodes nor `taken`.
 pub async fn free_ranges(dir: &Path, taken: &[Cidr]) -> Result<Ranges> {
     let dir_lock = DirLock::acquire(dir).await?;
-    let Neighbours { living, mut kernel, .. } =
+    let Neighbours { live, mut kernel, .. } =
         dir_lock.neighbours(&Links::open()?, "", [Family::V4].into_iter()).await?;
     kernel.routes.extend(taken);
-    choose(&living, &kernel).ok_or_else(|| {
+    choose_free_ranges(&live, &kernel).ok_or_else(|| {
         Error::Conflict(
             "no addresses are left for another cluster on this machine: set --cluster-cidr, --service-cidr \
             and --cluster-dns"
@@ -279,7 +279,7 @@ fn conflict(ours: &Claim, others: &[Claim], kernel: &KernelState, prior: PriorSt
         reason = reason.or_else(|| kernel_conflict(ours, kernel));
     }
     reason.map(|reason| {
-        let free = choose(others, kernel).map_or_else(String::new, |free| {
+        let free = choose_free_ranges(others, kernel).map_or_else(String::new, |free| {
             let Ranges { pods, services, dns } = free;
             format!(", such as --cluster-cidr {pods} --service-cidr {services} --cluster-dns {dns}")
         });
@@ -296,12 +296,12 @@ fn claim_conflict(ours: &Claim, other: &Claim) -> Option<String> {
         let (pods, services) = (ours.cluster_cidr, ours.service_cidr);
         return Some(format!("the addresses of pods and services, {pods} and {services}, are those {}", owner()));
     }
-    for (what, range) in [("pods", ours.cluster_cidr), ("services", ours.service_cidr)] {
+    for (range_kind, range) in [("pods", ours.cluster_cidr), ("services", ours.service_cidr)] {
         for (others, theirs) in [("pods", other.cluster_cidr), ("services", other.service_cidr)] {
             let pairs = range.iter().flat_map(|range| theirs.iter().map(move |theirs| (range, theirs)));
             if let Some((range, theirs)) = pairs.into_iter().find(|(range, theirs)| range.overlaps(*theirs)) {
                 return Some(format!(
-                    "the addresses of {what}, {range}, overlap with those of {others}, {theirs}, {}",
+                    "the addresses of {range_kind}, {range}, overlap with those of {others}, {theirs}, {}",
                     owner()
                 ));
             }
@@ -312,19 +312,21 @@ fn claim_conflict(ours: &Claim, other: &Claim) -> Option<String> {
 }
 
 fn kernel_conflict(ours: &Claim, kernel: &KernelState) -> Option<String> {
-    let own = Names::new(&ours.id);
+    let names = Names::new(&ours.id);
     let pods = ours.cluster_cidr.iter().map(|range| ("pods", range));
-    for (what, range) in pods.chain(ours.service_cidr.iter().map(|range| ("services", range))) {
-        let inside = kernel
+    for (range_kind, range) in pods.chain(ours.service_cidr.iter().map(|range| ("services", range))) {
+        let overlapping_address = kernel
             .addresses
             .iter()
-            .find(|LinkAddress { link, ip, .. }| !own.has_pods_address(link) && range.contains(*ip));
-        if let Some(LinkAddress { link, ip, .. }) = inside {
-            return Some(format!("the addresses of {what}, {range}, contain {ip}, which {link} of this machine has"));
+            .find(|LinkAddress { link, ip, .. }| !names.has_pods_address(link) && range.contains(*ip));
+        if let Some(LinkAddress { link, ip, .. }) = overlapping_address {
+            return Some(format!(
+                "the addresses of {range_kind}, {range}, contain {ip}, which {link} of this machine has"
+            ));
         }
         if let Some(route) = kernel.routes.iter().find(|route| route.overlaps(range)) {
             return Some(format!(
-                "the addresses of {what}, {range}, overlap with the route of another cluster to {route}"
+                "the addresses of {range_kind}, {range}, overlap with the route of another cluster to {route}"
             ));
         }
     }
@@ -332,10 +334,10 @@ fn kernel_conflict(ours: &Claim, kernel: &KernelState) -> Option<String> {
 }
 
 /// Picks free ranges, leaving the defaults for a cluster started without flags.
-fn choose(others: &[Claim], kernel: &KernelState) -> Option<Ranges> {
+fn choose_free_ranges(others: &[Claim], kernel: &KernelState) -> Option<Ranges> {
     let claimed = |range: Cidr| {
-        let mut all = others.iter().flat_map(|other| other.cluster_cidr.iter().chain(other.service_cidr.iter()));
-        all.any(|other| range.overlaps(other))
+        let mut entries = others.iter().flat_map(|other| other.cluster_cidr.iter().chain(other.service_cidr.iter()));
+        entries.any(|other| range.overlaps(other))
     };
     // A /8 or larger network, such as 10.0.0.0/8, is not a conflict: ours is just a more specific route.
     let local = |range: Cidr| {
@@ -348,22 +350,22 @@ fn choose(others: &[Claim], kernel: &KernelState) -> Option<Ranges> {
         ranges.find(|range| !claimed(*range) && !local(*range) && !kernel.routes.iter().any(|r| r.overlaps(*range)))
     };
     /// Offset of the cluster DNS address in the service CIDR.
-    const DNS: u32 = 10;
+    const DNS_OFFSET: u32 = 10;
     let (pods, services) = (free(245..255).or_else(|| free(128..244))?, free(97..128)?);
-    Some(Ranges { pods, services, dns: services.nth(DNS)? })
+    Some(Ranges { pods, services, dns: services.nth(DNS_OFFSET)? })
 }
 
 impl KernelState {
     pub async fn read(links: &Links, families: impl Iterator<Item = Family>) -> Result<KernelState> {
-        let all = links.all().await?;
+        let entries = links.list().await?;
         let name =
-            |index| all.iter().find(|link| link.index == index).map_or_else(String::new, |link| link.name.clone());
+            |index| entries.iter().find(|link| link.index == index).map_or_else(String::new, |link| link.name.clone());
         let addresses = links.addresses().await?.into_iter().filter_map(|address| {
             let network = Cidr::containing(address.ip, address.prefix)?;
             Some(LinkAddress { link: name(address.index), ip: address.ip, network })
         });
-        let bridges = all.iter().filter(|link| link.name.starts_with(BRIDGE_PREFIX)).map(|bridge| {
-            (bridge.name.clone(), all.iter().filter(|link| link.controller == Some(bridge.index)).count())
+        let bridges = entries.iter().filter(|link| link.name.starts_with(BRIDGE_PREFIX)).map(|bridge| {
+            (bridge.name.clone(), entries.iter().filter(|link| link.controller == Some(bridge.index)).count())
         });
         let mut routes = Vec::new();
         for family in families {
@@ -375,10 +377,11 @@ impl KernelState {
     /// Removes the objects of `nodes` from the snapshot.
     fn without(mut self, nodes: &[Claim]) -> KernelState {
         for node in nodes {
-            let (names, realms) = (Names::new(&node.id), node.networks());
-            let is_its_own = |link: &str, ip| names.has_pods_address(link) || link == "lo" && ip == node.cluster_dns;
-            self.addresses.retain(|address| !is_its_own(&address.link, address.ip));
-            self.routes.retain(|to| !realms.iter().any(|realm| realm.owns(*to)));
+            let (names, networks) = (Names::new(&node.id), node.networks());
+            let belongs_to_node =
+                |link: &str, ip| names.has_pods_address(link) || link == "lo" && ip == node.cluster_dns;
+            self.addresses.retain(|address| !belongs_to_node(&address.link, address.ip));
+            self.routes.retain(|to| !networks.iter().any(|network| network.owns(*to)));
         }
         self
     }
@@ -398,22 +401,27 @@ impl DirLock {
     }
 
     /// Returns the other nodes in this network namespace.
-    async fn neighbours(&self, links: &Links, own: &str, families: impl Iterator<Item = Family>) -> Result<Neighbours> {
+    async fn neighbours(
+        &self,
+        links: &Links,
+        own_id: &str,
+        families: impl Iterator<Item = Family>,
+    ) -> Result<Neighbours> {
         let kernel = KernelState::read(links, families).await?;
         let has_pods = |claim: &Claim| {
             let bridge = Names::new(&claim.id).bridge;
             kernel.bridges.iter().any(|(name, pods)| *name == bridge && *pods > 0)
         };
-        let (mut living, mut dead) = (Vec::new(), Vec::new());
+        let (mut live, mut dead) = (Vec::new(), Vec::new());
         for (ClaimFile { netns, claim }, agent) in self.claims()? {
-            if netns != self.netns || claim.id == own {
+            if netns != self.netns || claim.id == own_id {
                 continue;
             }
-            let lives = agent == Agent::Running || has_pods(&claim);
-            if lives { &mut living } else { &mut dead }.push(claim);
+            let is_live = agent == Agent::Running || has_pods(&claim);
+            if is_live { &mut live } else { &mut dead }.push(claim);
         }
         let kernel = kernel.without(&dead);
-        Ok(Neighbours { living, dead, kernel })
+        Ok(Neighbours { live, dead, kernel })
     }
 
     /// Reads the claims of all network namespaces.
@@ -442,7 +450,7 @@ impl DirLock {
         let mut in_use = Vec::new();
         for (ClaimFile { netns, claim }, agent) in self.claims()? {
             if netns != self.netns && agent == Agent::Stopped && !claim.data_dir.exists() {
-                let _ = fs::remove_file(file_of(&self.dir, &claim.id));
+                let _ = fs::remove_file(claim_file(&self.dir, &claim.id));
             } else {
                 in_use.push(netns.to_string());
             }
@@ -457,14 +465,14 @@ impl DirLock {
 
     /// Removes a dead node's kernel objects and claim.
     async fn remove_dead_node(&self, links: &Links, dead: &Claim) -> Result<()> {
-        cleanup::named(links, &Names::new(&dead.id), dead.cluster_cidr.families()).await?;
-        cleanup::addressed(links, &dead.networks(), dead.cluster_dns).await?;
-        let path = file_of(&self.dir, &dead.id);
+        cleanup::remove_named_objects(links, &Names::new(&dead.id), dead.cluster_cidr.families()).await?;
+        cleanup::remove_addressed_objects(links, &dead.networks(), dead.cluster_dns).await?;
+        let path = claim_file(&self.dir, &dead.id);
         fs::remove_file(&path).map_err(Error::file("remove", &path))
     }
 }
 
-fn file_of(dir: &Path, id: &str) -> PathBuf {
+fn claim_file(dir: &Path, id: &str) -> PathBuf {
     dir.join(format!("{id}.json"))
 }
 
@@ -531,10 +539,12 @@ mod tests {
             ("fd00:2::/56", "fd00:3::/112", None),
         ] {
             let other = claim("00000002", pods, services);
-            let got = conflict(&ours, &[other], &KernelState::default(), PriorState::New);
-            match (got, expected) {
+            let actual = conflict(&ours, &[other], &KernelState::default(), PriorState::New);
+            match (actual, expected) {
                 (None, None) => {}
-                (Some(got), Some(part)) => assert!(got.contains(part) && got.contains("--cluster-cidr"), "{got}"),
+                (Some(actual), Some(part)) => {
+                    assert!(actual.contains(part) && actual.contains("--cluster-cidr"), "{actual}")
+                }
                 other => panic!("{pods} {services}: {other:?}"),
             }
         }
@@ -543,19 +553,19 @@ mod tests {
     #[test]
     fn detects_unclaimed_addresses_in_kernel() {
         let ours = claim("00000001", "10.244.0.0/16", "10.96.0.0/16");
-        let at = |link: &str, ip: [u8; 4], prefix| LinkAddress {
+        let link_address = |link: &str, ip: [u8; 4], prefix| LinkAddress {
             link: link.to_owned(),
             ip: ip.into(),
             network: Cidr::containing(ip, prefix).unwrap(),
         };
-        let with = |address| KernelState { addresses: vec![address], ..KernelState::default() };
+        let kernel_with = |address| KernelState { addresses: vec![address], ..KernelState::default() };
         let route = |to: &str| KernelState { routes: vec![to.parse().unwrap()], ..KernelState::default() };
         for (kernel, conflicts) in [
-            (with(at("eth0", [10, 1, 2, 3], 8)), false),
-            (with(at("mk8s0", [10, 244, 0, 1], 24)), true),
-            (with(at("mk8sb-00000001", [10, 244, 0, 1], 24)), false),
-            (with(at("lo", [10, 96, 0, 10], 32)), true),
-            (with(at("eth0", [10, 244, 9, 9], 32)), true),
+            (kernel_with(link_address("eth0", [10, 1, 2, 3], 8)), false),
+            (kernel_with(link_address("mk8s0", [10, 244, 0, 1], 24)), true),
+            (kernel_with(link_address("mk8sb-00000001", [10, 244, 0, 1], 24)), false),
+            (kernel_with(link_address("lo", [10, 96, 0, 10], 32)), true),
+            (kernel_with(link_address("eth0", [10, 244, 9, 9], 32)), true),
             (route("10.244.3.0/24"), true),
             (route("10.245.3.0/24"), false),
         ] {
@@ -572,67 +582,67 @@ mod tests {
     fn leftovers_of_dead_nodes_do_not_conflict() {
         let ours = claim("00000001", "10.244.0.0/16", "10.96.0.0/16");
         let dead = claim("00000002", "10.244.0.0/16", "10.96.0.0/16");
-        let at = |link: &str, ip: &str| LinkAddress {
+        let link_address = |link: &str, ip: &str| LinkAddress {
             link: link.to_owned(),
             ip: ip.parse().unwrap(),
             network: format!("{ip}/32").parse().unwrap(),
         };
-        let left = [
-            at("mk8sb-00000002", "10.244.1.1"),
-            at("mk8sv-00000002", "10.244.1.1"),
-            at("lo", "10.96.0.10"),
-            at("eth0", "192.168.1.2"),
+        let entries = [
+            link_address("mk8sb-00000002", "10.244.1.1"),
+            link_address("mk8sv-00000002", "10.244.1.1"),
+            link_address("lo", "10.96.0.10"),
+            link_address("eth0", "192.168.1.2"),
         ];
         let routes = ["10.96.0.0/16", "10.244.2.0/24", "10.245.2.0/24"].map(|to| to.parse().unwrap());
-        let kernel = KernelState { addresses: left.into(), routes: routes.into(), bridges: Vec::new() };
+        let kernel = KernelState { addresses: entries.into(), routes: routes.into(), bridges: Vec::new() };
         assert!(conflict(&ours, &[], &kernel, PriorState::New).is_some());
-        let rest = kernel.without(&[dead]);
-        assert_eq!(conflict(&ours, &[], &rest, PriorState::New), None);
-        assert_eq!((rest.addresses.len(), rest.routes.len()), (1, 1), "{rest:?}");
+        let filtered = kernel.without(&[dead]);
+        assert_eq!(conflict(&ours, &[], &filtered, PriorState::New), None);
+        assert_eq!((filtered.addresses.len(), filtered.routes.len()), (1, 1), "{filtered:?}");
     }
 
     #[tokio::test]
     async fn sweep_removes_orphaned_claims() {
-        let home = directory("swept");
-        let data = home.join("data");
+        let claims_dir = temp_dir("swept");
+        let data = claims_dir.join("data");
         fs::create_dir_all(&data).unwrap();
-        let dir_lock = DirLock::acquire(&home).await.unwrap();
+        let dir_lock = DirLock::acquire(&claims_dir).await.unwrap();
         let write = |id: &str, netns: u64, data_dir: &Path| {
             let claim = Claim { data_dir: data_dir.to_owned(), ..claim(id, "10.244.0.0/16", "10.96.0.0/16") };
-            fs::write(file_of(&home, id), serde_json::to_vec(&ClaimFile { netns, claim }).unwrap()).unwrap();
-            fs::write(home.join(format!("{netns}.sysctls")), "{}").unwrap();
+            fs::write(claim_file(&claims_dir, id), serde_json::to_vec(&ClaimFile { netns, claim }).unwrap()).unwrap();
+            fs::write(claims_dir.join(format!("{netns}.sysctls")), "{}").unwrap();
         };
         write("00000001", 1, &data);
-        write("00000002", 2, &home.join("gone"));
+        write("00000002", 2, &claims_dir.join("gone"));
         // Kept: its kernel objects in this namespace must be removed first.
-        write("00000003", dir_lock.netns, &home.join("gone"));
+        write("00000003", dir_lock.netns, &claims_dir.join("gone"));
         dir_lock.sweep().unwrap();
-        let mut left: Vec<String> =
-            fs::read_dir(&home).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
-        left.sort();
-        let here = format!("{}.sysctls", dir_lock.netns);
-        assert_eq!(left, ["00000001.json", "00000003.json", "1.sysctls", &here, "data", "lock"]);
-        fs::remove_dir_all(home).unwrap();
+        let mut entries: Vec<String> =
+            fs::read_dir(&claims_dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+        entries.sort();
+        let sysctl_file = format!("{}.sysctls", dir_lock.netns);
+        assert_eq!(entries, ["00000001.json", "00000003.json", "1.sysctls", &sysctl_file, "data", "lock"]);
+        fs::remove_dir_all(claims_dir).unwrap();
     }
 
     #[tokio::test]
     async fn read_only_checks_take_the_lock() {
         /// Far longer than the calls take when they do not wait for the lock.
-        const LONG: Duration = Duration::from_millis(300);
-        let home = directory("turn");
+        const BLOCKED_TIMEOUT: Duration = Duration::from_millis(300);
+        let claims_dir = temp_dir("turn");
         let ours = claim("00000001", "10.244.0.0/16", "10.96.0.0/16");
-        let dir_lock = DirLock::acquire(&home).await.unwrap();
-        assert!(timeout(LONG, check(&home, &ours, PriorState::Known)).await.is_err());
-        assert!(timeout(LONG, free_ranges(&home, &[])).await.is_err());
+        let dir_lock = DirLock::acquire(&claims_dir).await.unwrap();
+        assert!(timeout(BLOCKED_TIMEOUT, check(&claims_dir, &ours, PriorState::Known)).await.is_err());
+        assert!(timeout(BLOCKED_TIMEOUT, free_ranges(&claims_dir, &[])).await.is_err());
         drop(dir_lock);
-        check(&home, &ours, PriorState::Known).await.unwrap();
-        let files: Vec<_> = fs::read_dir(&home).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        check(&claims_dir, &ours, PriorState::Known).await.unwrap();
+        let files: Vec<_> = fs::read_dir(&claims_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(files, [LOCK], "a check leaves no claim");
-        fs::remove_dir_all(home).unwrap();
+        fs::remove_dir_all(claims_dir).unwrap();
     }
 
-    fn directory(what: &str) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("minik8s-claims-{}-{what}", std::process::id()));
+    fn temp_dir(test_name: &str) -> PathBuf {
+        let dir = std::env::temp_dir().join(format!("minik8s-claims-{}-{test_name}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         dir
     }
@@ -657,7 +667,7 @@ mod tests {
             let services: Cidr = services.parse().unwrap();
             Some(Ranges { pods: pods.parse().unwrap(), services, dns: services.nth(10).unwrap() })
         };
-        assert_eq!(choose(&[], &KernelState::default()), ranges("10.245.0.0/16", "10.97.0.0/16"));
-        assert_eq!(choose(&[first, second], &kernel), ranges("10.247.0.0/16", "10.99.0.0/16"));
+        assert_eq!(choose_free_ranges(&[], &KernelState::default()), ranges("10.245.0.0/16", "10.97.0.0/16"));
+        assert_eq!(choose_free_ranges(&[first, second], &kernel), ranges("10.247.0.0/16", "10.99.0.0/16"));
     }
 }

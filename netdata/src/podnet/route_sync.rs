@@ -7,7 +7,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family, OfFamily},
+    ip_family::{Dual, Family, HasIpFamily},
 };
 use futures_util::TryStreamExt;
 use nix::libc;
@@ -111,27 +111,27 @@ impl RouteSyncer {
 
     /// Returns the host's directly connected networks, except pod networks and loopback.
     pub async fn local_links(links: &Links) -> Result<Vec<Cidr>> {
-        let pods = |name: &str| name == "lo" || name.starts_with(names::LINK_PREFIX);
-        let inner: Vec<u32> =
-            links.all().await?.into_iter().filter(|link| pods(&link.name)).map(|link| link.index).collect();
-        let addresses = links.addresses().await?.into_iter().filter(|a| !inner.contains(&a.index));
+        let is_excluded = |name: &str| name == "lo" || name.starts_with(names::LINK_PREFIX);
+        let excluded_links: Vec<u32> =
+            links.list().await?.into_iter().filter(|link| is_excluded(&link.name)).map(|link| link.index).collect();
+        let addresses = links.addresses().await?.into_iter().filter(|a| !excluded_links.contains(&a.index));
         Ok(addresses.filter_map(|a| Cidr::containing(a.ip, a.prefix)).collect())
     }
 
-    /// Syncs the kernel to `wanted`. After an error, the next call retries the missing steps.
-    pub async fn sync(&mut self, links: &Links, wanted: &Routes, gateway: IpAddr) -> Result<()> {
+    /// Syncs the kernel to `desired`. After an error, the next call retries the missing steps.
+    pub async fn sync(&mut self, links: &Links, desired: &Routes, gateway: IpAddr) -> Result<()> {
         // After a podCIDR change, reapply everything: the kernel dropped the routes with the old source address.
         if self.gateway != Some(gateway) {
             (self.routes, self.vxlan, self.gateway) = (Routes::default(), None, Some(gateway));
         }
-        if !wanted.tunnels().is_empty() && self.vxlan.is_none() {
+        if !desired.tunnels().is_empty() && self.vxlan.is_none() {
             self.mtu = self.tunnel_mtu(links).await?.unwrap_or(DEFAULT_MTU - overhead(self.network.family()));
             self.vxlan = Some(ensure_vxlan(links, &self.network, gateway, self.mtu).await?);
         }
-        for step in Routes::diff(&self.routes, wanted) {
+        for step in Routes::diff(&self.routes, desired) {
             self.apply_step(links, &step, gateway).await?;
         }
-        self.routes = wanted.clone();
+        self.routes = desired.clone();
         Ok(())
     }
 
@@ -142,20 +142,20 @@ impl RouteSyncer {
     }
 
     /// Removes unwanted routes and tunnels, and makes the next `sync` reapply everything.
-    pub async fn adopt(&mut self, links: &Links, wanted: &Routes) -> Result<()> {
+    pub async fn adopt(&mut self, links: &Links, desired: &Routes) -> Result<()> {
         self.routes = Routes::default();
-        if self.tunnel_mtu(links).await?.is_some_and(|room| room != self.mtu) {
+        if self.tunnel_mtu(links).await?.is_some_and(|mtu| mtu != self.mtu) {
             self.vxlan = None;
         }
         for (route, to) in our_routes(links, &self.network).await? {
-            if !wanted.to.contains_key(&to) && to != self.network.service_cidr {
+            if !desired.to.contains_key(&to) && to != self.network.service_cidr {
                 delete_route(links, route, to).await?;
             }
         }
         // Later diffs would not remove these tunnels.
         if let Some(index) = links.index(self.network.vxlan()).await? {
             for node in tunnel_peers(links, index, self.network.family()).await? {
-                if !wanted.tunnels().contains(&node) {
+                if !desired.tunnels().contains(&node) {
                     remove_tunnel(links, Some(index), node).await?;
                 }
             }
@@ -230,18 +230,18 @@ pub fn is_ours(route: &RouteMessage) -> bool {
 }
 
 async fn our_routes(links: &Links, network: &FamilyNetwork) -> Result<Vec<(RouteMessage, Cidr)>> {
-    let all = marked_routes(links, network.family()).await?;
-    Ok(all.into_iter().filter(|(_, to)| network.owns(*to)).collect())
+    let entries = marked_routes(links, network.family()).await?;
+    Ok(entries.into_iter().filter(|(_, to)| network.owns(*to)).collect())
 }
 
 /// Lists the routes created by any minik8s node, with their destinations.
 pub async fn marked_routes(links: &Links, family: Family) -> Result<Vec<(RouteMessage, Cidr)>> {
-    let mut any = RouteMessageBuilder::<IpAddr>::new().build();
-    any.header.address_family = address_family(family);
+    let mut query = RouteMessageBuilder::<IpAddr>::new().build();
+    query.header.address_family = address_family(family);
     let _guard = links.dump_lock.lock().await;
-    let mut all = links.handle.route().get(any).execute();
-    let mut ours = Vec::new();
-    while let Some(route) = all.try_next().await.map_err(Error::netlink("list", "routes"))? {
+    let mut entries = links.handle.route().get(query).execute();
+    let mut routes = Vec::new();
+    while let Some(route) = entries.try_next().await.map_err(Error::netlink("list", "routes"))? {
         let to = route.attributes.iter().find_map(|attribute| match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(ip)) => {
                 Cidr::containing(*ip, route.header.destination_prefix_length)
@@ -252,10 +252,10 @@ pub async fn marked_routes(links: &Links, family: Family) -> Result<Vec<(RouteMe
             _ => None,
         });
         if let (true, Some(to)) = (is_ours(&route), to) {
-            ours.push((route, to));
+            routes.push((route, to));
         }
     }
-    Ok(ours)
+    Ok(routes)
 }
 
 async fn delete_route(links: &Links, route: RouteMessage, to: Cidr) -> Result<()> {
@@ -298,13 +298,13 @@ async fn ensure_vxlan(links: &Links, network: &FamilyNetwork, gateway: IpAddr, p
         Family::V6 => sysctl::enable_ipv6(vxlan)?,
     }
     links.set_only_address(index, gateway, family.bits()).await?;
-    transmit_checksums_off(vxlan)?;
+    disable_tx_checksum_offload(vxlan)?;
     Ok(index)
 }
 
 /// Returns a node's neighbor entries in the tunnel: its node IP, by which later agents identify it, and its next hop.
 fn neighbours(node: IpAddr) -> impl Iterator<Item = IpAddr> {
-    [node].into_iter().chain(Some(next_hop(node)).filter(|inside| *inside != node))
+    [node].into_iter().chain(Some(next_hop(node)).filter(|hop| *hop != node))
 }
 
 async fn add_tunnel(links: &Links, vxlan: Option<u32>, node: IpAddr) -> Result<()> {
@@ -314,18 +314,18 @@ async fn add_tunnel(links: &Links, vxlan: Option<u32>, node: IpAddr) -> Result<(
         let neighbour = links.handle.neighbours().add(index, ip).link_layer_address(&mac).replace();
         neighbour.execute().await.map_err(Error::netlink("add the neighbour", ip.to_string()))?;
     }
-    let mut forward = links.handle.neighbours().add_bridge(index, &mac).destination(node).replace();
+    let mut fdb_entry = links.handle.neighbours().add_bridge(index, &mac).destination(node).replace();
     // Use the device's own FDB, not a bridge's.
-    forward.message_mut().header.flags = NeighbourFlags::Own;
-    forward.execute().await.map_err(Error::netlink("add the tunnel to", node.to_string()))
+    fdb_entry.message_mut().header.flags = NeighbourFlags::Own;
+    fdb_entry.execute().await.map_err(Error::netlink("add the tunnel to", node.to_string()))
 }
 
 /// Lists the nodes that have a tunnel, by their permanent neighbor entries.
 async fn tunnel_peers(links: &Links, vxlan: u32, family: Family) -> Result<Vec<IpAddr>> {
     let _guard = links.dump_lock.lock().await;
-    let mut all = links.handle.neighbours().get().execute();
+    let mut entries = links.handle.neighbours().get().execute();
     let mut nodes = Vec::new();
-    while let Some(entry) = all.try_next().await.map_err(Error::netlink("list", "neighbours"))? {
+    while let Some(entry) = entries.try_next().await.map_err(Error::netlink("list", "neighbours"))? {
         let node = entry.attributes.iter().find_map(|attribute| match attribute {
             NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) => Some(IpAddr::V4(*ip)),
             NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip)) if !ip.is_unicast_link_local() => {
@@ -334,8 +334,8 @@ async fn tunnel_peers(links: &Links, vxlan: u32, family: Family) -> Result<Vec<I
             _ => None,
         });
         let node = node.filter(|node| Family::of(*node) == family);
-        let fixed = entry.header.state == NeighbourState::Permanent;
-        nodes.extend(node.filter(|_| entry.header.ifindex == vxlan && fixed));
+        let is_permanent = entry.header.state == NeighbourState::Permanent;
+        nodes.extend(node.filter(|_| entry.header.ifindex == vxlan && is_permanent));
     }
     Ok(nodes)
 }
@@ -345,13 +345,13 @@ async fn remove_tunnel(links: &Links, vxlan: Option<u32>, node: IpAddr) -> Resul
     for ip in neighbours(node) {
         links.delete_neighbour(index, ip).await?;
     }
-    let mut forward = NeighbourMessage::default();
-    forward.header.family = AddressFamily::Bridge;
-    forward.header.ifindex = index;
-    forward.header.flags = NeighbourFlags::Own;
-    forward.attributes.push(NeighbourAttribute::LinkLayerAddress(mac_of(node).to_vec()));
-    forward.attributes.push(NeighbourAttribute::Destination(node.into()));
-    match links.handle.neighbours().del(forward).execute().await {
+    let mut fdb_entry = NeighbourMessage::default();
+    fdb_entry.header.family = AddressFamily::Bridge;
+    fdb_entry.header.ifindex = index;
+    fdb_entry.header.flags = NeighbourFlags::Own;
+    fdb_entry.attributes.push(NeighbourAttribute::LinkLayerAddress(mac_of(node).to_vec()));
+    fdb_entry.attributes.push(NeighbourAttribute::Destination(node.into()));
+    match links.handle.neighbours().del(fdb_entry).execute().await {
         Err(e) if !is_errno(&e, libc::ENOENT) => Err(Error::netlink("delete the tunnel to", node.to_string())(e)),
         _ => Ok(()),
     }
@@ -359,7 +359,7 @@ async fn remove_tunnel(links: &Links, vxlan: Option<u32>, node: IpAddr) -> Resul
 
 /// Disables TX checksum offload. Some NICs corrupt the inner checksum of tunneled packets, which breaks everything but
 /// ping. Software checksums are cheap at these sizes.
-fn transmit_checksums_off(interface: &str) -> Result<()> {
+fn disable_tx_checksum_offload(interface: &str) -> Result<()> {
     /// ETHTOOL_STXCSUM and SIOCETHTOOL of linux/ethtool.h and linux/sockios.h.
     const SET_TX_CHECKSUM: u32 = 0x17;
     const ETHTOOL: libc::Ioctl = 0x8946;
@@ -370,7 +370,7 @@ fn transmit_checksums_off(interface: &str) -> Result<()> {
         data: u32,
     }
 
-    let failed = || Error::system("turn checksum offload off on", interface)(std::io::Error::last_os_error());
+    let failed = || Error::system("disable checksum offload on", interface)(std::io::Error::last_os_error());
     let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).map_err(Error::system("open", "a socket"))?;
     let mut value = Value { command: SET_TX_CHECKSUM, data: 0 };
     // SAFETY: an all-zero ifreq is a valid value of that plain C struct.

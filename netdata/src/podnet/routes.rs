@@ -58,11 +58,11 @@ impl Routes {
         let changed = |a: &Routes, b: &Routes| -> Vec<(Cidr, (IpAddr, RouteKind))> {
             a.to.iter().filter(|(pods, to)| b.to.get(pods) != Some(to)).map(|(pods, to)| (*pods, *to)).collect()
         };
-        let (was, is) = (old.tunnels(), new.tunnels());
-        let mut steps: Vec<Step> = is.difference(&was).copied().map(Step::AddTunnel).collect();
+        let (old_tunnels, new_tunnels) = (old.tunnels(), new.tunnels());
+        let mut steps: Vec<Step> = new_tunnels.difference(&old_tunnels).copied().map(Step::AddTunnel).collect();
         steps.extend(changed(new, old).into_iter().map(|(pods, (node, kind))| Step::AddRoute { pods, node, kind }));
         steps.extend(changed(old, new).into_iter().map(|(pods, (node, kind))| Step::RemoveRoute { pods, node, kind }));
-        steps.extend(was.difference(&is).copied().map(Step::RemoveTunnel));
+        steps.extend(old_tunnels.difference(&new_tunnels).copied().map(Step::RemoveTunnel));
         steps
     }
 }
@@ -85,8 +85,8 @@ pub fn peer(node: &Node, family: Family) -> Option<Peer> {
 
 pub fn pod_cidrs(node: &Node) -> Option<Dual<Cidr>> {
     let spec = node.spec.as_ref()?;
-    let all = spec.pod_cidrs.iter().flatten().map(|cidr| cidr.parse().ok()).collect::<Option<Vec<Cidr>>>();
-    all.and_then(Dual::of).or_else(|| spec.pod_cidr.as_deref()?.parse().ok())
+    let cidrs = spec.pod_cidrs.iter().flatten().map(|cidr| cidr.parse().ok()).collect::<Option<Vec<Cidr>>>();
+    cidrs.and_then(Dual::from_values).or_else(|| spec.pod_cidr.as_deref()?.parse().ok())
 }
 
 fn internal_ip(node: &Node, family: Family) -> Option<IpAddr> {
@@ -109,30 +109,36 @@ mod tests {
 
     #[test]
     fn routes_directly_on_link_and_by_vxlan_otherwise() {
-        let me = IpAddr::from([192, 168, 1, 1]);
+        let local_ip = IpAddr::from([192, 168, 1, 1]);
         let peers = [
             peer_at([192, 168, 1, 1], "10.244.0.0/24"),
             peer_at([192, 168, 1, 2], "10.244.1.0/24"),
             peer_at([192, 168, 2, 3], "10.244.2.0/24"),
         ];
-        let routes = plan(&peers, me, &[cidr("192.168.1.0/24")]);
+        let routes = plan(&peers, local_ip, &[cidr("192.168.1.0/24")]);
         let expected = [
             (cidr("10.244.1.0/24"), ([192, 168, 1, 2].into(), RouteKind::Direct)),
             (cidr("10.244.2.0/24"), ([192, 168, 2, 3].into(), RouteKind::Vxlan)),
         ];
         assert_eq!(routes.to, BTreeMap::from(expected));
         assert_eq!(routes.tunnels(), BTreeSet::from([[192, 168, 2, 3].into()]));
-        assert_eq!(plan(&peers[..1], me, &[]), Routes::default());
+        assert_eq!(plan(&peers[..1], local_ip, &[]), Routes::default());
     }
 
     #[test]
     fn diff_touches_only_changed_nodes() {
-        let me = IpAddr::from([192, 168, 1, 1]);
+        let local_ip = IpAddr::from([192, 168, 1, 1]);
         let links = [cidr("192.168.1.0/24")];
-        let old =
-            plan(&[peer_at([192, 168, 1, 2], "10.244.1.0/24"), peer_at([10, 9, 9, 9], "10.244.2.0/24")], me, &links);
-        let new =
-            plan(&[peer_at([192, 168, 1, 3], "10.244.1.0/24"), peer_at([10, 9, 9, 9], "10.244.2.0/24")], me, &links);
+        let old = plan(
+            &[peer_at([192, 168, 1, 2], "10.244.1.0/24"), peer_at([10, 9, 9, 9], "10.244.2.0/24")],
+            local_ip,
+            &links,
+        );
+        let new = plan(
+            &[peer_at([192, 168, 1, 3], "10.244.1.0/24"), peer_at([10, 9, 9, 9], "10.244.2.0/24")],
+            local_ip,
+            &links,
+        );
         assert_eq!(Routes::diff(&old, &old), []);
         let (pods, kind) = (cidr("10.244.1.0/24"), RouteKind::Direct);
         let steps = [
@@ -141,10 +147,10 @@ mod tests {
         ];
         assert_eq!(Routes::diff(&old, &new), steps);
         let (pods, kind, node) = (cidr("10.244.2.0/24"), RouteKind::Vxlan, [10, 9, 9, 9].into());
-        let only = Routes { to: BTreeMap::from([(cidr("10.244.1.0/24"), old.to[&cidr("10.244.1.0/24")])]) };
-        let gone = [Step::RemoveRoute { pods, node, kind }, Step::RemoveTunnel(node)];
-        assert_eq!(Routes::diff(&old, &only), gone);
-        assert_eq!(Routes::diff(&only, &old), [Step::AddTunnel(node), Step::AddRoute { pods, node, kind }]);
+        let remaining = Routes { to: BTreeMap::from([(cidr("10.244.1.0/24"), old.to[&cidr("10.244.1.0/24")])]) };
+        let removal_steps = [Step::RemoveRoute { pods, node, kind }, Step::RemoveTunnel(node)];
+        assert_eq!(Routes::diff(&old, &remaining), removal_steps);
+        assert_eq!(Routes::diff(&remaining, &old), [Step::AddTunnel(node), Step::AddRoute { pods, node, kind }]);
     }
 
     #[test]
@@ -153,17 +159,17 @@ mod tests {
         let spec = serde_json::json!({"podCIDR": "10.244.1.0/24"});
         let status = serde_json::json!({"addresses": [
             {"type": "Hostname", "address": "a"}, {"type": "InternalIP", "address": "192.168.1.2"}]});
-        let whole = node(serde_json::json!({"spec": spec, "status": status}));
-        assert_eq!(peer(&whole, Family::V4), Some(peer_at([192, 168, 1, 2], "10.244.1.0/24")));
-        assert_eq!(peer(&whole, Family::V6), None);
+        let complete = node(serde_json::json!({"spec": spec, "status": status}));
+        assert_eq!(peer(&complete, Family::V4), Some(peer_at([192, 168, 1, 2], "10.244.1.0/24")));
+        assert_eq!(peer(&complete, Family::V6), None);
         assert_eq!(peer(&node(serde_json::json!({"spec": spec})), Family::V4), None);
         assert_eq!(peer(&node(serde_json::json!({"spec": {}, "status": status})), Family::V4), None);
         let spec = serde_json::json!({"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24", "fd00:1::/64"]});
         let status = serde_json::json!({"addresses": [{"type": "InternalIP", "address": "192.168.1.2"},
             {"type": "InternalIP", "address": "fd00::2"}]});
-        let both = node(serde_json::json!({"spec": spec, "status": status}));
-        assert_eq!(peer(&both, Family::V4), Some(peer_at([192, 168, 1, 2], "10.244.1.0/24")));
+        let dual_stack = node(serde_json::json!({"spec": spec, "status": status}));
+        assert_eq!(peer(&dual_stack, Family::V4), Some(peer_at([192, 168, 1, 2], "10.244.1.0/24")));
         let expected = Peer { ip: "fd00::2".parse().unwrap(), pods: cidr("fd00:1::/64") };
-        assert_eq!(peer(&both, Family::V6), Some(expected));
+        assert_eq!(peer(&dual_stack, Family::V6), Some(expected));
     }
 }

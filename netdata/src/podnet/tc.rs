@@ -38,7 +38,7 @@ const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: 0 };
 pub async fn limit(links: &Links, link: &str, ifb: &str, bandwidth: Bandwidth) -> Result<()> {
     let failed = || Error::netlink("limit the bandwidth (needs kernel modules tbf, ifb, u32 and mirred) of", link);
     if let Some(rate) = bandwidth.ingress {
-        request(links, bucket(links.require_index(link).await?, rate)).await.map_err(failed())?;
+        request(links, tbf_qdisc(links.require_index(link).await?, rate)).await.map_err(failed())?;
     }
     let Some(rate) = bandwidth.egress else { return Ok(()) };
     match links.handle.link().add(LinkIfb::new(ifb).up().build()).execute().await {
@@ -50,7 +50,7 @@ pub async fn limit(links: &Links, link: &str, ifb: &str, bandwidth: Bandwidth) -
     ingress.header.handle = INGRESS;
     // Remove a qdisc, and its filter, left by an earlier attempt.
     let _ = request(links, DelQueueDiscipline(ingress.clone())).await;
-    for step in [bucket(ifb, rate), NewQueueDiscipline(ingress), redirection(link, ifb)] {
+    for step in [tbf_qdisc(ifb, rate), NewQueueDiscipline(ingress), redirect_filter(link, ifb)] {
         request(links, step).await.map_err(failed())?;
     }
     Ok(())
@@ -58,9 +58,9 @@ pub async fn limit(links: &Links, link: &str, ifb: &str, bandwidth: Bandwidth) -
 
 /// Deletes the ifb devices of pods without a record. Unlike veths, they outlive the pod's namespace.
 pub async fn sweep(links: &Links, names: &Names, pods: Dual<Cidr>, records: &IpamStore) -> Result<()> {
-    for Link { index, name, .. } in devices(links, names).await? {
-        let mut all = ipam::offsets(pods).filter_map(|place| pods.first().nth(place));
-        let ip = all.find(|ip| names.pod_ifb(pods.first(), *ip) == name);
+    for Link { index, name, .. } in ifb_devices(links, names).await? {
+        let mut pod_ips = ipam::offsets(pods).filter_map(|offset| pods.first().nth(offset));
+        let ip = pod_ips.find(|ip| names.pod_ifb(pods.first(), *ip) == name);
         if ip.and_then(|ip| records.get(ip)).is_none() {
             links.delete_index(index, &name).await?;
         }
@@ -70,19 +70,19 @@ pub async fn sweep(links: &Links, names: &Names, pods: Dual<Cidr>, records: &Ipa
 
 /// Deletes all of this node's ifb devices.
 pub async fn remove(links: &Links, names: &Names) -> Result<()> {
-    for Link { index, name, .. } in devices(links, names).await? {
+    for Link { index, name, .. } in ifb_devices(links, names).await? {
         links.delete_index(index, &name).await?;
     }
     Ok(())
 }
 
-async fn devices(links: &Links, names: &Names) -> Result<Vec<Link>> {
-    Ok(links.all().await?.into_iter().filter(|link| names.is_pod_ifb(&link.name)).collect())
+async fn ifb_devices(links: &Links, names: &Names) -> Result<Vec<Link>> {
+    Ok(links.list().await?.into_iter().filter(|link| names.is_pod_ifb(&link.name)).collect())
 }
 
 /// Builds a token bucket filter for an interface's egress, with a queue of one burst. `netlink-packet-route` has no
 /// types for its options.
-fn bucket(interface: u32, rate: Rate) -> RouteNetlinkMessage {
+fn tbf_qdisc(interface: u32, rate: Rate) -> RouteNetlinkMessage {
     const TCA_TBF_PARMS: u16 = 1;
     const TCA_TBF_RATE64: u16 = 4;
     const TCA_TBF_BURST: u16 = 6;
@@ -102,7 +102,7 @@ fn bucket(interface: u32, rate: Rate) -> RouteNetlinkMessage {
 }
 
 /// Builds a filter that redirects all ingress of one interface to another.
-fn redirection(from: u32, to: u32) -> RouteNetlinkMessage {
+fn redirect_filter(from: u32, to: u32) -> RouteNetlinkMessage {
     const ETH_P_ALL: u16 = 3;
     // A selector without keys matches every packet.
     let mut selector = TcU32Selector::default();
@@ -159,7 +159,7 @@ mod tests {
         let action = [attribute(1, b"mirred\0"), attribute(2 | NLA_F_NESTED, &attribute(2, &mirred))].concat();
         let options = [attribute(5, &selector), attribute(7, &attribute(1, &action))].concat();
         let expected = [attribute(1, b"u32\0"), attribute(libc::TCA_OPTIONS, &options)].concat();
-        let encoded = encode(redirection(8, 9), 0);
+        let encoded = encode(redirect_filter(8, 9), 0);
         assert!(encoded.ends_with(&expected), "{encoded:?}");
     }
 }

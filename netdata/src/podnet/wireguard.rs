@@ -22,7 +22,7 @@ use std::{
     sync::Arc,
 };
 
-use api::net::ip_family::{Dual, Family, OfFamily};
+use api::net::ip_family::{Dual, Family, HasIpFamily};
 use k8s_openapi::api::core::v1::Node;
 use nix::{errno::Errno, libc};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkWireguard, packet_route::route::RouteAttribute};
@@ -64,9 +64,9 @@ pub async fn check(names: &Names, port: u16) -> Result<()> {
         if socket.get(&name).is_ok_and(|device| device.port == port) {
             return Ok(());
         }
-        let taken =
+        let port_in_use =
             |error| Error::Conflict(format!("--wireguard-port {port} cannot be used: {error}; choose another port"));
-        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).map(drop).map_err(taken)
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).map(drop).map_err(port_in_use)
     };
     blocking(probe).await
 }
@@ -77,11 +77,11 @@ pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
     if config.wireguard.is_some() {
         private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
         install_rules(config).await?;
-        return cleanup::tunnels(links, &config.names).await;
+        return cleanup::remove_tunnels(links, &config.names).await;
     }
     if path.exists() || links.index(&config.names.wireguard).await?.is_some() {
         tracing::warn!("pod traffic between nodes is no longer encrypted (no --wireguard)");
-        cleanup::wireguard(links, &config.names, config.cluster_cidr.families()).await?;
+        cleanup::remove_wireguard(links, &config.names, config.cluster_cidr.families()).await?;
         for path in [endpoints_file(config), path].into_iter().filter(|path| path.exists()) {
             fs::remove_file(&path).map_err(Error::file("remove", &path))?;
         }
@@ -121,13 +121,13 @@ impl Interface {
     }
 
     /// Syncs the interface's addresses, MTU and peers. Returns the identity to publish.
-    pub async fn sync(&mut self, links: &Links, link: LinkConfig, others: Vec<Arc<Node>>) -> Result<Identity> {
+    pub async fn sync(&mut self, links: &Links, link: LinkConfig, other_nodes: Vec<Arc<Node>>) -> Result<Identity> {
         if self.applied != Some(link) {
             self.set_up(links, link).await?;
             self.applied = Some(link);
         }
         let config = Arc::clone(&self.config);
-        let (identity, keyless) = blocking(move || set_peers(&config, &others)).await?;
+        let (identity, keyless) = blocking(move || set_peers(&config, &other_nodes)).await?;
         for node in keyless.difference(&self.keyless) {
             tracing::warn!(node, "node has no WireGuard key of its own; pod traffic to and from it is blocked");
         }
@@ -171,12 +171,12 @@ impl Interface {
 }
 
 /// Applies the peer diff. Returns the interface's identity and the nodes without a key.
-fn set_peers(config: &Config, others: &[Arc<Node>]) -> Result<(Identity, BTreeSet<String>)> {
+fn set_peers(config: &Config, other_nodes: &[Arc<Node>]) -> Result<(Identity, BTreeSet<String>)> {
     let (name, path) = (&config.names.wireguard, endpoints_file(config));
     let socket = Socket::open().map_err(Error::system("read", name))?;
     let device = socket.get(name).map_err(Error::system("read", name))?;
     let key = device.key.ok_or_else(|| Error::system("read", name)(Errno::ENOKEY.into()))?;
-    let plan = plan::plan(&key, others.iter().map(Arc::as_ref), config.cluster_cidr.first().family());
+    let plan = plan::plan(&key, other_nodes.iter().map(Arc::as_ref), config.cluster_cidr.first().family());
     // Without the file, all endpoints are reset; a peer behind NAT is rediscovered at its next keepalive.
     let configured: Vec<_> =
         fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();

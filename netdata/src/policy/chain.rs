@@ -44,7 +44,7 @@ pub enum Peer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Port {
     Any,
-    Of(Protocol),
+    Protocol(Protocol),
     /// An inclusive range.
     Range(Protocol, u16, u16),
 }
@@ -57,13 +57,13 @@ type Span = (u128, u128);
 
 pub struct Chain<'p> {
     /// Peers with their own rules.
-    own: BTreeMap<&'p Peer, Ports>,
+    inline_peers: BTreeMap<&'p Peer, Ports>,
     /// All other peers. Invariant: sorted and disjoint.
     spans: Vec<(Span, Ports)>,
 }
 
 impl Port {
-    pub fn one(protocol: &str, number: i32) -> Option<Port> {
+    pub fn single(protocol: &str, number: i32) -> Option<Port> {
         let number = u16::try_from(number).ok()?;
         Some(Port::Range(Protocol::parse(Some(protocol))?, number, number))
     }
@@ -71,8 +71,8 @@ impl Port {
     pub fn matches(self, protocol: Protocol, port: u16) -> bool {
         match self {
             Port::Any => true,
-            Port::Of(wanted) => wanted == protocol,
-            Port::Range(wanted, first, last) => wanted == protocol && (first..=last).contains(&port),
+            Port::Protocol(expected) => expected == protocol,
+            Port::Range(expected, first, last) => expected == protocol && (first..=last).contains(&port),
         }
     }
 }
@@ -80,44 +80,45 @@ impl Port {
 impl<'p> Chain<'p> {
     pub fn of(allowed: &'p BTreeSet<Allowance>, sets: &Sets<'_>) -> Chain<'p> {
         let mut peers: BTreeMap<&Peer, Ports> = BTreeMap::new();
-        for pass in allowed {
-            peers.entry(&pass.peer).or_default().insert(pass.port);
+        for allowance in allowed {
+            peers.entry(&allowance.peer).or_default().insert(allowance.port);
         }
-        let mut own = Vec::from_iter(peers);
-        own.sort_by_key(|(peer, _)| match peer {
+        let mut inline_peers = Vec::from_iter(peers);
+        inline_peers.sort_by_key(|(peer, _)| match peer {
             Peer::Any => Reverse(usize::MAX),
             Peer::IpBlock(..) => Reverse(0),
             Peer::Set(number) => Reverse(sets[number].len()),
         });
-        let spans = split_spans(&own[MAX_INLINE_PEERS.min(own.len())..], sets);
+        let spans = split_spans(&inline_peers[MAX_INLINE_PEERS.min(inline_peers.len())..], sets);
         if spans.is_some() {
-            own.truncate(MAX_INLINE_PEERS);
+            inline_peers.truncate(MAX_INLINE_PEERS);
         }
-        Chain { own: own.into_iter().collect(), spans: spans.unwrap_or_default() }
+        Chain { inline_peers: inline_peers.into_iter().collect(), spans: spans.unwrap_or_default() }
     }
 
     /// Returns the indexes of the sets that the rules reference.
     pub fn sets(&self) -> impl Iterator<Item = usize> {
-        self.own.keys().filter_map(|peer| if let Peer::Set(number) = peer { Some(*number) } else { None })
+        self.inline_peers.keys().filter_map(|peer| if let Peer::Set(number) = peer { Some(*number) } else { None })
     }
 
-    /// Renders the chain, with a drop counter of the same name. `side` is the header field with the peer's address.
-    pub fn text(&self, name: &str, family: Family, side: &str) -> String {
+    /// Renders the chain, with a drop counter of the same name. `peer_field` is the header field with the peer's
+    /// address.
+    pub fn render(&self, name: &str, family: Family, peer_field: &str) -> String {
         let (ip, end) = (keyword(family), format!("    counter name {name} drop\n  }}\n"));
         let mut out = format!("  counter {name} {{ }}\n  chain {name} {{\n");
-        for (peer, ports) in &self.own {
+        for (peer, ports) in &self.inline_peers {
             let peer = match peer {
                 Peer::Any => String::new(),
                 Peer::IpBlock(range, except) if except.len() > MAX_INLINE_EXCEPTS => {
                     let holes =
-                        merged(except.iter().map(whole).collect()).into_iter().map(|hole| addresses(hole, family));
-                    format!("{ip} {side} {range} {ip} {side} != {{ {} }} ", join(holes))
+                        merged(except.iter().map(cidr_span).collect()).into_iter().map(|hole| addresses(hole, family));
+                    format!("{ip} {peer_field} {range} {ip} {peer_field} != {{ {} }} ", join(holes))
                 }
                 Peer::IpBlock(range, except) => {
-                    let except = except.iter().map(|part| format!("{ip} {side} != {part} "));
-                    format!("{ip} {side} {range} {}", except.collect::<String>())
+                    let except = except.iter().map(|part| format!("{ip} {peer_field} != {part} "));
+                    format!("{ip} {peer_field} {range} {}", except.collect::<String>())
                 }
-                Peer::Set(number) => format!("{ip} {side} @peers-{number} "),
+                Peer::Set(number) => format!("{ip} {peer_field} @peers-{number} "),
             };
             out += &rules(&peer, ports);
         }
@@ -132,7 +133,7 @@ impl<'p> Chain<'p> {
             let (elements, head) = (join(elements), protocol.map_or("th".to_owned(), |protocol| protocol.to_string()));
             if !elements.is_empty() {
                 let kind = format!("type {} . inet_service; flags interval", address_type(family));
-                out += &format!("    {ip} {side} . {head} dport @{name}-{head} return\n");
+                out += &format!("    {ip} {peer_field} . {head} dport @{name}-{head} return\n");
                 sets += &format!("  set {name}-{head} {{ {kind}; elements = {{ {elements} }} }}\n");
             }
         }
@@ -149,23 +150,23 @@ fn split_spans(peers: &[(&Peer, Ports)], sets: &Sets<'_>) -> Option<Vec<(Span, P
         let edges_of = |(first, last): Span| [Some(first), last.checked_add(1)].into_iter().flatten();
         spans(peer, sets).into_iter().flat_map(edges_of).for_each(|edge| edges.entry(edge).or_default().push(number));
     }
-    let (mut inside, mut all, mut budget) = (BTreeSet::<usize>::new(), Vec::new(), MAX_SPAN_PORTS);
+    let (mut active_peers, mut items, mut budget) = (BTreeSet::<usize>::new(), Vec::new(), MAX_SPAN_PORTS);
     let lasts = edges.keys().skip(1).map(|next| next - 1).chain([u128::MAX]);
     for ((first, numbers), last) in edges.iter().zip(lasts) {
         for number in numbers {
-            if !inside.remove(number) {
-                inside.insert(*number);
+            if !active_peers.remove(number) {
+                active_peers.insert(*number);
             }
         }
-        budget = budget.checked_sub(inside.iter().map(|number| peers[*number].1.len()).sum())?;
-        if !inside.is_empty() {
-            all.push(((*first, last), inside.iter().flat_map(|number| &peers[*number].1).copied().collect()));
+        budget = budget.checked_sub(active_peers.iter().map(|number| peers[*number].1.len()).sum())?;
+        if !active_peers.is_empty() {
+            items.push(((*first, last), active_peers.iter().flat_map(|number| &peers[*number].1).copied().collect()));
         }
     }
-    Some(all)
+    Some(items)
 }
 
-fn whole(range: &Cidr) -> Span {
+fn cidr_span(range: &Cidr) -> Span {
     (number(range.base()), number(range.last()))
 }
 
@@ -175,7 +176,7 @@ fn spans(peer: &Peer, sets: &Sets<'_>) -> Vec<Span> {
         Peer::Any => Vec::new(),
         Peer::Set(set) => merged(sets[set].iter().map(|ip| (number(*ip), number(*ip))).collect()),
         Peer::IpBlock(range, except) => {
-            let ((first, last), holes) = (whole(range), merged(except.iter().map(whole).collect()));
+            let ((first, last), holes) = (cidr_span(range), merged(except.iter().map(cidr_span).collect()));
             let firsts = holes.iter().map(|hole| hole.1.checked_add(1));
             let lasts = holes.iter().map(|hole| hole.0.checked_sub(1)).chain([Some(last)]);
             let between = [Some(first)].into_iter().chain(firsts).zip(lasts);
@@ -187,14 +188,14 @@ fn spans(peer: &Peer, sets: &Sets<'_>) -> Vec<Span> {
 
 /// Merges overlapping and adjacent spans.
 fn merged(spans: BTreeSet<Span>) -> Vec<Span> {
-    let mut all: Vec<Span> = Vec::new();
+    let mut items: Vec<Span> = Vec::new();
     for (first, last) in spans {
-        match all.last_mut().filter(|before| first <= before.1.saturating_add(1)) {
-            Some(before) => before.1 = before.1.max(last),
-            None => all.push((first, last)),
+        match items.last_mut().filter(|previous| first <= previous.1.saturating_add(1)) {
+            Some(previous) => previous.1 = previous.1.max(last),
+            None => items.push((first, last)),
         }
     }
-    all
+    items
 }
 
 /// Renders at most one rule per protocol for `ports`, each prefixed with the `peer` match.
@@ -203,10 +204,10 @@ fn rules(peer: &str, ports: &Ports) -> String {
         return format!("    {peer}return\n");
     }
     let rule = |protocol: Protocol| match &ranges(ports, Some(protocol))[..] {
-        _ if ports.contains(&Port::Of(protocol)) => format!("    {peer}meta l4proto {protocol} return\n"),
+        _ if ports.contains(&Port::Protocol(protocol)) => format!("    {peer}meta l4proto {protocol} return\n"),
         [] => String::new(),
         [only] => format!("    {peer}{protocol} dport {only} return\n"),
-        all => format!("    {peer}{protocol} dport {{ {} }} return\n", join(all)),
+        items => format!("    {peer}{protocol} dport {{ {} }} return\n", join(items)),
     };
     PROTOCOLS.map(rule).concat()
 }
@@ -214,8 +215,10 @@ fn rules(peer: &str, ports: &Ports) -> String {
 /// Returns the disjoint port ranges allowed for `protocol`, or for any protocol if `None`.
 fn ranges(ports: &Ports, protocol: Option<Protocol>) -> Vec<String> {
     let ranges = ports.iter().filter_map(|port| match *port {
-        Port::Range(of, first, last) => (Some(of) == protocol).then_some((first.into(), last.into())),
-        Port::Of(of) => (Some(of) == protocol).then_some((0, u16::MAX.into())),
+        Port::Range(port_protocol, first, last) => {
+            (Some(port_protocol) == protocol).then_some((first.into(), last.into()))
+        }
+        Port::Protocol(port_protocol) => (Some(port_protocol) == protocol).then_some((0, u16::MAX.into())),
         Port::Any => protocol.is_none().then_some((0, u16::MAX.into())),
     });
     merged(ranges.collect()).into_iter().map(|(first, last)| span(first, last)).collect()
@@ -231,15 +234,15 @@ fn addresses((first, last): Span, family: Family) -> String {
     span(first, last)
 }
 
-pub fn join<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
-    all.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
+pub fn join<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn within(range: &str, except: &[&str]) -> Peer {
+    fn ip_block(range: &str, except: &[&str]) -> Peer {
         Peer::IpBlock(range.parse().unwrap(), except.iter().map(|part| part.parse().unwrap()).collect())
     }
 
@@ -247,39 +250,40 @@ mod tests {
     fn overlapping_peers_get_union_of_ports() {
         let pods = BTreeSet::from([[10, 0, 0, 1], [10, 0, 0, 2], [10, 0, 1, 0]].map(IpAddr::from));
         let last = "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff";
-        for (peers, family, wanted) in [
-            (vec![within("0.0.0.0/0", &[])], Family::V4, "0.0.0.0-255.255.255.255 0".to_owned()),
-            (vec![within("::/0", &["::/1"])], Family::V6, format!("8000::-{last} 0")),
-            (vec![within("::/0", &["8000::/1", "::/1"])], Family::V6, String::new()),
+        for (peers, family, expected) in [
+            (vec![ip_block("0.0.0.0/0", &[])], Family::V4, "0.0.0.0-255.255.255.255 0".to_owned()),
+            (vec![ip_block("::/0", &["::/1"])], Family::V6, format!("8000::-{last} 0")),
+            (vec![ip_block("::/0", &["8000::/1", "::/1"])], Family::V6, String::new()),
             (
                 vec![
-                    within("10.0.0.0/24", &["10.0.0.2/32", "10.0.0.128/26", "10.0.0.128/25", "11.0.0.0/8"]),
+                    ip_block("10.0.0.0/24", &["10.0.0.2/32", "10.0.0.128/26", "10.0.0.128/25", "11.0.0.0/8"]),
                     Peer::Set(7),
                 ],
                 Family::V4,
                 "10.0.0.0 0, 10.0.0.1 0+1, 10.0.0.2 1, 10.0.0.3-10.0.0.127 0, 10.0.1.0 1".to_owned(),
             ),
         ] {
-            let port = |place: usize| Port::Range(Protocol::Tcp, place as u16, place as u16);
+            let port = |number: usize| Port::Range(Protocol::Tcp, number as u16, number as u16);
             let peers: Vec<(&Peer, Ports)> =
-                peers.iter().enumerate().map(|(at, peer)| (peer, [port(at)].into())).collect();
+                peers.iter().enumerate().map(|(index, peer)| (peer, [port(index)].into())).collect();
             let actual = split_spans(&peers, &[(7, &pods)].into()).unwrap().into_iter().map(|(span, ports)| {
-                let places = (0..peers.len()).filter(|at| ports.contains(&port(*at)));
-                format!("{} {}", addresses(span, family), join(places).replace(", ", "+"))
+                let indexes = (0..peers.len()).filter(|index| ports.contains(&port(*index)));
+                format!("{} {}", addresses(span, family), join(indexes).replace(", ", "+"))
             });
-            assert_eq!(join(actual), wanted);
+            assert_eq!(join(actual), expected);
         }
     }
 
     #[test]
     fn rule_count_is_independent_of_peer_count() {
         let rules_for = |count: u16| {
-            let pass = |at: u16| {
-                let (peer, port) = (format!("10.{}.{}.0/24", at / 256, at % 256), 2 * at + 1);
-                [within(&peer, &[]), Peer::Any]
+            let allowance = |index: u16| {
+                let (peer, port) = (format!("10.{}.{}.0/24", index / 256, index % 256), 2 * index + 1);
+                [ip_block(&peer, &[]), Peer::Any]
                     .map(|peer| Allowance { peer, port: Port::Range(Protocol::Tcp, port, port) })
             };
-            let text = Chain::of(&(0..count).flat_map(pass).collect(), &Sets::new()).text("c", Family::V4, "saddr");
+            let text =
+                Chain::of(&(0..count).flat_map(allowance).collect(), &Sets::new()).render("c", Family::V4, "saddr");
             text.split("  chain ").map(|chain| chain.lines().filter(|line| line.starts_with("    ")).count()).max()
         };
         assert_eq!((rules_for(4), rules_for(1000)), (Some(MAX_INLINE_PEERS + 2), Some(MAX_INLINE_PEERS + 2)));

@@ -13,7 +13,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Family, OfFamily},
+    ip_family::{Family, HasIpFamily},
 };
 use client::{Key, object};
 use k8s_openapi::{
@@ -61,29 +61,29 @@ pub type CounterOwners = (Direction, BTreeSet<Key>);
 /// Compiles the policies for the local pods.
 pub fn compile(
     names: &Names,
-    wiring: NetworkMode,
+    network_mode: NetworkMode,
     family: Family,
-    members: &[LocalPod],
+    local_pods: &[LocalPod],
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
 ) -> CompiledPolicies {
     let name = names.policies();
     let table = Table { family, name: &name };
-    let old = format!("add table {table}\ndelete table {table}\n");
+    let delete_table = format!("add table {table}\ndelete table {table}\n");
     let mut rules = Rules::new(family, slices);
-    for member in members {
+    for local_pod in local_pods {
         for direction in [Direction::Ingress, Direction::Egress] {
-            rules.add(member, direction, policies);
+            rules.add(local_pod, direction, policies);
         }
     }
     let counters = rules
         .chains
         .iter()
-        .map(|((direction, asked, _), number)| (counter(*direction, *number), (*direction, asked.clone())));
+        .map(|((direction, selecting, _), number)| (counter(*direction, *number), (*direction, selecting.clone())));
     let counters = counters.collect();
     // CNI interface names are unknown, so pods are then matched by IP alone.
-    let bridge = (wiring == NetworkMode::Bridge).then_some(&*names.bridge);
-    let script = if rules.verdicts.is_empty() { old } else { old + &rules.text(table, bridge) };
+    let bridge = (network_mode == NetworkMode::Bridge).then_some(&*names.bridge);
+    let script = if rules.verdicts.is_empty() { delete_table } else { delete_table + &rules.render(table, bridge) };
     CompiledPolicies { script, counters }
 }
 
@@ -120,17 +120,19 @@ pub struct Connection {
 
 /// Evaluates the policies for a pod's connection.
 pub fn evaluate(
-    member: &LocalPod,
+    local_pod: &LocalPod,
     connection: Connection,
     policies: &[Arc<NetworkPolicy>],
     slices: &[Arc<EndpointSlice>],
 ) -> PolicyVerdict {
     let Connection { direction, peer, protocol, port } = connection;
-    let mut rules = Rules::new(Family::of(member.ip), slices);
+    let mut rules = Rules::new(Family::of(local_pod.ip), slices);
     let mut verdict = PolicyVerdict::default();
-    for policy in selecting_policies(&member.pod, direction, policies) {
-        let passes = rules.allowances(member, direction, policy);
-        let allows = passes.iter().any(|pass| rules.has(&pass.peer, peer) && pass.port.matches(protocol, port));
+    for policy in selecting_policies(&local_pod.pod, direction, policies) {
+        let allowed = rules.allowances(local_pod, direction, policy);
+        let allows = allowed
+            .iter()
+            .any(|allowance| rules.peer_contains(&allowance.peer, peer) && allowance.port.matches(protocol, port));
         verdict.allowed_by = verdict.allowed_by.or_else(|| allows.then(|| Key::of(&**policy)));
         verdict.selecting.insert(Key::of(&**policy));
     }
@@ -151,8 +153,8 @@ fn selecting_policies<'p>(
     policies: &'p [Arc<NetworkPolicy>],
 ) -> impl Iterator<Item = &'p Arc<NetworkPolicy>> {
     policies.iter().filter(move |policy| {
-        let is_here = object::namespace(&***policy) == object::namespace(pod);
-        is_here
+        let same_namespace = object::namespace(&***policy) == object::namespace(pod);
+        same_namespace
             && network_policy::isolates(policy, direction)
             && network_policy::selects(policy, pod.metadata.labels.as_ref())
     })
@@ -194,7 +196,7 @@ impl<'s> Rules<'s> {
         let mut peer_slices = PeerSlices::new();
         for slice in slices.iter().filter(|slice| slice.family == Some(family)) {
             if let Some(peer) = &slice.peer {
-                peer_slices.entry(((&slice.head.key.namespace, &peer.policy), &peer.name)).or_default().push(slice);
+                peer_slices.entry(((&slice.identity.key.namespace, &peer.policy), &peer.name)).or_default().push(slice);
             }
         }
         Rules {
@@ -207,39 +209,44 @@ impl<'s> Rules<'s> {
         }
     }
 
-    fn add(&mut self, member: &LocalPod, direction: Direction, policies: &[Arc<NetworkPolicy>]) {
-        let (mut names, mut passes) = (BTreeSet::new(), BTreeSet::new());
-        for policy in selecting_policies(&member.pod, direction, policies) {
+    fn add(&mut self, local_pod: &LocalPod, direction: Direction, policies: &[Arc<NetworkPolicy>]) {
+        let (mut names, mut allowed) = (BTreeSet::new(), BTreeSet::new());
+        for policy in selecting_policies(&local_pod.pod, direction, policies) {
             names.insert(Key::of(&**policy));
-            passes.extend(self.allowances(member, direction, policy));
+            allowed.extend(self.allowances(local_pod, direction, policy));
         }
         if names.is_empty() {
             return;
         }
         let next = self.chains.len();
-        let chain = *self.chains.entry((direction, names, passes)).or_insert(next);
-        self.verdicts.insert((direction, member.ip), chain);
+        let chain = *self.chains.entry((direction, names, allowed)).or_insert(next);
+        self.verdicts.insert((direction, local_pod.ip), chain);
     }
 
     /// Returns what one policy allows for a pod.
-    fn allowances(&mut self, member: &LocalPod, direction: Direction, policy: &NetworkPolicy) -> BTreeSet<Allowance> {
-        let mut passes = BTreeSet::new();
+    fn allowances(
+        &mut self,
+        local_pod: &LocalPod,
+        direction: Direction,
+        policy: &NetworkPolicy,
+    ) -> BTreeSet<Allowance> {
+        let mut allowed = BTreeSet::new();
         let owner = (object::namespace(policy), object::uid(policy));
         for rule in network_policy::rules(policy).iter().filter(|rule| rule.direction == direction) {
-            self.allow(&mut passes, member, owner, rule);
+            self.allow(&mut allowed, local_pod, owner, rule);
         }
-        passes
+        allowed
     }
 
     /// Adds each combination of a rule's peers and ports.
-    fn allow(&mut self, passes: &mut BTreeSet<Allowance>, member: &LocalPod, policy: Owner<'_>, rule: &Rule<'_>) {
+    fn allow(&mut self, allowed: &mut BTreeSet<Allowance>, local_pod: &LocalPod, policy: Owner<'_>, rule: &Rule<'_>) {
         let named: Vec<PortName<'_>> = rule.ports.iter().filter_map(network_policy::port_name).collect();
-        let mut ports: Vec<Port> = rule.ports.iter().filter_map(numbered).collect();
+        let mut ports: Vec<Port> = rule.ports.iter().filter_map(numeric_port).collect();
         if rule.ports.is_empty() {
             ports.push(Port::Any);
         }
         if rule.direction == Direction::Ingress {
-            ports.extend(named.iter().filter_map(|name| Port::one(name.1, own_port(&member.pod, *name)?)));
+            ports.extend(named.iter().filter_map(|name| Port::single(name.1, container_port(&local_pod.pod, *name)?)));
         }
         let mut peers = Vec::new();
         if rule.peers.is_empty() {
@@ -252,23 +259,23 @@ impl<'s> Rules<'s> {
             });
         }
         for (peer, port) in peers.iter().flat_map(|peer| ports.iter().map(move |port| (peer, port))) {
-            passes.insert(Allowance { peer: peer.clone(), port: *port });
+            allowed.insert(Allowance { peer: peer.clone(), port: *port });
         }
         if rule.direction == Direction::Egress {
             // A named port may resolve differently on each destination pod.
             let count = if named.is_empty() { 0 } else { rule.peers.len().max(1) };
             let peers: Vec<String> = (0..count).map(|index| rule.peer_id(index)).collect();
             for (peer, name) in peers.iter().flat_map(|peer| named.iter().map(move |name| (peer, name))) {
-                for number in self.numbers(policy, peer, *name) {
+                for number in self.named_port_numbers(policy, peer, *name) {
                     let set = self.set(policy, peer, Some((*name, number)));
-                    let pass = set.zip(Port::one(name.1, number));
-                    passes.extend(pass.map(|(set, port)| Allowance { peer: Peer::Set(set), port }));
+                    let allowance = set.zip(Port::single(name.1, number));
+                    allowed.extend(allowance.map(|(set, port)| Allowance { peer: Peer::Set(set), port }));
                 }
             }
         }
     }
 
-    fn numbers(&self, policy: Owner<'_>, peer: &str, name: PortName<'_>) -> BTreeSet<i32> {
+    fn named_port_numbers(&self, policy: Owner<'_>, peer: &str, name: PortName<'_>) -> BTreeSet<i32> {
         let slices = self.peer_slices.get(&(policy, peer)).into_iter().flatten();
         slices.filter_map(|slice| slice_port(slice, name)).collect()
     }
@@ -282,35 +289,36 @@ impl<'s> Rules<'s> {
         }
         let slices = self.peer_slices.get(&(policy, peer)).into_iter().flatten();
         let slices = slices.filter(|slice| port.is_none_or(|(name, number)| slice_port(slice, name) == Some(number)));
-        let all: BTreeSet<IpAddr> = slices.flat_map(|slice| &slice.endpoints).map(|it| it.ip).collect();
+        let items: BTreeSet<IpAddr> = slices.flat_map(|slice| &slice.endpoints).map(|it| it.ip).collect();
         let next = self.sets.len();
-        let found = (!all.is_empty()).then(|| *self.sets.entry(all).or_insert(next));
+        let found = (!items.is_empty()).then(|| *self.sets.entry(items).or_insert(next));
         self.set_cache.insert(cache_key, found);
         found
     }
 
-    fn has(&self, peer: &Peer, ip: IpAddr) -> bool {
+    fn peer_contains(&self, peer: &Peer, ip: IpAddr) -> bool {
         match peer {
             Peer::Any => true,
-            Peer::IpBlock(range, but) => range.contains(ip) && !but.iter().any(|part| part.contains(ip)),
-            Peer::Set(wanted) => self.sets.iter().any(|(all, number)| number == wanted && all.contains(&ip)),
+            Peer::IpBlock(range, except) => range.contains(ip) && !except.iter().any(|part| part.contains(ip)),
+            Peer::Set(set_index) => self.sets.iter().any(|(items, number)| number == set_index && items.contains(&ip)),
         }
     }
 
-    fn text(&self, table: Table<'_>, bridge: Option<&str>) -> String {
+    fn render(&self, table: Table<'_>, bridge: Option<&str>) -> String {
         let (ip, address) = (keyword(table.family), address_type(table.family));
         let mut out = format!("table {table} {{\n");
-        let own: BTreeSet<IpAddr> = self.verdicts.keys().map(|(_, ip)| *ip).collect();
-        let own = own.iter().map(|own| format!("{own} . {own}"));
+        let pod_ips: BTreeSet<IpAddr> = self.verdicts.keys().map(|(_, ip)| *ip).collect();
+        let pod_ips = pod_ips.iter().map(|pod_ips| format!("{pod_ips} . {pod_ips}"));
         // Writing to a string cannot fail.
-        let _ = writeln!(out, "  set itself {{ type {address} . {address}; elements = {{ {} }} }}", join(own));
-        let sets: BTreeMap<usize, &BTreeSet<IpAddr>> = self.sets.iter().map(|(all, number)| (*number, all)).collect();
+        let _ = writeln!(out, "  set itself {{ type {address} . {address}; elements = {{ {} }} }}", join(pod_ips));
+        let sets: BTreeMap<usize, &BTreeSet<IpAddr>> =
+            self.sets.iter().map(|(items, number)| (*number, items)).collect();
         let (mut used, mut chains) = (BTreeSet::new(), String::new());
-        for ((direction, _, passes), number) in &self.chains {
+        for ((direction, _, allowed), number) in &self.chains {
             let (name, (_, side)) = (counter(*direction, *number), direction_names(*direction));
-            let chain = Chain::of(passes, &sets);
+            let chain = Chain::of(allowed, &sets);
             used.extend(chain.sets());
-            chains += &chain.text(&name, table.family, side);
+            chains += &chain.render(&name, table.family, side);
         }
         for number in used {
             let _ =
@@ -320,15 +328,15 @@ impl<'s> Rules<'s> {
         let mut lookups = String::new();
         for (direction, link) in [(Direction::Egress, "iifname"), (Direction::Ingress, "oifname")] {
             let (map, _) = direction_names(direction);
-            let verdicts = self.verdicts.iter().filter(|((of, _), _)| *of == direction);
+            let verdicts = self.verdicts.iter().filter(|((verdict_direction, _), _)| *verdict_direction == direction);
             let verdicts = join(verdicts.map(|((_, pod), number)| format!("{pod} : jump {map}-{number}")));
             if verdicts.is_empty() {
                 continue;
             }
             let key = if direction == Direction::Ingress { "daddr" } else { "saddr" };
             let _ = writeln!(out, "  map {map} {{ type {address} : verdict; elements = {{ {verdicts} }} }}");
-            let by = bridge.map_or_else(String::new, |bridge| format!("{link} \"{bridge}\" "));
-            let _ = writeln!(lookups, "    {by}{ip} {key} vmap @{map}");
+            let allowed_by = bridge.map_or_else(String::new, |bridge| format!("{link} \"{bridge}\" "));
+            let _ = writeln!(lookups, "    {allowed_by}{ip} {key} vmap @{map}");
         }
         let _ = write!(
             out,
@@ -354,19 +362,19 @@ fn ip_block(block: &IPBlock, family: Family) -> Option<Peer> {
 }
 
 /// Converts a numeric port, a port range, or a whole protocol.
-fn numbered(port: &NetworkPolicyPort) -> Option<Port> {
+fn numeric_port(port: &NetworkPolicyPort) -> Option<Port> {
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
     match (&port.port, port.end_port) {
-        (None, _) => Protocol::parse(Some(protocol)).map(Port::Of),
+        (None, _) => Protocol::parse(Some(protocol)).map(Port::Protocol),
         (Some(IntOrString::Int(first)), Some(last)) if *first < last => {
             Some(Port::Range(Protocol::parse(Some(protocol))?, u16::try_from(*first).ok()?, u16::try_from(last).ok()?))
         }
-        (Some(IntOrString::Int(number)), _) => Port::one(protocol, *number),
+        (Some(IntOrString::Int(number)), _) => Port::single(protocol, *number),
         (Some(IntOrString::String(_)), _) => None,
     }
 }
 
-fn own_port(pod: &Pod, (name, protocol): PortName<'_>) -> Option<i32> {
+fn container_port(pod: &Pod, (name, protocol): PortName<'_>) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let mut ports = containers.flat_map(|container| container.ports.iter().flatten());
@@ -390,7 +398,7 @@ mod tests {
 
     use super::*;
 
-    fn member(last: u8, labels: Value) -> LocalPod {
+    fn local_pod(last: u8, labels: Value) -> LocalPod {
         let ports = json!([{"name": "http", "containerPort": 8080}]);
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "labels": labels},
             "spec": {"containers": [{"name": "c", "ports": ports}]}});
@@ -411,14 +419,17 @@ mod tests {
     fn rules(spec: Value, slices: &[Arc<EndpointSlice>]) -> String {
         let policy = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
         let policies = [Arc::new(serde_json::from_value(policy).unwrap())];
-        let members = [member(2, json!({"a": "b"})), member(3, json!({"a": "b"})), member(4, json!({}))];
-        compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V4, &members, &policies, slices).script
+        let local_pods = [local_pod(2, json!({"a": "b"})), local_pod(3, json!({"a": "b"})), local_pod(4, json!({}))];
+        compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V4, &local_pods, &policies, slices).script
     }
 
     #[test]
     fn no_table_without_policies() {
-        let none = "add table ip minik8s-0000000a-policies\ndelete table ip minik8s-0000000a-policies\n";
-        assert_eq!(rules(json!({"podSelector": {"matchLabels": {"a": "c"}}, "policyTypes": ["Ingress"]}), &[]), none);
+        let delete_only = "add table ip minik8s-0000000a-policies\ndelete table ip minik8s-0000000a-policies\n";
+        assert_eq!(
+            rules(json!({"podSelector": {"matchLabels": {"a": "c"}}, "policyTypes": ["Ingress"]}), &[]),
+            delete_only
+        );
     }
 
     #[test]
@@ -479,7 +490,7 @@ table ip minik8s-0000000a-policies {
         let policy: Arc<NetworkPolicy> = Arc::new(serde_json::from_value(policy).unwrap());
         let peer = shared::network_policy::peer_selectors(&policy)[0].peer.clone();
         let slices = [slice(&peer, &["10.244.1.9"], None), slice(&peer, &["fd00:2::9"], None)];
-        let member = LocalPod { ip: "fd00:2::2".parse().unwrap(), ..member(2, json!({})) };
+        let local_pod = LocalPod { ip: "fd00:2::2".parse().unwrap(), ..local_pod(2, json!({})) };
         let expected = "\
 add table ip6 minik8s-0000000a-policies
 delete table ip6 minik8s-0000000a-policies
@@ -501,19 +512,20 @@ table ip6 minik8s-0000000a-policies {
   }
 }
 ";
-        let written = compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V6, &[member], &[policy], &slices);
-        assert_eq!(written.script, expected);
+        let compiled =
+            compile(&Names::new("0000000a"), NetworkMode::Bridge, Family::V6, &[local_pod], &[policy], &slices);
+        assert_eq!(compiled.script, expected);
         let owners = (Direction::Ingress, BTreeSet::from([Key::new("n", "p")]));
-        assert_eq!(written.counters, BTreeMap::from([("entering-0".to_owned(), owners)]));
+        assert_eq!(compiled.counters, BTreeMap::from([("entering-0".to_owned(), owners)]));
     }
 
     #[test]
     fn deny_all_and_allow_all() {
-        let of = |rules_of: Value| rules(json!({"policyTypes": ["Ingress"], "ingress": rules_of}), &[]);
-        assert!(of(json!([])).contains("chain entering-0 {\n    counter name entering-0 drop\n"));
-        assert!(of(json!([{}])).contains("chain entering-0 {\n    return\n"));
-        let nobody = of(json!([{"from": [{"podSelector": {}}]}]));
-        assert!(nobody.contains("chain entering-0 {\n    counter name entering-0 drop\n"));
+        let script_for = |rules_of: Value| rules(json!({"policyTypes": ["Ingress"], "ingress": rules_of}), &[]);
+        assert!(script_for(json!([])).contains("chain entering-0 {\n    counter name entering-0 drop\n"));
+        assert!(script_for(json!([{}])).contains("chain entering-0 {\n    return\n"));
+        let no_peers = script_for(json!([{"from": [{"podSelector": {}}]}]));
+        assert!(no_peers.contains("chain entering-0 {\n    counter name entering-0 drop\n"));
     }
 
     #[test]
@@ -532,24 +544,26 @@ table ip6 minik8s-0000000a-policies {
             policy("office", json!({"matchLabels": {"a": "b"}}), office),
         ];
         let slices = [slice(&network_policy::peer_selectors(&policies[1])[0].peer, &["10.244.2.2"], None)];
-        let (chosen, other) = (member(2, json!({"a": "b"})), member(3, json!({})));
-        let all = ["deny", "friends", "office"];
-        for (member, direction, from, port, asked, by) in [
-            (&chosen, Direction::Ingress, [10, 244, 2, 2], 8080, &all[..], Some("friends")),
-            (&chosen, Direction::Ingress, [10, 244, 2, 2], 80, &all, None),
-            (&chosen, Direction::Ingress, [10, 244, 2, 3], 8080, &all, None),
-            (&chosen, Direction::Ingress, [192, 0, 2, 1], 85, &all, Some("office")),
-            (&chosen, Direction::Ingress, [192, 0, 2, 9], 85, &all, None),
-            (&chosen, Direction::Egress, [192, 0, 2, 9], 85, &[], None),
-            (&other, Direction::Ingress, [10, 244, 2, 2], 8080, &all[..1], None),
+        let (selected, other) = (local_pod(2, json!({"a": "b"})), local_pod(3, json!({})));
+        let items = ["deny", "friends", "office"];
+        for (local_pod, direction, from, port, selecting, allowed_by) in [
+            (&selected, Direction::Ingress, [10, 244, 2, 2], 8080, &items[..], Some("friends")),
+            (&selected, Direction::Ingress, [10, 244, 2, 2], 80, &items, None),
+            (&selected, Direction::Ingress, [10, 244, 2, 3], 8080, &items, None),
+            (&selected, Direction::Ingress, [192, 0, 2, 1], 85, &items, Some("office")),
+            (&selected, Direction::Ingress, [192, 0, 2, 9], 85, &items, None),
+            (&selected, Direction::Egress, [192, 0, 2, 9], 85, &[], None),
+            (&other, Direction::Ingress, [10, 244, 2, 2], 8080, &items[..1], None),
         ] {
             let connection = Connection { direction, peer: from.into(), protocol: Protocol::Tcp, port };
-            let verdict = evaluate(member, connection, &policies, &slices);
+            let verdict = evaluate(local_pod, connection, &policies, &slices);
             let key = |name: &&str| Key::new("n", *name);
-            let expected =
-                PolicyVerdict { selecting: asked.iter().map(key).collect(), allowed_by: by.as_ref().map(key) };
+            let expected = PolicyVerdict {
+                selecting: selecting.iter().map(key).collect(),
+                allowed_by: allowed_by.as_ref().map(key),
+            };
             assert_eq!(verdict, expected, "{direction:?} {from:?} {port}");
-            assert_eq!(verdict.is_allowed(), asked.is_empty() || by.is_some());
+            assert_eq!(verdict.is_allowed(), selecting.is_empty() || allowed_by.is_some());
         }
     }
 }

@@ -8,16 +8,16 @@ use crate::nft::batch::Table;
 /// Returns commands that copy affinity entries into the sets that `script` declares. `previous` is nft's listing of the
 /// old sets.
 pub fn carry_over(table: Table<'_>, script: &str, previous: &str) -> String {
-    let declares = format!("add set {table} ");
-    let sets = script.lines().filter_map(|line| line.strip_prefix(&*declares)?.split(' ').next());
+    let set_prefix = format!("add set {table} ");
+    let sets = script.lines().filter_map(|line| line.strip_prefix(&*set_prefix)?.split(' ').next());
     let sets: BTreeSet<&str> = sets.collect();
-    let known = previous.split("\tset ").skip(1).filter_map(|set| {
+    let previous_sets = previous.split("\tset ").skip(1).filter_map(|set| {
         let (name, rest) = set.split_once(" {")?;
         let (_, elements) = rest.split_once("elements = {")?;
         Some((name, elements.split_once('}')?.0))
     });
-    let kept = known.filter(|(name, _)| sets.contains(name));
-    kept.map(|(name, clients)| format!("add element {table} {name} {{{clients}}}\n")).collect()
+    let carried_over = previous_sets.filter(|(name, _)| sets.contains(name));
+    carried_over.map(|(name, clients)| format!("add element {table} {name} {{{clients}}}\n")).collect()
 }
 
 /// Returns the script lines that declare affinity sets.
@@ -57,8 +57,9 @@ table ip t {
 ";
         let script = "add table ip t\nadd set ip t seen-60-a { type ipv4_addr; }\nadd set ip t seen-60-b { type ipv4_addr; }\n\
                       add set ip6 t seen-60-gone { type ipv6_addr; }\n";
-        let kept = "add element ip t seen-60-a { 10.0.0.1 expires 59s996ms,\n\t\t\t     10.0.0.2 expires 19s996ms }\n";
-        assert_eq!(carry_over(Table { family: Family::V4, name: "t" }, script, previous), kept);
+        let carried_over =
+            "add element ip t seen-60-a { 10.0.0.1 expires 59s996ms,\n\t\t\t     10.0.0.2 expires 19s996ms }\n";
+        assert_eq!(carry_over(Table { family: Family::V4, name: "t" }, script, previous), carried_over);
         assert_eq!(declared(script).collect::<String>(), script.replace("add table ip t\n", ""));
     }
 }

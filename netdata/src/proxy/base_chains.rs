@@ -7,7 +7,7 @@ use std::{fmt::Write, iter, net::IpAddr};
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Family, OfFamily},
+    ip_family::{Family, HasIpFamily},
 };
 
 use crate::{
@@ -32,7 +32,7 @@ pub struct BaseChains {
     pub service_cidr: Cidr,
     /// May belong to either family.
     pub cluster_dns: IpAddr,
-    pub wiring: NetworkMode,
+    pub network_mode: NetworkMode,
 }
 
 impl BaseChains {
@@ -55,13 +55,13 @@ pub enum LegacyTable {
 /// deleted, because deleting a missing table is an error.
 pub fn replace(base: &BaseChains, legacy: LegacyTable, ruleset: &Ruleset) -> impl Iterator<Item = String> {
     let table = base.table();
-    let old = match (legacy, table.family) {
+    let delete_legacy = match (legacy, table.family) {
         (LegacyTable::Possible, Family::V4) => delete(Table { name: LEGACY_NAMES.table, ..table }),
         // The legacy table was IPv4 only.
         (LegacyTable::Absent, _) | (_, Family::V6) => String::new(),
     };
-    let begin = format!("{old}{}{}", delete(table), declare(base));
-    iter::once(begin).chain(ruleset.full().map(move |piece| text::encode(table, &piece)))
+    let begin = format!("{delete_legacy}{}{}", delete(table), declare(base));
+    iter::once(begin).chain(ruleset.full().map(move |batch| text::encode(table, &batch)))
 }
 
 fn delete(table: Table<'_>) -> String {
@@ -69,7 +69,7 @@ fn delete(table: Table<'_>) -> String {
 }
 
 fn declare(base: &BaseChains) -> String {
-    let BaseChains { names, cluster_cidr, service_cidr, cluster_dns, wiring } = base;
+    let BaseChains { names, cluster_cidr, service_cidr, cluster_dns, network_mode } = base;
     let (table, bridge) = (base.table(), &names.bridge);
     let (ip, address, vxlan) = (keyword(table.family), address_type(table.family), names.vxlan(table.family));
     let (loopback, multicast, icmp) = match table.family {
@@ -91,11 +91,11 @@ fn declare(base: &BaseChains) -> String {
     // Exempt cluster DNS, which this host serves itself, and traffic from `::1`, for which the kernel accepts no
     // replies.
     let dns = Some(cluster_dns.to_string()).filter(|_| Family::of(*cluster_dns) == table.family);
-    let unanswered = (table.family == Family::V6).then(|| format!("saddr {loopback}"));
-    let past = unanswered.into_iter().chain(dns.as_ref().map(|dns| format!("daddr {dns}")));
-    let past: String = past.map(|past| format!("    {ip} {past} return\n")).collect();
-    let but_dns = dns.as_ref().map_or_else(String::new, |dns| format!("{ip} daddr != {dns} "));
-    let of_pods = match wiring {
+    let loopback_match = (table.family == Family::V6).then(|| format!("saddr {loopback}"));
+    let exemptions = loopback_match.into_iter().chain(dns.as_ref().map(|dns| format!("daddr {dns}")));
+    let exemptions: String = exemptions.map(|exemptions| format!("    {ip} {exemptions} return\n")).collect();
+    let except_dns = dns.as_ref().map_or_else(String::new, |dns| format!("{ip} daddr != {dns} "));
+    let pod_egress_rules = match network_mode {
         NetworkMode::Bridge => format!(
             "oifname \"{bridge}\" return
     {ip} saddr {cluster_cidr} {ip} daddr != {cluster_cidr} {ip} daddr != {multicast} masquerade fully-random"
@@ -166,7 +166,7 @@ fn declare(base: &BaseChains) -> String {
     fib daddr type local {node} vmap @{node_outside}
   }}
   chain services {{
-{past}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
+{exemptions}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
     {vip} vmap @{vip_map}
     {ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
     {ip} daddr @{CLOSED_IPS} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
@@ -189,13 +189,13 @@ fn declare(base: &BaseChains) -> String {
     oifname \"lo\" return
     {ip} saddr {loopback} masquerade fully-random
     ct status dnat {ip} saddr . {ip} daddr @{HAIRPIN} masquerade
-    {of_pods}
+    {pod_egress_rules}
     ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr {cluster_cidr} masquerade fully-random
     ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr @{EXTERNAL_ENDPOINTS} masquerade fully-random
   }}
   chain filter-output {{
     type filter hook output priority filter; policy accept;
-    {but_dns}{ip} daddr {service_cidr} counter name not_led drop
+    {except_dns}{ip} daddr {service_cidr} counter name not_led drop
     {ip} daddr @{CLOSED_IPS} meta l4proto {{ tcp, udp, sctp }} counter name not_led drop
   }}
   chain filter-input {{

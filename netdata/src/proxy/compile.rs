@@ -13,7 +13,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Family, OfFamily},
+    ip_family::{Family, HasIpFamily},
 };
 use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice, EndpointState},
@@ -56,19 +56,19 @@ struct SelectedEndpoints {
 }
 
 /// Compiles a Service's rules for this node.
-pub fn service(local: &ProxyConfig, zone: Option<&str>, service: &Service, slices: &[&EndpointSlice]) -> Rules {
+pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slices: &[&EndpointSlice]) -> Rules {
     let mut rules = Rules::default();
-    let family = local.pods.family();
-    let is_alias = matches!(service.sort, ServiceKind::ExternalName(_));
-    if is_alias || service.has_other_proxy || of(family, &service.cluster_ips).next().is_none() {
+    let family = config.pods.family();
+    let is_external_name = matches!(service.kind, ServiceKind::ExternalName(_));
+    if is_external_name || service.has_other_proxy || in_family(family, &service.cluster_ips).next().is_none() {
         return rules;
     }
     let mut ready_local = BTreeSet::new();
     // The node port counts as one address.
-    let addresses = service.cluster_ips.len() + service.external_ips.len() + service.balancer_ips.len() + 1;
+    let addresses = service.cluster_ips.len() + service.external_ips.len() + service.load_balancer_ips.len() + 1;
     let max_endpoints = (MAX_ENDPOINT_COPIES / (addresses * service.ports.len()).max(1)).max(1);
     for port in &service.ports {
-        let mut selected = select_endpoints(local, zone, port, slices);
+        let mut selected = select_endpoints(config, zone, port, slices);
         selected.cluster.truncate(max_endpoints);
         selected.local.truncate(max_endpoints);
         if port.protocol == Protocol::Udp {
@@ -77,17 +77,17 @@ pub fn service(local: &ProxyConfig, zone: Option<&str>, service: &Service, slice
         rules.local.extend(selected.local.iter().map(SocketAddr::ip));
         ready_local.extend(selected.ready_local.iter().copied());
         let endpoints = selected.cluster.iter().map(SocketAddr::ip);
-        rules.external.extend(endpoints.filter(|ip| !local.pods.contains(*ip)));
-        for (frontend, load) in frontends(service, port, family, &selected) {
-            if frontend.ip != local.cluster_dns {
-                rules.frontends.insert(frontend, load);
+        rules.external.extend(endpoints.filter(|ip| !config.pods.contains(*ip)));
+        for (frontend, action) in frontends(service, port, family, &selected) {
+            if frontend.ip != config.cluster_dns {
+                rules.frontends.insert(frontend, action);
             }
         }
     }
-    rules.allocated = of(family, &service.cluster_ips).chain(of(family, &service.pooled)).collect();
-    rules.closed = rules.allocated.iter().copied().filter(|ip| !local.services.contains(*ip)).collect();
-    let check = |port| HealthCheck { service: service.head.key.clone(), port, endpoints: ready_local.len() };
-    rules.health = service.health_port.map(check);
+    rules.allocated = in_family(family, &service.cluster_ips).chain(in_family(family, &service.pool_ips)).collect();
+    rules.closed = rules.allocated.iter().copied().filter(|ip| !config.services.contains(*ip)).collect();
+    let check = |port| HealthCheck { service: service.identity.key.clone(), port, endpoints: ready_local.len() };
+    rules.health = service.health_check_node_port.map(check);
     rules
 }
 
@@ -97,43 +97,47 @@ fn frontends(
     family: Family,
     selected: &SelectedEndpoints,
 ) -> Vec<(Frontend, FrontendAction)> {
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     let &Port { protocol, number, node_port, .. } = port;
-    let load = |endpoints: &[SocketAddr], sources: &[Cidr]| load(endpoints, service.affinity_seconds, sources);
-    let at = |kind, ip, port| Frontend { kind, ip, protocol, port };
+    let action =
+        |endpoints: &[SocketAddr], sources: &[Cidr]| frontend_action(endpoints, service.affinity_seconds, sources);
+    let frontend_at = |kind, ip, port| Frontend { kind, ip, protocol, port };
 
     let internal = match service.internal_traffic {
-        TrafficPolicy::Local => local_only(selected, load(&selected.local, &[])),
-        TrafficPolicy::Cluster => load(&selected.cluster, &[]),
+        TrafficPolicy::Local => local_only(selected, action(&selected.local, &[])),
+        TrafficPolicy::Cluster => action(&selected.cluster, &[]),
     };
-    for ip in of(family, &service.cluster_ips) {
-        all.push((at(FrontendKind::Vip, ip, number), internal.clone()));
+    for ip in in_family(family, &service.cluster_ips) {
+        items.push((frontend_at(FrontendKind::Vip, ip, number), internal.clone()));
     }
 
     let external_local = service.external_traffic == TrafficPolicy::Local;
-    let sources = without_nested(of(family, &service.sources));
-    let outside_ips = of(family, &service.external_ips).map(|ip| (ip, &[][..]));
-    let ingress_ips = of(family, &service.balancer_ips).map(|ip| (ip, &sources[..]));
+    let sources = without_nested(in_family(family, &service.source_ranges));
+    let external_ips = in_family(family, &service.external_ips).map(|ip| (ip, &[][..]));
+    let ingress_ips = in_family(family, &service.load_balancer_ips).map(|ip| (ip, &sources[..]));
     // If all source ranges belong to the other family, no client of this family is allowed.
-    let names_others = sources.is_empty() && !service.sources.is_empty();
-    let ingress_ips = ingress_ips.filter(|_| !names_others);
-    for (ip, sources) in outside_ips.chain(ingress_ips) {
-        all.push((at(FrontendKind::Vip, ip, number), load(&selected.cluster, sources)));
+    let only_other_family = sources.is_empty() && !service.source_ranges.is_empty();
+    let ingress_ips = ingress_ips.filter(|_| !only_other_family);
+    for (ip, sources) in external_ips.chain(ingress_ips) {
+        items.push((frontend_at(FrontendKind::Vip, ip, number), action(&selected.cluster, sources)));
         if external_local {
-            all.push((at(FrontendKind::VipOutside, ip, number), local_only(selected, load(&selected.local, sources))));
+            items.push((
+                frontend_at(FrontendKind::VipOutside, ip, number),
+                local_only(selected, action(&selected.local, sources)),
+            ));
         }
     }
     if let Some(node_port) = node_port {
-        all.push((at(FrontendKind::Node, family.unspecified(), node_port), load(&selected.cluster, &[])));
+        items.push((frontend_at(FrontendKind::Node, family.unspecified(), node_port), action(&selected.cluster, &[])));
         if external_local {
-            let load = local_only(selected, load(&selected.local, &[]));
-            all.push((at(FrontendKind::NodeOutside, family.unspecified(), node_port), load));
+            let action = local_only(selected, action(&selected.local, &[]));
+            items.push((frontend_at(FrontendKind::NodeOutside, family.unspecified(), node_port), action));
         }
     }
-    all
+    items
 }
 
-fn load(endpoints: &[SocketAddr], affinity_seconds: Option<u32>, sources: &[Cidr]) -> FrontendAction {
+fn frontend_action(endpoints: &[SocketAddr], affinity_seconds: Option<u32>, sources: &[Cidr]) -> FrontendAction {
     let endpoints = endpoints.to_vec();
     if endpoints.is_empty() {
         FrontendAction::Reject
@@ -146,12 +150,12 @@ fn load(endpoints: &[SocketAddr], affinity_seconds: Option<u32>, sources: &[Cidr
 
 /// Under a Local policy, drops instead of rejecting if only other nodes have endpoints, so that a load balancer fails
 /// over to them.
-fn local_only(selected: &SelectedEndpoints, load: FrontendAction) -> FrontendAction {
-    if selected.local.is_empty() && !selected.cluster.is_empty() { FrontendAction::Drop } else { load }
+fn local_only(selected: &SelectedEndpoints, action: FrontendAction) -> FrontendAction {
+    if selected.local.is_empty() && !selected.cluster.is_empty() { FrontendAction::Drop } else { action }
 }
 
-fn of<T: OfFamily + Copy>(family: Family, all: &[T]) -> impl Iterator<Item = T> + Clone {
-    all.iter().copied().filter(move |it| it.family() == family)
+fn in_family<T: HasIpFamily + Copy>(family: Family, items: &[T]) -> impl Iterator<Item = T> + Clone {
+    items.iter().copied().filter(move |it| it.family() == family)
 }
 
 /// Removes ranges contained in others, because nft rejects overlapping intervals. The input must be sorted.
@@ -164,7 +168,7 @@ fn without_nested(ascending: impl Iterator<Item = Cidr>) -> Vec<Cidr> {
 /// A candidate endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    at: SocketAddr,
+    address: SocketAddr,
     is_local: bool,
     /// The node hint and the zone hint.
     hints: [HintMatch; 2],
@@ -179,10 +183,10 @@ enum HintMatch {
 }
 
 impl HintMatch {
-    fn of(names: &[String], us: Option<&str>) -> HintMatch {
+    fn of(names: &[String], local_name: Option<&str>) -> HintMatch {
         match names {
             [] => HintMatch::NoHint,
-            _ if names.iter().any(|name| Some(&**name) == us) => HintMatch::Matching,
+            _ if names.iter().any(|name| Some(&**name) == local_name) => HintMatch::Matching,
             _ => HintMatch::NotMatching,
         }
     }
@@ -190,29 +194,33 @@ impl HintMatch {
 
 /// Selects a port's endpoints from all slices.
 fn select_endpoints(
-    local: &ProxyConfig,
+    config: &ProxyConfig,
     zone: Option<&str>,
     port: &Port,
     slices: &[&EndpointSlice],
 ) -> SelectedEndpoints {
     let mut ready = BTreeSet::new();
     let mut terminating = BTreeSet::new();
-    for (at, endpoint) in port_endpoints(local.pods.family(), port, slices) {
-        let wanted = match endpoint.state {
+    for (address, endpoint) in port_endpoints(config.pods.family(), port, slices) {
+        let candidates = match endpoint.state {
             EndpointState::Ready => &mut ready,
             EndpointState::Terminating => &mut terminating,
             EndpointState::NotReady => continue,
         };
-        let here = endpoint.node() == Some(&*local.node_name);
+        let is_local = endpoint.node() == Some(&*config.node_name);
         let [nodes, zones] = endpoint.hints();
-        let hints = [HintMatch::of(nodes, Some(&local.node_name)), HintMatch::of(zones, zone)];
-        wanted.insert(Candidate { at, is_local: here, hints });
+        let hints = [HintMatch::of(nodes, Some(&config.node_name)), HintMatch::of(zones, zone)];
+        candidates.insert(Candidate { address, is_local: is_local, hints });
     }
     SelectedEndpoints {
-        ready_local: ready.iter().filter(|candidate| candidate.is_local).map(|candidate| candidate.at.ip()).collect(),
-        cluster: pick(&ready, &terminating, topology_filter(&ready)),
-        local: pick(&ready, &terminating, |candidate| candidate.is_local),
-        serving: ready.iter().chain(&terminating).map(|candidate| candidate.at).collect(),
+        ready_local: ready
+            .iter()
+            .filter(|candidate| candidate.is_local)
+            .map(|candidate| candidate.address.ip())
+            .collect(),
+        cluster: ready_or_terminating(&ready, &terminating, topology_filter(&ready)),
+        local: ready_or_terminating(&ready, &terminating, |candidate| candidate.is_local),
+        serving: ready.iter().chain(&terminating).map(|candidate| candidate.address).collect(),
     }
 }
 
@@ -221,7 +229,7 @@ pub fn excluded_endpoints(
     family: Family,
     port: &Port,
     slices: &[&EndpointSlice],
-    taken: &[SocketAddr],
+    selected: &[SocketAddr],
 ) -> Vec<(SocketAddr, &'static str)> {
     let reason = |endpoint: &Endpoint| match endpoint.state {
         EndpointState::NotReady => "it is not ready",
@@ -231,8 +239,8 @@ pub fn excluded_endpoints(
         }
         EndpointState::Ready => "it is on another node, and the service's traffic policy is Local",
     };
-    let others = port_endpoints(family, port, slices).filter(|(at, _)| !taken.contains(at));
-    others.map(|(at, endpoint)| (at, reason(endpoint))).collect()
+    let excluded = port_endpoints(family, port, slices).filter(|(address, _)| !selected.contains(address));
+    excluded.map(|(address, endpoint)| (address, reason(endpoint))).collect()
 }
 
 /// Returns all endpoints of a port, in any state.
@@ -241,31 +249,31 @@ fn port_endpoints<'s>(
     port: &'s Port,
     slices: &'s [&'s EndpointSlice],
 ) -> impl Iterator<Item = (SocketAddr, &'s Endpoint)> {
-    let led_to = slices.iter().filter(move |slice| slice.family == Some(family) && !slice.is_headless);
-    let with_port = led_to.filter_map(move |slice| Some((slice.port(&port.name, port.protocol)?, slice)));
+    let proxied_slices = slices.iter().filter(move |slice| slice.family == Some(family) && !slice.is_headless);
+    let with_port = proxied_slices.filter_map(move |slice| Some((slice.port(&port.name, port.protocol)?, slice)));
     with_port.flat_map(|(number, slice)| slice.endpoints.iter().map(move |it| (SocketAddr::new(it.ip, number), it)))
 }
 
 /// Returns the topology filter for the ready endpoints.
 fn topology_filter(ready: &BTreeSet<Candidate>) -> impl Fn(&Candidate) -> bool {
     let is_followed = |kind: &usize| {
-        let mut all = ready.iter().map(|candidate| candidate.hints[*kind]);
-        all.clone().all(|hints| hints != HintMatch::NoHint) && all.any(|hints| hints == HintMatch::Matching)
+        let mut items = ready.iter().map(|candidate| candidate.hints[*kind]);
+        items.clone().all(|hints| hints != HintMatch::NoHint) && items.any(|hints| hints == HintMatch::Matching)
     };
     let followed = [0, 1].into_iter().find(is_followed);
     move |candidate| followed.is_none_or(|kind| candidate.hints[kind] == HintMatch::Matching)
 }
 
-fn pick(
+fn ready_or_terminating(
     ready: &BTreeSet<Candidate>,
     terminating: &BTreeSet<Candidate>,
-    wanted: impl Fn(&Candidate) -> bool,
+    filter: impl Fn(&Candidate) -> bool,
 ) -> Vec<SocketAddr> {
-    let of = |set: &BTreeSet<Candidate>| -> BTreeSet<SocketAddr> {
-        set.iter().filter(|candidate| wanted(candidate)).map(|candidate| candidate.at).collect()
+    let addresses_of = |set: &BTreeSet<Candidate>| -> BTreeSet<SocketAddr> {
+        set.iter().filter(|candidate| filter(candidate)).map(|candidate| candidate.address).collect()
     };
-    let ready = of(ready);
-    (if ready.is_empty() { of(terminating) } else { ready }).into_iter().collect()
+    let ready = addresses_of(ready);
+    (if ready.is_empty() { addresses_of(terminating) } else { ready }).into_iter().collect()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::{
     net::{SocketAddr, UdpSocket},
 };
 
-use api::net::ip_family::{Family, OfFamily};
+use api::net::ip_family::{Family, HasIpFamily};
 use netlink_packet_netfilter::{
     NetfilterMessage, NetfilterMessageInner,
     conntrack::{self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple},

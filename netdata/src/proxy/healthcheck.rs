@@ -38,16 +38,16 @@ pub struct HealthCheck {
 pub struct HealthCheckServer {
     /// The wildcard address: 0.0.0.0, or :: for both families.
     bind_ip: IpAddr,
-    served: BTreeMap<u16, Served>,
+    listeners: BTreeMap<u16, PortListener>,
 }
 
 #[derive(Debug)]
-struct Served {
+struct PortListener {
     check: watch::Sender<HealthCheck>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Served {
+impl Drop for PortListener {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -55,26 +55,26 @@ impl Drop for Served {
 
 impl HealthCheckServer {
     pub fn new(bind_ip: IpAddr) -> HealthCheckServer {
-        HealthCheckServer { bind_ip, served: BTreeMap::new() }
+        HealthCheckServer { bind_ip, listeners: BTreeMap::new() }
     }
 
     /// Replaces the set of served ports.
-    pub fn set<'a>(&mut self, wanted: impl Iterator<Item = &'a HealthCheck>) {
-        let wanted = by_port(wanted);
-        self.served.retain(|port, _| wanted.contains_key(port));
-        for (port, check) in wanted {
-            match self.served.get(&port) {
-                Some(served) => {
-                    served.check.send_if_modified(|now| {
-                        let changed = now != check;
-                        *now = check.clone();
+    pub fn set<'a>(&mut self, desired: impl Iterator<Item = &'a HealthCheck>) {
+        let desired = by_port(desired);
+        self.listeners.retain(|port, _| desired.contains_key(port));
+        for (port, check) in desired {
+            match self.listeners.get(&port) {
+                Some(listeners) => {
+                    listeners.check.send_if_modified(|current| {
+                        let changed = current != check;
+                        *current = check.clone();
                         changed
                     });
                 }
                 None => {
                     let (sender, receiver) = watch::channel(check.clone());
                     let task = tokio::spawn(serve(self.bind_ip, receiver));
-                    self.served.insert(port, Served { check: sender, task });
+                    self.listeners.insert(port, PortListener { check: sender, task });
                 }
             }
         }
@@ -83,25 +83,25 @@ impl HealthCheckServer {
 
 /// Picks one check per port. For a dual-stack Service, the family with more endpoints wins. Pure.
 fn by_port<'a>(checks: impl Iterator<Item = &'a HealthCheck>) -> BTreeMap<u16, &'a HealthCheck> {
-    let mut all = BTreeMap::new();
+    let mut checks_by_port = BTreeMap::new();
     for check in checks {
-        let best = all.entry(check.port).or_insert(check);
+        let best = checks_by_port.entry(check.port).or_insert(check);
         if check.endpoints > best.endpoints {
             *best = check;
         }
     }
-    all
+    checks_by_port
 }
 
 async fn serve(bind_ip: IpAddr, check: watch::Receiver<HealthCheck>) {
-    let at = SocketAddr::new(bind_ip, check.borrow().port);
+    let address = SocketAddr::new(bind_ip, check.borrow().port);
     let mut warned = false;
     let listener = loop {
-        match TcpListener::bind(at).await {
+        match TcpListener::bind(address).await {
             Ok(listener) => break listener,
             Err(error) if !warned => {
                 let service = check.borrow().service.to_string();
-                tracing::warn!(%error, service, %at, "failed to bind the Service's health check node port; retrying");
+                tracing::warn!(%error, service, %address, "failed to bind the Service's health check node port; retrying");
                 warned = true;
             }
             Err(_) => {}
@@ -128,11 +128,11 @@ async fn serve(bind_ip: IpAddr, check: watch::Receiver<HealthCheck>) {
 
 async fn respond(mut stream: TcpStream, response: &str) -> std::io::Result<()> {
     let mut request = Vec::with_capacity(MAX_REQUEST_BYTES);
-    let mut part = [0; 512];
+    let mut buffer = [0; 512];
     while !request.windows(4).any(|end| end == b"\r\n\r\n") && request.len() < MAX_REQUEST_BYTES {
-        match stream.read(&mut part).await? {
+        match stream.read(&mut buffer).await? {
             0 => break,
-            length => request.extend_from_slice(&part[..length]),
+            length => request.extend_from_slice(&buffer[..length]),
         }
     }
     stream.write_all(response.as_bytes()).await?;
@@ -162,22 +162,25 @@ mod tests {
     #[test]
     fn port_reports_family_with_more_endpoints() {
         let check = |port, endpoints| HealthCheck { service: Key::new("shop", "web"), port, endpoints };
-        for (checks, want) in [
+        for (checks, expected) in [
             (vec![check(1, 2), check(1, 0)], vec![2]),
             (vec![check(1, 0), check(1, 2)], vec![2]),
             (vec![check(1, 0), check(2, 1), check(1, 0)], vec![0, 1]),
         ] {
             let found: Vec<usize> = by_port(checks.iter()).values().map(|check| check.endpoints).collect();
-            assert_eq!(found, want, "{checks:?}");
+            assert_eq!(found, expected, "{checks:?}");
         }
     }
 
     #[test]
     fn response_matches_kube_proxy() {
         let check = |endpoints| HealthCheck { service: Key::new("shop", "web"), port: 30001, endpoints };
-        let good = build_response(&check(2));
-        assert!(good.starts_with("HTTP/1.1 200 OK\r\n") && good.contains("endpoint-weight: 2\r\n"), "{good}");
-        let body: serde_json::Value = serde_json::from_str(good.split_once("\r\n\r\n").unwrap().1).unwrap();
+        let response = build_response(&check(2));
+        assert!(
+            response.starts_with("HTTP/1.1 200 OK\r\n") && response.contains("endpoint-weight: 2\r\n"),
+            "{response}"
+        );
+        let body: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
         let expected = serde_json::json!({"service": {"namespace": "shop", "name": "web"}, "localEndpoints": 2,
             "serviceProxyHealthy": true});
         assert_eq!(body, expected);

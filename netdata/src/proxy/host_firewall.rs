@@ -66,14 +66,14 @@ pub async fn allow_pod_traffic<'a>(
     pass: SyncPass,
 ) -> Result<()> {
     let (configs, mut results): (Vec<&BaseChains>, _) = (configs.collect(), Vec::new());
-    for base in bases(chains).iter().filter(|base| base.drops_by_default) {
+    for base in parse_base_chains(chains).iter().filter(|base| base.drops_by_default) {
         results.push(patch_chain(base, &configs, pass).await);
     }
     results.into_iter().collect()
 }
 
 async fn patch_chain(base: &BaseChain<'_>, configs: &[&BaseChains], pass: SyncPass) -> Result<()> {
-    let change = change(base, configs, pass, &nft::list_chain(&base.qualified_name()).await?);
+    let change = plan_jump(base, configs, pass, &nft::list_chain(&base.qualified_name()).await?);
     if !change.is_empty() {
         nft::apply_text(&change).await?;
         tracing::info!(
@@ -87,26 +87,26 @@ async fn patch_chain(base: &BaseChain<'_>, configs: &[&BaseChains], pass: SyncPa
 /// Removes this node's jumps and accept chains.
 pub async fn remove_rules(names: &Names) -> Result<()> {
     let (chains, mut results) = (nft::chains().await?, Vec::new());
-    for base in bases(&chains) {
+    for base in parse_base_chains(&chains) {
         results.push(unpatch_chain(&base, names).await);
     }
-    for own in own_chains(&chains, names) {
-        results.push(nft::apply_text(&format!("flush chain {own}\ndelete chain {own}\n")).await);
+    for chain in own_chains(&chains, names) {
+        results.push(nft::apply_text(&format!("flush chain {chain}\ndelete chain {chain}\n")).await);
     }
     results.into_iter().collect()
 }
 
 async fn unpatch_chain(base: &BaseChain<'_>, names: &Names) -> Result<()> {
-    let ours = delete_jumps(base, names, &nft::list_chain(&base.qualified_name()).await?);
-    if ours.is_empty() { Ok(()) } else { nft::apply_text(&ours.concat()).await }
+    let jump_deletions = delete_jumps(base, names, &nft::list_chain(&base.qualified_name()).await?);
+    if jump_deletions.is_empty() { Ok(()) } else { nft::apply_text(&jump_deletions.concat()).await }
 }
 
-fn bases(chains: &str) -> Vec<BaseChain<'_>> {
+fn parse_base_chains(chains: &str) -> Vec<BaseChain<'_>> {
     let (mut table, mut chain) = (("", ""), "");
-    let mut all = Vec::new();
+    let mut base_chains = Vec::new();
     for line in chains.lines() {
-        let words: Vec<&str> = line.split([' ', '\t', ';']).filter(|word| !word.is_empty()).collect();
-        match *words {
+        let tokens: Vec<&str> = line.split([' ', '\t', ';']).filter(|word| !word.is_empty()).collect();
+        match *tokens {
             ["table", family, name, ..] => table = (family, name),
             ["chain", name, ..] => chain = name,
             ["type", "filter", "hook", hook, ..] if ["ip", "ip6", "inet"].contains(&table.0) => {
@@ -115,26 +115,26 @@ fn bases(chains: &str) -> Vec<BaseChain<'_>> {
                     "input" => Hook::Input,
                     _ => continue,
                 };
-                let drops_by_default = words.ends_with(&["policy", "drop"]);
-                all.push(BaseChain { family: table.0, table: table.1, chain, hook, drops_by_default });
+                let drops_by_default = tokens.ends_with(&["policy", "drop"]);
+                base_chains.push(BaseChain { family: table.0, table: table.1, chain, hook, drops_by_default });
             }
             _ => {}
         }
     }
-    all
+    base_chains
 }
 
 /// Lists this node's chains in other tables, as `ip filter minik8s-1f2e3d4c-forward`.
 fn own_chains(chains: &str, names: &Names) -> Vec<String> {
-    let (mut table, mut all) = ("", Vec::new());
+    let (mut table, mut names_found) = ("", Vec::new());
     for line in chains.lines().map(|line| line.trim().trim_end_matches(" {")) {
         if let Some(name) = line.strip_prefix("table ") {
             table = name;
         }
         let name = line.strip_prefix("chain ").filter(|name| name.starts_with(&format!("{}-", names.table)));
-        all.extend(name.map(|name| format!("{table} {name}")));
+        names_found.extend(name.map(|name| format!("{table} {name}")));
     }
-    all
+    names_found
 }
 
 /// Returns the matches to accept for one IP family.
@@ -154,21 +154,25 @@ fn accept_matches(base: &BaseChain<'_>, config: &BaseChains) -> Vec<String> {
 
 /// Returns the commands that put our jump at the end of a chain, if needed. Rules added since must precede it, or they
 /// would not apply to pods.
-fn change(base: &BaseChain<'_>, configs: &[&BaseChains], pass: SyncPass, listing: &str) -> String {
-    let passing: Vec<String> = configs.iter().flat_map(|config| accept_matches(base, config)).collect();
-    let Some(names) = configs.first().map(|config| &config.names).filter(|_| !passing.is_empty()) else {
+fn plan_jump(base: &BaseChain<'_>, configs: &[&BaseChains], pass: SyncPass, listing: &str) -> String {
+    let accepted: Vec<String> = configs.iter().flat_map(|config| accept_matches(base, config)).collect();
+    let Some(names) = configs.first().map(|config| &config.names).filter(|_| !accepted.is_empty()) else {
         return String::new();
     };
-    let (name, ours) = (base.accept_chain(names), delete_jumps(base, names, listing));
-    let mut behind = rules(listing).skip_while(|(rule, _)| !jumps_to(rule, &name));
+    let (name, jump_deletions) = (base.accept_chain(names), delete_jumps(base, names, listing));
+    let mut following_rules = rules(listing).skip_while(|(rule, _)| !jumps_to(rule, &name));
     // Other nodes' jumps may follow ours.
-    let is_last = behind.all(|(rule, _)| rule.contains(ANY_NODE_JUMP));
-    if pass == SyncPass::Again && ours.len() == 1 && is_last {
+    let is_last = following_rules.all(|(rule, _)| rule.contains(ANY_NODE_JUMP));
+    if pass == SyncPass::Again && jump_deletions.len() == 1 && is_last {
         return String::new();
     }
-    let (place, own) = (base.qualified_name(), format!("{} {} {name}", base.family, base.table));
-    let rules: String = passing.iter().map(|passing| format!("add rule {own} {passing} accept\n")).collect();
-    format!("add chain {own}\nflush chain {own}\n{rules}{}add rule {place} jump {name}\n", ours.concat())
+    let (base_chain, accept_chain) = (base.qualified_name(), format!("{} {} {name}", base.family, base.table));
+    let rules: String =
+        accepted.iter().map(|accepted| format!("add rule {accept_chain} {accepted} accept\n")).collect();
+    format!(
+        "add chain {accept_chain}\nflush chain {accept_chain}\n{rules}{}add rule {base_chain} jump {name}\n",
+        jump_deletions.concat()
+    )
 }
 
 /// Parses a chain listing into rules and handles.
@@ -183,8 +187,8 @@ fn jumps_to(rule: &str, chain: &str) -> bool {
 
 /// Returns the commands that delete our jumps from a chain.
 fn delete_jumps(base: &BaseChain<'_>, names: &Names, listing: &str) -> Vec<String> {
-    let ours = rules(listing).filter(|(rule, _)| jumps_to(rule, &base.accept_chain(names)));
-    ours.map(|(_, handle)| format!("delete rule {} handle {handle}\n", base.qualified_name())).collect()
+    let jump_deletions = rules(listing).filter(|(rule, _)| jumps_to(rule, &base.accept_chain(names)));
+    jump_deletions.map(|(_, handle)| format!("delete rule {} handle {handle}\n", base.qualified_name())).collect()
 }
 
 #[cfg(test)]
@@ -228,16 +232,16 @@ table bridge filter {
             cluster_cidr: pods.parse().unwrap(),
             service_cidr: services.parse().unwrap(),
             cluster_dns: "10.96.0.10".parse().unwrap(),
-            wiring: crate::podnet::cni::NetworkMode::Bridge,
+            network_mode: crate::podnet::cni::NetworkMode::Bridge,
         }
     }
 
     #[test]
     fn drop_policy_chains_get_accept_jump() {
         let configs = [config("10.244.0.0/16", "10.96.0.0/16"), config("fd00:1::/56", "fd00:2::/112")];
-        let found = bases(CHAINS);
-        let strict = found.iter().filter(|base| base.drops_by_default);
-        let all = strict.map(|base| change(base, &[&configs[0], &configs[1]], SyncPass::Again, ""));
+        let found = parse_base_chains(CHAINS);
+        let dropping = found.iter().filter(|base| base.drops_by_default);
+        let commands = dropping.map(|base| plan_jump(base, &[&configs[0], &configs[1]], SyncPass::Again, ""));
         let expected = "\
 add chain ip filter minik8s-0000000a-forward
 flush chain ip filter minik8s-0000000a-forward
@@ -256,34 +260,38 @@ add rule inet own minik8s-0000000a-forward ip6 saddr fd00:1::/56 accept
 add rule inet own minik8s-0000000a-forward ip6 daddr fd00:1::/56 accept
 add rule inet own through jump minik8s-0000000a-forward
 ";
-        assert_eq!(all.collect::<String>(), expected);
+        assert_eq!(commands.collect::<String>(), expected);
         assert_eq!(found.len(), 4, "accept-policy chains may still hold our jump");
     }
 
     #[test]
     fn jump_is_kept_last() {
         let lines = |rules: &[&str]| {
-            let rules = rules.iter().enumerate().map(|(at, rule)| format!("\t\t{rule} # handle {}\n", at + 4));
+            let rules = rules.iter().enumerate().map(|(index, rule)| format!("\t\t{rule} # handle {}\n", index + 4));
             let rules: String = rules.collect();
             format!("table ip filter {{ # handle 1\n\tchain FORWARD {{ # handle 3\n{rules}\t}}\n}}\n")
         };
-        let (ours, other) = ("jump minik8s-0000000a-forward", "jump minik8s-0000000b-forward");
+        let (our_jump, other) = ("jump minik8s-0000000a-forward", "jump minik8s-0000000b-forward");
         let restored = "counter packets 5 bytes 9 jump minik8s-0000000a-forward";
-        let (docker, late) = ("jump DOCKER-USER", "ip saddr 10.244.0.7 drop");
-        let (config, base) = (config("10.244.0.0/16", "10.96.0.0/16"), &bases(CHAINS)[0]);
-        for (listing, pass, gone) in [
-            (&[docker, ours][..], SyncPass::Again, None),
+        let (docker, later_rule) = ("jump DOCKER-USER", "ip saddr 10.244.0.7 drop");
+        let (config, base) = (config("10.244.0.0/16", "10.96.0.0/16"), &parse_base_chains(CHAINS)[0]);
+        for (listing, pass, expected_deleted) in [
+            (&[docker, our_jump][..], SyncPass::Again, None),
             (&[docker, restored, other], SyncPass::Again, None),
-            (&[docker, ours], SyncPass::First, Some(&[5][..])),
+            (&[docker, our_jump], SyncPass::First, Some(&[5][..])),
             (&[docker, other], SyncPass::Again, Some(&[0; 0][..])),
-            (&[ours, late], SyncPass::Again, Some(&[4][..])),
-            (&[restored, ours], SyncPass::Again, Some(&[4, 5][..])),
+            (&[our_jump, later_rule], SyncPass::Again, Some(&[4][..])),
+            (&[restored, our_jump], SyncPass::Again, Some(&[4, 5][..])),
         ] {
-            let change = change(base, &[&config], pass, &lines(listing));
+            let change = plan_jump(base, &[&config], pass, &lines(listing));
             let deleted = change.lines().filter_map(|line| line.strip_prefix("delete rule ip filter FORWARD handle "));
             let deleted: Vec<i32> = deleted.map(|handle| handle.parse().unwrap()).collect();
             let has_jump = change.ends_with("add rule ip filter FORWARD jump minik8s-0000000a-forward\n");
-            assert_eq!((has_jump, &*deleted), (gone.is_some(), gone.unwrap_or_default()), "{listing:?} {pass:?}");
+            assert_eq!(
+                (has_jump, &*deleted),
+                (expected_deleted.is_some(), expected_deleted.unwrap_or_default()),
+                "{listing:?} {pass:?}"
+            );
         }
     }
 

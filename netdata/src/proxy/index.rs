@@ -36,15 +36,15 @@ impl ServiceEntry {
     }
 
     fn named_endpoints(&self) -> BTreeSet<IpAddr> {
-        let is_headless = self.service.as_ref().is_some_and(|service| service.sort == ServiceKind::Headless);
+        let is_headless = self.service.as_ref().is_some_and(|service| service.kind == ServiceKind::Headless);
         let slices = self.slices.iter().filter(|_| is_headless);
         slices.flat_map(|slice| &slice.endpoints).flat_map(Endpoint::ips).collect()
     }
 
     /// Replaces or removes the slice called `name`.
     fn put(&mut self, name: &str, slice: Option<&Arc<EndpointSlice>>) {
-        let before = self.slices.iter().filter(|other| *other.head.key.name < *name);
-        let after = self.slices.iter().filter(|other| *other.head.key.name > *name);
+        let before = self.slices.iter().filter(|other| *other.identity.key.name < *name);
+        let after = self.slices.iter().filter(|other| *other.identity.key.name > *name);
         self.slices = before.chain(slice).chain(after).cloned().collect();
     }
 }
@@ -55,11 +55,11 @@ impl Index {
     }
 
     pub fn services(&self) -> impl Iterator<Item = &Key> {
-        self.entries.iter().filter(|(_, known)| known.service.is_some()).map(|(key, _)| key)
+        self.entries.iter().filter(|(_, entry)| entry.service.is_some()).map(|(key, _)| key)
     }
 
     pub fn slices(&self, service: &Key) -> Vec<&EndpointSlice> {
-        self.entries.get(service).into_iter().flat_map(|known| &known.slices).map(Arc::as_ref).collect()
+        self.entries.get(service).into_iter().flat_map(|entry| &entry.slices).map(Arc::as_ref).collect()
     }
 
     pub fn has_namespace(&self, name: &str) -> bool {
@@ -67,12 +67,12 @@ impl Index {
     }
 
     pub fn by_cluster_ip(&self, ip: IpAddr) -> Option<&Key> {
-        self.by_cluster_ip.at(ip).next()
+        self.by_cluster_ip.services_at(ip).next()
     }
 
     /// Returns the headless Services that have `ip` as an endpoint.
     pub fn by_endpoint_ip(&self, ip: IpAddr) -> impl Iterator<Item = &Key> {
-        self.by_endpoint_ip.at(ip)
+        self.by_endpoint_ip.services_at(ip)
     }
 
     pub fn set_namespace(&mut self, name: &str, exists: Exists) {
@@ -84,28 +84,28 @@ impl Index {
 
     /// Updates or removes a Service.
     pub fn set_service(&mut self, key: &Key, service: Option<Arc<Service>>) {
-        self.change(key, |known| known.service = service);
+        self.change(key, |entry| entry.service = service);
     }
 
     /// Applies a slice change, idempotently. Returns the affected Services.
     pub fn set_slice(&mut self, old: Option<&EndpointSlice>, new: Option<&Arc<EndpointSlice>>) -> Vec<Key> {
-        let now = new.and_then(|slice| Some((slice.service()?, &slice.head.key.name, Some(slice))));
-        let before = old.and_then(|slice| Some((slice.service()?, &slice.head.key.name, None)));
-        let left = before.filter(|before| now.as_ref().is_none_or(|now| now.0 != before.0));
+        let added = new.and_then(|slice| Some((slice.service()?, &slice.identity.key.name, Some(slice))));
+        let before = old.and_then(|slice| Some((slice.service()?, &slice.identity.key.name, None)));
+        let removed = before.filter(|before| added.as_ref().is_none_or(|added| added.0 != before.0));
         let put = |(service, name, slice): (Key, &String, _)| {
-            self.change(&service, |known| known.put(name, slice));
+            self.change(&service, |entry| entry.put(name, slice));
             service
         };
-        left.into_iter().chain(now).map(put).collect()
+        removed.into_iter().chain(added).map(put).collect()
     }
 
     fn change(&mut self, key: &Key, change: impl FnOnce(&mut ServiceEntry)) {
-        let known = self.entries.entry(key.clone()).or_default();
-        let (cluster_ips, endpoints) = (known.cluster_ips(), known.named_endpoints());
-        change(known);
-        self.by_cluster_ip.update(key, &cluster_ips, &known.cluster_ips());
-        self.by_endpoint_ip.update(key, &endpoints, &known.named_endpoints());
-        if known.service.is_none() && known.slices.is_empty() {
+        let entry = self.entries.entry(key.clone()).or_default();
+        let (cluster_ips, endpoints) = (entry.cluster_ips(), entry.named_endpoints());
+        change(entry);
+        self.by_cluster_ip.update(key, &cluster_ips, &entry.cluster_ips());
+        self.by_endpoint_ip.update(key, &endpoints, &entry.named_endpoints());
+        if entry.service.is_none() && entry.slices.is_empty() {
             self.entries.remove(key);
         }
     }
@@ -122,8 +122,8 @@ pub enum Exists {
 struct ByAddress(BTreeSet<(IpAddr, Arc<Key>)>);
 
 impl ByAddress {
-    fn at(&self, ip: IpAddr) -> impl Iterator<Item = &Key> {
-        self.0.range((ip, Arc::default())..).take_while(move |(at, _)| *at == ip).map(|(_, key)| &**key)
+    fn services_at(&self, ip: IpAddr) -> impl Iterator<Item = &Key> {
+        self.0.range((ip, Arc::default())..).take_while(move |(entry_ip, _)| *entry_ip == ip).map(|(_, key)| &**key)
     }
 
     fn update(&mut self, key: &Key, old: &BTreeSet<IpAddr>, new: &BTreeSet<IpAddr>) {

@@ -31,7 +31,7 @@ const PROGRAMMING_BUCKETS: &[f64] =
     &[0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0];
 
 /// The `reason` label of each counter set.
-const REFUSAL_REASONS: [(&str, &str); 3] =
+const REJECTION_REASONS: [(&str, &str); 3] =
     [(REJECT_CHAIN, "no_endpoints"), (DROP_CHAIN, "no_local_endpoints"), (SOURCE_DENIED_CHAIN, "source_ranges")];
 
 /// Rule sync metrics.
@@ -55,7 +55,7 @@ impl SyncMetrics {
     /// Records a successful sync's duration and the age of each change in it.
     pub fn record_success(&self, duration: Duration, ages: impl Iterator<Item = Duration>) {
         self.duration.observe(duration);
-        ages.for_each(|ago| self.programmed.observe(ago));
+        ages.for_each(|age| self.programmed.observe(age));
     }
 
     pub fn record_failure(&self) {
@@ -77,7 +77,7 @@ impl SyncMetrics {
 /// A snapshot of the nftables counters.
 pub struct Counts {
     /// Per table, by counter set.
-    calls: Vec<BTreeMap<&'static str, Vec<(Destination, u64)>>>,
+    connections: Vec<BTreeMap<&'static str, Vec<(Destination, u64)>>>,
     /// Other dropped packets, by reason.
     dropped: BTreeMap<String, u64>,
 }
@@ -85,18 +85,20 @@ pub struct Counts {
 impl Counts {
     /// Reads the counters. Unreadable ones are skipped until the next scrape.
     pub fn read(tables: &[Table<'_>]) -> Counts {
-        let calls = |table: &Table<'_>| {
+        let connections = |table: &Table<'_>| {
             [COUNT_CHAIN, REJECT_CHAIN, DROP_CHAIN, SOURCE_DENIED_CHAIN]
                 .map(|set| (set, counters::set_counters(*table, set).unwrap_or_default()))
                 .into()
         };
         let mut dropped: BTreeMap<String, u64> = BTreeMap::new();
         let bridge = tables.first().map(|table| (AddressFamily::Bridge, table.name));
-        let all = tables.iter().map(|table| (AddressFamily::Ip(table.family), table.name)).chain(bridge);
-        for (reason, count) in all.flat_map(|(family, table)| counters::counters(family, table).unwrap_or_default()) {
+        let all_tables = tables.iter().map(|table| (AddressFamily::Ip(table.family), table.name)).chain(bridge);
+        for (reason, count) in
+            all_tables.flat_map(|(family, table)| counters::counters(family, table).unwrap_or_default())
+        {
             *dropped.entry(reason).or_default() += count;
         }
-        Counts { calls: tables.iter().map(calls).collect(), dropped }
+        Counts { connections: tables.iter().map(connections).collect(), dropped }
     }
 
     /// Writes the metrics, attributing destinations through each table's ruleset.
@@ -109,7 +111,7 @@ impl Counts {
         let name = "minik8s_service_refused_packets_total";
         let help = "Initial packets of Service connections that this node rejected or dropped.";
         page.family(name, MetricType::Counter, help);
-        for (set, reason) in REFUSAL_REASONS {
+        for (set, reason) in REJECTION_REASONS {
             for (service, count) in self.by_service(rulesets, set) {
                 let labels = [("namespace", &*service.namespace), ("service", &*service.name), ("reason", reason)];
                 page.sample(name, &labels, count as f64);
@@ -124,29 +126,29 @@ impl Counts {
     }
 
     fn by_service<'r>(&self, rulesets: &'r [Ruleset], set: &str) -> BTreeMap<&'r Key, u64> {
-        let mut all: BTreeMap<&Key, u64> = BTreeMap::new();
-        for (sets, ruleset) in self.calls.iter().zip(rulesets) {
-            for ((protocol, at), count) in sets.get(set).into_iter().flatten() {
+        let mut totals: BTreeMap<&Key, u64> = BTreeMap::new();
+        for (sets, ruleset) in self.connections.iter().zip(rulesets) {
+            for ((protocol, destination), count) in sets.get(set).into_iter().flatten() {
                 // Counts of deleted Services are omitted.
-                if let Some(Owner::Service(key)) = destination_owner(ruleset, *protocol, *at) {
-                    *all.entry(key).or_default() += count;
+                if let Some(Owner::Service(key)) = destination_owner(ruleset, *protocol, *destination) {
+                    *totals.entry(key).or_default() += count;
                 }
             }
         }
-        all
+        totals
     }
 }
 
 /// Returns the owner of a Service IP or NodePort.
-fn destination_owner(ruleset: &Ruleset, protocol: Protocol, at: SocketAddr) -> Option<&Owner> {
+fn destination_owner(ruleset: &Ruleset, protocol: Protocol, destination: SocketAddr) -> Option<&Owner> {
     let frontend = |kind| {
         let ip = match kind {
-            FrontendKind::Vip | FrontendKind::VipOutside => at.ip(),
-            FrontendKind::Node | FrontendKind::NodeOutside => Family::of(at.ip()).unspecified(),
+            FrontendKind::Vip | FrontendKind::VipOutside => destination.ip(),
+            FrontendKind::Node | FrontendKind::NodeOutside => Family::of(destination.ip()).unspecified(),
         };
-        Frontend { kind, ip, protocol, port: at.port() }
+        Frontend { kind, ip, protocol, port: destination.port() }
     };
-    FrontendKind::ALL.into_iter().find_map(|kind| ruleset.at(&frontend(kind))).map(|(owner, _)| owner)
+    FrontendKind::ALL.into_iter().find_map(|kind| ruleset.winning_claim(&frontend(kind))).map(|(owner, _)| owner)
 }
 
 #[cfg(test)]
@@ -164,10 +166,14 @@ mod tests {
             (frontend, FrontendAction::Balance(vec![endpoint]))
         });
         ruleset.apply([(web.clone(), Some(Rules { frontends: frontends.into(), ..Rules::default() }))]);
-        for (at, is_web) in
+        for (destination, is_web) in
             [("10.96.1.1:80", true), ("192.0.2.1:30080", true), ("10.96.1.1:81", false), ("192.0.2.1:80", false)]
         {
-            assert_eq!(destination_owner(&ruleset, Protocol::Tcp, at.parse().unwrap()), is_web.then_some(&web), "{at}");
+            assert_eq!(
+                destination_owner(&ruleset, Protocol::Tcp, destination.parse().unwrap()),
+                is_web.then_some(&web),
+                "{destination}"
+            );
         }
     }
 }

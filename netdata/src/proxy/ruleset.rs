@@ -128,7 +128,7 @@ struct OwnerState {
 
 /// The previous state of everything that a change touches.
 #[derive(Default)]
-struct Before {
+struct PreviousState {
     actions: BTreeMap<Frontend, Option<FrontendAction>>,
     /// Whether each was in its set.
     members: BTreeMap<Member, bool>,
@@ -150,7 +150,7 @@ pub struct Ruleset {
     // Invariant: each list is non-empty and sorted by precedence, then owner.
     claims: HashMap<Frontend, Vec<Claim>>,
     /// The number of frontends with each endpoint count. Invariant: no count is zero.
-    widths: BTreeMap<(FrontendKind, usize), usize>,
+    endpoint_counts: BTreeMap<(FrontendKind, usize), usize>,
     /// Reference counts of shared set elements. Invariant: no count is zero.
     members: BTreeMap<Member, usize>,
     /// The health checks of the owners that have a health check port.
@@ -178,29 +178,32 @@ impl Ruleset {
     /// Updates or, for `None`, removes the owners' rules. Returns the kernel updates.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = (Owner, Option<Rules>)>) -> Change {
         let shape = self.shape();
-        let mut before = Before::default();
+        let mut previous = PreviousState::default();
         for (key, rules) in changes {
-            self.replace(key, rules, &mut before);
+            self.replace(key, rules, &mut previous);
         }
 
         let (mut old, mut new) = (Items::default(), Items::default());
         let mut flows = Flows::new();
-        for (frontend, was) in &before.actions {
-            self.keep_endpoint_order(frontend, was.as_ref());
+        for (frontend, old_value) in &previous.actions {
+            self.keep_endpoint_order(frontend, old_value.as_ref());
             if frontend.protocol == Protocol::Udp {
                 let destination = SocketAddr::new(frontend.ip, frontend.port);
                 flows.insert((frontend.protocol, destination), self.serving_udp(frontend));
             }
-            let is = self.action(frontend).cloned();
-            if *was == is {
+            let new_action = self.action(frontend).cloned();
+            if *old_value == new_action {
                 continue;
             }
-            self.count_width(frontend.kind, was.as_ref(), is.as_ref());
-            was.iter().for_each(|action| expand(frontend, action, &mut old));
-            is.iter().for_each(|action| expand(frontend, action, &mut new));
+            self.update_endpoint_counts(frontend.kind, old_value.as_ref(), new_action.as_ref());
+            old_value.iter().for_each(|action| expand(frontend, action, &mut old));
+            new_action.iter().for_each(|action| expand(frontend, action, &mut new));
         }
-        expand_members(before.members.iter().filter(|(_, was)| **was).map(|(member, _)| *member), &mut old);
-        expand_members(before.members.keys().copied().filter(|member| self.members.contains_key(member)), &mut new);
+        expand_members(
+            previous.members.iter().filter(|(_, old_value)| **old_value).map(|(member, _)| *member),
+            &mut old,
+        );
+        expand_members(previous.members.keys().copied().filter(|member| self.members.contains_key(member)), &mut new);
         if self.shape() != shape {
             expand_shared(&shape, &mut old);
             expand_shared(&self.shape(), &mut new);
@@ -228,15 +231,17 @@ impl Ruleset {
     /// Returns the TCP destinations where connections may have started while there were no rules.
     pub fn tcp_destinations(&self) -> Flows {
         let destination = self.claims.keys().filter(|frontend| frontend.protocol == Protocol::Tcp);
-        destination.map(|at| ((at.protocol, SocketAddr::new(at.ip, at.port)), BTreeSet::new())).collect()
+        destination
+            .map(|address| ((address.protocol, SocketAddr::new(address.ip, address.port)), BTreeSet::new()))
+            .collect()
     }
 
     pub fn action(&self, frontend: &Frontend) -> Option<&FrontendAction> {
-        self.at(frontend).map(|(_, action)| action)
+        self.winning_claim(frontend).map(|(_, action)| action)
     }
 
     /// Returns a frontend's winning owner and action.
-    pub fn at(&self, frontend: &Frontend) -> Option<(&Owner, &FrontendAction)> {
+    pub fn winning_claim(&self, frontend: &Frontend) -> Option<(&Owner, &FrontendAction)> {
         self.claims.get(frontend)?.first().map(|claim| (&claim.owner, &claim.action))
     }
 
@@ -247,7 +252,8 @@ impl Ruleset {
             FrontendKind::Node | FrontendKind::NodeOutside => [FrontendKind::Node, FrontendKind::NodeOutside],
         };
         let mut serving_udp = BTreeSet::new();
-        for (owner, action) in kinds.into_iter().filter_map(|kind| self.at(&Frontend { kind, ..*frontend })) {
+        for (owner, action) in kinds.into_iter().filter_map(|kind| self.winning_claim(&Frontend { kind, ..*frontend }))
+        {
             serving_udp.extend(action.endpoints());
             serving_udp.extend(self.owners.get(owner).into_iter().flat_map(|state| &state.serving_udp));
         }
@@ -255,11 +261,11 @@ impl Ruleset {
     }
 
     fn shape(&self) -> BTreeSet<(FrontendKind, usize)> {
-        self.widths.keys().copied().collect()
+        self.endpoint_counts.keys().copied().collect()
     }
 
-    /// Replaces one owner's claims, recording the previous state in `before`.
-    fn replace(&mut self, key: Owner, rules: Option<Rules>, before: &mut Before) {
+    /// Replaces one owner's claims, recording the old state in `previous`.
+    fn replace(&mut self, key: Owner, rules: Option<Rules>, previous: &mut PreviousState) {
         let state = |rules: &Rules| OwnerState {
             frontends: rules.frontends.keys().copied().collect(),
             members: rules.members().collect(),
@@ -276,10 +282,10 @@ impl Ruleset {
             None => self.health.remove(&key),
         };
         for frontend in old.frontends.iter().chain(new.frontends.keys()) {
-            before.actions.entry(*frontend).or_insert_with(|| self.action(frontend).cloned());
+            previous.actions.entry(*frontend).or_insert_with(|| self.action(frontend).cloned());
         }
         for member in old.members.iter().copied().chain(new.members()) {
-            before.members.entry(member).or_insert_with(|| self.members.contains_key(&member));
+            previous.members.entry(member).or_insert_with(|| self.members.contains_key(&member));
         }
         for frontend in &old.frontends {
             if let Some(claims) = self.claims.get_mut(frontend) {
@@ -300,25 +306,32 @@ impl Ruleset {
                 if new.allocated.contains(&frontend.ip) { Precedence::Allocated } else { Precedence::Claimed };
             // Conflicts are rare.
             let claims = self.claims.entry(frontend).or_insert_with(|| Vec::with_capacity(1));
-            let at = claims.partition_point(|other| (other.precedence, &other.owner) < (precedence, &key));
-            claims.insert(at, Claim { precedence, owner: key.clone(), action });
+            let position = claims.partition_point(|other| (other.precedence, &other.owner) < (precedence, &key));
+            claims.insert(position, Claim { precedence, owner: key.clone(), action });
         }
     }
 
     /// Keeps remaining endpoints at their indexes, so that one endpoint change updates one element.
-    fn keep_endpoint_order(&mut self, frontend: &Frontend, was: Option<&FrontendAction>) {
-        let Some(Claim { action, .. }) = self.claims.get_mut(frontend).and_then(|all| all.first_mut()) else { return };
-        if let (Some(FrontendAction::Balance(old)), FrontendAction::Balance(new)) = (was, action) {
+    fn keep_endpoint_order(&mut self, frontend: &Frontend, old_value: Option<&FrontendAction>) {
+        let Some(Claim { action, .. }) = self.claims.get_mut(frontend).and_then(|claims| claims.first_mut()) else {
+            return;
+        };
+        if let (Some(FrontendAction::Balance(old)), FrontendAction::Balance(new)) = (old_value, action) {
             *new = stable_order(old, std::mem::take(new));
         }
     }
 
-    fn count_width(&mut self, kind: FrontendKind, was: Option<&FrontendAction>, is: Option<&FrontendAction>) {
-        if let Some(FrontendAction::Balance(endpoints)) = is {
-            *self.widths.entry((kind, endpoints.len())).or_default() += 1;
+    fn update_endpoint_counts(
+        &mut self,
+        kind: FrontendKind,
+        old_value: Option<&FrontendAction>,
+        new_action: Option<&FrontendAction>,
+    ) {
+        if let Some(FrontendAction::Balance(endpoints)) = new_action {
+            *self.endpoint_counts.entry((kind, endpoints.len())).or_default() += 1;
         }
-        if let Some(FrontendAction::Balance(endpoints)) = was {
-            decrement(&mut self.widths, (kind, endpoints.len()));
+        if let Some(FrontendAction::Balance(endpoints)) = old_value {
+            decrement(&mut self.endpoint_counts, (kind, endpoints.len()));
         }
     }
 }
@@ -334,14 +347,14 @@ fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) {
 
 /// Orders `new` as close to `old` as possible.
 fn stable_order(old: &[SocketAddr], new: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let wanted: BTreeSet<SocketAddr> = new.iter().copied().collect();
-    let known: BTreeSet<SocketAddr> = old.iter().copied().collect();
-    let mut fresh = new.into_iter().filter(|e| !known.contains(e));
+    let desired: BTreeSet<SocketAddr> = new.iter().copied().collect();
+    let existing: BTreeSet<SocketAddr> = old.iter().copied().collect();
+    let mut added = new.into_iter().filter(|e| !existing.contains(e));
     let mut slots: Vec<Option<SocketAddr>> =
-        old.iter().map(|e| if wanted.contains(e) { Some(*e) } else { fresh.next() }).collect();
-    slots.extend(fresh.map(Some));
+        old.iter().map(|e| if desired.contains(e) { Some(*e) } else { added.next() }).collect();
+    slots.extend(added.map(Some));
     // Fill holes from the end to keep the indexes contiguous.
-    let mut endpoints = Vec::with_capacity(wanted.len());
+    let mut endpoints = Vec::with_capacity(desired.len());
     let (mut index, mut end) = (0, slots.len());
     while index < end {
         match slots[index] {
@@ -360,66 +373,66 @@ fn stable_order(old: &[SocketAddr], new: Vec<SocketAddr>) -> Vec<SocketAddr> {
 
 /// Adds the chains and maps shared by frontends with the same endpoint count.
 fn expand_shared(shape: &BTreeSet<(FrontendKind, usize)>, items: &mut Items) {
-    for (kind, width) in shape {
-        for index in 0..*width {
+    for (kind, endpoint_count) in shape {
+        for index in 0..*endpoint_count {
             let (map, chain) = (kind.index_map(index), kind.pick_chain(index));
             items.chains.insert(chain, vec![Rule::Count, Rule::DnatByMap { kind: *kind, map: map.clone() }]);
             items.maps.insert(map, *kind);
         }
-        if *width > 1 {
-            let picks = (0..*width).map(|index| kind.pick_chain(index)).collect();
-            items.chains.insert(kind.spread_chain(*width), vec![Rule::GotoRandom { chains: picks }]);
+        if *endpoint_count > 1 {
+            let picks = (0..*endpoint_count).map(|index| kind.pick_chain(index)).collect();
+            items.chains.insert(kind.spread_chain(*endpoint_count), vec![Rule::GotoRandom { chains: picks }]);
         }
     }
 }
 
 fn expand_members(members: impl IntoIterator<Item = Member>, items: &mut Items) {
-    for (set, slot) in members {
-        items.elements.insert((set.to_owned(), slot), None);
+    for (set, element_key) in members {
+        items.elements.insert((set.to_owned(), element_key), None);
     }
 }
 
 /// Adds one frontend's elements and chains.
 fn expand(frontend: &Frontend, action: &FrontendAction, items: &mut Items) {
     let kind = frontend.kind;
-    let slot = ElementKey::Frontend(*frontend);
+    let element_key = ElementKey::Frontend(*frontend);
     let chain = match action {
         FrontendAction::Reject => REJECT_CHAIN.to_owned(),
         FrontendAction::Drop => DROP_CHAIN.to_owned(),
         FrontendAction::Balance(endpoints) => {
             for (index, endpoint) in endpoints.iter().enumerate() {
-                items.elements.insert((kind.index_map(index), slot), Some(MapValue::Endpoint(*endpoint)));
+                items.elements.insert((kind.index_map(index), element_key), Some(MapValue::Endpoint(*endpoint)));
             }
             kind.spread_chain(endpoints.len())
         }
-        FrontendAction::Dedicated(special) => expand_special(frontend, special, items),
+        FrontendAction::Dedicated(dedicated) => expand_dedicated(frontend, dedicated, items),
     };
-    items.elements.insert((kind.name().to_owned(), slot), Some(MapValue::Chain(chain)));
+    items.elements.insert((kind.name().to_owned(), element_key), Some(MapValue::Chain(chain)));
 }
 
 /// Adds a frontend's dedicated chain and returns its name.
-fn expand_special(frontend: &Frontend, special: &Dedicated, items: &mut Items) -> String {
+fn expand_dedicated(frontend: &Frontend, dedicated: &Dedicated, items: &mut Items) -> String {
     let protocol = frontend.protocol;
     let chain = frontend.object_name("own");
     let mut rules = Vec::new();
-    if !special.sources.is_empty() {
-        rules.push(Rule::RestrictSources { sources: special.sources.clone() });
+    if !dedicated.sources.is_empty() {
+        rules.push(Rule::RestrictSources { sources: dedicated.sources.clone() });
     }
     rules.push(Rule::Count);
-    match special.affinity_seconds {
-        None => rules.push(Rule::DnatRandom { protocol, endpoints: special.endpoints.clone() }),
+    match dedicated.affinity_seconds {
+        None => rules.push(Rule::DnatRandom { protocol, endpoints: dedicated.endpoints.clone() }),
         Some(seconds) => {
             let mut endpoint_chains = Vec::new();
-            for endpoint in &special.endpoints {
+            for endpoint in &dedicated.endpoints {
                 let endpoint_chain = format!("{}-{}-{}", chain, ip_label(endpoint.ip()), endpoint.port());
                 let set = format!("seen-{seconds}-{endpoint_chain}");
                 rules.push(Rule::GotoIfAffine { set: set.clone(), chain: endpoint_chain.clone() });
-                let stick = vec![
+                let affinity_rules = vec![
                     Rule::RecordAffinity { set: set.clone(), seconds },
                     Rule::Dnat { protocol, endpoint: *endpoint },
                 ];
                 items.sets.insert(set, seconds);
-                items.chains.insert(endpoint_chain.clone(), stick);
+                items.chains.insert(endpoint_chain.clone(), affinity_rules);
                 endpoint_chains.push(endpoint_chain);
             }
             rules.push(Rule::GotoRandom { chains: endpoint_chains });

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use api::net::ip_family::OfFamily;
+use api::net::ip_family::HasIpFamily;
 use serde_json::{Value, json};
 
 use super::*;
@@ -12,7 +12,7 @@ use crate::{
 
 /// Node a of three: b is on its subnet and c is behind a router. Every pod listens on port 8080.
 struct Fixture {
-    skeleton: BaseChains,
+    base: BaseChains,
     ruleset: Ruleset,
     index: Index,
     nodes: BTreeMap<IpAddr, String>,
@@ -28,24 +28,24 @@ fn cidr(text: &str) -> Cidr {
 
 impl Fixture {
     fn new() -> Fixture {
-        let skeleton = BaseChains {
+        let base = BaseChains {
             names: Names::new("0000000a"),
             cluster_cidr: cidr("10.244.0.0/16"),
             service_cidr: cidr("10.96.0.0/16"),
             cluster_dns: ip("10.96.0.10"),
-            wiring: crate::podnet::cni::NetworkMode::Bridge,
+            network_mode: crate::podnet::cni::NetworkMode::Bridge,
         };
         let nodes = [("192.168.1.2", "b"), ("192.168.9.3", "c")];
-        let nodes = nodes.map(|(at, name)| (ip(at), name.to_owned())).into();
-        let mut fixture = Fixture { skeleton, ruleset: Ruleset::default(), index: Index::default(), nodes };
+        let nodes = nodes.map(|(address, name)| (ip(address), name.to_owned())).into();
+        let mut fixture = Fixture { base, ruleset: Ruleset::default(), index: Index::default(), nodes };
         fixture.index.set_namespace("n", Exists::Yes);
-        let near = ["10.244.1.2 a", "10.244.2.2 b", "10.244.3.2 c -"];
-        fixture.add("web", json!({"clusterIP": "10.96.1.1"}), 30080, &near);
+        let endpoints = ["10.244.1.2 a", "10.244.2.2 b", "10.244.3.2 c -"];
+        fixture.add("web", json!({"clusterIP": "10.96.1.1"}), 30080, &endpoints);
         fixture.add("none", json!({"clusterIP": "10.96.1.2"}), 30081, &["10.244.1.3 a -"]);
         let local = json!({"clusterIP": "10.96.1.3", "externalTrafficPolicy": "Local"});
         fixture.add("local", local, 30082, &["10.244.2.2 b"]);
-        let guarded = json!({"clusterIP": "10.96.1.4", "loadBalancerSourceRanges": ["10.0.0.0/8"]});
-        fixture.add("guarded", guarded, 30083, &["10.244.3.2 c"]);
+        let restricted = json!({"clusterIP": "10.96.1.4", "loadBalancerSourceRanges": ["10.0.0.0/8"]});
+        fixture.add("guarded", restricted, 30083, &["10.244.3.2 c"]);
         fixture.add("own", json!({"clusterIP": "None"}), 0, &["10.244.2.2 b", "10.244.2.3 b -"]);
         fixture.add("other", json!({"type": "ExternalName", "externalName": "example.com"}), 0, &[]);
         fixture
@@ -53,7 +53,7 @@ impl Fixture {
 
     /// Adds a Service with port 80. Endpoints are `IP NODE`, with a trailing dash if not ready.
     fn add(&mut self, name: &str, mut spec: Value, node_port: u16, endpoints: &[&str]) {
-        let (key, of) = (Key::new("n", name), json!({"kubernetes.io/service-name": name}));
+        let (key, labels) = (Key::new("n", name), json!({"kubernetes.io/service-name": name}));
         spec["ports"] = json!([{"port": 80, "nodePort": node_port}]);
         let ingress = json!({"loadBalancer": {"ingress": [{"ip": format!("192.0.2.{}", name.len())}]}});
         let service = json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec, "status": ingress});
@@ -61,47 +61,53 @@ impl Fixture {
             let words: Vec<&str> = endpoint.split(' ').collect();
             json!({"addresses": [words[0]], "nodeName": words[1], "conditions": {"ready": words.len() == 2}})
         });
-        let slice = json!({"metadata": {"name": name, "namespace": "n", "labels": of}, "addressType": "IPv4",
+        let slice = json!({"metadata": {"name": name, "namespace": "n", "labels": labels}, "addressType": "IPv4",
             "endpoints": endpoints.collect::<Vec<_>>(), "ports": [{"port": 8080}]});
         self.index.set_service(&key, Some(Arc::new(serde_json::from_value(service).unwrap())));
         self.index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
-        let BaseChains { cluster_cidr, cluster_dns, .. } = self.skeleton;
+        let BaseChains { cluster_cidr, cluster_dns, .. } = self.base;
         let local =
             ProxyConfig { node_name: "a".to_owned(), pods: cluster_cidr, services: cidr("10.96.0.0/16"), cluster_dns };
         let rules = compile::service(&local, None, self.index.service(&key).unwrap(), &self.index.slices(&key));
         self.ruleset.apply([(Owner::Service(key), Some(rules))]);
     }
 
-    fn place(&self) -> NodeNetwork<'_> {
-        let peer = |(at, pods)| Peer { ip: ip(at), pods: cidr(pods) };
+    fn network(&self) -> NodeNetwork<'_> {
+        let peer = |(address, pods)| Peer { ip: ip(address), pods: cidr(pods) };
         let peers = [("192.168.1.2", "10.244.2.0/24"), ("192.168.9.3", "10.244.3.0/24")].map(peer);
         let node_ip = ip("192.168.1.1");
         let own = ["192.168.1.1", "10.244.1.1", "10.96.0.10"].map(ip).into();
         let routes = routes::plan(&peers, node_ip, &[cidr("192.168.1.0/24")]);
-        NodeNetwork { base: &self.skeleton, own, node_ip, pods: cidr("10.244.1.0/24"), routes }
+        NodeNetwork { base: &self.base, host_ips: own, node_ip, pods: cidr("10.244.1.0/24"), routes }
     }
 
     /// Traces with a policy `n/shy` that allows only 10.244.1.9 to reach 10.244.1.2.
     fn trace(&self, from: Option<&str>, to: &str, port: u16) -> TraceResult {
-        let judge = |direction: Direction, packet: &Packet| {
+        let evaluate = |direction: Direction, packet: &Packet| {
             if direction == Direction::Egress || packet.to.ip() != ip("10.244.1.2") {
                 return PolicyVerdict::default();
             }
-            let shy = Key::new("n", "shy");
-            let by = (packet.from == ip("10.244.1.9")).then(|| shy.clone());
-            PolicyVerdict { selecting: BTreeSet::from([shy]), allowed_by: by }
+            let policy_key = Key::new("n", "shy");
+            let allowed_by = (packet.from == ip("10.244.1.9")).then(|| policy_key.clone());
+            PolicyVerdict { selecting: BTreeSet::from([policy_key]), allowed_by: allowed_by }
         };
-        let hear = |packet: &Packet| match (packet.to.ip(), packet.to.port()) {
+        let find_listeners = |packet: &Packet| match (packet.to.ip(), packet.to.port()) {
             (to, _) if to == ip("10.244.1.200") => Listeners::NoPod,
             (_, 8080) => Listeners::At([ip("0.0.0.0")].into()),
             (_, 9090) => Listeners::At([ip("127.0.0.1")].into()),
             _ => Listeners::At(BTreeSet::new()),
         };
-        let (place, ruleset, index) = (self.place(), &self.ruleset, &self.index);
-        let known =
-            Tracer { network: place, ruleset, index, nodes: &self.nodes, evaluate: &judge, find_listeners: &hear };
+        let (node_network, ruleset, index) = (self.network(), &self.ruleset, &self.index);
+        let tracer = Tracer {
+            network: node_network,
+            ruleset,
+            index,
+            nodes: &self.nodes,
+            evaluate: &evaluate,
+            find_listeners: &find_listeners,
+        };
         let to = to.parse().map_or_else(|_| Target::Service(Key::new("n", to)), Target::Address);
-        known.trace(&TraceRequest { from: from.map(|from| ip(from).into()), to, port, protocol: Protocol::Tcp })
+        tracer.trace(&TraceRequest { from: from.map(|from| ip(from).into()), to, port, protocol: Protocol::Tcp })
     }
 }
 
@@ -130,17 +136,17 @@ fn service_matching_mirrors_the_table() {
         (pod, "192.0.2.5:80", "n/local 10.244.2.2:8080"),
     ] {
         let packet = Packet { from: ip(from), to: to.parse().unwrap(), protocol: Protocol::Tcp };
-        let led = match fixture.place().match_service(&fixture.ruleset, &packet) {
+        let outcome = match fixture.network().match_service(&fixture.ruleset, &packet) {
             ServiceMatch::Unmatched => "past".to_owned(),
             ServiceMatch::NoService => "nobody".to_owned(),
             ServiceMatch::Matched(_, Owner::Service(key), FrontendAction::Reject) => format!("{key} refused"),
             ServiceMatch::Matched(_, Owner::Service(key), FrontendAction::Drop) => format!("{key} dropped"),
-            ServiceMatch::Matched(_, Owner::Service(key), load) => {
-                load.endpoints().iter().fold(key.to_string(), |all, endpoint| format!("{all} {endpoint}"))
+            ServiceMatch::Matched(_, Owner::Service(key), action) => {
+                action.endpoints().iter().fold(key.to_string(), |all, endpoint| format!("{all} {endpoint}"))
             }
-            led => format!("{led:?}"),
+            outcome => format!("{outcome:?}"),
         };
-        assert_eq!(led, expected, "{from} to {to}");
+        assert_eq!(outcome, expected, "{from} to {to}");
     }
 }
 
@@ -150,23 +156,27 @@ fn source_is_masqueraded_where_replies_need_it() {
     let (b, c) = (ip("192.168.1.2"), ip("192.168.9.3"));
     let (pod, external, host) = ("10.244.1.9", "192.0.2.99", "10.244.1.1");
     for (from, to, is_dnat, exit, source) in [
-        (pod, "10.244.1.2", true, Exit::Pod, pod),
-        (pod, pod, true, Exit::Pod, "10.244.1.1"),
-        (pod, "10.244.2.2", true, Exit::Node(b, direct), pod),
-        (pod, "10.244.3.2", false, Exit::Node(c, tunnel), pod),
-        (pod, "10.244.4.2", false, Exit::NoRoute, pod),
-        (pod, "192.0.2.1", false, Exit::Out, "192.168.1.1"),
-        (pod, "192.168.1.1", false, Exit::Host, pod),
-        (external, "10.244.1.2", true, Exit::Pod, external),
-        (external, "10.244.2.2", true, Exit::Node(b, direct), "192.168.1.1"),
-        (external, "10.244.3.2", true, Exit::Node(c, tunnel), "10.244.1.1"),
-        (host, "192.168.9.3", true, Exit::Out, "192.168.1.1"),
+        (pod, "10.244.1.2", true, RouteTarget::Pod, pod),
+        (pod, pod, true, RouteTarget::Pod, "10.244.1.1"),
+        (pod, "10.244.2.2", true, RouteTarget::Node(b, direct), pod),
+        (pod, "10.244.3.2", false, RouteTarget::Node(c, tunnel), pod),
+        (pod, "10.244.4.2", false, RouteTarget::NoRoute, pod),
+        (pod, "192.0.2.1", false, RouteTarget::Out, "192.168.1.1"),
+        (pod, "192.168.1.1", false, RouteTarget::Host, pod),
+        (external, "10.244.1.2", true, RouteTarget::Pod, external),
+        (external, "10.244.2.2", true, RouteTarget::Node(b, direct), "192.168.1.1"),
+        (external, "10.244.3.2", true, RouteTarget::Node(c, tunnel), "10.244.1.1"),
+        (host, "192.168.9.3", true, RouteTarget::Out, "192.168.1.1"),
     ] {
-        let place = fixture.place();
+        let node_network = fixture.network();
         let packet = Packet { from: ip(from), to: SocketAddr::new(ip(to), 80), protocol: Protocol::Tcp };
-        assert_eq!((place.exit(ip(to)), place.source(&packet, is_dnat)), (exit, ip(source)), "{from} to {to}");
+        assert_eq!(
+            (node_network.exit(ip(to)), node_network.source(&packet, is_dnat)),
+            (exit, ip(source)),
+            "{from} to {to}"
+        );
     }
-    for (to, caller) in [
+    for (to, expected_source) in [
         ("10.96.1.1", "10.244.1.1"),
         ("10.244.1.2", "10.244.1.1"),
         ("10.244.2.2", "10.244.1.1"),
@@ -174,7 +184,7 @@ fn source_is_masqueraded_where_replies_need_it() {
         ("192.0.2.1", "192.168.1.1"),
         ("192.168.1.1", "192.168.1.1"),
     ] {
-        assert_eq!(fixture.place().host_source(ip(to)), ip(caller), "{to}");
+        assert_eq!(fixture.network().host_source(ip(to)), ip(expected_source), "{to}");
     }
 }
 
@@ -193,21 +203,21 @@ fn trace_lists_each_step() {
     );
     let to = "10.244.2.2:8080".parse().unwrap();
     assert_eq!(
-        (result.wrong, result.onward),
+        (result.failure, result.next_nodes),
         (None, vec![Onward { node: "b".to_owned(), from: ip("10.244.1.9"), to }])
     );
     let external = Fixture::new().trace(Some("192.0.2.99"), "192.168.1.1", 30083);
     let last = "192.0.2.99 to 10.244.3.2:8080/tcp: goes through the VXLAN tunnel to node c at 192.168.9.3; is masqueraded as \
                 10.244.1.1";
     assert_eq!(external.lines.last().map(String::as_str), Some(last));
-    assert_eq!(external.onward[0].from, ip("10.244.1.1"));
+    assert_eq!(external.next_nodes[0].from, ip("10.244.1.1"));
 }
 
 #[test]
 fn failure_is_reported_in_one_line() {
     let fixture = Fixture::new();
     let pod = Some("10.244.1.9");
-    for (from, to, port, wrong) in [
+    for (from, to, port, expected_error) in [
         (pod, "nothing", 80, Some("there is no service n/nothing")),
         (pod, "none", 80, Some("service n/none has no ready endpoint")),
         (pod, "web", 81, Some("service n/web has no port 81/tcp: it has 80/tcp")),
@@ -238,7 +248,7 @@ fn failure_is_reported_in_one_line() {
         (pod, "192.168.1.1", 8080, None),
         (pod, "192.0.2.1", 443, None),
     ] {
-        assert_eq!(fixture.trace(from, to, port).wrong.as_deref(), wrong, "{from:?} to {to}:{port}");
+        assert_eq!(fixture.trace(from, to, port).failure.as_deref(), expected_error, "{from:?} to {to}:{port}");
     }
 }
 

@@ -4,8 +4,8 @@ use super::*;
 
 /// Returns an interface's MAC address.
 pub fn mac(netns: &Netns, interface: &str) -> frames::Mac {
-    let shown = netns.ip(&format!("-o link show {interface}"));
-    let text = shown.split("link/ether ").nth(1).unwrap().split(' ').next().unwrap().to_owned();
+    let link_output = netns.ip(&format!("-o link show {interface}"));
+    let text = link_output.split("link/ether ").nth(1).unwrap().split(' ').next().unwrap().to_owned();
     let bytes: Vec<u8> = text.split(':').map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
     bytes.try_into().unwrap()
 }
@@ -16,55 +16,59 @@ fn pod_cannot_spoof_neighbor_or_router() {
     let (victim, attacker) = (lan.a.pod("victim"), lan.a.pod("attacker"));
     let host = &lan.a.host.netns;
     let gateway: Ipv4Addr = "10.244.1.1".parse().unwrap();
-    let (own, theirs) = (mac(&attacker.netns, "eth0"), mac(&victim.netns, "eth0"));
+    let (attacker_mac, victim_mac) = (mac(&attacker.netns, "eth0"), mac(&victim.netns, "eth0"));
     let bridge = mac(host, &lan.a.names.bridge);
     // Populate the neighbor tables, so that there are entries to overwrite.
-    host.call_all(victim.at(8080), &["victim"]);
-    host.call_all(attacker.at(8080), &["attacker"]);
+    host.connect_until_all_reply(victim.addr(8080), &["victim"]);
+    host.connect_until_all_reply(attacker.addr(8080), &["attacker"]);
 
     // A listener on the gateway reports each datagram's source address.
-    let (heard, hear) = std::sync::mpsc::channel();
+    let (datagram_tx, datagram_rx) = std::sync::mpsc::channel();
     let (ready, wait) = std::sync::mpsc::channel();
-    host.inside(move || {
+    host.spawn_inside(move || {
         let socket = UdpSocket::bind((gateway, 9999)).unwrap();
         ready.send(()).unwrap();
         let mut buffer = [0; 64];
         while let Ok((length, from)) = socket.recv_from(&mut buffer) {
-            let _ = heard.send((String::from_utf8_lossy(&buffer[..length]).into_owned(), from.ip().to_string()));
+            let _ = datagram_tx.send((String::from_utf8_lossy(&buffer[..length]).into_owned(), from.ip().to_string()));
         }
     });
     wait.recv().unwrap();
     let (victim_ip, attacker_ip) = (victim.ip, attacker.ip);
     let outsider: Ipv4Addr = "192.0.2.77".parse().unwrap();
-    let all = vec![
+    let forged_frames = vec![
         // ARP replies that claim the victim's IP or MAC.
-        frames::arp_reply(frames::BROADCAST, own, victim_ip, own),
-        frames::arp_reply(bridge, own, victim_ip, own),
-        frames::arp_reply(frames::BROADCAST, theirs, victim_ip, theirs),
-        frames::arp_reply(frames::BROADCAST, own, attacker_ip, theirs),
+        frames::arp_reply(frames::BROADCAST, attacker_mac, victim_ip, attacker_mac),
+        frames::arp_reply(bridge, attacker_mac, victim_ip, attacker_mac),
+        frames::arp_reply(frames::BROADCAST, victim_mac, victim_ip, victim_mac),
+        frames::arp_reply(frames::BROADCAST, attacker_mac, attacker_ip, victim_mac),
         // ARP replies that claim the gateway's IP.
-        frames::arp_reply(frames::BROADCAST, own, gateway, own),
-        frames::arp_reply(theirs, own, gateway, own),
-        frames::router_advertisement(own, "2001:db8:66::".parse().unwrap()),
-        frames::datagram(bridge, own, victim_ip, gateway, 9999, "false name"),
-        frames::datagram(bridge, theirs, victim_ip, gateway, 9999, "false name and address"),
-        frames::datagram(bridge, theirs, attacker_ip, gateway, 9999, "false address"),
-        frames::datagram(bridge, own, outsider, gateway, 9999, "outsider"),
+        frames::arp_reply(frames::BROADCAST, attacker_mac, gateway, attacker_mac),
+        frames::arp_reply(victim_mac, attacker_mac, gateway, attacker_mac),
+        frames::router_advertisement(attacker_mac, "2001:db8:66::".parse().unwrap()),
+        frames::datagram(bridge, attacker_mac, victim_ip, gateway, 9999, "false name"),
+        frames::datagram(bridge, victim_mac, victim_ip, gateway, 9999, "false name and address"),
+        frames::datagram(bridge, victim_mac, attacker_ip, gateway, 9999, "false address"),
+        frames::datagram(bridge, attacker_mac, outsider, gateway, 9999, "outsider"),
         // Directly to the victim, bypassing the host's rules.
-        frames::datagram(theirs, own, attacker_ip, victim_ip, 8080, "direct"),
+        frames::datagram(victim_mac, attacker_mac, attacker_ip, victim_ip, 8080, "direct"),
         // A legitimate frame goes last; once it arrives, all others have been processed.
-        frames::datagram(bridge, own, attacker_ip, gateway, 9999, "honest"),
+        frames::datagram(bridge, attacker_mac, attacker_ip, gateway, 9999, "honest"),
     ];
-    attacker.netns.inside(move || frames::send(&all)).join().unwrap();
-    let first = hear.recv_timeout(TEST_TIMEOUT).unwrap();
+    attacker.netns.spawn_inside(move || frames::send(&forged_frames)).join().unwrap();
+    let first = datagram_rx.recv_timeout(TEST_TIMEOUT).unwrap();
     assert_eq!(first, ("honest".to_owned(), attacker_ip.to_string()), "no forged frame arrives first");
 
-    let shown = |mac: frames::Mac| mac.map(|byte| format!("{byte:02x}")).join(":");
-    let knows = |netns: &Netns, ip: Ipv4Addr| netns.ip(&format!("neigh show {ip}"));
-    assert!(knows(host, victim_ip).contains(&shown(theirs)), "{}", knows(host, victim_ip));
-    assert!(knows(&victim.netns, gateway).contains(&shown(bridge)), "{}", knows(&victim.netns, gateway));
-    host.call_all(victim.at(8080), &["victim"]);
-    assert_eq!(victim.netns.call_all(attacker.at(8080), &["attacker"]), [victim_ip.to_string()]);
+    let format_mac = |mac: frames::Mac| mac.map(|byte| format!("{byte:02x}")).join(":");
+    let neighbor_entry = |netns: &Netns, ip: Ipv4Addr| netns.ip(&format!("neigh show {ip}"));
+    assert!(neighbor_entry(host, victim_ip).contains(&format_mac(victim_mac)), "{}", neighbor_entry(host, victim_ip));
+    assert!(
+        neighbor_entry(&victim.netns, gateway).contains(&format_mac(bridge)),
+        "{}",
+        neighbor_entry(&victim.netns, gateway)
+    );
+    host.connect_until_all_reply(victim.addr(8080), &["victim"]);
+    assert_eq!(victim.netns.connect_until_all_reply(attacker.addr(8080), &["attacker"]), [victim_ip.to_string()]);
     for netns in [host, &victim.netns, &attacker.netns] {
         let (routes, addresses) = (netns.ip("-6 route show table all"), netns.ip("-6 addr"));
         assert!(!routes.contains("default") && !addresses.contains("2001:db8:66"), "{routes}{addresses}");

@@ -9,15 +9,15 @@ use super::*;
 
 impl Node {
     /// Stops the agent, leaving its kernel objects and claim.
-    fn die(&mut self) {
-        self.with(|netdata| async move { netdata.stop().await });
+    fn stop_agent(&mut self) {
+        self.with_netdata(|netdata| async move { netdata.stop().await });
         self.netdata = None;
     }
 
     /// As `minik8s uninstall` does.
     fn uninstall(&self) -> Result<(), String> {
         let (config, claims) = (self.config(), self.claims.clone());
-        self.host.on(async move {
+        self.host.block_on(async move {
             let held = HeldClaim::acquire(&claims, &config.claim(), PriorState::Removing)
                 .await
                 .map_err(|error| error.to_string())?;
@@ -35,10 +35,10 @@ fn leftovers(netns: &Netns) -> String {
 }
 
 /// Owns an nftables table until dropped; the kernel lets no other process change it.
-struct Owner(Child);
+struct TableOwner(Child);
 
-impl Owner {
-    fn of(netns: &Netns, table: &str) -> Owner {
+impl TableOwner {
+    fn of(netns: &Netns, table: &str) -> TableOwner {
         let net = format!("--net={}", netns.path().display());
         let mut nft = Command::new("nsenter").args([&net, "nft", "-i"]).stdin(Stdio::piped()).spawn().unwrap();
         writeln!(nft.stdin.as_mut().unwrap(), "add table {table} {{ flags owner; }}").unwrap();
@@ -46,11 +46,11 @@ impl Owner {
             Output { success: true, text } if text.contains("owner") => Ok(()),
             Output { text, .. } => Err(text),
         });
-        Owner(nft)
+        TableOwner(nft)
     }
 }
 
-impl Drop for Owner {
+impl Drop for TableOwner {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -64,23 +64,23 @@ fn dead_node_does_not_conflict_and_is_cleaned_up() {
         routes if routes.contains("10.244.2.0/24") => Ok(()),
         routes => Err(routes),
     });
-    lan.a.die();
+    lan.a.stop_agent();
     std::fs::remove_dir_all(lan.a.dir.join("data")).unwrap();
 
     // The same ranges, as most clusters use the defaults.
     let api = Api::default();
     let mut second = Node::on_same_host(&lan.a, "0000000b", RANGES);
     second.start(&api);
-    let left = leftovers(&lan.a.host.netns);
-    assert!(!left.contains("0000000a") && !left.contains("10.244.2.0/24"), "{left}");
+    let remaining = leftovers(&lan.a.host.netns);
+    assert!(!remaining.contains("0000000a") && !remaining.contains("10.244.2.0/24"), "{remaining}");
 
     // Different ranges, and the bridge table cannot be deleted.
-    second.die();
-    let _owner = Owner::of(&lan.a.host.netns, "bridge minik8s-0000000b");
+    second.stop_agent();
+    let _owner = TableOwner::of(&lan.a.host.netns, "bridge minik8s-0000000b");
     let mut third = Node::on_same_host(&lan.a, "0000000c", Ranges { pods: "10.245.0.0/16", services: "10.97.0.0/16" });
     third.start(&api);
-    let left = leftovers(&lan.a.host.netns);
-    assert!(!left.contains("ip minik8s-0000000b") && !left.contains("10.96.0.10"), "{left}");
+    let remaining = leftovers(&lan.a.host.netns);
+    assert!(!remaining.contains("ip minik8s-0000000b") && !remaining.contains("10.96.0.10"), "{remaining}");
 }
 
 #[test]
@@ -89,14 +89,14 @@ fn uninstall_spares_node_that_reused_its_addresses() {
     let pod = lan.a.pod("pod-a");
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SLICES, slice("web", &[(&pod.ip.to_string(), "node-a")]));
-    pod.netns.call_all(at("10.96.1.1:80"), &["pod-a"]);
+    pod.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a"]);
     let before = clusters::snapshot(&lan.a.host.netns);
-    let ended = Node::on_same_host(&lan.a, "0000000b", RANGES);
-    std::fs::create_dir_all(ended.dir.join("data/network")).unwrap();
-    std::fs::write(ended.dir.join("data/network/pod-cidr"), "10.244.1.0/24\n").unwrap();
-    assert_eq!(ended.uninstall(), Ok(()));
-    assert!(clusters::snapshot(&lan.a.host.netns) == before, "the other has lost something");
-    assert!(!ended.dir.join("data/network").exists());
+    let stale_node = Node::on_same_host(&lan.a, "0000000b", RANGES);
+    std::fs::create_dir_all(stale_node.dir.join("data/network")).unwrap();
+    std::fs::write(stale_node.dir.join("data/network/pod-cidr"), "10.244.1.0/24\n").unwrap();
+    assert_eq!(stale_node.uninstall(), Ok(()));
+    assert!(clusters::snapshot(&lan.a.host.netns) == before, "the running node's kernel state changed");
+    assert!(!stale_node.dir.join("data/network").exists());
     // A node with a running agent cannot be uninstalled.
     assert!(lan.a.uninstall().unwrap_err().contains("another agent runs as this node"));
 }
@@ -105,7 +105,7 @@ fn uninstall_spares_node_that_reused_its_addresses() {
 fn uninstall_removes_legacy_names() {
     let node = Node::new("node-a", "192.168.77.1");
     let netns = &node.host.netns;
-    for words in [
+    for args in [
         "link add mk8s0 type bridge",
         "addr add 10.244.1.1/24 dev mk8s0",
         "link add mk8s00000000001 type veth peer name other",
@@ -113,7 +113,7 @@ fn uninstall_removes_legacy_names() {
         "link add mk8s-vxlan type vxlan id 1 dstport 8472 local 192.168.77.1",
         "addr add 10.96.0.10/32 dev lo",
     ] {
-        netns.ip(words);
+        netns.ip(args);
     }
     netns.exec("nft", "add table ip minik8s");
     netns.exec("sysctl", "-qw net.ipv4.ip_forward=1");

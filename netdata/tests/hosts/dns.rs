@@ -3,19 +3,19 @@
 use super::*;
 
 /// Runs a UDP name server that returns one fixed address.
-fn name_server(netns: &Netns, at: Ipv4Addr) {
+fn name_server(netns: &Netns, ip: Ipv4Addr) {
     let (ready, wait) = mpsc::channel();
-    netns.inside(move || {
-        let socket = UdpSocket::bind((at, 53)).unwrap();
+    netns.spawn_inside(move || {
+        let socket = UdpSocket::bind((ip, 53)).unwrap();
         ready.send(()).unwrap();
         let mut buffer = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut buffer) {
             // The question: labels up to an empty one, then type and class.
             let name = buffer[12..length].iter().position(|b| *b == 0).unwrap();
-            let mut answer = buffer[..12 + name + 5].to_vec();
-            answer[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0]);
-            answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 33]);
-            socket.send_to(&answer, from).unwrap();
+            let mut response = buffer[..12 + name + 5].to_vec();
+            response[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0]);
+            response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 33]);
+            socket.send_to(&response, from).unwrap();
         }
     });
     wait.recv().unwrap();
@@ -28,12 +28,12 @@ fn resolves_and_forwards_names() {
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SERVICES, service("own", json!({"clusterIP": "None"})));
     lan.api.put(SLICES, slice("own", &[("10.244.2.7", "node-b"), ("10.244.1.9", "node-a")]));
-    let dig = |netns: &Netns, words: &str| {
-        let Output { success, text } = netns.exec("dig", &format!("@{DNS} +time=2 +tries=1 {words}"));
+    let dig = |netns: &Netns, args: &str| {
+        let Output { success, text } = netns.exec("dig", &format!("@{DNS} +time=2 +tries=1 {args}"));
         assert!(success, "{text}");
         text
     };
-    eventually("the service has a name", || match dig(&pod.netns, "+short web.default.svc.cluster.local").trim() {
+    eventually("the Service name resolves", || match dig(&pod.netns, "+short web.default.svc.cluster.local").trim() {
         "10.96.1.1" => Ok(()),
         other => Err(other.to_owned()),
     });
@@ -42,7 +42,7 @@ fn resolves_and_forwards_names() {
         lines.sort_unstable();
         lines.concat()
     };
-    for (words, expected) in [
+    for (args, expected) in [
         ("+short +tcp WEB.default.svc.Cluster.Local", "10.96.1.1\n"),
         ("+short web.default.svc.cluster.local AAAA", ""),
         ("+short _web._tcp.web.default.svc.cluster.local SRV", "0 100 80 web.default.svc.cluster.local.\n"),
@@ -53,7 +53,7 @@ fn resolves_and_forwards_names() {
         ("+short -x 10.244.2.7", "10-244-2-7.own.default.svc.cluster.local.\n"),
     ] {
         for netns in [&pod.netns, &lan.b.host.netns] {
-            eventually(words, || match sorted(&dig(netns, words)) {
+            eventually(args, || match sorted(&dig(netns, args)) {
                 text if text == expected => Ok(()),
                 text => Err(text),
             });
@@ -61,9 +61,11 @@ fn resolves_and_forwards_names() {
     }
     // Records rotate, because many clients use only the first.
     for first in ["10.244.1.9", "10.244.2.7"] {
-        eventually("each comes first at times", || match dig(&pod.netns, "+short own.default.svc.cluster.local") {
-            text if text.starts_with(first) => Ok(()),
-            text => Err(text),
+        eventually("each record is rotated to the front", || {
+            match dig(&pod.netns, "+short own.default.svc.cluster.local") {
+                text if text.starts_with(first) => Ok(()),
+                text => Err(text),
+            }
         });
     }
     let missing = dig(&pod.netns, "nothing.default.svc.cluster.local");
@@ -75,8 +77,8 @@ fn resolves_and_forwards_names() {
     let failed = dig(host, "example.com");
     assert!(failed.contains("status: SERVFAIL"), "{failed}");
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let named = text.lines().find_map(|line| line.strip_prefix("nameserver ")?.trim().parse::<Ipv4Addr>().ok());
-    if let Some(server) = named {
+    let nameserver = text.lines().find_map(|line| line.strip_prefix("nameserver ")?.trim().parse::<Ipv4Addr>().ok());
+    if let Some(server) = nameserver {
         if !server.is_loopback() {
             host.ip(&format!("addr add {server}/32 dev lo"));
         }
@@ -90,15 +92,15 @@ fn resolves_and_forwards_names() {
         // CNAME chains are followed, and loops are bounded.
         let name =
             |name: &str| json!({"type": "ExternalName", "externalName": format!("{name}.default.svc.cluster.local")});
-        for (alias, of) in [("outer", "out"), ("round", "about"), ("about", "round")] {
-            lan.api.put(SERVICES, service(alias, name(of)));
+        for (alias, target) in [("outer", "out"), ("round", "about"), ("about", "round")] {
+            lan.api.put(SERVICES, service(alias, name(target)));
         }
         eventually("aliases are followed", || match dig(host, "+short outer.default.svc.cluster.local") {
             text if text == "out.default.svc.cluster.local.\nexample.com.\n192.0.2.33\n" => Ok(()),
             text => Err(text),
         });
-        let round = dig(host, "round.default.svc.cluster.local");
-        assert!(round.contains("status: NOERROR") && round.contains("ANSWER: 8,"), "{round}");
+        let loop_response = dig(host, "round.default.svc.cluster.local");
+        assert!(loop_response.contains("status: NOERROR") && loop_response.contains("ANSWER: 8,"), "{loop_response}");
     }
     let no_data = dig(&pod.netns, "web.default.svc.cluster.local AAAA");
     assert!(no_data.contains("status: NOERROR") && no_data.contains("SOA") && no_data.contains("aa"), "{no_data}");

@@ -121,7 +121,7 @@ impl Node {
 
     fn try_start(&mut self, api: &Api) -> Result<(), String> {
         let (config, client, claims) = (self.config(), api.client(), self.claims.clone());
-        let started = self.host.on(async move {
+        let started = self.host.block_on(async move {
             let held = HeldClaim::acquire(&claims, &config.claim(), PriorState::New)
                 .await
                 .map_err(|error| error.to_string())?;
@@ -152,15 +152,15 @@ impl Node {
 
     fn attach_as(&self, netns: &Netns, metadata: serde_json::Value) -> Dual<IpAddr> {
         let (path, pod) = (netns.path(), serde_json::from_value(json!({"metadata": metadata})).unwrap());
-        self.with(|netdata| async move { netdata.attach(&path, &pod).await.unwrap() })
+        self.with_netdata(|netdata| async move { netdata.attach(&path, &pod).await.unwrap() })
     }
 
-    fn with<T, F>(&self, f: impl FnOnce(Arc<Netdata>) -> F) -> T
+    fn with_netdata<T, F>(&self, f: impl FnOnce(Arc<Netdata>) -> F) -> T
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        self.host.on(f(Arc::clone(self.netdata.as_ref().unwrap())))
+        self.host.block_on(f(Arc::clone(self.netdata.as_ref().unwrap())))
     }
 }
 
@@ -176,12 +176,12 @@ struct Pod {
 }
 
 impl Pod {
-    fn at(&self, port: u16) -> SocketAddr {
+    fn addr(&self, port: u16) -> SocketAddr {
         (self.ip, port).into()
     }
 }
 
-fn at(text: &str) -> SocketAddr {
+fn socket_addr(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
@@ -208,22 +208,24 @@ impl Lan {
 
     /// Creates a cluster with these IP families, primary first.
     fn of(families: &[Family]) -> Lan {
-        Lan::with(families, 1500)
+        Lan::with_mtu(families, 1500)
     }
 
     /// Also sets the MTU of all links.
-    fn with(families: &[Family], mtu: u32) -> Lan {
-        let each = |v4: &str, v6: &str| {
-            let all: Vec<&str> = families.iter().map(|family| if *family == Family::V4 { v4 } else { v6 }).collect();
-            all.join(",")
+    fn with_mtu(families: &[Family], mtu: u32) -> Lan {
+        let per_family = |v4: &str, v6: &str| {
+            let values: Vec<&str> = families.iter().map(|family| if *family == Family::V4 { v4 } else { v6 }).collect();
+            values.join(",")
         };
         let switch = Netns::new("switch");
         switch.ip("link add br0 type bridge");
         switch.ip("link set br0 up");
         let node = |name, number: u8| {
-            let mut node = Node::new(name, &each(&format!("192.168.77.{number}"), &format!("fd77::{number}")));
-            node.ranges =
-                Ranges { pods: each(RANGES.pods, RANGES_V6.pods), services: each(RANGES.services, RANGES_V6.services) };
+            let mut node = Node::new(name, &per_family(&format!("192.168.77.{number}"), &format!("fd77::{number}")));
+            node.ranges = Ranges {
+                pods: per_family(RANGES.pods, RANGES_V6.pods),
+                services: per_family(RANGES.services, RANGES_V6.services),
+            };
             node
         };
         let (a, b) = (node("node-a", 1), node("node-b", 2));
@@ -233,8 +235,8 @@ impl Lan {
             add_veth(&switch, &port, netns, "uplink");
             switch.ip(&format!("link set {port} master br0"));
         }
-        let places = [(&switch, "br0", 254), (&a.host.netns, "uplink", 1), (&b.host.netns, "uplink", 2)];
-        for (netns, link, number) in places.into_iter().chain([(&external, "uplink", 9)]) {
+        let interfaces = [(&switch, "br0", 254), (&a.host.netns, "uplink", 1), (&b.host.netns, "uplink", 2)];
+        for (netns, link, number) in interfaces.into_iter().chain([(&external, "uplink", 9)]) {
             netns.ip(&format!("link set {link} mtu {mtu}"));
             for family in families {
                 netns.ip(&match family {
@@ -246,12 +248,12 @@ impl Lan {
         let api = Api::default();
         api.put(NAMESPACES, api::namespace("default"));
         for (node, number) in [(&a, 1), (&b, 2)] {
-            let pods = each(&format!("10.244.{number}.0/24"), &format!("fd00:10:244:{number}::/64"));
+            let pods = per_family(&format!("10.244.{number}.0/24"), &format!("fd00:10:244:{number}::/64"));
             api.put(NODES, api::node(&node.name, &node.ip, &pods));
         }
         // The rules must work with bridge netfilter both on and off.
-        for (node, shown) in [(&a, 1), (&b, 0)] {
-            node.host.netns.exec("sysctl", &format!("-qw net.bridge.bridge-nf-call-iptables={shown}"));
+        for (node, bridge_nf) in [(&a, 1), (&b, 0)] {
+            node.host.netns.exec("sysctl", &format!("-qw net.bridge.bridge-nf-call-iptables={bridge_nf}"));
             node.host.netns.exec("sysctl", "-qw net.ipv4.conf.all.accept_redirects=0");
         }
         let mut lan = Lan { api, a, b, external, _switch: switch };
@@ -268,10 +270,10 @@ fn pods_and_services_reach_each_other() {
     let (ip_a, ip_b) = (pod_a.ip.to_string(), pod_b.ip.to_string());
 
     // Pod-to-pod traffic keeps its source IP.
-    assert_eq!(pod_a.netns.call_all(pod_b.at(8080), &["pod-b"]), [&*ip_a]);
-    assert_eq!(pod_b.netns.call_all(pod_a.at(8080), &["pod-a"]), [&*ip_b]);
+    assert_eq!(pod_a.netns.connect_until_all_reply(pod_b.addr(8080), &["pod-b"]), [&*ip_a]);
+    assert_eq!(pod_b.netns.connect_until_all_reply(pod_a.addr(8080), &["pod-a"]), [&*ip_b]);
     let neighbour = lan.a.pod("pod-a2");
-    assert_eq!(neighbour.netns.call_all(pod_a.at(8080), &["pod-a"]), [neighbour.ip.to_string()]);
+    assert_eq!(neighbour.netns.connect_until_all_reply(pod_a.addr(8080), &["pod-a"]), [neighbour.ip.to_string()]);
 
     // A ClusterIP preserves the source, except for hairpin traffic.
     lan.api.put(
@@ -283,55 +285,65 @@ fn pods_and_services_reach_each_other() {
         ),
     );
     lan.api.put(SLICES, slice("web", &[(&ip_a, "node-a"), (&ip_b, "node-b")]));
-    let seen = pod_a.netns.call_all(at("10.96.1.1:80"), &["pod-a", "pod-b"]);
-    assert_eq!(seen, ["10.244.1.1".to_owned(), ip_a.clone()]);
+    let source_ips = pod_a.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a", "pod-b"]);
+    assert_eq!(source_ips, ["10.244.1.1".to_owned(), ip_a.clone()]);
     let before = [tables(&lan.a), tables(&lan.b)];
-    let seen = neighbour.netns.call_all(at("10.96.1.1:80"), &["pod-a", "pod-b"]);
-    assert_eq!(seen, [neighbour.ip.to_string(), neighbour.ip.to_string()]);
+    let source_ips = neighbour.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a", "pod-b"]);
+    assert_eq!(source_ips, [neighbour.ip.to_string(), neighbour.ip.to_string()]);
 
     // From the nodes themselves.
-    assert_eq!(lan.a.host.netns.call_all(at("10.96.1.1:80"), &["pod-a", "pod-b"]), ["10.244.1.1", "10.244.1.1"]);
-    assert_eq!(lan.a.host.netns.call_all(pod_b.at(8080), &["pod-b"]), ["10.244.1.1"], "without a service, too");
+    assert_eq!(
+        lan.a.host.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a", "pod-b"]),
+        ["10.244.1.1", "10.244.1.1"]
+    );
+    assert_eq!(
+        lan.a.host.netns.connect_until_all_reply(pod_b.addr(8080), &["pod-b"]),
+        ["10.244.1.1"],
+        "without a service, too"
+    );
 
     // NodePorts work on every node, from outside, from pods and from the node. External traffic to remote pods is
     // masqueraded.
-    let seen = lan.external.call_all(at("192.168.77.1:30090"), &["pod-a", "pod-b"]);
-    assert_eq!(seen, ["192.168.77.9", "192.168.77.1"]);
-    lan.external.call_all(at("192.168.77.2:30090"), &["pod-a", "pod-b"]);
-    assert_eq!(neighbour.netns.call_all(at("192.168.77.1:30090"), &["pod-b"]), [neighbour.ip.to_string()]);
-    neighbour.netns.call_all(at("192.168.77.2:30090"), &["pod-b"]);
-    lan.b.host.netns.call_all(at("192.168.77.2:30090"), &["pod-a", "pod-b"]);
+    let source_ips = lan.external.connect_until_all_reply(socket_addr("192.168.77.1:30090"), &["pod-a", "pod-b"]);
+    assert_eq!(source_ips, ["192.168.77.9", "192.168.77.1"]);
+    lan.external.connect_until_all_reply(socket_addr("192.168.77.2:30090"), &["pod-a", "pod-b"]);
+    assert_eq!(
+        neighbour.netns.connect_until_all_reply(socket_addr("192.168.77.1:30090"), &["pod-b"]),
+        [neighbour.ip.to_string()]
+    );
+    neighbour.netns.connect_until_all_reply(socket_addr("192.168.77.2:30090"), &["pod-b"]);
+    lan.b.host.netns.connect_until_all_reply(socket_addr("192.168.77.2:30090"), &["pod-a", "pod-b"]);
 
     // A removed endpoint gets no more traffic.
     lan.api.put(SLICES, slice("web", &[(&ip_b, "node-b")]));
     eventually("only pod-b answers", || {
-        let answers: Vec<_> = (0..20).map(|_| neighbour.netns.call(at("10.96.1.1:80"))).collect();
-        let good = answers.iter().all(|answer| matches!(answer, Ok((name, _)) if name == "pod-b"));
-        if good { Ok(()) } else { Err(format!("{answers:?}")) }
+        let responses: Vec<_> = (0..20).map(|_| neighbour.netns.call(socket_addr("10.96.1.1:80"))).collect();
+        let is_expected = responses.iter().all(|response| matches!(response, Ok((name, _)) if name == "pod-b"));
+        if is_expected { Ok(()) } else { Err(format!("{responses:?}")) }
     });
 
     // Without endpoints, or without a Service, connections are refused.
     lan.api.put(SLICES, slice("web", &[]));
     let callers = [&neighbour.netns, &lan.a.host.netns, &lan.external];
     for (caller, to) in callers.into_iter().zip(["10.96.1.1:80", "10.96.1.1:80", "192.168.77.1:30090"]) {
-        eventually("a service without endpoints refuses", || match caller.call(at(to)) {
+        eventually("a service without endpoints refuses", || match caller.call(socket_addr(to)) {
             Err(ErrorKind::ConnectionRefused) => Ok(()),
             other => Err(format!("{other:?}")),
         });
     }
-    assert_eq!(neighbour.netns.call(at("10.96.200.200:80")), Err(ErrorKind::ConnectionRefused));
+    assert_eq!(neighbour.netns.call(socket_addr("10.96.200.200:80")), Err(ErrorKind::ConnectionRefused));
 
     // Pods cannot reach the node's loopback listeners.
-    let own = || std::net::TcpListener::bind("127.0.0.1:9191").unwrap();
-    let _listener = lan.a.host.netns.inside(own).join().unwrap();
+    let bind_loopback = || std::net::TcpListener::bind("127.0.0.1:9191").unwrap();
+    let _listener = lan.a.host.netns.spawn_inside(bind_loopback).join().unwrap();
     for to in ["127.0.0.1:9191", "192.168.77.1:9191", "10.244.1.1:9191"] {
-        assert_eq!(pod_a.netns.call(at(to)), Err(ErrorKind::ConnectionRefused), "{to}");
+        assert_eq!(pod_a.netns.call(socket_addr(to)), Err(ErrorKind::ConnectionRefused), "{to}");
     }
 
     // Traffic leaving the cluster is masqueraded as the node IP.
     lan.external.serve("stranger", 9090);
-    assert_eq!(pod_b.netns.call_all(at("192.168.77.9:9090"), &["stranger"]), ["192.168.77.2"]);
-    assert_eq!([tables(&lan.a), tables(&lan.b)], before, "no change was refused, which would have replaced the table");
+    assert_eq!(pod_b.netns.connect_until_all_reply(socket_addr("192.168.77.9:9090"), &["stranger"]), ["192.168.77.2"]);
+    assert_eq!([tables(&lan.a), tables(&lan.b)], before, "nft rejected a change and the table was replaced");
 }
 
 #[test]
@@ -351,85 +363,88 @@ fn local_policy_affinity_and_source_ranges_apply() {
         ),
     );
     lan.api.put(SLICES, slice("local", &[(&ip_b, "node-b")]));
-    assert_eq!(lan.external.call_all(at("192.168.77.2:30091"), &["pod-b"]), ["192.168.77.9"]);
-    pod_a.netns.call_all(at("192.168.77.2:30091"), &["pod-b"]);
+    assert_eq!(lan.external.connect_until_all_reply(socket_addr("192.168.77.2:30091"), &["pod-b"]), ["192.168.77.9"]);
+    pod_a.netns.connect_until_all_reply(socket_addr("192.168.77.2:30091"), &["pod-b"]);
     let before = [tables(&lan.a), tables(&lan.b)];
-    assert_eq!(lan.external.call_all(at("192.168.77.2:80"), &["pod-b"]), ["192.168.77.9"]);
-    eventually("the other node drops", || match lan.external.call(at("192.168.77.1:30091")) {
+    assert_eq!(lan.external.connect_until_all_reply(socket_addr("192.168.77.2:80"), &["pod-b"]), ["192.168.77.9"]);
+    eventually("the other node drops", || match lan.external.call(socket_addr("192.168.77.1:30091")) {
         Err(ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    assert_eq!(pod_a.netns.call_all(at("192.168.77.1:30091"), &["pod-b"]), [&*ip_a]);
+    assert_eq!(pod_a.netns.connect_until_all_reply(socket_addr("192.168.77.1:30091"), &["pod-b"]), [&*ip_a]);
 
     // Session affinity keeps a client on one endpoint.
     lan.api.put(SERVICES, service("sticky", json!({"clusterIP": "10.96.2.2", "sessionAffinity": "ClientIP"})));
     lan.api.put(SLICES, slice("sticky", &[(&ip_a, "node-a"), (&ip_b, "node-b"), (&ip_b2, "node-b")]));
-    let first =
-        eventually("the sticky service answers", || pod_a.netns.call(at("10.96.2.2:80")).map_err(|e| format!("{e}")));
+    let first = eventually("the sticky service answers", || {
+        pod_a.netns.call(socket_addr("10.96.2.2:80")).map_err(|e| format!("{e}"))
+    });
     for _ in 0..30 {
-        assert_eq!(pod_a.netns.call(at("10.96.2.2:80")).unwrap().0, first.0);
+        assert_eq!(pod_a.netns.call(socket_addr("10.96.2.2:80")).unwrap().0, first.0);
     }
     // When that endpoint is removed, the client sticks to another.
-    let rest: Vec<_> = [("pod-a", &ip_a, "node-a"), ("pod-b", &ip_b, "node-b"), ("pod-b2", &ip_b2, "node-b")]
+    let remaining: Vec<_> = [("pod-a", &ip_a, "node-a"), ("pod-b", &ip_b, "node-b"), ("pod-b2", &ip_b2, "node-b")]
         .into_iter()
         .filter(|(name, _, _)| *name != first.0)
         .map(|(_, ip, node)| (ip.as_str(), node))
         .collect();
-    lan.api.put(SLICES, slice("sticky", &rest));
-    let second = eventually("another takes over", || match pod_a.netns.call(at("10.96.2.2:80")) {
+    lan.api.put(SLICES, slice("sticky", &remaining));
+    let second = eventually("another takes over", || match pod_a.netns.call(socket_addr("10.96.2.2:80")) {
         Ok((name, _)) if name != first.0 => Ok(name),
         other => Err(format!("{other:?}")),
     });
     for _ in 0..30 {
-        assert_eq!(pod_a.netns.call(at("10.96.2.2:80")).unwrap().0, second);
+        assert_eq!(pod_a.netns.call(socket_addr("10.96.2.2:80")).unwrap().0, second);
     }
 
     // loadBalancerSourceRanges.
-    let mut guarded = service(
+    let mut restricted = service(
         "guarded",
         json!({"clusterIP": "10.96.2.3", "type": "LoadBalancer",
         "loadBalancerSourceRanges": ["10.244.0.0/16", "10.244.1.0/24"]}),
     );
-    guarded["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.168.77.1"}]}});
-    lan.api.put(SERVICES, guarded);
+    restricted["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.168.77.1"}]}});
+    lan.api.put(SERVICES, restricted);
     lan.api.put(SLICES, slice("guarded", &[(&ip_a, "node-a"), (&ip_b, "node-b")]));
-    pod_b.netns.call_all(at("192.168.77.1:80"), &["pod-b"]);
-    eventually("a stranger is not let in", || match lan.external.call(at("192.168.77.1:80")) {
-        Err(ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(()),
-        other => Err(format!("{other:?}")),
+    pod_b.netns.connect_until_all_reply(socket_addr("192.168.77.1:80"), &["pod-b"]);
+    eventually("a client outside the source ranges is dropped", || {
+        match lan.external.call(socket_addr("192.168.77.1:80")) {
+            Err(ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     });
 
     // A UDP client that keeps its socket moves off a removed endpoint.
     lan.api.put(SERVICES, service("dgram", json!({"clusterIP": "10.96.2.4"})));
     lan.api.put(SLICES, slice("dgram", &[(&ip_b, "node-b")]));
-    let (ask, answered) = udp_client(&pod_a.netns, at("10.96.2.4:80"));
-    ask.send("pod-b").unwrap();
-    answered.recv_timeout(TEST_TIMEOUT * 2).unwrap();
+    let (expect_server, replied) = udp_client(&pod_a.netns, socket_addr("10.96.2.4:80"));
+    expect_server.send("pod-b").unwrap();
+    replied.recv_timeout(TEST_TIMEOUT * 2).unwrap();
     lan.api.put(SLICES, slice("dgram", &[(&ip_b2, "node-b")]));
-    ask.send("pod-b2").unwrap();
-    answered.recv_timeout(TEST_TIMEOUT * 2).unwrap();
-    assert_eq!([tables(&lan.a), tables(&lan.b)], before, "no change was refused, which would have replaced the table");
+    expect_server.send("pod-b2").unwrap();
+    replied.recv_timeout(TEST_TIMEOUT * 2).unwrap();
+    assert_eq!([tables(&lan.a), tables(&lan.b)], before, "nft rejected a change and the table was replaced");
 }
 
 /// Starts a UDP client with a fixed socket. For each name it receives, it retries until that server replies, then
 /// signals.
 fn udp_client(netns: &Netns, to: SocketAddr) -> (mpsc::Sender<&'static str>, mpsc::Receiver<()>) {
-    let ((ask, asked), (answer, answered)) = (mpsc::channel::<&str>(), mpsc::channel());
-    netns.inside(move || {
+    let ((expect_server, expected_servers), (reply_tx, replied)) = (mpsc::channel::<&str>(), mpsc::channel());
+    netns.spawn_inside(move || {
         let socket = UdpSocket::bind((Family::of(to.ip()).unspecified(), 0)).unwrap();
         socket.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
-        for wanted in asked {
-            eventually(&format!("{wanted} answers by UDP"), || {
+        for server in expected_servers {
+            eventually(&format!("{server} answers by UDP"), || {
                 let mut buffer = [0; 64];
                 socket.send_to(b"?", to).map_err(|e| e.to_string())?;
                 let (length, _) = socket.recv_from(&mut buffer).map_err(|e| e.to_string())?;
                 let text = String::from_utf8_lossy(&buffer[..length]).into_owned();
-                if text.starts_with(&format!("{wanted} ")) { Ok(()) } else { Err(text) }
+                if text.starts_with(&format!("{server} ")) { Ok(()) } else { Err(text) }
             });
-            answer.send(()).unwrap();
+            reply_tx.send(()).unwrap();
         }
     });
-    (ask, answered)
+    (expect_server, replied)
 }
 
 #[test]
@@ -439,31 +454,32 @@ fn restart_keeps_traffic_and_removal_cleans_up() {
     let before = lan.a.host.netns.ip("-br link show up");
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SLICES, slice("web", &[(&pod_b.ip.to_string(), "node-b")]));
-    pod_a.netns.call_all(at("10.96.1.1:80"), &["pod-b"]);
+    pod_a.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-b"]);
 
     // No connection fails during an agent restart.
     let stop = Arc::new(AtomicBool::new(false));
     let caller = {
         let stop = Arc::clone(&stop);
-        pod_a.netns.inside(move || {
+        pod_a.netns.spawn_inside(move || {
             let mut calls = 0;
             while !stop.load(Ordering::Relaxed) {
                 let mut text = String::new();
-                let mut stream = TcpStream::connect_timeout(&at("10.96.1.1:80"), TEST_TIMEOUT).expect("a call fails");
-                stream.read_to_string(&mut text).expect("an answer is missing");
+                let mut stream =
+                    TcpStream::connect_timeout(&socket_addr("10.96.1.1:80"), TEST_TIMEOUT).expect("failed to connect");
+                stream.read_to_string(&mut text).expect("failed to read the response");
                 assert!(text.starts_with("pod-b"));
                 calls += 1;
             }
             calls
         })
     };
-    lan.a.with(|netdata| async move { netdata.stop().await });
+    lan.a.with_netdata(|netdata| async move { netdata.stop().await });
     lan.a.netdata = None;
     lan.a.start(&lan.api);
     let third = lan.a.pod("pod-c");
     assert_ne!(third.ip, pod_a.ip, "an address in use is not given again");
     assert_eq!(lan.a.attach(&pod_a.netns, "pod-a"), pod_a.ip, "the pod keeps its address");
-    third.netns.call_all(at("10.96.1.1:80"), &["pod-b"]);
+    third.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-b"]);
     // Nor during table replacement, which catches a packet in flight about once in 200 times.
     let rules = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.table)).text;
     let script = lan.a.dir.join("replace.nft");
@@ -478,14 +494,14 @@ fn restart_keeps_traffic_and_removal_cleans_up() {
     // Rules are restored after a flush, and routes after a link flap.
     lan.a.host.netns.exec("nft", "flush ruleset");
     lan.api.put(SERVICES, service("other", json!({"clusterIP": "10.96.1.2"})));
-    third.netns.call_all(at("10.96.1.1:80"), &["pod-b"]);
+    third.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-b"]);
     lan.a.host.netns.ip("link set uplink down");
     lan.a.host.netns.ip("link set uplink up");
-    third.netns.call_all(pod_b.at(8080), &["pod-b"]);
+    third.netns.connect_until_all_reply(pod_b.addr(8080), &["pod-b"]);
 
     // Detach is idempotent and works after the namespace is gone.
     drop(third.netns);
-    lan.a.with(|netdata| async move {
+    lan.a.with_netdata(|netdata| async move {
         for _ in 0..2 {
             netdata.detach("pod-c").await.unwrap();
         }
@@ -494,19 +510,23 @@ fn restart_keeps_traffic_and_removal_cleans_up() {
     // Deleting a Node removes its route.
     assert!(lan.b.host.netns.ip("route").contains("10.244.1.0/24"));
     lan.api.delete(NODES, api::node("node-a", "192.168.77.1", "10.244.1.0/24"));
-    eventually("the route goes", || {
+    eventually("the route is removed", || {
         let routes = lan.b.host.netns.ip("route");
         if routes.contains("10.244.1.0/24") { Err(routes) } else { Ok(()) }
     });
 
-    lan.a.with(|netdata| async move { netdata.remove_all().await.unwrap() });
+    lan.a.with_netdata(|netdata| async move { netdata.remove_all().await.unwrap() });
     let netns = &lan.a.host.netns;
     assert_eq!(netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
     assert_eq!(netns.ip("-br link show up").lines().count(), 2, "before: {before}");
     assert_eq!(netns.ip("route"), "192.168.77.0/24 dev uplink proto kernel scope link src 192.168.77.1 \n");
     assert!(!netns.ip("addr").contains(DNS));
-    for (setting, was) in [("ip_forward", 0), ("conf/all/accept_redirects", 0), ("conf/all/send_redirects", 1)] {
-        assert_eq!(netns.exec("cat", &format!("/proc/sys/net/ipv4/{setting}")).text, format!("{was}\n"), "{setting}");
+    for (setting, original) in [("ip_forward", 0), ("conf/all/accept_redirects", 0), ("conf/all/send_redirects", 1)] {
+        assert_eq!(
+            netns.exec("cat", &format!("/proc/sys/net/ipv4/{setting}")).text,
+            format!("{original}\n"),
+            "{setting}"
+        );
     }
     assert!(!lan.a.dir.join("run/network").exists() && !lan.a.dir.join("data/network").exists());
 }
@@ -516,19 +536,19 @@ fn nodes_behind_a_router_are_reached_by_vxlan() {
     let mut lan = Lan::new();
     let router = &lan._switch;
     router.exec("sysctl", "-qw net.ipv4.ip_forward=1");
-    let mut far = Node::new("node-c", "192.168.78.3");
-    add_veth(router, "far", &far.host.netns, "uplink");
+    let mut remote_node = Node::new("node-c", "192.168.78.3");
+    add_veth(router, "far", &remote_node.host.netns, "uplink");
     router.ip("addr add 192.168.78.254/24 dev far");
-    far.host.netns.ip("addr add 192.168.78.3/24 dev uplink");
-    far.host.netns.ip("route add default via 192.168.78.254");
+    remote_node.host.netns.ip("addr add 192.168.78.3/24 dev uplink");
+    remote_node.host.netns.ip("route add default via 192.168.78.254");
     for netns in [&lan.a.host.netns, &lan.b.host.netns] {
         netns.ip("route add default via 192.168.77.254");
     }
     lan.api.put(NODES, api::node("node-c", "192.168.78.3", "10.244.3.0/24"));
-    far.start(&lan.api);
-    let (near_pod, far_pod) = (lan.a.pod("pod-a"), far.pod("pod-c"));
-    assert_eq!(near_pod.netns.call_all(far_pod.at(8080), &["pod-c"]), [near_pod.ip.to_string()]);
-    assert_eq!(far_pod.netns.call_all(near_pod.at(8080), &["pod-a"]), [far_pod.ip.to_string()]);
+    remote_node.start(&lan.api);
+    let (near_pod, far_pod) = (lan.a.pod("pod-a"), remote_node.pod("pod-c"));
+    assert_eq!(near_pod.netns.connect_until_all_reply(far_pod.addr(8080), &["pod-c"]), [near_pod.ip.to_string()]);
+    assert_eq!(far_pod.netns.connect_until_all_reply(near_pod.addr(8080), &["pod-a"]), [far_pod.ip.to_string()]);
     lan.api.put(
         SERVICES,
         service(
@@ -538,48 +558,51 @@ fn nodes_behind_a_router_are_reached_by_vxlan() {
         ),
     );
     lan.api.put(SLICES, slice("web", &[(&far_pod.ip.to_string(), "node-c")]));
-    assert_eq!(near_pod.netns.call_all(at("10.96.1.1:80"), &["pod-c"]), [near_pod.ip.to_string()]);
-    lan.a.host.netns.call_all(at("10.96.1.1:80"), &["pod-c"]);
-    lan.a.host.netns.call_all(far_pod.at(8080), &["pod-c"]);
-    lan.external.call_all(at("192.168.77.1:30090"), &["pod-c"]);
+    assert_eq!(
+        near_pod.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-c"]),
+        [near_pod.ip.to_string()]
+    );
+    lan.a.host.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-c"]);
+    lan.a.host.netns.connect_until_all_reply(far_pod.addr(8080), &["pod-c"]);
+    lan.external.connect_until_all_reply(socket_addr("192.168.77.1:30090"), &["pod-c"]);
 
     // A restarted agent keeps the VXLAN device.
     let vxlan = lan.a.names.vxlan.clone();
-    let shown = lan.a.host.netns.ip(&format!("-o link show {vxlan}"));
-    lan.a.with(|netdata| async move { netdata.stop().await });
+    let output = lan.a.host.netns.ip(&format!("-o link show {vxlan}"));
+    lan.a.with_netdata(|netdata| async move { netdata.stop().await });
     lan.a.netdata = None;
     lan.a.start(&lan.api);
-    near_pod.netns.call_all(far_pod.at(8080), &["pod-c"]);
-    let number = |shown: &str| shown.split(':').next().map(str::to_owned);
-    assert_eq!(number(&lan.a.host.netns.ip(&format!("-o link show {vxlan}"))), number(&shown));
+    near_pod.netns.connect_until_all_reply(far_pod.addr(8080), &["pod-c"]);
+    let number = |output: &str| output.split(':').next().map(str::to_owned);
+    assert_eq!(number(&lan.a.host.netns.ip(&format!("-o link show {vxlan}"))), number(&output));
 
-    near_pod.netns.download(&far_pod.netns, far_pod.at(7070));
+    near_pod.netns.download(&far_pod.netns, far_pod.addr(7070));
 
     // After a podCIDR change, the node and its new pods use the new addresses.
     lan.api.put(NODES, api::node("node-c", "192.168.78.3", "10.244.7.0/24"));
-    eventually("the device has the new address alone", || {
-        let shown = far.host.netns.ip("-4 -o addr show");
-        if shown.contains("10.244.7.1/32") && !shown.contains("10.244.3.") { Ok(()) } else { Err(shown) }
+    eventually("the device has only the new address", || {
+        let output = remote_node.host.netns.ip("-4 -o addr show");
+        if output.contains("10.244.7.1/32") && !output.contains("10.244.3.") { Ok(()) } else { Err(output) }
     });
-    let moved = far.pod("pod-d");
+    let moved = remote_node.pod("pod-d");
     assert!(moved.ip.to_string().starts_with("10.244.7."), "{}", moved.ip);
-    assert_eq!(near_pod.netns.call_all(moved.at(8080), &["pod-d"]), [near_pod.ip.to_string()]);
-    assert_eq!(moved.netns.call_all(near_pod.at(8080), &["pod-a"]), [moved.ip.to_string()]);
-    assert_eq!(far.host.netns.call_all(near_pod.at(8080), &["pod-a"]), ["10.244.7.1"]);
+    assert_eq!(near_pod.netns.connect_until_all_reply(moved.addr(8080), &["pod-d"]), [near_pod.ip.to_string()]);
+    assert_eq!(moved.netns.connect_until_all_reply(near_pod.addr(8080), &["pod-a"]), [moved.ip.to_string()]);
+    assert_eq!(remote_node.host.netns.connect_until_all_reply(near_pod.addr(8080), &["pod-a"]), ["10.244.7.1"]);
     lan.api.put(NODES, api::node("node-c", "192.168.78.3", "10.244.3.0/24"));
     eventually("the former address is back", || {
-        let shown = far.host.netns.ip("-4 -o addr show");
-        if shown.contains("10.244.3.1/32") && !shown.contains("10.244.7.") { Ok(()) } else { Err(shown) }
+        let output = remote_node.host.netns.ip("-4 -o addr show");
+        if output.contains("10.244.3.1/32") && !output.contains("10.244.7.") { Ok(()) } else { Err(output) }
     });
 
-    far.with(|netdata| async move { netdata.remove_all().await.unwrap() });
-    let rest = far.host.netns.ip("-br link");
-    assert!(!rest.contains("mk8"), "{rest}");
+    remote_node.with_netdata(|netdata| async move { netdata.remove_all().await.unwrap() });
+    let remaining = remote_node.host.netns.ip("-br link");
+    assert!(!remaining.contains("mk8"), "{remaining}");
     lan.api.delete(NODES, api::node("node-c", "192.168.78.3", "10.244.3.0/24"));
-    eventually("the tunnel goes", || {
-        let rest =
+    eventually("the tunnel is removed", || {
+        let remaining =
             lan.a.host.netns.ip(&format!("neigh show dev {vxlan}")) + &lan.a.host.netns.ip("route show proto 109");
-        if rest.contains("10.244.3.0") || rest.contains("192.168.78.3") { Err(rest) } else { Ok(()) }
+        if remaining.contains("10.244.3.0") || remaining.contains("192.168.78.3") { Err(remaining) } else { Ok(()) }
     });
     lan.a.netdata = None;
 }
@@ -596,18 +619,18 @@ fn host_ports_and_health_check_ports_work() {
         "hostIP": "192.168.77.1"}, {"containerPort": 8080, "hostPort": 82, "hostIP": "192.168.77.250"}]);
     lan.api.put(PODS, object(ports.clone(), "Running"));
     // Host ports preserve external client IPs, and work from nodes, remote pods and the pod itself.
-    assert_eq!(lan.external.call_all(at("192.168.77.1:80"), &["pod-a"]), ["192.168.77.9"]);
-    assert_eq!(lan.external.call_all(at("192.168.77.1:81"), &["pod-a"]), ["192.168.77.9"]);
+    assert_eq!(lan.external.connect_until_all_reply(socket_addr("192.168.77.1:80"), &["pod-a"]), ["192.168.77.9"]);
+    assert_eq!(lan.external.connect_until_all_reply(socket_addr("192.168.77.1:81"), &["pod-a"]), ["192.168.77.9"]);
     for netns in [&lan.a.host.netns, &lan.b.host.netns, &pod_b.netns, &pod_a.netns] {
-        netns.call_all(at("192.168.77.1:80"), &["pod-a"]);
+        netns.connect_until_all_reply(socket_addr("192.168.77.1:80"), &["pod-a"]);
     }
     // They do not apply to other hostIPs, other nodes or terminated pods.
-    assert!(lan.external.call(at("192.168.77.1:82")).is_err());
-    assert!(lan.external.call(at("192.168.77.2:80")).is_err());
+    assert!(lan.external.call(socket_addr("192.168.77.1:82")).is_err());
+    assert!(lan.external.call(socket_addr("192.168.77.2:80")).is_err());
     lan.api.put(PODS, object(ports, "Succeeded"));
-    eventually("the port is closed", || match lan.external.call(at("192.168.77.1:80")) {
+    eventually("the port is closed", || match lan.external.call(socket_addr("192.168.77.1:80")) {
         Err(_) => Ok(()),
-        Ok(answer) => Err(format!("{answer:?}")),
+        Ok(response) => Err(format!("{response:?}")),
     });
 
     // The health check node port reports local endpoints.
@@ -622,14 +645,14 @@ fn host_ports_and_health_check_ports_work() {
     lan.api.put(SLICES, slice("web", &[(&pod_a.ip.to_string(), "node-a")]));
     for (node, status, endpoints) in [("192.168.77.1", "200", 1), ("192.168.77.2", "503", 0)] {
         let expected = format!("\"localEndpoints\":{endpoints}");
-        eventually(&format!("{node} tells of {endpoints}"), || {
+        eventually(&format!("{node} reports {endpoints} local endpoints"), || {
             let text = lan.external.exec("curl", &format!("-s -m 2 -i http://{node}:30077/healthz")).text;
-            let good = text.starts_with(&format!("HTTP/1.1 {status} ")) && text.contains(&expected);
-            if good { Ok(()) } else { Err(text) }
+            let is_expected = text.starts_with(&format!("HTTP/1.1 {status} ")) && text.contains(&expected);
+            if is_expected { Ok(()) } else { Err(text) }
         });
     }
     lan.api.delete(SERVICES, service("web", json!({})));
-    eventually("the health check's port is closed", || match lan.external.call(at("192.168.77.1:30077")) {
+    eventually("the health check's port is closed", || match lan.external.call(socket_addr("192.168.77.1:30077")) {
         Err(ErrorKind::ConnectionRefused) => Ok(()),
         other => Err(format!("{other:?}")),
     });

@@ -21,7 +21,7 @@ use super::*;
 fn in_netns(test: impl AsyncFnOnce() + Send + 'static) {
     let netns = Netns::new("netlink");
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    netns.inside(move || runtime().block_on(test())).join().unwrap();
+    netns.spawn_inside(move || runtime().block_on(test())).join().unwrap();
 }
 
 fn send_datagram(to: SocketAddr) {
@@ -47,8 +47,8 @@ fn reads_set_and_named_counters() {
                 "
             );
             nft::apply_text(&script).await.unwrap();
-            (0..2).for_each(|_| send_datagram(at(to)));
-            assert_eq!(counters::set_counters(table, "seen").unwrap(), [((Protocol::Udp, at(to)), 2)]);
+            (0..2).for_each(|_| send_datagram(socket_addr(to)));
+            assert_eq!(counters::set_counters(table, "seen").unwrap(), [((Protocol::Udp, socket_addr(to)), 2)]);
             let named = counters::counters(AddressFamily::Ip(family), "test").unwrap();
             assert_eq!(named, [("total".to_owned(), 2)].into());
         }
@@ -71,7 +71,7 @@ fn deletes_only_stale_conntrack_entries() {
             ("127.0.0.1", socket2::Protocol::ICMPV4, [8, 0, 0xf7, 0xff, 0, 0, 0, 0]),
             ("[::1]", socket2::Protocol::ICMPV6, [128, 0, 0, 0, 0, 0, 0, 0]),
         ] {
-            let port = |port: u16| at(&format!("{ip}:{port}"));
+            let port = |port: u16| socket_addr(&format!("{ip}:{port}"));
             let ping = Socket::new(Domain::for_address(port(0)), Type::RAW, Some(icmp)).unwrap();
             ping.send_to(&echo_request, &port(0).into()).unwrap();
             let _listener = std::net::TcpListener::bind(port(80)).unwrap();

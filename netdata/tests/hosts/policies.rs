@@ -17,33 +17,41 @@ use super::*;
 const SIMULATED_ROUNDS: u64 = 20;
 
 /// Builds the peer EndpointSlices that the controller would write.
-fn slices(world: &PolicyScenario) -> Vec<Value> {
+fn slices(scenario: &PolicyScenario) -> Vec<Value> {
     let mut slices = Vec::new();
-    for policy in &world.policies {
+    for policy in &scenario.policies {
         let (meta, typed) = (&policy["metadata"], from_value::<NetworkPolicy>(policy.clone()).unwrap());
-        let own = meta["namespace"].as_str().unwrap();
+        let policy_namespace = meta["namespace"].as_str().unwrap();
         let owner = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "name": meta["name"],
             "uid": meta["uid"], "controller": true});
         for peer in peer_selectors(&typed) {
-            let is_meant = |party: &&PolicyPeer| {
-                let place = party.namespace.map(|namespace| (namespace, world.namespaces.get(namespace)));
-                place.is_some_and(|place| peer.matches(own, place, Some(&party.labels)))
+            let is_selected = |endpoint: &&PolicyPeer| {
+                let peer_namespace =
+                    endpoint.namespace.map(|namespace| (namespace, scenario.namespaces.get(namespace)));
+                peer_namespace.is_some_and(|peer_namespace| {
+                    peer.matches(policy_namespace, peer_namespace, Some(&endpoint.labels))
+                })
             };
-            let mut places = BTreeMap::<_, Vec<Value>>::new();
-            for party in world.peers.iter().filter(is_meant) {
-                let ports = party.ports.iter().filter(|port| peer.ports.contains(&(port.0, port.1)));
+            let mut endpoint_groups = BTreeMap::<_, Vec<Value>>::new();
+            for endpoint in scenario.peers.iter().filter(is_selected) {
+                let ports = endpoint.ports.iter().filter(|port| peer.ports.contains(&(port.0, port.1)));
                 let ports: Vec<_> = ports.copied().collect();
-                for ip in party.ips {
-                    places.entry((Family::of(ip), ports.clone())).or_default().push(json!({"addresses": [ip]}));
+                for ip in endpoint.ips {
+                    endpoint_groups
+                        .entry((Family::of(ip), ports.clone()))
+                        .or_default()
+                        .push(json!({"addresses": [ip]}));
                 }
             }
-            for (number, ((family, ports), endpoints)) in places.into_iter().enumerate() {
+            for (number, ((family, ports), endpoints)) in endpoint_groups.into_iter().enumerate() {
                 let port = |port: &(&str, &str, u16)| json!({"name": port.0, "protocol": port.1, "port": port.2});
                 let ports: Vec<Value> = ports.iter().map(port).collect();
                 let name = format!("{}-{}-{number}", meta["uid"].as_str().unwrap(), peer.peer);
-                slices.push(json!({"metadata": {"name": name, "namespace": own, "ownerReferences": [owner],
+                slices.push(
+                    json!({"metadata": {"name": name, "namespace": policy_namespace, "ownerReferences": [owner],
                         "labels": {PEER: peer.peer, MANAGED_BY: MANAGER}},
-                    "addressType": family.name(), "endpoints": endpoints, "ports": ports}));
+                    "addressType": family.name(), "endpoints": endpoints, "ports": ports}),
+                );
             }
         }
     }
@@ -51,16 +59,16 @@ fn slices(world: &PolicyScenario) -> Vec<Value> {
 }
 
 /// Builds the Pod objects, without status.
-fn pods(world: &PolicyScenario) -> Vec<Value> {
-    let pod = |party: &PolicyPeer| {
+fn pods(scenario: &PolicyScenario) -> Vec<Value> {
+    let pod = |endpoint: &PolicyPeer| {
         let port = |port: &(&str, &str, u16)| json!({"name": port.0, "protocol": port.1, "containerPort": port.2});
-        let ports: Vec<Value> = party.ports.iter().map(port).collect();
-        let (namespace, name) = (party.namespace?, party.name);
+        let ports: Vec<Value> = endpoint.ports.iter().map(port).collect();
+        let (namespace, name) = (endpoint.namespace?, endpoint.name);
         Some(json!({"metadata": {"name": name, "namespace": namespace, "uid": uid(namespace, name),
-                "labels": party.labels},
+                "labels": endpoint.labels},
             "spec": {"nodeName": format!("node-{name}"), "containers": [{"name": "c", "ports": ports}]}}))
     };
-    world.peers.iter().filter_map(pod).collect()
+    scenario.peers.iter().filter_map(pod).collect()
 }
 
 fn uid(namespace: &str, name: &str) -> String {
@@ -79,22 +87,25 @@ fn rules_match_network_policy_model() {
     let ips: Vec<[IpAddr; 2]> = ips.map(|ips| ips.map(|ip| ip.parse().unwrap())).collect();
     let names = Names::new("0000000a");
     for seed in seeds(SIMULATED_ROUNDS) {
-        let world = PolicyScenario::new(seed, &ips);
-        let (policies, slices, pods) = (typed(&world.policies), typed(&slices(&world)), typed(&pods(&world)));
-        let scripts = [(0, Family::V4), (1, Family::V6)].map(|(place, family)| {
-            let member = |(party, pod): (usize, &Arc<_>)| LocalPod { ip: world.ip(party, place), pod: Arc::clone(pod) };
+        let scenario = PolicyScenario::new(seed, &ips);
+        let (policies, slices, pods) = (typed(&scenario.policies), typed(&slices(&scenario)), typed(&pods(&scenario)));
+        let scripts = [(0, Family::V4), (1, Family::V6)].map(|(family_index, family)| {
+            let member = |(endpoint, pod): (usize, &Arc<_>)| LocalPod {
+                ip: scenario.ip(endpoint, family_index),
+                pod: Arc::clone(pod),
+            };
             let members: Vec<LocalPod> = pods.iter().enumerate().map(member).collect();
             compile::compile(&names, netdata::podnet::cni::NetworkMode::Bridge, family, &members, &policies, &slices)
                 .script
         });
         let rules = scripts.each_ref().map(|script| Rules::read(script));
-        for call in world.calls() {
-            let (from, to) = (world.ip(call.from, call.family), world.ip(call.to, call.family));
+        for call in scenario.connections() {
+            let (from, to) = (scenario.ip(call.from, call.family), scenario.ip(call.to, call.family));
             let protocol = if call.protocol == "TCP" { "tcp" } else { "udp" };
-            let is_allowed = rules[call.family].pass(&Packet { from, to, protocol, port: call.port });
-            let wanted = allows(&world, &call);
-            let details = || [world.describe(&call), world.reproduction(), scripts.concat()].join("\n");
-            assert!(is_allowed == wanted, "allowed is {is_allowed}, expected {wanted}: {}", details());
+            let is_allowed = rules[call.family].allows_packet(&Packet { from, to, protocol, port: call.port });
+            let expected = allows(&scenario, &call);
+            let details = || [scenario.describe(&call), scenario.reproduction(), scripts.concat()].join("\n");
+            assert!(is_allowed == expected, "allowed is {is_allowed}, expected {expected}: {}", details());
         }
     }
 }

@@ -9,17 +9,18 @@ use shared::load_balancer::FROM_POOL;
 
 use super::*;
 
-const OWN: [&str; 2] = ["192.168.77.240", "fd77::240"];
+const POOL_IPS: [&str; 2] = ["192.168.77.240", "fd77::240"];
 
 /// A service with these addresses from the pool.
-fn balanced(name: &str, number: u16, ips: &[&str]) -> Value {
-    let inside = [format!("10.96.{}.{}", 1 + number / 200, number % 200), format!("fd00:10:96::1{number:03}")];
-    let mut balanced = service(name, json!({"type": "LoadBalancer", "clusterIP": inside[0], "clusterIPs": inside}));
-    let mark = json!({"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": ips.join(","),
+fn load_balancer(name: &str, number: u16, ips: &[&str]) -> Value {
+    let cluster_ips = [format!("10.96.{}.{}", 1 + number / 200, number % 200), format!("fd00:10:96::1{number:03}")];
+    let mut load_balancer =
+        service(name, json!({"type": "LoadBalancer", "clusterIP": cluster_ips[0], "clusterIPs": cluster_ips}));
+    let condition = json!({"type": FROM_POOL, "status": "True", "reason": "Allocated", "message": ips.join(","),
         "lastTransitionTime": "2026-01-01T00:00:00Z"});
     let ingress: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip})).collect();
-    balanced["status"] = json!({"loadBalancer": {"ingress": ingress}, "conditions": [mark]});
-    balanced
+    load_balancer["status"] = json!({"loadBalancer": {"ingress": ingress}, "conditions": [condition]});
+    load_balancer
 }
 
 fn make_ready(lan: &Lan, node: &Node, number: u8) {
@@ -28,14 +29,14 @@ fn make_ready(lan: &Lan, node: &Node, number: u8) {
     lan.api.put(NODES, object);
 }
 
-/// Waits until the numbers of IPs that the nodes hold satisfy `wanted`.
-fn wait_for_holders(lan: &Lan, wanted: impl Fn(usize, usize) -> bool) {
+/// Waits until the numbers of IPs that the nodes hold satisfy `is_expected`.
+fn wait_for_holders(lan: &Lan, is_expected: impl Fn(usize, usize) -> bool) {
     let count = |node: &Node| {
-        let metrics = node.with(|netdata| async move { netdata.metrics().await });
+        let metrics = node.with_netdata(|netdata| async move { netdata.metrics().await });
         metrics.matches("\nminik8s_load_balancer_announced{").count()
     };
     eventually("addresses are held", || match (count(&lan.a), count(&lan.b)) {
-        (a, b) if wanted(a, b) => Ok(()),
+        (a, b) if is_expected(a, b) => Ok(()),
         other => Err(format!("{other:?}")),
     });
 }
@@ -47,56 +48,60 @@ fn packet_sockets(node: &Node) -> usize {
 #[test]
 fn one_node_announces_each_pool_ip() {
     let lan = Lan::of(&[Family::V4, Family::V6]);
-    let (pod, own) = (Netns::new("pod"), OWN.map(|ip| ip.parse::<IpAddr>().unwrap()));
+    let (pod, pool_ips) = (Netns::new("pod"), POOL_IPS.map(|ip| ip.parse::<IpAddr>().unwrap()));
     for ip in lan.b.attach_all(&pod, "pod").iter() {
         pod.serve_at("pod", (ip, 8080).into());
         lan.api.put(SLICES, slice("web", &[(&ip.to_string(), "node-b")]));
     }
     assert_eq!(packet_sockets(&lan.a), 0);
     make_ready(&lan, &lan.a, 1);
-    lan.api.put(SERVICES, balanced("web", 1, &OWN));
+    lan.api.put(SERVICES, load_balancer("web", 1, &POOL_IPS));
     // An `externalIPs` claim cannot steal another Service's pool IP.
-    lan.api.put(SERVICES, service("thief", json!({"clusterIP": "10.96.1.2", "externalIPs": [OWN[0]]})));
-    lan.a.host.netns.serve_at("host", at("[::]:22"));
-    for (ip, holder) in own.into_iter().zip(["192.168.77.1", "fd77::1"]) {
-        assert_eq!(lan.external.call_all((ip, 80), &["pod"]), [holder]);
-        lan.b.host.netns.call_all((ip, 80), &["pod"]);
+    lan.api.put(SERVICES, service("thief", json!({"clusterIP": "10.96.1.2", "externalIPs": [POOL_IPS[0]]})));
+    lan.a.host.netns.serve_at("host", socket_addr("[::]:22"));
+    for (ip, holder) in pool_ips.into_iter().zip(["192.168.77.1", "fd77::1"]) {
+        assert_eq!(lan.external.connect_until_all_reply((ip, 80), &["pod"]), [holder]);
+        lan.b.host.netns.connect_until_all_reply((ip, 80), &["pod"]);
         for caller in [&lan.external, &lan.a.host.netns] {
             assert_eq!(caller.call((ip, 22)), Err(ErrorKind::ConnectionRefused), "{} {ip}", caller.name);
         }
     }
     let trace = |node: &Node, port| {
-        let (from, to) = ("192.168.77.9".parse().ok(), Target::Address(own[0]));
-        node.with(|netdata| async move {
+        let (from, to) = ("192.168.77.9".parse().ok(), Target::Address(pool_ips[0]));
+        node.with_netdata(|netdata| async move {
             netdata.trace(TraceRequest { from, to, port, protocol: Protocol::Tcp }).await.unwrap()
         })
     };
     assert_eq!(trace(&lan.b, 80).lines, ["node node-a announces 192.168.77.240"]);
-    assert_eq!(trace(&lan.a, 22).wrong.unwrap(), "service default/web has no port 22/tcp: it has 80/tcp, 80/udp");
+    assert_eq!(trace(&lan.a, 22).failure.unwrap(), "service default/web has no port 22/tcp: it has 80/tcp, 80/udp");
 
     // The holder's link goes down. The client has cached its MAC and needs a gratuitous ARP.
     make_ready(&lan, &lan.b, 2);
     lan._switch.ip("link set p1 down");
     wait_for_holders(&lan, |a, b| (a, b) == (0, 2));
-    let hardware = lan.b.host.netns.ip("-br link show uplink").split_whitespace().nth(2).unwrap().to_owned();
-    for (ip, caller) in own.into_iter().zip(["192.168.77.9", "fd77::9"]) {
-        eventually("the caller is told", || match lan.external.ip(&format!("neigh show {ip}")) {
-            known if known.contains(&hardware) => Ok(()),
-            known => Err(known),
+    let mac = lan.b.host.netns.ip("-br link show uplink").split_whitespace().nth(2).unwrap().to_owned();
+    for (ip, caller) in pool_ips.into_iter().zip(["192.168.77.9", "fd77::9"]) {
+        eventually("the client learns the new MAC", || match lan.external.ip(&format!("neigh show {ip}")) {
+            entry if entry.contains(&mac) => Ok(()),
+            entry => Err(entry),
         });
-        assert_eq!(lan.external.call_all((ip, 80), &["pod"]), [caller]);
+        assert_eq!(lan.external.connect_until_all_reply((ip, 80), &["pod"]), [caller]);
     }
 
     // During a partition each node holds all IPs; afterwards they share them.
     lan._switch.ip("link set p1 nomaster up");
-    let many: Vec<Value> = (3..303).map(|n| balanced(&format!("s{n}"), n, &[&format!("fd77::1:{n}")])).collect();
+    let many: Vec<Value> = (3..303).map(|n| load_balancer(&format!("s{n}"), n, &[&format!("fd77::1:{n}")])).collect();
     many.iter().for_each(|service| lan.api.put(SERVICES, service.clone()));
     wait_for_holders(&lan, |a, b| (a, b) == (302, 302));
     lan._switch.ip("link set p1 master br0");
     wait_for_holders(&lan, |a, b| a + b == 302 && a.min(b) > 100);
-    assert_eq!(lan.external.call(at("[fd77::1:302]:80")), Err(ErrorKind::ConnectionRefused), "it has no endpoints");
+    assert_eq!(
+        lan.external.call(socket_addr("[fd77::1:302]:80")),
+        Err(ErrorKind::ConnectionRefused),
+        "it has no endpoints"
+    );
 
-    many.into_iter().chain([balanced("web", 1, &OWN)]).for_each(|service| lan.api.delete(SERVICES, service));
+    many.into_iter().chain([load_balancer("web", 1, &POOL_IPS)]).for_each(|service| lan.api.delete(SERVICES, service));
     eventually("nothing is left", || {
         let groups = lan.a.host.netns.ip("-6 maddr show dev uplink");
         match packet_sockets(&lan.a) + packet_sockets(&lan.b) {

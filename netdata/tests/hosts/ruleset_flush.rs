@@ -9,20 +9,20 @@ fn stale_udp_flow_is_deleted_after_rejected_change() {
     let (client, first, second) = (lan.a.pod("client"), lan.b.pod("first"), lan.b.pod("second"));
     lan.api.put(SERVICES, service("dgram", json!({"clusterIP": "10.96.2.4"})));
     lan.api.put(SLICES, slice("dgram", &[(&first.ip.to_string(), "node-b")]));
-    let (ask, answered) = udp_client(&client.netns, at("10.96.2.4:80"));
-    ask.send("first").unwrap();
-    answered.recv_timeout(TEST_TIMEOUT * 2).unwrap();
+    let (expect_server, replied) = udp_client(&client.netns, socket_addr("10.96.2.4:80"));
+    expect_server.send("first").unwrap();
+    replied.recv_timeout(TEST_TIMEOUT * 2).unwrap();
     lan.a.host.netns.exec("nft", "flush ruleset");
     lan.api.put(SLICES, slice("dgram", &[(&second.ip.to_string(), "node-b")]));
-    ask.send("second").unwrap();
-    answered.recv_timeout(TEST_TIMEOUT * 2).unwrap();
+    expect_server.send("second").unwrap();
+    replied.recv_timeout(TEST_TIMEOUT * 2).unwrap();
 }
 
 /// Without waiting for the periodic check or for another change.
 #[test]
 fn flushed_rules_are_restored_immediately() {
     let lan = Lan::new();
-    let (client, web, shy) = (lan.a.pod("client"), lan.b.pod("web"), lan.a.pod("shy"));
+    let (client, web, isolated) = (lan.a.pod("client"), lan.b.pod("web"), lan.a.pod("shy"));
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SLICES, slice("web", &[(&web.ip.to_string(), "node-b")]));
     lan.api.put(
@@ -33,17 +33,17 @@ fn flushed_rules_are_restored_immediately() {
     let policy = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
     lan.api
         .put(api::POLICIES, json!({"metadata": {"name": "shy", "namespace": "default", "uid": "p"}, "spec": policy}));
-    let all_hold = || {
-        client.netns.call_all(at("10.96.1.1:80"), &["web"]);
-        eventually("the policy holds", || match client.netns.call(shy.at(8080)) {
+    let assert_rules_apply = || {
+        client.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["web"]);
+        eventually("the policy is enforced", || match client.netns.call(isolated.addr(8080)) {
             Err(ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(()),
             other => Err(format!("{other:?}")),
         });
     };
-    all_hold();
+    assert_rules_apply();
     for _ in 0..3 {
         lan.a.host.netns.exec("nft", "flush ruleset");
-        all_hold();
+        assert_rules_apply();
     }
 }
 
@@ -54,10 +54,10 @@ fn service_traffic_resumes_after_ruleset_flush() {
     let (client, web) = (lan.a.pod("client"), lan.b.pod("web"));
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SLICES, slice("web", &[(&web.ip.to_string(), "node-b")]));
-    let to = at("10.96.1.1:80");
-    client.netns.call_all(to, &["web"]);
+    let to = socket_addr("10.96.1.1:80");
+    client.netns.connect_until_all_reply(to, &["web"]);
     let connect =
-        || client.netns.inside(move || TcpStream::connect_timeout(&to, TEST_TIMEOUT).map(drop)).join().unwrap();
+        || client.netns.spawn_inside(move || TcpStream::connect_timeout(&to, TEST_TIMEOUT).map(drop)).join().unwrap();
     lan.a.host.netns.exec("nft", "flush ruleset");
     connect().unwrap();
     // A change that finds the table missing also restores it.
@@ -82,6 +82,6 @@ fn unwritable_marker_does_not_cause_table_replacement() {
     });
     api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     api.put(SLICES, slice("web", &[(&pod.ip.to_string(), "node-a")]));
-    node.host.netns.call_all(at("10.96.1.1:80"), &["pod-a"]);
+    node.host.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a"]);
     assert_eq!(tables(&node), table);
 }

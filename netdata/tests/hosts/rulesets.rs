@@ -27,7 +27,7 @@ fn blocks(host: &Host, table: Table<'_>) -> BTreeSet<Vec<String>> {
         let mut lines: Vec<String> = if block.trim_start().starts_with("chain") {
             block.lines().map(|line| line.trim().to_owned()).collect()
         } else {
-            block.split(['\n', ',', '=', '{', '}']).map(|piece| piece.trim().to_owned()).collect()
+            block.split(['\n', ',', '=', '{', '}']).map(|part| part.trim().to_owned()).collect()
         };
         lines.retain(|line| !line.is_empty() && line != "}");
         if !block.trim_start().starts_with("chain") {
@@ -46,28 +46,28 @@ fn steps(family: Family) -> Vec<(&'static str, Rules)> {
     };
     let (pods, services): (Cidr, Cidr) = (pods.parse().unwrap(), services.parse().unwrap());
     let to = |n: u32| SocketAddr::new(pods.nth(n).unwrap(), 8080);
-    let spread = |all: &[u32]| FrontendAction::Balance(all.iter().map(|n| to(*n)).collect());
-    let special = |all: &[u32], affinity_seconds, sources: &[&str]| {
+    let balance = |endpoints: &[u32]| FrontendAction::Balance(endpoints.iter().map(|n| to(*n)).collect());
+    let dedicated = |endpoints: &[u32], affinity_seconds, sources: &[&str]| {
         let sources = sources.iter().map(|source| source.parse().unwrap()).collect();
         FrontendAction::Dedicated(Dedicated {
-            endpoints: all.iter().map(|n| to(*n)).collect(),
+            endpoints: endpoints.iter().map(|n| to(*n)).collect(),
             affinity_seconds,
             sources,
         })
     };
     let rules = |vip: FrontendAction, outside: FrontendAction, node: FrontendAction, local: &[u32]| {
         let ip = services.nth(1).unwrap();
-        let at = |kind, protocol| match kind {
+        let frontend = |kind, protocol| match kind {
             FrontendKind::Vip | FrontendKind::VipOutside => Frontend { kind, ip, protocol, port: 80 },
             FrontendKind::Node | FrontendKind::NodeOutside => {
                 Frontend { kind, ip: family.unspecified(), protocol, port: 30080 }
             }
         };
         let frontends = [
-            (at(FrontendKind::Vip, Protocol::Tcp), vip),
-            (at(FrontendKind::VipOutside, Protocol::Udp), outside),
-            (at(FrontendKind::Node, Protocol::Sctp), node.clone()),
-            (at(FrontendKind::NodeOutside, Protocol::Tcp), node),
+            (frontend(FrontendKind::Vip, Protocol::Tcp), vip),
+            (frontend(FrontendKind::VipOutside, Protocol::Udp), outside),
+            (frontend(FrontendKind::Node, Protocol::Sctp), node.clone()),
+            (frontend(FrontendKind::NodeOutside, Protocol::Tcp), node),
         ];
         Rules {
             frontends: frontends.into(),
@@ -81,19 +81,19 @@ fn steps(family: Family) -> Vec<(&'static str, Rules)> {
         Family::V6 => [&["fd00::/8", "2001:db8::1/128"], &["::/0"], &["2001:db8:1::/48"]],
     };
     vec![
-        ("wide", rules(spread(&[1, 2, 3]), spread(&[1]), spread(&[1, 2]), &[1, 2])),
-        ("one replaced", rules(spread(&[1, 9, 3]), spread(&[2]), spread(&[1, 4]), &[2, 3])),
-        ("fewer", rules(spread(&[9]), FrontendAction::Drop, FrontendAction::Reject, &[])),
+        ("wide", rules(balance(&[1, 2, 3]), balance(&[1]), balance(&[1, 2]), &[1, 2])),
+        ("one replaced", rules(balance(&[1, 9, 3]), balance(&[2]), balance(&[1, 4]), &[2, 3])),
+        ("fewer", rules(balance(&[9]), FrontendAction::Drop, FrontendAction::Reject, &[])),
         (
             "affinity",
-            rules(special(&[1, 2], Some(10_800), &[]), special(&[1], Some(5), &[]), FrontendAction::Drop, &[1]),
+            rules(dedicated(&[1, 2], Some(10_800), &[]), dedicated(&[1], Some(5), &[]), FrontendAction::Drop, &[1]),
         ),
         (
             "sources",
             rules(
-                special(&[1, 2, 3], None, sources[0]),
-                special(&[3], None, sources[1]),
-                special(&[4, 5], Some(5), sources[2]),
+                dedicated(&[1, 2, 3], None, sources[0]),
+                dedicated(&[3], None, sources[1]),
+                dedicated(&[4, 5], Some(5), sources[2]),
                 &[4],
             ),
         ),
@@ -112,44 +112,44 @@ fn json_updates_match_full_text_table() {
             cluster_cidr: pods.parse().unwrap(),
             service_cidr: services,
             cluster_dns: services.nth(10).unwrap(),
-            wiring: netdata::podnet::cni::NetworkMode::Bridge,
+            network_mode: netdata::podnet::cni::NetworkMode::Bridge,
         };
         assert_matches_full_table(family, &base);
     }
 }
 
 fn assert_matches_full_table(family: Family, base: &BaseChains) {
-    let (changed, replaced) = (Host::new("changed"), Host::new("replaced"));
+    let (incremental, replaced) = (Host::new("changed"), Host::new("replaced"));
     let table = Table { family, name: "minik8s-0000000a" };
     let mut ruleset = Ruleset::default();
-    let whole = |host: &Host, ruleset: &Ruleset| {
+    let replace_table = |host: &Host, ruleset: &Ruleset| {
         let script: String = base_chains::replace(base, LegacyTable::Absent, ruleset).collect();
-        host.on(async move { nft::apply_text(&script).await }).unwrap();
+        host.block_on(async move { nft::apply_text(&script).await }).unwrap();
     };
-    whole(&changed, &ruleset);
-    let number = changed.netns.exec("nft", "-j list tables");
+    replace_table(&incremental, &ruleset);
+    let tables_before = incremental.netns.exec("nft", "-j list tables");
     let key = || Owner::Service(Key::new("default", "web"));
     let mut as_text = Vec::new();
-    let steps = steps(family).into_iter().map(|(what, rules)| (what, Some(rules))).chain([("gone", None)]);
-    for (what, rules) in steps {
+    let steps = steps(family).into_iter().map(|(step, rules)| (step, Some(rules))).chain([("gone", None)]);
+    for (step, rules) in steps {
         let change: [(Table<'_>, Batch); 1] = [(table, ruleset.apply([(key(), rules)]).batch)];
         if json::encode(&change).is_none() {
-            as_text.push(what);
+            as_text.push(step);
         }
-        changed.on(async move { nft::apply(&change).await }).unwrap_or_else(|e| panic!("{what}: {e}"));
-        whole(&replaced, &ruleset);
-        assert_eq!(blocks(&changed, table), blocks(&replaced, table), "{what}");
+        incremental.block_on(async move { nft::apply(&change).await }).unwrap_or_else(|e| panic!("{step}: {e}"));
+        replace_table(&replaced, &ruleset);
+        assert_eq!(blocks(&incremental, table), blocks(&replaced, table), "{step}");
     }
-    assert_eq!(as_text, ["wide"], "only what declares a map is text");
-    assert_eq!(changed.netns.exec("nft", "-j list tables"), number);
+    assert_eq!(as_text, ["wide"], "only batches that declare a map use the text syntax");
+    assert_eq!(incremental.netns.exec("nft", "-j list tables"), tables_before);
 
     // nft's error text is preserved.
     let change = [(table, ruleset.apply([(key(), Some(self::steps(family).remove(2).1))]).batch)];
-    changed.netns.exec("nft", &format!("delete table {table}"));
-    let error = changed.on(async move { nft::apply(&change).await }).unwrap_err().to_string();
+    incremental.netns.exec("nft", &format!("delete table {table}"));
+    let error = incremental.block_on(async move { nft::apply(&change).await }).unwrap_err().to_string();
     assert!(error.contains("No such file or directory"), "{error}");
 
-    let gone = async move { nft::apply_typed(&json::delete_table(json::nf_family(family), table.name)).await };
-    changed.on(gone).unwrap();
-    assert_eq!(changed.netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
+    let delete_table = async move { nft::apply_typed(&json::delete_table(json::nf_family(family), table.name)).await };
+    incremental.block_on(delete_table).unwrap();
+    assert_eq!(incremental.netns.exec("nft", "list ruleset"), Output { success: true, text: String::new() });
 }

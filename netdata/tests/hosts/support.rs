@@ -43,9 +43,9 @@ pub struct Netns {
 }
 
 impl Netns {
-    pub fn new(what: &str) -> Netns {
+    pub fn new(label: &str) -> Netns {
         assert!(nix::unistd::geteuid().is_root(), "these tests make network namespaces, for which they must be root");
-        let name = format!("mk8st-{}-{}-{what}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let name = format!("mk8st-{}-{}-{label}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         run("ip", &["netns", "add", &name]);
         let netns = Netns { name };
         netns.ip("link set lo up");
@@ -71,7 +71,7 @@ impl Netns {
     }
 
     /// Runs a function on a thread that is in this namespace.
-    pub fn inside<T: Send + 'static>(&self, f: impl FnOnce() -> T + Send + 'static) -> thread::JoinHandle<T> {
+    pub fn spawn_inside<T: Send + 'static>(&self, f: impl FnOnce() -> T + Send + 'static) -> thread::JoinHandle<T> {
         let path = self.path();
         thread::spawn(move || {
             setns(File::open(path).unwrap(), CloneFlags::CLONE_NEWNET).unwrap();
@@ -84,17 +84,17 @@ impl Netns {
         self.serve_at(name, (Ipv4Addr::UNSPECIFIED, port).into());
     }
 
-    pub fn serve_at(&self, name: &str, at: SocketAddr) {
+    pub fn serve_at(&self, name: &str, address: SocketAddr) {
         let (name, (ready, wait)) = (name.to_owned(), mpsc::channel());
-        self.inside(move || {
-            let tcp = TcpListener::bind(at).unwrap();
-            let udp = UdpSocket::bind(at).unwrap();
+        self.spawn_inside(move || {
+            let tcp = TcpListener::bind(address).unwrap();
+            let udp = UdpSocket::bind(address).unwrap();
             ready.send(()).unwrap();
-            let own = name.clone();
+            let udp_name = name.clone();
             thread::spawn(move || {
                 let mut buffer = [0; 64];
                 while let Ok((_, from)) = udp.recv_from(&mut buffer) {
-                    let _ = udp.send_to(format!("{own} {}", from.ip()).as_bytes(), from);
+                    let _ = udp.send_to(format!("{udp_name} {}", from.ip()).as_bytes(), from);
                 }
             });
             while let Ok((mut stream, from)) = tcp.accept() {
@@ -114,7 +114,7 @@ impl Netns {
             stream.read_to_string(&mut text)?;
             Ok(text)
         };
-        let text = self.inside(call).join().unwrap().map_err(|e| e.kind())?;
+        let text = self.spawn_inside(call).join().unwrap().map_err(|e| e.kind())?;
         // Other servers reply differently or close the connection.
         let (name, from) = text.split_once(' ').ok_or(std::io::ErrorKind::UnexpectedEof)?;
         Ok((name.to_owned(), from.to_owned()))
@@ -124,34 +124,34 @@ impl Netns {
     pub fn download(&self, server: &Netns, to: SocketAddr) {
         const DOWNLOAD_BYTES: usize = 4 << 20;
         let (ready, wait) = mpsc::channel();
-        let server = server.inside(move || {
+        let server = server.spawn_inside(move || {
             let listener = TcpListener::bind(to).unwrap();
             ready.send(()).unwrap();
             let (mut stream, _) = listener.accept().unwrap();
             stream.write_all(&vec![7; DOWNLOAD_BYTES]).unwrap();
         });
         wait.recv_timeout(TEST_TIMEOUT).unwrap();
-        let received = self.inside(move || {
+        let received = self.spawn_inside(move || {
             let mut stream = eventually("the server is reached", || {
                 TcpStream::connect_timeout(&to, DROP_TIMEOUT).map_err(|e| format!("{to}: {e}"))
             });
             stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-            let mut all = Vec::new();
-            let end = stream.read_to_end(&mut all);
-            (all.len(), end.map_err(|e| format!("{to}: {e}")))
+            let mut bytes = Vec::new();
+            let result = stream.read_to_end(&mut bytes);
+            (bytes.len(), result.map_err(|e| format!("{to}: {e}")))
         });
         assert_eq!(received.join().unwrap(), (DOWNLOAD_BYTES, Ok(DOWNLOAD_BYTES)));
         server.join().unwrap();
     }
 
     /// Connects until each named server has replied. Returns the client address that each saw.
-    pub fn call_all(&self, to: impl Into<SocketAddr>, names: &[&str]) -> Vec<String> {
+    pub fn connect_until_all_reply(&self, to: impl Into<SocketAddr>, names: &[&str]) -> Vec<String> {
         let to = to.into();
         names
             .iter()
             .map(|name| {
                 eventually(&format!("{name} answers {} at {to}", self.name), || match self.call(to) {
-                    Ok((who, from)) if who == *name => Ok(from),
+                    Ok((server_name, from)) if server_name == *name => Ok(from),
                     other => Err(format!("{other:?}")),
                 })
             })
@@ -175,12 +175,12 @@ impl Host {
     pub fn new(name: &str) -> Host {
         let netns = Netns::new(name);
         let build = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let runtime = netns.inside(build).join().unwrap();
+        let runtime = netns.spawn_inside(build).join().unwrap();
         Host { netns, runtime: Some(runtime) }
     }
 
     /// Runs a future on this host.
-    pub fn on<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
+    pub fn block_on<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         let (send, receive) = mpsc::channel();
         self.runtime.as_ref().unwrap().spawn(async move {
             let _ = send.send(future.await);
@@ -212,12 +212,14 @@ pub fn run(program: &str, args: &[&str]) -> String {
 }
 
 /// Retries until success, and panics with the last failure on timeout.
-pub fn eventually<T>(what: &str, mut f: impl FnMut() -> Result<T, String>) -> T {
+pub fn eventually<T>(description: &str, mut f: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         match f() {
             Ok(value) => return value,
-            Err(last) if Instant::now() > deadline => panic!("{what}: not within {TEST_TIMEOUT:?}; last: {last}"),
+            Err(last) if Instant::now() > deadline => {
+                panic!("{description}: not within {TEST_TIMEOUT:?}; last: {last}")
+            }
             Err(_) => thread::sleep(Duration::from_millis(10)),
         }
     }

@@ -10,12 +10,12 @@ use super::*;
 
 fn trace(node: &Node, from: Ipv4Addr, to: Target, port: u16) -> TraceResult {
     let request = TraceRequest { from: Some(IpAddr::from(from).into()), to, port, protocol: Protocol::Tcp };
-    node.with(|netdata| async move { netdata.trace(request).await.unwrap() })
+    node.with_netdata(|netdata| async move { netdata.trace(request).await.unwrap() })
 }
 
 /// Returns a metric's value, or zero if it is absent.
 fn metric(node: &Node, name: &str) -> f64 {
-    let text = node.with(|netdata| async move { netdata.metrics().await });
+    let text = node.with_netdata(|netdata| async move { netdata.metrics().await });
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     line.unwrap_or_default()
 }
@@ -27,17 +27,17 @@ fn trace_and_metrics_match_real_traffic() {
     lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
     lan.api.put(SERVICES, service("none", json!({"clusterIP": "10.96.1.2"})));
     lan.api.put(SLICES, slice("web", &[(&web.ip.to_string(), "node-b")]));
-    client.netns.call_all(at("10.96.1.1:80"), &["web"]);
+    client.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["web"]);
     for to in ["10.96.1.2:80", "10.96.1.1:81"] {
-        eventually("it is refused", || match client.netns.call(at(to)) {
+        eventually("it is refused", || match client.netns.call(socket_addr(to)) {
             Err(ErrorKind::ConnectionRefused) => Ok(()),
             other => Err(format!("{to}: {other:?}")),
         });
     }
-    let of = |service: &str| format!("{{namespace=\"default\",service=\"{service}\"");
+    let labels_of = |service: &str| format!("{{namespace=\"default\",service=\"{service}\"");
     for name in [
-        format!("minik8s_service_connections_total{}}}", of("web")),
-        format!("minik8s_service_refused_packets_total{},reason=\"no_endpoints\"}}", of("none")),
+        format!("minik8s_service_connections_total{}}}", labels_of("web")),
+        format!("minik8s_service_refused_packets_total{},reason=\"no_endpoints\"}}", labels_of("none")),
         "minik8s_network_dropped_packets_total{reason=\"no_such_service\"}".to_owned(),
         "kubeproxy_sync_proxy_rules_duration_seconds_count".to_owned(),
     ] {
@@ -45,11 +45,12 @@ fn trace_and_metrics_match_real_traffic() {
     }
 
     let result = trace(&lan.a, client.ip, Target::Service(Key::new("default", "web")), 80);
-    let onward = Onward { node: "node-b".to_owned(), from: client.ip.into(), to: web.at(8080) };
-    assert_eq!((result.wrong, result.onward), (None, vec![onward]), "{:?}", result.lines);
-    let there = |port| trace(&lan.b, client.ip, Target::Address(web.ip.into()), port).wrong.unwrap_or_default();
-    assert_eq!(there(8080), "");
-    assert!(there(9).ends_with("no process is listening"), "{}", there(9));
+    let onward = Onward { node: "node-b".to_owned(), from: client.ip.into(), to: web.addr(8080) };
+    assert_eq!((result.failure, result.next_nodes), (None, vec![onward]), "{:?}", result.lines);
+    let failure_on_port =
+        |port| trace(&lan.b, client.ip, Target::Address(web.ip.into()), port).failure.unwrap_or_default();
+    assert_eq!(failure_on_port(8080), "");
+    assert!(failure_on_port(9).ends_with("no process is listening"), "{}", failure_on_port(9));
 
     // A deny-all policy, then a second one. Counters survive the table replacement.
     lan.api.put(
@@ -57,30 +58,30 @@ fn trace_and_metrics_match_real_traffic() {
         json!({"metadata": {"name": "web", "namespace": "default", "uid": "web"}, "spec": {
         "nodeName": "node-b", "containers": []}}),
     );
-    let shy = |name: &str| {
+    let deny_all = |name: &str| {
         json!({"metadata": {"name": name, "namespace": "default", "uid": name}, "spec": {
             "podSelector": {}, "policyTypes": ["Ingress"], "ingress": []}})
     };
-    lan.api.put(api::POLICIES, shy("shy"));
-    eventually("the policy holds", || match client.netns.call(web.at(8080)) {
+    lan.api.put(api::POLICIES, deny_all("shy"));
+    eventually("the policy is enforced", || match client.netns.call(web.addr(8080)) {
         Err(ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    let wrong = there(8080);
-    assert!(wrong.ends_with("no rule of network policy default/shy allows it in"), "{wrong}");
+    let failure = failure_on_port(8080);
+    assert!(failure.ends_with("no rule of network policy default/shy allows it in"), "{failure}");
     let dropped = |policy: &str| {
         let labels = format!("{{namespace=\"default\",policy=\"{policy}\",direction=\"ingress\"}}");
         metric(&lan.b, &format!("minik8s_network_policy_dropped_packets_total{labels}"))
     };
     let before = dropped("shy");
     assert!(before > 0.0);
-    lan.api.put(api::POLICIES, shy("other"));
-    eventually("both hold", || match there(8080) {
-        wrong if wrong.contains("default/other, default/shy") => Ok(()),
-        wrong => Err(wrong),
+    lan.api.put(api::POLICIES, deny_all("other"));
+    eventually("both policies are enforced", || match failure_on_port(8080) {
+        failure if failure.contains("default/other, default/shy") => Ok(()),
+        failure => Err(failure),
     });
-    let other = eventually("the other one counts too", || {
-        assert!(client.netns.call(web.at(8080)).is_err());
+    let other = eventually("the second policy counts drops too", || {
+        assert!(client.netns.call(web.addr(8080)).is_err());
         Some(dropped("other")).filter(|count| *count > 0.0).ok_or_else(String::new)
     });
     assert!(dropped("shy") >= before + other, "{before} {other} {}", dropped("shy"));

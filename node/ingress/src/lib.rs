@@ -55,7 +55,7 @@ use shared::{
 };
 use telemetry::access_log::AccessLog;
 
-pub const WITHIN: Duration = CONTROLLER_STALL_TIMEOUT;
+pub const STALL_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 
 /// Batches changes, since each one rebuilds the whole table.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -93,13 +93,13 @@ async fn serve_and_close(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) {
     let log = settings.has_access_log.then(|| AccessLog::new(io::stdout(), &metrics));
     let log =
         log.and_then(|log| log.inspect_err(|error| tracing::error!(%error, "failed to start the access log")).ok());
-    let served = Arc::new(ProxyState { proxies, metrics, log, ..ProxyState::new(&settings.client) });
+    let proxy = Arc::new(ProxyState { proxies, metrics, log, ..ProxyState::new(&settings.client) });
     let certificates = Arc::new(Certificates::new());
-    let mut listeners = PortListeners::new(Arc::clone(&served), Arc::clone(&certificates), settings.dir.clone());
+    let mut listeners = PortListeners::new(Arc::clone(&proxy), Arc::clone(&certificates), settings.dir.clone());
     let mut closing = settings.closing.clone();
     let last_known = LastKnown::new(&settings.dir);
     tokio::select! {
-        () = serve(&settings, &heartbeat, &served, &certificates, &last_known, &mut listeners) => {}
+        () = serve(&settings, &heartbeat, &proxy, &certificates, &last_known, &mut listeners) => {}
         () = last_known.run() => {}
         () = closed(&mut closing) => {}
     }
@@ -110,7 +110,7 @@ async fn serve_and_close(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) {
 async fn serve(
     settings: &Settings,
     heartbeat: &Heartbeat,
-    served: &ProxyState,
+    proxy: &ProxyState,
     certificates: &Certificates,
     last_known: &LastKnown,
     listeners: &mut PortListeners,
@@ -126,30 +126,31 @@ async fn serve(
     };
     listeners.rebind().await;
     let mut gateway_watch = GatewayWatch::default();
-    let synced = async { tokio::join!(ingresses.synced(), served.services.synced(), namespaces.synced()) };
+    let synced = async { tokio::join!(ingresses.synced(), proxy.services.synced(), namespaces.synced()) };
     let until_synced = async {
         tokio::select! {
             biased;
             _ = synced => {}
-            () = serve_last_known(settings, served, certificates, last_known, listeners, &mut gateway_watch) => {}
+            () = serve_last_known(settings, proxy, certificates, last_known, listeners, &mut gateway_watch) => {}
         }
     };
     heartbeat.while_waiting(until_synced).await;
     // Older API servers do not let nodes list IngressClasses. Until they are upgraded, classes with other names are not
     // served.
     let _ = heartbeat.while_waiting(timeout(SYNC_TIMEOUT, classes.synced())).await;
-    let (mut reported, mut time, mut is_periodic) = (BTreeMap::new(), interval(HEARTBEAT_INTERVAL), true);
+    let (mut reported, mut ticker, mut is_periodic) = (BTreeMap::new(), interval(HEARTBEAT_INTERVAL), true);
     loop {
         heartbeat.beat();
         changes.skip();
-        let by_gateway = gateway_services(&services);
-        heartbeat.while_waiting(gateway_watch.refresh(client, !by_gateway.is_empty(), is_periodic)).await;
+        let services_by_gateway = gateway_services(&services);
+        heartbeat.while_waiting(gateway_watch.refresh(client, !services_by_gateway.is_empty(), is_periodic)).await;
         let (mut ingresses, classes) = (ingresses.list(), classes.list());
         ingresses.retain(|ingress| is_served(ingress, &classes));
-        let table = build_table(&ingresses, &classes, gateway_watch.objects.as_deref(), &namespaces, &by_gateway);
+        let table =
+            build_table(&ingresses, &classes, gateway_watch.objects.as_deref(), &namespaces, &services_by_gateway);
         // Also reload periodically, to pick up renewed certificates. An unreachable API server is not fatal here.
         let mut errors = heartbeat.while_waiting(certificates.load(client, &table, is_periodic)).await;
-        errors.extend(heartbeat.while_waiting(served.services.prepare(client, &table, is_periodic)).await);
+        errors.extend(heartbeat.while_waiting(proxy.services.prepare(client, &table, is_periodic)).await);
         for (what, error) in errors.iter().filter(|(what, error)| reported.get(*what) != Some(*error)) {
             tracing::warn!(what, error, "failed to load certificate; TLS that needs it will fail");
             (settings.record_event)(EventNote::warning(
@@ -163,14 +164,14 @@ async fn serve(
             classes,
             gateway_objects: gateway_watch.objects.as_deref().map(last_known::to_lists),
             key_pairs: certificates.key_pairs(),
-            ca_bundles: served.services.ca_bundles(),
+            ca_bundles: proxy.services.ca_bundles(),
         });
-        publish(settings, served, listeners, &table).await;
+        publish(settings, proxy, listeners, &table).await;
         if is_periodic {
-            time.reset();
+            ticker.reset();
         }
         is_periodic = tokio::select! {
-            _ = time.tick() => true,
+            _ = ticker.tick() => true,
             () = changes.next() => false,
             () = gateway_watch.changed() => false,
         };
@@ -183,7 +184,7 @@ async fn serve(
 /// Serves the saved state if no server answers soon. Runs until dropped.
 async fn serve_last_known(
     settings: &Settings,
-    served: &ProxyState,
+    proxy: &ProxyState,
     certificates: &Certificates,
     last_known: &LastKnown,
     listeners: &mut PortListeners,
@@ -201,15 +202,20 @@ async fn serve_last_known(
         services.usable().await;
     }
     gateway_watch.objects = state.gateway_objects.map(|lists| Arc::new(last_known::from_lists(lists)));
-    let (namespaces, by_gateway) = (settings.client.cache::<Namespace>(), gateway_services(&services));
-    let table =
-        build_table(&state.ingresses, &state.classes, gateway_watch.objects.as_deref(), &namespaces, &by_gateway);
+    let (namespaces, services_by_gateway) = (settings.client.cache::<Namespace>(), gateway_services(&services));
+    let table = build_table(
+        &state.ingresses,
+        &state.classes,
+        gateway_watch.objects.as_deref(),
+        &namespaces,
+        &services_by_gateway,
+    );
     certificates.restore(&table, state.key_pairs);
-    served.services.restore(&table, state.ca_bundles);
+    proxy.services.restore(&table, state.ca_bundles);
     if !table.ports.is_empty() {
         tracing::warn!("no server has answered yet; serving the last known Ingresses and Gateways");
     }
-    publish(settings, served, listeners, &table).await;
+    publish(settings, proxy, listeners, &table).await;
     pending().await
 }
 
@@ -233,9 +239,9 @@ fn build_table(
 }
 
 /// Routes requests by a new table, and listens on its ports.
-async fn publish(settings: &Settings, served: &ProxyState, listeners: &mut PortListeners, table: &Arc<RouteTable>) {
-    *served.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(table);
-    served.metrics.retain(table.meters().chain([&served.unrouted]));
+async fn publish(settings: &Settings, proxy: &ProxyState, listeners: &mut PortListeners, table: &Arc<RouteTable>) {
+    *proxy.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(table);
+    proxy.metrics.retain(table.meters().chain([&proxy.unrouted]));
     let ports = table.ports.keys().copied();
     let addresses = ports.flat_map(|port| settings.node_ips.iter().map(move |ip| SocketAddr::new(ip, port)));
     for address in listeners.open(&addresses.collect()).await {
@@ -271,10 +277,10 @@ impl Changes {
 }
 
 /// Waits for a change to an object that matches the predicate.
-async fn changed<K: Cached>(changes: &mut Subscription<K>, matters: impl Fn(&K) -> bool) {
+async fn changed<K: Cached>(changes: &mut Subscription<K>, is_relevant: impl Fn(&K) -> bool) {
     while let Some(update) = changes.next().await {
-        let either = update.change().map(|change| [&change.old, &change.new]);
-        if either.is_none_or(|either| either.into_iter().flatten().any(|object| matters(object))) {
+        let versions = update.change().map(|change| [&change.old, &change.new]);
+        if versions.is_none_or(|versions| versions.into_iter().flatten().any(|object| is_relevant(object))) {
             return;
         }
     }
@@ -287,7 +293,7 @@ struct GatewayWatch {
     /// `None` until the first sync.
     objects: Option<Arc<Objects>>,
     /// The watched kinds and their caches.
-    followed: Option<(Vec<&'static str>, GatewayCache)>,
+    watched: Option<(Vec<&'static str>, GatewayCache)>,
 }
 
 impl GatewayWatch {
@@ -296,27 +302,27 @@ impl GatewayWatch {
             *self = GatewayWatch::default();
             return;
         }
-        if is_periodic || self.followed.is_none() {
+        if is_periodic || self.watched.is_none() {
             match served(client).await {
-                Ok(kinds) if self.followed.as_ref().is_none_or(|(followed, _)| *followed != kinds) => {
+                Ok(kinds) if self.watched.as_ref().is_none_or(|(watched, _)| *watched != kinds) => {
                     let mut gateways = GatewayCache::start(client, &kinds);
                     // Wait for the first sync, so that Gateway clients do not get a 404.
                     if self.objects.is_none() {
                         let _ = timeout(SYNC_TIMEOUT, gateways.changed()).await;
                     }
-                    self.followed = Some((kinds, gateways));
+                    self.watched = Some((kinds, gateways));
                 }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "failed to discover Gateway API resources"),
             }
         }
         // Keep the previous objects until the new caches have synced.
-        let now = self.followed.as_ref().and_then(|(_, gateways)| gateways.snapshot());
-        self.objects = now.or(self.objects.take());
+        let snapshot = self.watched.as_ref().and_then(|(_, gateways)| gateways.snapshot());
+        self.objects = snapshot.or(self.objects.take());
     }
 
     async fn changed(&mut self) {
-        match &mut self.followed {
+        match &mut self.watched {
             Some((_, gateways)) => gateways.changed().await,
             None => pending().await,
         }

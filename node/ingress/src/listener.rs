@@ -59,7 +59,7 @@ const MAX_H2_STREAMS: u32 = 100;
 const ADDRESSES_FILE: &str = "doors";
 
 pub struct PortListeners {
-    served: Arc<ProxyState>,
+    proxy: Arc<ProxyState>,
     certificates: Arc<Certificates>,
     workers: Arc<WorkerPool>,
     /// The accept loop of each address, which owns its connections.
@@ -77,18 +77,18 @@ pub struct PortListeners {
 }
 
 impl PortListeners {
-    pub fn new(served: Arc<ProxyState>, certificates: Arc<Certificates>, dir: PathBuf) -> PortListeners {
+    pub fn new(proxy: Arc<ProxyState>, certificates: Arc<Certificates>, dir: PathBuf) -> PortListeners {
         let (open, in_use, rebound) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (workers, closing) = (Arc::new(WorkerPool::new()), watch::Sender::new(false));
-        PortListeners { served, certificates, workers, open, in_use, rebound, dir, saved: String::new(), closing }
+        PortListeners { proxy, certificates, workers, open, in_use, rebound, dir, saved: String::new(), closing }
     }
 
     /// Rebinds the ports from before a restart, so that clients wait in the backlog, instead of being refused, until
     /// the routes are known.
     pub async fn rebind(&mut self) {
         self.saved = fs::read_to_string(self.dir.join(ADDRESSES_FILE)).unwrap_or_default();
-        let known: Vec<SocketAddr> = self.saved.lines().filter_map(|line| line.parse().ok()).collect();
-        for address in known {
+        let saved_addresses: Vec<SocketAddr> = self.saved.lines().filter_map(|line| line.parse().ok()).collect();
+        for address in saved_addresses {
             // A conflict is reported later, if the port is still needed.
             if let Ok(listener) = TcpListener::bind(address).await {
                 self.rebound.insert(address, listener);
@@ -103,7 +103,7 @@ impl PortListeners {
 
     /// Listens on exactly these addresses. Returns those newly found to be in use.
     pub async fn open(&mut self, addresses: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
-        let mut lost = Vec::new();
+        let mut newly_in_use = Vec::new();
         self.open.retain(|address, _| addresses.contains(address));
         self.in_use.retain(|address| addresses.contains(address));
         for address in addresses {
@@ -128,7 +128,7 @@ impl PortListeners {
                 // Log once: the other process may be the intended ingress controller.
                 Err(error) if self.in_use.insert(*address) => {
                     tracing::warn!(%address, %error, "failed to listen for Ingresses and Gateways; another process may be using the port");
-                    lost.push(*address);
+                    newly_in_use.push(*address);
                 }
                 Err(_) => {}
             }
@@ -143,7 +143,7 @@ impl PortListeners {
             }
             self.saved = open;
         }
-        lost
+        newly_in_use
     }
 
     /// Closes all connections once their in-flight requests complete.
@@ -154,16 +154,16 @@ impl PortListeners {
 
     fn port_state(&self, port: u16) -> PortState {
         let certificates = Arc::new(SniResolver { port, certificates: Arc::clone(&self.certificates) });
-        let mut stream = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
+        let mut stream_config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
         // Stateless session tickets allow resumption for any number of clients.
         if let Ok(ticketer) = Ticketer::new() {
-            stream.ticketer = ticketer;
+            stream_config.ticketer = ticketer;
         }
-        let mut http = stream.clone();
+        let mut http = stream_config.clone();
         http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let (stream, http) = (TlsAcceptor::from(Arc::new(stream)), TlsAcceptor::from(Arc::new(http)));
-        let (served, workers) = (Arc::clone(&self.served), Arc::clone(&self.workers));
-        PortState { port, header_timeout: HEADER_TIMEOUT, served, workers, stream, http, closing: self.closing.clone() }
+        let (stream, http) = (TlsAcceptor::from(Arc::new(stream_config)), TlsAcceptor::from(Arc::new(http)));
+        let (proxy, workers) = (Arc::clone(&self.proxy), Arc::clone(&self.workers));
+        PortState { port, header_timeout: HEADER_TIMEOUT, proxy, workers, stream, http, closing: self.closing.clone() }
     }
 }
 
@@ -171,7 +171,7 @@ impl PortListeners {
 struct PortState {
     port: u16,
     header_timeout: Duration,
-    served: Arc<ProxyState>,
+    proxy: Arc<ProxyState>,
     workers: Arc<WorkerPool>,
     /// TLS acceptors for opaque streams and for HTTP.
     stream: TlsAcceptor,
@@ -200,14 +200,14 @@ async fn serve(listener: TcpListener, state: Arc<PortState>) {
             }
         };
         let (worker, state, stream) = (state.workers.next(), Arc::clone(&state), stream.into_std());
-        let admitted = async move {
+        let connection = async move {
             // Register the socket with the worker thread's reactor.
             let stream = TcpStream::from_std(stream?)?;
             let _ = stream.set_nodelay(true);
             state.handle_connection(stream, from.ip(), permit.ok()).await
         };
-        let failed = move |error| tracing::debug!(%from, %error, "handshake failed");
-        connections.spawn_on(admitted.unwrap_or_else(failed), &worker);
+        let log_failure = move |error| tracing::debug!(%from, %error, "handshake failed");
+        connections.spawn_on(connection.unwrap_or_else(log_failure), &worker);
     }
     drop((listener, closing));
     while connections.join_next().await.is_some() {}
@@ -226,7 +226,7 @@ impl PortState {
         from: IpAddr,
         permit: Option<OwnedSemaphorePermit>,
     ) -> io::Result<()> {
-        let (proxies, mut prefix) = (&self.served.proxies, Vec::new());
+        let (proxies, mut prefix) = (&self.proxy.proxies, Vec::new());
         let client = match proxies.contains(from) {
             true => timeout(self.header_timeout, read_proxy_header(&mut stream, from, &mut prefix)).await??,
             false => None,
@@ -234,7 +234,7 @@ impl PortState {
         let mut downstream = Downstream::new(client.unwrap_or(from), self.port);
         // A PROXY protocol sender forwards the client's headers unchecked, so trust depends on that client.
         (downstream.is_proxy, downstream.permit) = (client.is_some_and(|client| proxies.contains(client)), permit);
-        if self.served.table().ports.get(&self.port).is_some_and(PortRoutes::is_secure) {
+        if self.proxy.table().ports.get(&self.port).is_some_and(PortRoutes::is_secure) {
             return self.serve_tls(stream, prefix, downstream).await;
         }
         self.serve_http(ProxyStream::with_prefix(prefix, stream), downstream).await;
@@ -250,12 +250,12 @@ impl PortState {
     ) -> io::Result<()> {
         let name = timeout(HANDSHAKE_TIMEOUT, read_sni(&mut stream, &mut prefix)).await??;
         let mut stream = ProxyStream::with_prefix(prefix, stream);
-        let table = self.served.table();
+        let table = self.proxy.table();
         let listener = table.ports.get(&self.port).and_then(|routes| routes.listener(&name));
         let listener =
             listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("no listener matches {name:?}")))?;
         let (protocol, rule) = listener.stream(&name);
-        let rule = rule.filter(|rule| rule.sources.admit(downstream.from)).cloned();
+        let rule = rule.filter(|rule| rule.sources.admits(downstream.from)).cloned();
         // Do not pin the table for the lifetime of the connection.
         drop(table);
         match protocol {
@@ -267,44 +267,44 @@ impl PortState {
             }
             Protocol::TlsTerminate => {
                 let mut stream = timeout(HANDSHAKE_TIMEOUT, self.stream.accept(stream)).await??;
-                let mut service = self.connect_backend(rule, protocol).await?;
-                copy_bidirectional(&mut stream, &mut service).await.map(drop)
+                let mut backend = self.connect_backend(rule, protocol).await?;
+                copy_bidirectional(&mut stream, &mut backend).await.map(drop)
             }
             Protocol::TlsPassthrough => {
-                let mut service = self.connect_backend(rule, protocol).await?;
-                copy_bidirectional(&mut stream, &mut service).await.map(drop)
+                let mut backend = self.connect_backend(rule, protocol).await?;
+                copy_bidirectional(&mut stream, &mut backend).await.map(drop)
             }
         }
     }
 
     /// Connects to a backend for an opaque stream.
     async fn connect_backend(&self, rule: Option<Arc<Rule>>, protocol: Protocol) -> io::Result<Box<dyn Stream>> {
-        let (services, mut refused) = (&self.served.services, io::Error::from(ErrorKind::ConnectionRefused));
+        let (services, mut last_error) = (&self.proxy.services, io::Error::from(ErrorKind::ConnectionRefused));
         for _ in 0..CONNECT_ATTEMPTS {
             let backend = rule.as_ref().and_then(|rule| pick_backend(&rule.backends, services.next_counter()));
-            let table = self.served.table();
+            let table = self.proxy.table();
             let endpoint = backend.and_then(|backend| services.find(&table, backend.to.as_ref()?, None).ok());
             let Some(SelectedEndpoint { peer, pool }) = endpoint else { break };
-            let reached = match protocol {
+            let connected = match protocol {
                 // Passthrough data is already TLS between the client and the backend.
                 Protocol::TlsPassthrough => connect(peer).await.map(|service| Box::new(service) as Box<dyn Stream>),
                 Protocol::Http | Protocol::Https | Protocol::TlsTerminate => pool.stream(peer, &[]).await,
             };
-            match reached {
+            match connected {
                 Ok(service) => return Ok(service),
-                Err(error) => refused = error,
+                Err(error) => last_error = error,
             }
             services.avoid(peer.address);
         }
-        Err(refused)
+        Err(last_error)
     }
 
     async fn serve_http(&self, stream: impl Stream + 'static, downstream: Downstream) {
         let (downstream, has_request) = (Arc::new(downstream), AtomicBool::default());
         let service = service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
-            let (served, downstream) = (Arc::clone(&self.served), Arc::clone(&downstream));
-            async move { Ok::<_, Infallible>(handle_request(&served, &downstream, request).await) }
+            let (proxy, downstream) = (Arc::clone(&self.proxy), Arc::clone(&downstream));
+            async move { Ok::<_, Infallible>(handle_request(&proxy, &downstream, request).await) }
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
@@ -322,18 +322,18 @@ impl PortState {
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let mut closing = self.closing.subscribe();
         // hyper has no timeout until it has detected the HTTP version.
-        let over = async {
+        let shutdown = async {
             if timeout(self.header_timeout, closed(&mut closing)).await.is_err() && has_request.load(Ordering::Relaxed)
             {
                 closed(&mut closing).await;
             }
         };
         // `FuturesUnordered` polls this only when woken, not on every request.
-        let mut over = FuturesUnordered::from_iter([over]);
-        let ended = tokio::select! {
+        let mut shutdown = FuturesUnordered::from_iter([shutdown]);
+        let result = tokio::select! {
             biased;
-            ended = &mut connection => ended,
-            _ = over.next() => {
+            result = &mut connection => result,
+            _ = shutdown.next() => {
                 if !has_request.load(Ordering::Relaxed) {
                     return;
                 }
@@ -341,7 +341,7 @@ impl PortState {
                 connection.await
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(error = &*error, "connection failed");
         }
     }
@@ -367,13 +367,13 @@ async fn read_proxy_header(stream: &mut TcpStream, proxy: IpAddr, prefix: &mut V
 
 /// Reads the ClientHello and returns its SNI. The bytes read stay in `prefix`.
 async fn read_sni(stream: &mut TcpStream, prefix: &mut Vec<u8>) -> io::Result<String> {
-    let (mut acceptor, mut known) = (Acceptor::default(), 0);
+    let (mut acceptor, mut consumed) = (Acceptor::default(), 0);
     loop {
-        let mut new = &prefix[known..];
+        let mut new = &prefix[consumed..];
         while !new.is_empty() {
             acceptor.read_tls(&mut new)?;
         }
-        known = prefix.len();
+        consumed = prefix.len();
         match acceptor.accept() {
             Ok(Some(accepted)) => return Ok(accepted.client_hello().server_name().unwrap_or_default().to_lowercase()),
             Ok(None) => read_more(stream, prefix).await?,
@@ -406,9 +406,9 @@ mod tests {
     use crate::routing::table::RouteTable;
 
     /// An API server that never responds.
-    struct Silent;
+    struct UnresponsiveServer;
 
-    impl Transport for Silent {
+    impl Transport for UnresponsiveServer {
         fn send(&self, _: http::Request<Bytes>) -> transport::ResponseFuture {
             Box::pin(pending())
         }
@@ -417,20 +417,21 @@ mod tests {
     #[tokio::test]
     async fn idle_clients_time_out_and_excess_requests_get_503() {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let served = Arc::new(ProxyState::new(&Client::new(Silent)));
+        let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let mut state =
-            PortListeners::new(Arc::clone(&served), Arc::new(Certificates::new()), PathBuf::new()).port_state(80);
+            PortListeners::new(Arc::clone(&proxy), Arc::new(Certificates::new()), PathBuf::new()).port_state(80);
         state.header_timeout = Duration::from_millis(50);
         let get = "GET / HTTP/1.1\r\n\r\n";
         for (request, permits, expected) in
             [("", 1, ""), ("PRI", 1, ""), (get, 1, "HTTP/1.1 404"), (get, 1, "HTTP/1.1 404"), (get, 0, "HTTP/1.1 503")]
         {
-            served.request_permits.forget_permits(served.request_permits.available_permits() - permits);
+            proxy.request_permits.forget_permits(proxy.request_permits.available_permits() - permits);
             let ((mut client, stream), mut response) = (duplex(4096), String::new());
-            client.write_all(request.as_bytes()).await.expect("a write");
+            client.write_all(request.as_bytes()).await.expect("write the request");
             let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
-            let (end, ()) = tokio::join!(client.read_to_string(&mut response), state.serve_http(stream, downstream));
-            end.expect("an end");
+            let (read_result, ()) =
+                tokio::join!(client.read_to_string(&mut response), state.serve_http(stream, downstream));
+            read_result.expect("read until the connection closes");
             assert!(
                 response.starts_with(expected) && response.is_empty() == expected.is_empty(),
                 "{request:?}: {response}"
@@ -441,7 +442,7 @@ mod tests {
     #[tokio::test]
     async fn shutdown_waits_only_for_in_flight_responses() {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let served = Arc::new(ProxyState::new(&Client::new(Silent)));
+        let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let get = "GET / HTTP/1.1\r\n\r\n";
         // (request, buffer size, response read before the shutdown, end of the response)
         for (request, buffer_size, before, after) in [
@@ -450,17 +451,21 @@ mod tests {
             (get, 4096, "host and path\n", "host and path\n"),
             (get, 16, "HTTP/1.1", "host and path\n"),
         ] {
-            let listeners = PortListeners::new(Arc::clone(&served), Arc::new(Certificates::new()), PathBuf::new());
+            let listeners = PortListeners::new(Arc::clone(&proxy), Arc::new(Certificates::new()), PathBuf::new());
             let (state, (mut client, stream), mut response) =
                 (listeners.port_state(80), duplex(buffer_size), Vec::new());
             let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
             tokio::spawn(async move { state.serve_http(stream, downstream).await });
-            client.write_all(request.as_bytes()).await.expect("a write");
+            client.write_all(request.as_bytes()).await.expect("write the request");
             while !response.ends_with(before.as_bytes()) {
                 response.push(client.read_u8().await.expect("a response"));
             }
-            let ended = async { tokio::join!(listeners.close(), client.read_to_end(&mut response)) };
-            timeout(HANDSHAKE_TIMEOUT, ended).await.expect("in time").1.expect("an end");
+            let result = async { tokio::join!(listeners.close(), client.read_to_end(&mut response)) };
+            timeout(HANDSHAKE_TIMEOUT, result)
+                .await
+                .expect("shutdown completes in time")
+                .1
+                .expect("read until the connection closes");
             let response = String::from_utf8(response).expect("text");
             assert!(response.ends_with(after) && response.is_empty() == after.is_empty(), "{request:?}: {response}");
         }
@@ -470,9 +475,8 @@ mod tests {
     async fn clients_wait_while_agent_restarts() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir().expect("a directory");
-        let served = Arc::new(ProxyState::new(&Client::new(Silent)));
-        let listeners =
-            || PortListeners::new(Arc::clone(&served), Arc::new(Certificates::new()), dir.path().to_owned());
+        let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
+        let listeners = || PortListeners::new(Arc::clone(&proxy), Arc::new(Certificates::new()), dir.path().to_owned());
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.and_then(|it| it.local_addr()).expect("a port");
         let addresses = BTreeSet::from([address]);
         let mut before = listeners();
@@ -486,12 +490,12 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(HEADER_TIMEOUT, closed).await.expect("the former agent ends");
+        timeout(HEADER_TIMEOUT, closed).await.expect("the previous listener closes");
 
         let mut after = listeners();
         after.rebind().await;
-        let mut client = TcpStream::connect(address).await.expect("nobody is refused");
-        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("a write");
+        let mut client = TcpStream::connect(address).await.expect("the connection waits in the backlog");
+        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("write the request");
         after.open(&addresses).await;
         let mut response = [0; 12];
         timeout(HEADER_TIMEOUT, client.read_exact(&mut response)).await.expect("in time").expect("a response");
@@ -517,8 +521,8 @@ mod tests {
     #[tokio::test]
     async fn certificate_is_selected_by_sni() {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let made = rcgen::generate_simple_self_signed(vec!["foo.bar.com".to_owned()]).expect("a certificate");
-        let data = [("tls.crt", made.cert.pem()), ("tls.key", made.signing_key.serialize_pem())];
+        let generated = rcgen::generate_simple_self_signed(vec!["foo.bar.com".to_owned()]).expect("a certificate");
+        let data = [("tls.crt", generated.cert.pem()), ("tls.key", generated.signing_key.serialize_pem())];
         let data = data.map(|(name, text)| (name.to_owned(), ByteString(text.into_bytes())));
         let secret = Secret { data: Some(data.into()), ..Secret::default() };
         let api = Client::new(FixedResponse(serde_json::to_vec(&secret).expect("a secret").into()));
@@ -527,15 +531,15 @@ mod tests {
         listener.add_certificate("foo.bar.com", ("n".to_owned(), "tls".to_owned()));
         let (table, certificates) = (Arc::new(table), Arc::new(Certificates::new()));
         assert_eq!(certificates.load(&api, &table, true).await, BTreeMap::new());
-        let served = Arc::new(ProxyState::new(&Client::new(Silent)));
-        *served.table.write().expect("a table") = table;
+        let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
+        *proxy.table.write().expect("a table") = table;
 
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let state = PortListeners::new(served, certificates, PathBuf::new()).port_state(443);
+        let state = PortListeners::new(proxy, certificates, PathBuf::new()).port_state(443);
         let serving = tokio::spawn(serve(listener, Arc::new(state)));
         let mut roots = RootCertStore::empty();
-        roots.add(made.cert.der().clone()).expect("a root");
+        roots.add(generated.cert.der().clone()).expect("a root");
         let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let connector = TlsConnector::from(Arc::new(config));
         for (name, is_trusted) in [("foo.bar.com", true), ("other.bar.com", false)] {

@@ -125,8 +125,8 @@ impl Downstream {
     }
 
     /// Returns the port as the client sees it, which differs if a proxy in front changed the scheme.
-    fn external_port(&self, caller: &OriginalClient, listener: &Listener) -> u16 {
-        match (caller.is_secure, self.sni.is_some()) {
+    fn external_port(&self, origin_client: &OriginalClient, listener: &Listener) -> u16 {
+        match (origin_client.is_secure, self.sni.is_some()) {
             (true, false) => 443,
             (false, true) => 80,
             _ => listener.port,
@@ -165,14 +165,16 @@ pub async fn handle_request(
     downstream: &Arc<Downstream>,
     request: Request<Incoming>,
 ) -> Response<ResponseBody> {
-    let caller = downstream.original_client(&state.proxies, request.headers());
-    let mut record = RequestRecord::begin(state.log.as_ref(), caller.ip, &request);
+    let origin_client = downstream.original_client(&state.proxies, request.headers());
+    let mut record = RequestRecord::begin(state.log.as_ref(), origin_client.ip, &request);
     let permit = Arc::clone(&state.request_permits).try_acquire_owned().ok();
     let mut response = match permit {
-        Some(_) => route_request(state, downstream, &caller, request, &mut record).await.unwrap_or_else(error_response),
+        Some(_) => {
+            route_request(state, downstream, &origin_client, request, &mut record).await.unwrap_or_else(error_response)
+        }
         None => error_response(ProxyError::TooManyRequests),
     };
-    record.counts.get_or_insert_with(|| Arc::clone(state.metrics.of(&state.unrouted)));
+    record.counts.get_or_insert_with(|| Arc::clone(state.metrics.counts_for(&state.unrouted)));
     (record.status, record.endpoint) = (response.status().as_u16(), response.body().endpoint);
     response.body_mut().hold(permit, record);
     response
@@ -181,7 +183,7 @@ pub async fn handle_request(
 async fn route_request(
     state: &ProxyState,
     downstream: &Arc<Downstream>,
-    caller: &OriginalClient,
+    origin_client: &OriginalClient,
     request: Request<Incoming>,
     record: &mut RequestRecord,
 ) -> Result<Response<ResponseBody>, ProxyError> {
@@ -190,17 +192,18 @@ async fn route_request(
         return Err(ProxyError::ConnectNotAllowed);
     }
     let ((mut parts, body), table) = (request.into_parts(), state.table());
-    let (body, named) = (ClientBody::new(body, parts.version), host(&parts));
-    let host = named.to_str().unwrap_or_default();
+    let (body, host_header) = (ClientBody::new(body, parts.version), host(&parts));
+    let host = host_header.to_str().unwrap_or_default();
     let routes = table.ports.get(&downstream.port).ok_or(ProxyError::NoRoute)?;
     let (listener, Route { matcher, rule }) = routes.find(downstream.sni.as_deref(), host, &parts)?;
     let backend = pick_backend(&rule.backends, state.services.next_counter());
-    let counts = state.metrics.of(backend.map_or(&rule.meter, |backend| &backend.meter));
+    let counts = state.metrics.counts_for(backend.map_or(&rule.meter, |backend| &backend.meter));
     record.counts = Some(Arc::clone(counts));
-    let port = downstream.external_port(caller, listener);
-    set_forwarding_headers(&mut parts.headers, named.clone(), caller);
-    let context = RequestContext { parts: &parts, host, port, is_secure: caller.is_secure, matched: &matcher.path };
-    if let Some(response) = local_response(rule, caller.ip, &context)? {
+    let port = downstream.external_port(origin_client, listener);
+    set_forwarding_headers(&mut parts.headers, host_header.clone(), origin_client);
+    let context =
+        RequestContext { parts: &parts, host, port, is_secure: origin_client.is_secure, matched: &matcher.path };
+    if let Some(response) = local_response(rule, origin_client.ip, &context)? {
         return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
     }
     if rule.filters.is_unsupported || backend.is_some_and(|backend| backend.filters.is_unsupported) {
@@ -216,9 +219,9 @@ async fn route_request(
     let origin = [&rule.filters, &backend.filters].into_iter().find_map(|filters| filters.origin(&parts.headers));
     let mut cookies = Vec::new();
     let forwarding = Forwarding { state, table: &table, rule };
-    if let Some(gate) = &rule.external_auth {
-        let auth_response = Box::pin(forwarding.check_auth(gate, &context, caller.ip)).await?;
-        match external_auth::verdict(&gate.auth, &context, auth_response.status, &auth_response.headers) {
+    if let Some(auth_config) = &rule.external_auth {
+        let auth_response = Box::pin(forwarding.check_auth(auth_config, &context, origin_client.ip)).await?;
+        match external_auth::verdict(&auth_config.auth, &context, auth_response.status, &auth_response.headers) {
             Verdict::Allowed(set_cookies) => cookies = set_cookies,
             Verdict::Denied(mut response) => {
                 rule.filters.apply_to_response(origin.as_ref(), response.headers_mut());
@@ -226,7 +229,7 @@ async fn route_request(
             }
             Verdict::Unexpected => return Err(ProxyError::AuthBadStatus),
         }
-        external_auth::apply_auth_headers(&gate.auth, &auth_response.headers, &mut parts.headers);
+        external_auth::apply_auth_headers(&auth_config.auth, &auth_response.headers, &mut parts.headers);
     }
     if ![&rule.filters, &backend.filters].into_iter().all(|filters| filters.apply_to_request(&mut parts, &matcher.path))
     {
@@ -264,7 +267,7 @@ fn local_response(
     if rule.redirects_to_https && !context.is_secure {
         return context.https_redirect().map(Some).ok_or(ProxyError::InvalidHost);
     }
-    if rule.sources.admit(client) { Ok(rule.filters.local_response(context)) } else { Err(ProxyError::SourceDenied) }
+    if rule.sources.admits(client) { Ok(rule.filters.local_response(context)) } else { Err(ProxyError::SourceDenied) }
 }
 
 /// Returns a sticky cookie, unless the client already has the one for this endpoint.
@@ -293,18 +296,21 @@ impl Forwarding<'_> {
     /// Sends the auth subrequest and returns the response head.
     async fn check_auth(
         &self,
-        gate: &ExternalAuth,
+        auth_config: &ExternalAuth,
         context: &RequestContext<'_>,
         client: IpAddr,
     ) -> Result<response::Parts, ProxyError> {
-        let mut upstream_request = external_auth::subrequest(&gate.auth, context).ok_or(ProxyError::InvalidHost)?;
-        let to = match &gate.backend {
+        let mut upstream_request =
+            external_auth::subrequest(&auth_config.auth, context).ok_or(ProxyError::InvalidHost)?;
+        let to = match &auth_config.backend {
             AuthBackend::Service(to) => to,
             AuthBackend::Host(_) | AuthBackend::SameHost(_) => {
-                let port = if gate.auth.url.is_tls { 443 } else { 80 };
-                let Route { matcher, rule } =
-                    self.table.auth_route(port, &gate.backend, &upstream_request).ok_or(ProxyError::NoAuthRoute)?;
-                if !rule.sources.admit(client) {
+                let port = if auth_config.auth.url.is_tls { 443 } else { 80 };
+                let Route { matcher, rule } = self
+                    .table
+                    .auth_route(port, &auth_config.backend, &upstream_request)
+                    .ok_or(ProxyError::NoAuthRoute)?;
+                if !rule.sources.admits(client) {
                     return Err(ProxyError::SourceDenied);
                 }
                 if !rule.filters.apply_to_request(&mut upstream_request, &matcher.path) {
@@ -444,7 +450,7 @@ async fn with_limits(
 ) -> Result<Response<ResponseBody>, ProxyError> {
     let response = tokio::select! {
         response = response => response,
-        _ = progress.overrun() => Err(ProxyError::BackendTimeout),
+        _ = progress.wait_for_limit_exceeded() => Err(ProxyError::BackendTimeout),
     };
     // The backend may close on a truncated request before the overrun is noticed here.
     if progress.is_too_large() { Err(ProxyError::RequestTooLarge) } else { response }
@@ -504,7 +510,7 @@ fn is_upgrade(headers: &HeaderMap) -> bool {
 }
 
 /// Removes hop-by-hop headers and sets the forwarding headers.
-fn set_forwarding_headers(headers: &mut HeaderMap, host: HeaderValue, caller: &OriginalClient) {
+fn set_forwarding_headers(headers: &mut HeaderMap, host: HeaderValue, origin_client: &OriginalClient) {
     if headers.keys().any(is_hop_by_hop) && !is_upgrade(headers) {
         // `TE: trailers` is passed on end to end.
         let wants_trailers = headers.get(header::TE).is_some_and(|value| value == "trailers");
@@ -522,23 +528,23 @@ fn set_forwarding_headers(headers: &mut HeaderMap, host: HeaderValue, caller: &O
     }
     // Backends trust these headers, so discard incoming ones.
     remove(headers, is_forwarding_header);
-    let (scheme, port) = if caller.is_secure { ("https", "443") } else { ("http", "80") };
-    let named = host.to_str().ok().and_then(|host| split_port(host).1);
-    headers.insert(FORWARDED_PORT, named.map_or(HeaderValue::from_static(port), HeaderValue::from));
+    let (scheme, port) = if origin_client.is_secure { ("https", "443") } else { ("http", "80") };
+    let host_port = host.to_str().ok().and_then(|host| split_port(host).1);
+    headers.insert(FORWARDED_PORT, host_port.map_or(HeaderValue::from_static(port), HeaderValue::from));
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
     headers.insert(header::HOST, host.clone());
     headers.insert(FORWARDED_HOST, host);
-    headers.insert(FORWARDED_FOR, caller.address.clone());
-    headers.insert(REAL_IP, caller.address.clone());
+    headers.insert(FORWARDED_FOR, origin_client.address.clone());
+    headers.insert(REAL_IP, origin_client.address.clone());
 }
 
 /// Returns the host from the URI or the `Host` header.
 fn host(parts: &Parts) -> HeaderValue {
-    let named = match parts.uri.authority() {
+    let requested_host = match parts.uri.authority() {
         Some(host) => HeaderValue::from_str(host.as_str()).ok(),
         None => parts.headers.get(header::HOST).filter(|host| host.to_str().is_ok()).cloned(),
     };
-    named.unwrap_or(HeaderValue::from_static(""))
+    requested_host.unwrap_or(HeaderValue::from_static(""))
 }
 
 #[cfg(test)]
@@ -565,8 +571,8 @@ mod tests {
             for (name, value) in sent.split(", ").filter_map(|header| header.split_once(": ")) {
                 headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
             }
-            let caller = downstream.original_client(&TrustedProxies::default(), &headers);
-            set_forwarding_headers(&mut headers, HeaderValue::from_static("a.org:443"), &caller);
+            let origin_client = downstream.original_client(&TrustedProxies::default(), &headers);
+            set_forwarding_headers(&mut headers, HeaderValue::from_static("a.org:443"), &origin_client);
             let forwarding = [
                 "host: a.org:443",
                 "x-forwarded-for: 192.0.2.7",
@@ -577,10 +583,14 @@ mod tests {
             ];
             let line =
                 |(name, value): (&HeaderName, &HeaderValue)| format!("{name}: {}", value.to_str().expect("a text"));
-            let mut all: Vec<String> = headers.iter().map(line).collect();
-            all.retain(|line| !forwarding.contains(&&**line));
-            all.sort();
-            assert_eq!((all.join(", "), headers.len()), (expected.to_owned(), all.len() + forwarding.len()), "{sent}");
+            let mut lines: Vec<String> = headers.iter().map(line).collect();
+            lines.retain(|line| !forwarding.contains(&&**line));
+            lines.sort();
+            assert_eq!(
+                (lines.join(", "), headers.len()),
+                (expected.to_owned(), lines.len() + forwarding.len()),
+                "{sent}"
+            );
         }
     }
 }

@@ -26,19 +26,21 @@ pub enum Action {
 
 /// Plans the next action for a pod, given the cluster's IP families.
 pub fn plan(pod: &Pod, families: &[Family], now: Timestamp) -> Option<Action> {
-    let is_over = pod.status.as_ref().is_some_and(is_terminal);
+    let has_terminated = pod.status.as_ref().is_some_and(is_terminal);
     if object::is_deleting(pod) {
-        let is_kept = pod.metadata.finalizers.as_ref().is_some_and(|all| !all.is_empty());
+        let has_finalizers = pod.metadata.finalizers.as_ref().is_some_and(|finalizers| !finalizers.is_empty());
         return match pod.metadata.deletion_grace_period_seconds {
             // The finalizer's owner needs a terminal status.
-            _ if is_kept && !is_over => Some(Action::UpdateStatus(status(pod, families, Some(TERMINATED), now))),
+            _ if has_finalizers && !has_terminated => {
+                Some(Action::UpdateStatus(status(pod, families, Some(TERMINATED), now)))
+            }
             // Already deleted; only finalizers remain.
             Some(0) => None,
             _ => Some(Action::Delete),
         };
     }
-    let runs = |status: &PodStatus| status.phase.as_deref() == Some("Running") && is_ready(status);
-    if is_over || pod.status.as_ref().is_some_and(runs) {
+    let is_running = |status: &PodStatus| status.phase.as_deref() == Some("Running") && is_ready(status);
+    if has_terminated || pod.status.as_ref().is_some_and(is_running) {
         return None;
     }
     Some(Action::UpdateStatus(status(pod, families, exit_code(pod), now)))
@@ -47,48 +49,48 @@ pub fn plan(pod: &Pod, families: &[Family], now: Timestamp) -> Option<Action> {
 /// Returns the simulated exit code of a run-to-completion pod.
 fn exit_code(pod: &Pod) -> Option<i32> {
     let policy = pod.spec.as_ref()?.restart_policy.as_deref();
-    let lasts = policy.is_none_or(|policy| policy == "Always");
-    object::annotation(pod, EXIT_CODE).filter(|_| !lasts)?.parse().ok()
+    let restarts_always = policy.is_none_or(|policy| policy == "Always");
+    object::annotation(pod, EXIT_CODE).filter(|_| !restarts_always)?.parse().ok()
 }
 
-/// Builds the status of a running pod, or of one that exited with `end`.
-fn status(pod: &Pod, families: &[Family], end: Option<i32>, now: Timestamp) -> Value {
+/// Builds the status of a running pod, or of one that exited with `exit_status`.
+fn status(pod: &Pod, families: &[Family], exit_status: Option<i32>, now: Timestamp) -> Value {
     let now = json!(Time(now));
-    let ended = |code: i32| {
+    let terminated_state = |code: i32| {
         let reason = if code == 0 { "Completed" } else { "Error" };
         json!({"terminated": {"exitCode": code, "reason": reason, "startedAt": now, "finishedAt": now}})
     };
-    let state = end.map_or_else(|| json!({"running": {"startedAt": now}}), ended);
-    let runs = end.is_none();
+    let state = exit_status.map_or_else(|| json!({"running": {"startedAt": now}}), terminated_state);
+    let is_running = exit_status.is_none();
     let container = |container: &Container, state: &Value, ready: bool| {
         json!({"name": container.name, "image": container.image.as_deref().unwrap_or_default(), "imageID": "",
-            "ready": ready, "started": runs, "restartCount": 0, "state": state})
+            "ready": ready, "started": is_running, "restartCount": 0, "state": state})
     };
     let spec = pod.spec.as_ref();
-    let main = spec.into_iter().flat_map(|spec| &spec.containers).map(|it| container(it, &state, runs));
+    let main = spec.into_iter().flat_map(|spec| &spec.containers).map(|it| container(it, &state, is_running));
     let init = spec.into_iter().flat_map(|spec| spec.init_containers.iter().flatten());
     let init = init.map(|it| match it.restart_policy.as_deref() {
-        Some("Always") => container(it, &state, runs),
-        _ => container(it, &ended(0), true),
+        Some("Always") => container(it, &state, is_running),
+        _ => container(it, &terminated_state(0), true),
     });
-    let condition = |kind: &str, holds: bool| {
-        let (status, reason) = if holds { ("True", None) } else { ("False", Some("PodCompleted")) };
+    let condition = |kind: &str, is_true: bool| {
+        let (status, reason) = if is_true { ("True", None) } else { ("False", Some("PodCompleted")) };
         // Null clears the message left by the node lifecycle controller.
         json!({"type": kind, "status": status, "reason": reason, "message": null, "lastTransitionTime": now})
     };
-    let begun = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+    let start_time = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
     let ips: Vec<String> = families.iter().map(|family| address(object::uid(pod), *family).to_string()).collect();
     json!({
-        "phase": match end {
+        "phase": match exit_status {
             None => "Running",
             Some(0) => "Succeeded",
             Some(_) => "Failed",
         },
-        "startTime": begun.map_or_else(|| now.clone(), |begun| json!(begun)),
+        "startTime": start_time.map_or_else(|| now.clone(), |start_time| json!(start_time)),
         "podIP": ips.first(),
         "podIPs": ips.iter().map(|ip| json!({"ip": ip})).collect::<Vec<_>>(),
-        "conditions": [condition("Initialized", true), condition("PodReadyToStartContainers", runs),
-            condition("ContainersReady", runs), condition("Ready", runs)],
+        "conditions": [condition("Initialized", true), condition("PodReadyToStartContainers", is_running),
+            condition("ContainersReady", is_running), condition("Ready", is_running)],
         "containerStatuses": main.collect::<Vec<_>>(),
         "initContainerStatuses": init.collect::<Vec<_>>(),
     })
@@ -99,9 +101,12 @@ fn status(pod: &Pod, families: &[Family], end: Option<i32>, now: Timestamp) -> V
 fn address(uid: &str, family: Family) -> IpAddr {
     let digits = uid.bytes().filter_map(|byte| char::from(byte).to_digit(16));
     match family {
-        Family::V4 => Ipv4Addr::from(0xF000_0000 | digits.take(7).fold(0u32, |all, digit| all << 4 | digit)).into(),
+        Family::V4 => {
+            Ipv4Addr::from(0xF000_0000 | digits.take(7).fold(0u32, |accumulated, digit| accumulated << 4 | digit))
+                .into()
+        }
         Family::V6 => {
-            let number = digits.take(12).fold(0u128, |all, digit| all << 4 | u128::from(digit));
+            let number = digits.take(12).fold(0u128, |accumulated, digit| accumulated << 4 | u128::from(digit));
             Ipv6Addr::from(0x0100u128 << 112 | number).into()
         }
     }
@@ -141,14 +146,14 @@ mod tests {
     fn pods_start_and_terminate_immediately() {
         let ready = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
         let not_ready = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "False"}]});
-        let over = json!({"phase": "Failed"});
-        let leaving = |grace: i64, finalizers: &[&str]| {
+        let failed = json!({"phase": "Failed"});
+        let deleting = |grace: i64, finalizers: &[&str]| {
             json!({"deletionTimestamp": "2030-01-01T00:00:00Z", "deletionGracePeriodSeconds": grace,
                 "finalizers": finalizers})
         };
         let exits = |code: &str| json!({"annotations": {EXIT_CODE: code}});
         let (new, plain) = (json!({"phase": "Pending"}), json!({}));
-        for (metadata, policy, status, what) in [
+        for (metadata, policy, status, expected) in [
             (&plain, "Always", &new, "Running, ready"),
             (&plain, "Always", &plain, "Running, ready"),
             (&plain, "Always", &ready, "nothing"),
@@ -158,14 +163,14 @@ mod tests {
             (&exits("3"), "OnFailure", &new, "Failed"),
             (&exits("0"), "Always", &new, "Running, ready"),
             (&exits("soon"), "Never", &new, "Running, ready"),
-            (&plain, "Never", &over, "nothing"),
-            (&leaving(30, &[]), "Always", &ready, "delete"),
-            (&leaving(30, &[]), "Always", &new, "delete"),
-            (&leaving(30, &["x/y"]), "Never", &ready, "Failed"),
-            (&leaving(30, &["x/y"]), "Never", &over, "delete"),
-            (&leaving(0, &["x/y"]), "Never", &over, "nothing"),
+            (&plain, "Never", &failed, "nothing"),
+            (&deleting(30, &[]), "Always", &ready, "delete"),
+            (&deleting(30, &[]), "Always", &new, "delete"),
+            (&deleting(30, &["x/y"]), "Never", &ready, "Failed"),
+            (&deleting(30, &["x/y"]), "Never", &failed, "delete"),
+            (&deleting(0, &["x/y"]), "Never", &failed, "nothing"),
         ] {
-            assert_eq!(describe_plan(&pod(metadata, policy, status)), what, "{metadata} {policy} {status}");
+            assert_eq!(describe_plan(&pod(metadata, policy, status)), expected, "{metadata} {policy} {status}");
         }
     }
 

@@ -48,12 +48,12 @@ pub const ALL: [&str; 41] = [
 ];
 
 /// Converts a mask to names.
-pub fn named(mask: u64) -> BTreeSet<String> {
+pub fn names_from_mask(mask: u64) -> BTreeSet<String> {
     ALL.iter().enumerate().filter(|(number, _)| mask & (1 << number) != 0).map(|(_, name)| (*name).to_owned()).collect()
 }
 
 /// Converts names to a mask.
 pub fn mask(names: &[String]) -> u64 {
-    let held = |(_, name): &(usize, &&str)| names.iter().any(|n| n == **name);
-    ALL.iter().enumerate().filter(held).fold(0, |mask, (number, _)| mask | 1 << number)
+    let is_included = |(_, name): &(usize, &&str)| names.iter().any(|n| n == **name);
+    ALL.iter().enumerate().filter(is_included).fold(0, |mask, (number, _)| mask | 1 << number)
 }

@@ -46,7 +46,7 @@ pub struct Hierarchy {
 }
 
 impl Hierarchy {
-    fn v2(&self) -> bool {
+    fn is_v2(&self) -> bool {
         self.controllers.is_empty()
     }
 
@@ -106,18 +106,18 @@ impl Cgroups {
 
     /// Whether version 2 alone is in use, and containers get a cgroup namespace.
     pub fn unified(&self) -> bool {
-        self.hierarchies.iter().all(Hierarchy::v2)
+        self.hierarchies.iter().all(Hierarchy::is_v2)
     }
 
     /// Returns the v1 hierarchies, which are mounted read-only in containers.
     pub fn v1(&self) -> impl Iterator<Item = &Hierarchy> {
-        self.hierarchies.iter().filter(|h| !h.v2())
+        self.hierarchies.iter().filter(|h| !h.is_v2())
     }
 
     /// Whether limits of this kind can be set at all on this machine.
     pub fn supports(&self, controller: &str) -> bool {
         let v2 = || {
-            let root = self.hierarchies.iter().find(|h| h.v2()).map(|h| h.mount.join("cgroup.controllers"));
+            let root = self.hierarchies.iter().find(|h| h.is_v2()).map(|h| h.mount.join("cgroup.controllers"));
             let text = root.and_then(|f| fs::read_to_string(f).ok()).unwrap_or_default();
             text.split_whitespace().any(|c| c == controller)
         };
@@ -126,17 +126,20 @@ impl Cgroups {
 
     /// Applies limits, creating the cgroup where needed. Returns failures as warnings: an unsupported limit must not
     /// keep a pod from running.
-    pub fn limit(&self, path: &str, r: &Resources) -> Vec<String> {
+    pub fn limit(&self, path: &str, resources: &Resources) -> Vec<String> {
         let mut warnings = Vec::new();
         let unified = self.unified();
-        for h in &self.hierarchies {
-            let settings: Vec<(&str, String)> =
-                if h.v2() { if unified { v2_settings(r) } else { Vec::new() } } else { v1_settings(h, r) };
+        for hierarchy in &self.hierarchies {
+            let settings: Vec<(&str, String)> = if hierarchy.is_v2() {
+                if unified { v2_settings(resources) } else { Vec::new() }
+            } else {
+                v1_settings(hierarchy, resources)
+            };
             if settings.is_empty() {
                 continue;
             }
-            let dir = h.dir(path);
-            if let Err(e) = create(h, path) {
+            let dir = hierarchy.dir(path);
+            if let Err(e) = create(hierarchy, path) {
                 warnings.push(format!("create {}: {e}", dir.display()));
                 continue;
             }
@@ -151,16 +154,20 @@ impl Cgroups {
 
     /// Returns the directory of a v2 cgroup, creating it if needed.
     pub fn unified_dir(&self, path: &str) -> io::Result<PathBuf> {
-        let h = self.hierarchies.iter().find(|h| h.v2()).ok_or_else(|| io::Error::other("cgroup v2 is not mounted"))?;
-        create(h, path)?;
-        Ok(h.dir(path))
+        let hierarchy = self
+            .hierarchies
+            .iter()
+            .find(|hierarchy| hierarchy.is_v2())
+            .ok_or_else(|| io::Error::other("cgroup v2 is not mounted"))?;
+        create(hierarchy, path)?;
+        Ok(hierarchy.dir(path))
     }
 
     /// Makes an OOM kill take the whole v2 cgroup, and disables swap if it has a memory limit. Best effort on older
     /// kernels.
-    pub fn configure_oom(&self, path: &str, r: &Resources) {
+    pub fn configure_oom(&self, path: &str, resources: &Resources) {
         let Some(dir) = self.unified().then(|| self.unified_dir(path).ok()).flatten() else { return };
-        let swap = r.memory_limit.map(|_| ("memory.swap.max", "0"));
+        let swap = resources.memory_limit.map(|_| ("memory.swap.max", "0"));
         for (file, value) in [("memory.oom.group", "1")].into_iter().chain(swap) {
             let _ = fs::write(dir.join(file), value);
         }
@@ -168,8 +175,8 @@ impl Cgroups {
 
     /// Moves this process into `path` in every hierarchy, as far as the machine allows.
     pub fn join(&self, path: &str) {
-        for h in &self.hierarchies {
-            let _ = create(h, path).and_then(|()| fs::write(h.dir(path).join("cgroup.procs"), "0"));
+        for hierarchy in &self.hierarchies {
+            let _ = create(hierarchy, path).and_then(|()| fs::write(hierarchy.dir(path).join("cgroup.procs"), "0"));
         }
     }
 
@@ -216,7 +223,7 @@ impl Cgroups {
             let state = dir.join("freezer.state");
             return Ok(Freezer { control: state.clone(), freeze: "FROZEN", thaw: "THAWED", state, frozen: "FROZEN" });
         }
-        let dir = self.hierarchies.iter().find(|h| h.v2()).map(|h| h.dir(path)).filter(|dir| dir.exists());
+        let dir = self.hierarchies.iter().find(|h| h.is_v2()).map(|h| h.dir(path)).filter(|dir| dir.exists());
         let dir = dir.ok_or_else(|| io::Error::other("no cgroup freezer is available"))?;
         let (control, state) = (dir.join("cgroup.freeze"), dir.join("cgroup.events"));
         Ok(Freezer { control, freeze: "1", thaw: "0", state, frozen: "frozen 1" })
@@ -254,8 +261,8 @@ impl Cgroups {
     /// Removes the group and those below it. A group whose last process is still leaving is busy for a moment.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         let deadline = Instant::now() + KILL_DEADLINE;
-        for h in &self.hierarchies {
-            let dir = h.dir(path);
+        for hierarchy in &self.hierarchies {
+            let dir = hierarchy.dir(path);
             while let Err(e) = remove_tree(&dir) {
                 if e.raw_os_error() != Some(nix::libc::EBUSY) || Instant::now() > deadline {
                     return Err(io::Error::new(e.kind(), format!("remove {}: {e}", dir.display())));
@@ -269,39 +276,40 @@ impl Cgroups {
 
     /// Removes the cgroup only if it has no children or processes.
     pub fn remove_empty(&self, path: &str) {
-        for h in &self.hierarchies {
-            let _ = fs::remove_dir(h.dir(path));
+        for hierarchy in &self.hierarchies {
+            let _ = fs::remove_dir(hierarchy.dir(path));
         }
     }
 
     /// Returns the cgroup's usage, or `None` if it is not accounted.
     pub fn usage(&self, path: &str) -> Option<Usage> {
         let read = |controller: &str, file: &str| {
-            let is_it = |h: &&Hierarchy| if self.unified() { h.v2() } else { h.has(controller) };
-            fs::read_to_string(self.hierarchies.iter().find(is_it)?.dir(path).join(file)).ok()
+            let has_controller = |h: &&Hierarchy| if self.unified() { h.is_v2() } else { h.has(controller) };
+            fs::read_to_string(self.hierarchies.iter().find(has_controller)?.dir(path).join(file)).ok()
         };
         let number = |text: Option<String>| text?.trim().parse::<u64>().ok();
         let field = |text: &str, name: &str| {
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok())
         };
-        let (of_cpu, of_memory) = (read("cpu", "cpu.stat").unwrap_or_default(), read("memory", "memory.stat")?);
+        let (cpu_stat, memory_stat) = (read("cpu", "cpu.stat").unwrap_or_default(), read("memory", "memory.stat")?);
         let (cpu, throttled, charged, names) = match self.unified() {
             true => (
-                Duration::from_micros(field(&of_cpu, "usage_usec")?),
-                field(&of_cpu, "throttled_usec").map(Duration::from_micros),
+                Duration::from_micros(field(&cpu_stat, "usage_usec")?),
+                field(&cpu_stat, "throttled_usec").map(Duration::from_micros),
                 number(read("memory", "memory.current"))?,
                 ["inactive_file", "anon", "file"],
             ),
             false => (
                 Duration::from_nanos(number(read("cpuacct", "cpuacct.usage"))?),
-                field(&of_cpu, "throttled_time").map(Duration::from_nanos),
+                field(&cpu_stat, "throttled_time").map(Duration::from_nanos),
                 number(read("memory", "memory.usage_in_bytes"))?,
                 ["total_inactive_file", "total_rss", "total_cache"],
             ),
         };
-        let [idle, rss, cache] = names.map(|name| field(&of_memory, name).unwrap_or(0));
-        let [periods, throttled_periods] = ["nr_periods", "nr_throttled"].map(|name| field(&of_cpu, name).unwrap_or(0));
-        let (memory, throttled) = (charged.saturating_sub(idle), throttled.unwrap_or_default());
+        let [inactive_file, rss, cache] = names.map(|name| field(&memory_stat, name).unwrap_or(0));
+        let [periods, throttled_periods] =
+            ["nr_periods", "nr_throttled"].map(|name| field(&cpu_stat, name).unwrap_or(0));
+        let (memory, throttled) = (charged.saturating_sub(inactive_file), throttled.unwrap_or_default());
         Some(Usage { cpu, memory, charged, rss, cache, periods, throttled_periods, throttled })
     }
 
@@ -313,7 +321,7 @@ impl Cgroups {
         };
         self.hierarchies
             .iter()
-            .filter_map(|h| match h.v2() {
+            .filter_map(|h| match h.is_v2() {
                 true => count(h.dir(path).join("memory.events")),
                 false if h.has("memory") => count(h.dir(path).join("memory.oom_control")),
                 false => None,
@@ -328,30 +336,30 @@ fn is_mount_option(option: &str) -> bool {
         || option.starts_with("release_agent=")
 }
 
-fn v1_settings(h: &Hierarchy, r: &Resources) -> Vec<(&'static str, String)> {
+fn v1_settings(hierarchy: &Hierarchy, resources: &Resources) -> Vec<(&'static str, String)> {
     let mut out = Vec::new();
-    if h.has("cpu") {
-        out.extend(r.cpu_shares.map(|v| ("cpu.shares", v.to_string())));
-        if let Some(quota) = r.cpu_quota {
-            out.push(("cpu.cfs_period_us", r.cpu_period.unwrap_or(100_000).to_string()));
+    if hierarchy.has("cpu") {
+        out.extend(resources.cpu_shares.map(|v| ("cpu.shares", v.to_string())));
+        if let Some(quota) = resources.cpu_quota {
+            out.push(("cpu.cfs_period_us", resources.cpu_period.unwrap_or(100_000).to_string()));
             out.push(("cpu.cfs_quota_us", quota.to_string()));
         }
     }
-    if h.has("memory") {
-        out.extend(r.memory_limit.map(|v| ("memory.limit_in_bytes", v.to_string())));
+    if hierarchy.has("memory") {
+        out.extend(resources.memory_limit.map(|v| ("memory.limit_in_bytes", v.to_string())));
     }
-    if h.has("pids") {
-        out.extend(r.pids_limit.map(|v| ("pids.max", v.to_string())));
+    if hierarchy.has("pids") {
+        out.extend(resources.pids_limit.map(|v| ("pids.max", v.to_string())));
     }
     out
 }
 
-fn v2_settings(r: &Resources) -> Vec<(&'static str, String)> {
+fn v2_settings(resources: &Resources) -> Vec<(&'static str, String)> {
     let mut out = Vec::new();
-    out.extend(r.cpu_shares.map(|v| ("cpu.weight", cpu_weight(v).to_string())));
-    out.extend(r.cpu_quota.map(|q| ("cpu.max", format!("{q} {}", r.cpu_period.unwrap_or(100_000)))));
-    out.extend(r.memory_limit.map(|v| ("memory.max", v.to_string())));
-    out.extend(r.pids_limit.map(|v| ("pids.max", v.to_string())));
+    out.extend(resources.cpu_shares.map(|v| ("cpu.weight", cpu_weight(v).to_string())));
+    out.extend(resources.cpu_quota.map(|q| ("cpu.max", format!("{q} {}", resources.cpu_period.unwrap_or(100_000)))));
+    out.extend(resources.memory_limit.map(|v| ("memory.max", v.to_string())));
+    out.extend(resources.pids_limit.map(|v| ("pids.max", v.to_string())));
     out
 }
 
@@ -361,10 +369,10 @@ pub fn cpu_weight(shares: u64) -> u64 {
 }
 
 /// Creates a usable cgroup: v1 cpusets start empty, and v2 controllers must be delegated level by level.
-fn create(h: &Hierarchy, path: &str) -> io::Result<()> {
-    let mut dir = h.mount.clone();
+fn create(hierarchy: &Hierarchy, path: &str) -> io::Result<()> {
+    let mut dir = hierarchy.mount.clone();
     for part in path.split('/').filter(|p| !p.is_empty()) {
-        if h.v2() {
+        if hierarchy.is_v2() {
             for controller in ["+cpu", "+memory", "+pids", "+cpuset", "+io"] {
                 let _ = fs::write(dir.join("cgroup.subtree_control"), controller);
             }
@@ -372,7 +380,7 @@ fn create(h: &Hierarchy, path: &str) -> io::Result<()> {
         let parent = dir.clone();
         dir.push(part);
         match fs::create_dir(&dir) {
-            Ok(()) if h.has("cpuset") => {
+            Ok(()) if hierarchy.has("cpuset") => {
                 for file in ["cpuset.cpus", "cpuset.mems"] {
                     fs::write(dir.join(file), fs::read(parent.join(file))?)?;
                 }
@@ -423,36 +431,36 @@ mod tests {
              40 31 0:37 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,xattr,name=systemd\n\
              41 31 0:38 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
              99 31 0:29 /x /var/lib/y/cpu rw - cgroup cgroup rw,cpu,cpuacct\n";
-        let got = Cgroups::parse(hybrid);
-        let want: [(&str, &[&str]); 3] = [
+        let actual = Cgroups::parse(hybrid);
+        let expected: [(&str, &[&str]); 3] = [
             ("/sys/fs/cgroup/cpu,cpuacct", &["cpu", "cpuacct"]),
             ("/sys/fs/cgroup/systemd", &["name=systemd"]),
             ("/sys/fs/cgroup/unified", &[]),
         ];
-        let got_pairs: Vec<_> =
-            got.hierarchies.iter().map(|h| (h.mount.to_str().unwrap(), h.controllers.clone())).collect();
-        assert_eq!(got_pairs.len(), want.len());
-        for ((mount, controllers), (want_mount, want_controllers)) in got_pairs.iter().zip(want) {
+        let actual_pairs: Vec<_> =
+            actual.hierarchies.iter().map(|h| (h.mount.to_str().unwrap(), h.controllers.clone())).collect();
+        assert_eq!(actual_pairs.len(), expected.len());
+        for ((mount, controllers), (want_mount, want_controllers)) in actual_pairs.iter().zip(expected) {
             assert_eq!(
                 (*mount, controllers.iter().map(String::as_str).collect::<Vec<_>>().as_slice()),
                 (want_mount, want_controllers)
             );
         }
-        assert!(!got.unified());
+        assert!(!actual.unified());
         assert!(Cgroups::parse("41 31 0:38 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate").unified());
     }
 
     #[test]
     fn configures_oom_group_and_swap_on_v2() {
         let tmp = tempfile::tempdir().unwrap();
-        let of = |controllers: &[&str]| {
+        let cgroups_with = |controllers: &[&str]| {
             let controllers = controllers.iter().map(|c| (*c).to_owned()).collect();
             Cgroups { hierarchies: vec![Hierarchy { mount: tmp.path().to_owned(), controllers }] }
         };
         let limited = Resources { memory_limit: Some(1 << 20), ..Resources::default() };
-        of(&["memory"]).configure_oom("/old", &limited);
-        of(&[]).configure_oom("/free", &Resources::default());
-        of(&[]).configure_oom("/limited", &limited);
+        cgroups_with(&["memory"]).configure_oom("/old", &limited);
+        cgroups_with(&[]).configure_oom("/free", &Resources::default());
+        cgroups_with(&[]).configure_oom("/limited", &limited);
         let read = |file: &str| fs::read_to_string(tmp.path().join(file)).ok();
         let found = ["old", "free", "limited"]
             .map(|group| [read(&format!("{group}/memory.oom.group")), read(&format!("{group}/memory.swap.max"))]);

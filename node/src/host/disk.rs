@@ -68,15 +68,15 @@ mod tests {
     fn low_free_space_is_disk_pressure() {
         let table = [
             ("a small disk", 94, 100, None),
-            ("at the mark", 95, 100, None),
-            ("past it", 97, 100, Some(2)),
+            ("at the threshold", 95, 100, None),
+            ("past the threshold", 97, 100, Some(2)),
             ("full", 100, 100, Some(5)),
-            ("a large disk with room for a while", 4090 * GIB, 4096 * GIB, None),
+            ("a large disk with enough free space", 4090 * GIB, 4096 * GIB, None),
             ("a large disk", 4093 * GIB, 4096 * GIB, Some(GIB)),
             ("none", 0, 0, None),
         ];
-        for (what, used, total, shortfall) in table {
-            assert_eq!(Disk { used, total }.shortfall(), shortfall, "{what}");
+        for (case, used, total, shortfall) in table {
+            assert_eq!(Disk { used, total }.shortfall(), shortfall, "{case}");
         }
     }
 }

@@ -37,11 +37,11 @@ pub fn exec_limits() -> ExecLimits {
 
 /// Returns the host's CPU and memory usage.
 pub fn usage() -> Usage {
-    let first = read("/proc/stat").lines().next().unwrap_or_default().to_owned();
-    let times: Vec<u64> = first.split_whitespace().skip(1).filter_map(|time| time.parse().ok()).collect();
+    let cpu_line = read("/proc/stat").lines().next().unwrap_or_default().to_owned();
+    let times: Vec<u64> = cpu_line.split_whitespace().skip(1).filter_map(|time| time.parse().ok()).collect();
     // In 10 ms ticks: user, nice, system, irq, softirq and steal; idle and iowait are skipped.
     let busy: u64 =
-        times.iter().enumerate().filter(|(at, _)| ![3, 4].contains(at) && *at < 8).map(|(_, time)| time).sum();
+        times.iter().enumerate().filter(|(index, _)| ![3, 4].contains(index) && *index < 8).map(|(_, time)| time).sum();
     let [total, available, free, rss] = ["MemTotal", "MemAvailable", "MemFree", "AnonPages"].map(meminfo);
     let (memory, charged) = (total.saturating_sub(available), total.saturating_sub(free));
     Usage { cpu: Duration::from_millis(busy * 10), memory, charged, rss, ..Usage::default() }

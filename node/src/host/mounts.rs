@@ -36,10 +36,11 @@ pub fn is_mounted(point: &Path) -> bool {
 
 /// Opens a path on the same mount as its parent. Fails with `EXDEV` otherwise.
 fn open_no_xdev(point: &Path) -> nix::Result<OwnedFd> {
-    let how = |resolve| OpenHow::new().flags(OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC).resolve(resolve);
+    let open_options =
+        |resolve| OpenHow::new().flags(OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC).resolve(resolve);
     let (dir, name) = point.parent().zip(point.file_name()).ok_or(Errno::EINVAL)?;
-    let dir = openat2(AT_FDCWD, dir, how(ResolveFlag::RESOLVE_NO_SYMLINKS))?;
-    openat2(dir, name, how(ResolveFlag::RESOLVE_NO_XDEV))
+    let dir = openat2(AT_FDCWD, dir, open_options(ResolveFlag::RESOLVE_NO_SYMLINKS))?;
+    openat2(dir, name, open_options(ResolveFlag::RESOLVE_NO_XDEV))
 }
 
 /// Unmounts everything at or below `dir`, newest first.
@@ -49,8 +50,8 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
 
 /// Like [`unmount_below`], but skips the mount points in `kept`.
 pub fn unmount_except(dir: &Path, kept: &[PathBuf]) -> io::Result<()> {
-    let below = mount_points()?.into_iter().rev().filter(|point| point.starts_with(dir) && !kept.contains(point));
-    for point in below {
+    let nested = mount_points()?.into_iter().rev().filter(|point| point.starts_with(dir) && !kept.contains(point));
+    for point in nested {
         match umount2(&point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
             Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
             Err(e) => {
@@ -93,7 +94,7 @@ mod tests {
     #[test]
     fn is_mounted_agrees_with_mountinfo() {
         let root = tempfile::tempdir().expect("a directory");
-        let root = root.path().canonicalize().expect("its place");
+        let root = root.path().canonicalize().expect("canonicalize the path");
         for dir in ["from/below", "dir"] {
             fs::create_dir_all(root.join(dir)).expect("made");
         }
@@ -130,8 +131,8 @@ mod tests {
 
     #[test]
     fn mount_points_are_unescaped() {
-        for (field, want) in [("/a/b", "/a/b"), ("/a\\040b", "/a b"), ("/a\\134x", "/a\\x"), ("/a\\9", "/a\\9")] {
-            assert_eq!(unescape(field.as_bytes()), PathBuf::from(want));
+        for (field, expected) in [("/a/b", "/a/b"), ("/a\\040b", "/a b"), ("/a\\134x", "/a\\x"), ("/a\\9", "/a\\9")] {
+            assert_eq!(unescape(field.as_bytes()), PathBuf::from(expected));
         }
     }
 }

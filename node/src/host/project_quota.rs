@@ -24,7 +24,7 @@ const PROJINHERIT: u32 = 0x200;
 /// Avoids the low IDs that administrators and other runtimes use.
 const FIRST_PROJECT: u32 = 1 << 30;
 /// Candidate IDs for a new project. Collisions among a billion are rare.
-const TRIES: u32 = 16;
+const MAX_CANDIDATES: u32 = 16;
 
 /// The kernel's `fsxattr`.
 #[repr(C)]
@@ -75,7 +75,7 @@ pub fn release(path: &Path) -> io::Result<()> {
 fn candidates(path: &Path) -> impl Iterator<Item = u32> {
     let digest = Sha256::digest(path.file_name().unwrap_or_default().as_encoded_bytes());
     let first = FIRST_PROJECT + u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]) % FIRST_PROJECT;
-    first..first + TRIES
+    first..first + MAX_CANDIDATES
 }
 
 /// Returns the project that [`limit`] assigned to a directory, and its quota.
@@ -94,7 +94,7 @@ fn attributes(dir: &File) -> nix::Result<Attributes> {
 
 fn get(dir: &File, project: u32) -> nix::Result<dqblk> {
     let mut quota = empty_quota();
-    match control(dir, libc::Q_GETQUOTA, project, &mut quota) {
+    match quotactl(dir, libc::Q_GETQUOTA, project, &mut quota) {
         // XFS returns ENOENT for a project without files or limits.
         Ok(()) | Err(Errno::ENOENT) => Ok(quota),
         Err(error) => Err(error),
@@ -104,7 +104,7 @@ fn get(dir: &File, project: u32) -> nix::Result<dqblk> {
 /// Zero blocks means unlimited.
 fn set(dir: &File, project: u32, blocks: u64) -> io::Result<()> {
     let mut quota = dqblk { dqb_bhardlimit: blocks, dqb_valid: libc::QIF_BLIMITS, ..empty_quota() };
-    Ok(control(dir, libc::Q_SETQUOTA, project, &mut quota)?)
+    Ok(quotactl(dir, libc::Q_SETQUOTA, project, &mut quota)?)
 }
 
 fn empty_quota() -> dqblk {
@@ -112,7 +112,7 @@ fn empty_quota() -> dqblk {
     unsafe { mem::zeroed() }
 }
 
-fn control(dir: &File, command: libc::c_int, project: u32, quota: &mut dqblk) -> nix::Result<()> {
+fn quotactl(dir: &File, command: libc::c_int, project: u32, quota: &mut dqblk) -> nix::Result<()> {
     let (command, quota) = (libc::QCMD(command, PRJQUOTA), std::ptr::from_mut(quota));
     // SAFETY: the descriptor is open, and both commands that come here read or write one `dqblk`.
     Errno::result(unsafe { libc::syscall(libc::SYS_quotactl_fd, dir.as_raw_fd(), command, project, quota) }).map(drop)
@@ -135,8 +135,8 @@ mod tests {
 
     #[test]
     fn project_id_depends_only_on_directory_name() {
-        let of = |path: &str| candidates(Path::new(path)).collect::<Vec<_>>();
-        assert_eq!(of("/old/pvc-1"), of("/new/pvc-1"));
-        assert!(of("/old/pvc-1").iter().all(|project| !of("/old/pvc-2").contains(project)));
+        let candidates_of = |path: &str| candidates(Path::new(path)).collect::<Vec<_>>();
+        assert_eq!(candidates_of("/old/pvc-1"), candidates_of("/new/pvc-1"));
+        assert!(candidates_of("/old/pvc-1").iter().all(|project| !candidates_of("/old/pvc-2").contains(project)));
     }
 }

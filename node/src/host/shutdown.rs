@@ -28,9 +28,9 @@ impl NodeShutdown {
 
     /// Terminates all pods and waits for them.
     pub async fn terminate_pods(&self) {
-        for (pods, time) in self.0.iter().zip(GRACE_PERIODS) {
+        for (pods, grace_period) in self.0.iter().zip(GRACE_PERIODS) {
             pods.send_replace(true);
-            if timeout(time, pods.closed()).await.is_err() {
+            if timeout(grace_period, pods.closed()).await.is_err() {
                 tracing::warn!("timed out waiting for pods to terminate during node shutdown");
             }
         }

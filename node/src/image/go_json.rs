@@ -37,11 +37,11 @@ impl<'a> Node<'a> {
 
     /// Returns the members of all its objects.
     fn members(&self) -> Result<Vec<(String, &'a RawValue)>, Error> {
-        let mut all = Vec::new();
+        let mut members = Vec::new();
         for value in &self.values {
-            all.extend(Members::deserialize(*value).map_err(|_| self.invalid("an object"))?.0);
+            members.extend(Members::deserialize(*value).map_err(|_| self.invalid("an object"))?.0);
         }
-        Ok(all)
+        Ok(members)
     }
 }
 

@@ -36,28 +36,28 @@ impl ImageStore {
         for digest in &digests {
             stack.push(StackedLayer {
                 dir: self.layer_dir(digest),
-                implied: self.implied_of(digest)?.unwrap_or_default(),
+                implied: self.read_implied(digest)?.unwrap_or_default(),
             });
         }
-        let all: BTreeSet<&PathBuf> = stack.iter().flat_map(|layer| &layer.implied).collect();
-        let hidden: Vec<&PathBuf> = all.into_iter().filter(|path| shadows(&stack, path)).collect();
+        let implied_dirs: BTreeSet<&PathBuf> = stack.iter().flat_map(|layer| &layer.implied).collect();
+        let hidden: Vec<&PathBuf> = implied_dirs.into_iter().filter(|path| shadows(&stack, path)).collect();
         if hidden.is_empty() {
             return Ok(digests);
         }
         let top = fixup_digest(layers);
         if !self.layer_dir(&top).exists() {
-            let made = TempEntry(self.tmp_path("implied"));
+            let fixup_dir = TempEntry(self.tmp_path("implied"));
             let make = || -> io::Result<()> {
-                fs::create_dir(&made.0)?;
-                fs::set_permissions(&made.0, fs::Permissions::from_mode(0o755))?;
-                hidden.iter().try_for_each(|path| restore(&stack, path, &made.0))
+                fs::create_dir(&fixup_dir.0)?;
+                fs::set_permissions(&fixup_dir.0, fs::Permissions::from_mode(0o755))?;
+                hidden.iter().try_for_each(|path| restore(&stack, path, &fixup_dir.0))
             };
             make().map_err(|e| ImageError::Unpack {
                 image: image.to_owned(),
                 layer: "of implied directories".to_owned(),
                 message: e.to_string(),
             })?;
-            self.commit_layer(&made.0, &top)?;
+            self.commit_layer(&fixup_dir.0, &top)?;
         }
         Ok(digests.into_iter().chain([top]).collect())
     }
@@ -67,12 +67,13 @@ impl ImageStore {
     pub(super) fn ambiguous_layers(&self, layers: &[Layer]) -> Result<Vec<Layer>, ImageError> {
         let (mut stack, mut unknown) = (Vec::new(), Vec::new());
         for layer in layers {
-            let (dir, implied) = (self.layer_dir(&layer.digest), self.implied_of(&layer.digest)?);
+            let (dir, implied) = (self.layer_dir(&layer.digest), self.read_implied(&layer.digest)?);
             unknown.push(implied.is_none());
             stack.push(StackedLayer { implied: implied.unwrap_or_else(|| plain_directories(&dir)), dir });
         }
-        let ambiguous_layers = |at: &usize| unknown[*at] && stack[*at].implied.iter().any(|path| shadows(&stack, path));
-        Ok((0..layers.len()).filter(ambiguous_layers).map(|at| layers[at].clone()).collect())
+        let ambiguous_layers =
+            |index: &usize| unknown[*index] && stack[*index].implied.iter().any(|path| shadows(&stack, path));
+        Ok((0..layers.len()).filter(ambiguous_layers).map(|index| layers[index].clone()).collect())
     }
 
     /// Records a layer's implicit directories. Call before the layer is renamed into place.
@@ -85,7 +86,7 @@ impl ImageStore {
     }
 
     /// Returns `None` if there is no record.
-    fn implied_of(&self, digest: &str) -> Result<Option<BTreeSet<PathBuf>>, ImageError> {
+    fn read_implied(&self, digest: &str) -> Result<Option<BTreeSet<PathBuf>>, ImageError> {
         let file = self.implied_file(digest);
         match fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|e| ImageError::io("parse", &file)(e.into())),
@@ -97,15 +98,15 @@ impl ImageStore {
 
 /// Returns the directories that have the default metadata of implicit ones.
 fn plain_directories(layer: &Path) -> BTreeSet<PathBuf> {
-    let (mut out, mut left) = (BTreeSet::new(), vec![PathBuf::new()]);
-    while let Some(at) = left.pop() {
-        for entry in fs::read_dir(layer.join(&at)).into_iter().flatten().flatten() {
+    let (mut out, mut pending) = (BTreeSet::new(), vec![PathBuf::new()]);
+    while let Some(current) = pending.pop() {
+        for entry in fs::read_dir(layer.join(&current)).into_iter().flatten().flatten() {
             let Some(meta) = entry.metadata().ok().filter(fs::Metadata::is_dir) else { continue };
-            let path = at.join(entry.file_name());
+            let path = current.join(entry.file_name());
             if (meta.mode() & 0o7777, meta.uid(), meta.gid()) == (0o755, 0, 0) {
                 out.insert(path.clone());
             }
-            left.push(path);
+            pending.push(path);
         }
     }
     out
@@ -132,45 +133,45 @@ enum OverlayEntry {
 }
 
 fn entry_at(layer: &Path, path: &Path) -> OverlayEntry {
-    let (mut at, mut bottom) = (layer.to_owned(), false);
+    let (mut current, mut is_opaque) = (layer.to_owned(), false);
     for part in path.components() {
-        at.push(part);
-        let Ok(meta) = fs::symlink_metadata(&at) else {
-            return if bottom { OverlayEntry::Masked } else { OverlayEntry::Nothing };
+        current.push(part);
+        let Ok(meta) = fs::symlink_metadata(&current) else {
+            return if is_opaque { OverlayEntry::Masked } else { OverlayEntry::Nothing };
         };
         if !meta.is_dir() || meta.file_type().is_char_device() {
             return OverlayEntry::Masked;
         }
-        bottom |= super::unpack::is_opaque(&at);
+        is_opaque |= super::unpack::is_opaque(&current);
     }
-    if bottom { OverlayEntry::Opaque } else { OverlayEntry::Directory }
+    if is_opaque { OverlayEntry::Opaque } else { OverlayEntry::Directory }
 }
 
 /// Returns the layers whose directories merge at `path`, topmost first.
 fn merged_layers<'a>(stack: &'a [StackedLayer], path: &'a Path) -> impl Iterator<Item = &'a StackedLayer> {
-    let mut over = false;
+    let mut is_hidden = false;
     stack.iter().rev().filter(move |layer| {
-        let has = if over { OverlayEntry::Masked } else { entry_at(&layer.dir, path) };
-        over |= matches!(has, OverlayEntry::Opaque | OverlayEntry::Masked);
-        matches!(has, OverlayEntry::Directory | OverlayEntry::Opaque)
+        let entry = if is_hidden { OverlayEntry::Masked } else { entry_at(&layer.dir, path) };
+        is_hidden |= matches!(entry, OverlayEntry::Opaque | OverlayEntry::Masked);
+        matches!(entry, OverlayEntry::Directory | OverlayEntry::Opaque)
     })
 }
 
 /// Whether the visible directory is implicit and shadows an explicit one with different metadata.
 fn shadows(stack: &[StackedLayer], path: &Path) -> bool {
-    let mut all = merged_layers(stack, path);
-    let Some(first) = all.next().filter(|layer| layer.implied.contains(path)) else { return false };
-    let Some(named) = all.find(|layer| !layer.implied.contains(path)) else { return false };
+    let mut merged = merged_layers(stack, path);
+    let Some(first) = merged.next().filter(|layer| layer.implied.contains(path)) else { return false };
+    let Some(explicit) = merged.find(|layer| !layer.implied.contains(path)) else { return false };
     let metadata = |layer: &StackedLayer| fs::metadata(layer.dir.join(path)).map(|m| (m.mode(), m.uid(), m.gid())).ok();
-    metadata(first) != metadata(named)
+    metadata(first) != metadata(explicit)
 }
 
 /// Creates a directory and its parents with the metadata of the topmost layer that lists each.
 fn restore(stack: &[StackedLayer], path: &Path, into: &Path) -> io::Result<()> {
     for path in path.ancestors().collect::<Vec<_>>().into_iter().rev().filter(|p| !p.as_os_str().is_empty()) {
-        let mut all = merged_layers(stack, path).peekable();
-        let first = all.peek().map(|layer| layer.dir.clone());
-        let Some(from) = all.find(|layer| !layer.implied.contains(path)).map(|l| l.dir.clone()).or(first) else {
+        let mut merged = merged_layers(stack, path).peekable();
+        let first = merged.peek().map(|layer| layer.dir.clone());
+        let Some(from) = merged.find(|layer| !layer.implied.contains(path)).map(|l| l.dir.clone()).or(first) else {
             return Ok(());
         };
         let (from, to) = (fs::metadata(from.join(path))?, into.join(path));
@@ -241,11 +242,12 @@ mod tests {
             "nothing is hidden"
         );
         let layers = [base, middle, top];
-        let whole = store.layers_to_mount("x", &layers).unwrap();
-        assert_eq!(whole, store.with_implied(&layers));
-        assert_eq!(store.layers_to_mount("x", &layers).unwrap(), whole, "it is made once");
-        let made = store.layer_dir(&whole[3]);
-        let metadata = |path: &str| fs::metadata(made.join(path)).map(|m| (m.mode() & 0o7777, m.uid(), m.gid())).ok();
+        let mounted = store.layers_to_mount("x", &layers).unwrap();
+        assert_eq!(mounted, store.with_implied(&layers));
+        assert_eq!(store.layers_to_mount("x", &layers).unwrap(), mounted, "the fix-up layer is reused");
+        let fixup_dir = store.layer_dir(&mounted[3]);
+        let metadata =
+            |path: &str| fs::metadata(fixup_dir.join(path)).map(|m| (m.mode() & 0o7777, m.uid(), m.gid())).ok();
         assert_eq!(metadata("var"), Some((0o751, 7, 7)));
         assert_eq!(metadata("var/spool"), Some((0o1777, 7, 7)));
         assert_eq!(metadata("var/spool/new"), None, "no layer lists it, so it keeps the defaults");
@@ -271,7 +273,7 @@ mod tests {
         assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [""; 0]);
         fs::remove_dir_all(store.root().join("implied")).unwrap();
         assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [layers[2].digest.as_str()]);
-        assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 3, "it is as it was");
+        assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 3, "no fix-up layer without a record");
         make();
         assert_eq!(names(store.ambiguous_layers(&layers).unwrap()), [""; 0]);
         assert_eq!(store.layers_to_mount("x", &layers).unwrap().len(), 4);

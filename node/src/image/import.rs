@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Image, ImageError, ImageStore, Reference, go_json, hex,
-    leases::Pin,
+    leases::LayerPin,
     manifest::{ConfigFile, Descriptor, Layer, MAX_DEPTH, Manifest},
     pull_authorization::Access,
     rooted_fs::Root,
@@ -50,25 +50,25 @@ fn import(store: &ImageStore, path: &Path) -> Result<Vec<Image>, ImageError> {
         return import_from(store, file, &name, meta.len());
     }
     // Spool a pipe first, because the unpack budget depends on its length.
-    let whole = TempEntry(store.tmp_path("piped"));
+    let spooled = TempEntry(store.tmp_path("piped"));
     let budget = Budget::of_image(u64::MAX, store.root());
-    let mut to = fs::File::create(&whole.0).map_err(ImageError::io("create", &whole.0))?;
-    let mut from = DiskCheckedReader { inner: file, room: budget.disk_guard() };
-    let size = io::copy(&mut from, &mut to).map_err(|e| failed(&name, e.to_string()))?;
-    let file = fs::File::open(&whole.0).map_err(ImageError::io("open", &whole.0))?;
+    let mut to = fs::File::create(&spooled.0).map_err(ImageError::io("create", &spooled.0))?;
+    let mut from = DiskCheckedReader { inner: file, disk_guard: budget.disk_guard() };
+    let size = io::copy(&mut from, &mut to).map_err(|e| import_error(&name, e.to_string()))?;
+    let file = fs::File::open(&spooled.0).map_err(ImageError::io("open", &spooled.0))?;
     import_from(store, file, &name, size)
 }
 
 /// A reader that fails before the disk is full.
 struct DiskCheckedReader {
     inner: fs::File,
-    room: DiskGuard,
+    disk_guard: DiskGuard,
 }
 
 impl io::Read for DiskCheckedReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buf)?;
-        self.room.charge(count as u64).map_err(io::Error::other)?;
+        self.disk_guard.charge(count as u64).map_err(io::Error::other)?;
         Ok(count)
     }
 }
@@ -77,10 +77,10 @@ fn import_from(store: &ImageStore, file: fs::File, name: &str, size: u64) -> Res
     let tmp = TempEntry(store.tmp_path("import"));
     fs::create_dir(&tmp.0).map_err(ImageError::io("create directory", &tmp.0))?;
     let budget = Budget::of_image(size, store.root());
-    budget.disk_guard().check(size).map_err(|m| failed(name, m))?;
-    unpack::unpack(file, &budget, &tmp.0).map_err(|m| failed(name, m))?;
+    budget.disk_guard().check(size).map_err(|m| import_error(name, m))?;
+    unpack::unpack(file, &budget, &tmp.0).map_err(|m| import_error(name, m))?;
     let root = Root::open(&tmp.0).map_err(ImageError::io("open", &tmp.0))?;
-    Import { store, root, name, budget: Budget::of_image(size, store.root()) }.all()
+    Import { store, root, name, budget: Budget::of_image(size, store.root()) }.import_all()
 }
 
 struct Import<'a> {
@@ -96,87 +96,87 @@ struct StagedImage {
     images: Vec<Image>,
     documents: Vec<(String, Vec<u8>)>,
     /// Protects the layers until the image is recorded.
-    _pin: Pin,
+    _pin: LayerPin,
 }
 
 impl Import<'_> {
-    fn all(&self) -> Result<Vec<Image>, ImageError> {
-        let ready = if let Some(bytes) = self.root.read("manifest.json", MAX_DOCUMENT_BYTES) {
+    fn import_all(&self) -> Result<Vec<Image>, ImageError> {
+        let staged = if let Some(bytes) = self.root.read("manifest.json", MAX_DOCUMENT_BYTES) {
             let saved: Vec<DockerSaveEntry> =
-                go_json::from_slice(&bytes).map_err(|e| failed(self.name, e.to_string()))?;
+                go_json::from_slice(&bytes).map_err(|e| import_error(self.name, e.to_string()))?;
             saved.iter().map(|s| self.stage_docker_image(s)).collect::<Result<Vec<_>, _>>()?
         } else if let Some(bytes) = self.root.read("index.json", MAX_DOCUMENT_BYTES) {
-            let index = Manifest::parse(&bytes).map_err(|m| failed(self.name, m))?;
+            let index = Manifest::parse(&bytes).map_err(|m| import_error(self.name, m))?;
             index.manifests.iter().map(|d| self.stage_oci_image(d, 0)).collect::<Result<Vec<_>, _>>()?
         } else {
-            return Err(failed(self.name, "it has neither manifest.json nor index.json".to_owned()));
+            return Err(import_error(self.name, "it has neither manifest.json nor index.json".to_owned()));
         };
-        for ready in &ready {
-            for image in &ready.images {
-                self.store.record_with(&ready.documents, image.clone())?;
+        for staged in &staged {
+            for image in &staged.images {
+                self.store.record_with(&staged.documents, image.clone())?;
             }
         }
-        Ok(ready.into_iter().flat_map(|r| r.images).collect())
+        Ok(staged.into_iter().flat_map(|r| r.images).collect())
     }
 
     /// Unpacks an image in `docker save` format.
-    fn stage_docker_image(&self, stage_docker_image: &DockerSaveEntry) -> Result<StagedImage, ImageError> {
-        let config_bytes = self.document(&stage_docker_image.config)?;
-        let file = ConfigFile::parse(&config_bytes).map_err(|m| failed(self.name, m))?;
+    fn stage_docker_image(&self, entry: &DockerSaveEntry) -> Result<StagedImage, ImageError> {
+        let config_bytes = self.document(&entry.config)?;
+        let file = ConfigFile::parse(&config_bytes).map_err(|m| import_error(self.name, m))?;
         let mut descriptors = Vec::new();
-        for layer in &stage_docker_image.layers {
+        for layer in &entry.layers {
             let (digest, size) = self.digest_and_size(layer)?;
             descriptors.push(Descriptor { digest, size, ..Default::default() });
         }
-        let layers = file.layers(&descriptors).map_err(|m| failed(self.name, m))?;
+        let layers = file.layers(&descriptors).map_err(|m| import_error(self.name, m))?;
         let pin = self.pin(&layers)?;
-        for (layer, path) in layers.iter().zip(&stage_docker_image.layers) {
+        for (layer, path) in layers.iter().zip(&entry.layers) {
             self.install(layer, path)?;
         }
         let id = bytes_digest(&config_bytes);
-        let names = stage_docker_image.repo_tags.clone().unwrap_or_default();
-        let images = self.named(names, [id.clone(), id.clone()], file, &layers)?;
+        let names = entry.repo_tags.clone().unwrap_or_default();
+        let images = self.images_with_names(names, [id.clone(), id.clone()], file, &layers)?;
         Ok(StagedImage { images, documents: vec![(id, config_bytes)], _pin: pin })
     }
 
     /// Unpacks the image of an OCI descriptor, following nested indexes.
     fn stage_oci_image(&self, descriptor: &Descriptor, depth: usize) -> Result<StagedImage, ImageError> {
         if depth > MAX_DEPTH {
-            return Err(failed(self.name, "its indexes are nested too deeply".to_owned()));
+            return Err(import_error(self.name, "its indexes are nested too deeply".to_owned()));
         }
         let bytes = self.blob(descriptor)?;
-        let manifest = Manifest::parse(&bytes).map_err(|m| failed(self.name, m))?;
+        let manifest = Manifest::parse(&bytes).map_err(|m| import_error(self.name, m))?;
         if manifest.config.is_none() {
-            let mut chosen = manifest.platform().map_err(|m| failed(self.name, m))?.clone();
+            let mut chosen = manifest.platform().map_err(|m| import_error(self.name, m))?.clone();
             chosen.annotations.extend(descriptor.annotations.clone());
             return self.stage_oci_image(&chosen, depth + 1);
         }
-        let (config, descriptors) = manifest.parts().map_err(|m| failed(self.name, m))?;
+        let (config, descriptors) = manifest.parts().map_err(|m| import_error(self.name, m))?;
         let config_bytes = self.blob(config)?;
-        let file = ConfigFile::parse(&config_bytes).map_err(|m| failed(self.name, m))?;
-        let layers = file.layers(descriptors).map_err(|m| failed(self.name, m))?;
+        let file = ConfigFile::parse(&config_bytes).map_err(|m| import_error(self.name, m))?;
+        let layers = file.layers(descriptors).map_err(|m| import_error(self.name, m))?;
         let pin = self.pin(&layers)?;
         for layer in &layers {
             let path = blob_path(&layer.digest);
-            let (got, _) = self.digest_and_size(&path)?;
-            if got != layer.digest {
-                return Err(ImageError::corrupt(self.name, &layer.digest, &layer.digest, &got));
+            let (actual, _) = self.digest_and_size(&path)?;
+            if actual != layer.digest {
+                return Err(ImageError::corrupt(self.name, &layer.digest, &layer.digest, &actual));
             }
             self.install(layer, &path)?;
         }
         let name = NAME_ANNOTATIONS.iter().find_map(|a| descriptor.annotations.get(*a)).cloned();
         let (id, digest) = (config.digest.clone(), descriptor.digest.clone());
-        let images = self.named(name.into_iter().collect(), [id.clone(), digest.clone()], file, &layers)?;
+        let images = self.images_with_names(name.into_iter().collect(), [id.clone(), digest.clone()], file, &layers)?;
         Ok(StagedImage { images, documents: vec![(id, config_bytes), (digest, bytes)], _pin: pin })
     }
 
-    fn pin(&self, layers: &[Layer]) -> Result<Pin, ImageError> {
+    fn pin(&self, layers: &[Layer]) -> Result<LayerPin, ImageError> {
         let mut pin = self.store.pin()?;
         pin.layers(self.store, self.store.with_implied(layers))?;
         Ok(pin)
     }
 
-    fn named(
+    fn images_with_names(
         &self,
         names: Vec<String>,
         [id, digest]: [String; 2],
@@ -207,25 +207,25 @@ impl Import<'_> {
 
     fn open(&self, path: &str) -> Result<std::os::fd::OwnedFd, ImageError> {
         let fd = self.root.open_at(Path::new(path), OFlag::O_RDONLY | OFlag::O_NONBLOCK);
-        fd.map_err(|e| failed(self.name, format!("{path}: {}", e.desc())))
+        fd.map_err(|e| import_error(self.name, format!("{path}: {}", e.desc())))
     }
 
     fn digest_and_size(&self, path: &str) -> Result<(String, u64), ImageError> {
         let mut file = fs::File::from(self.open(path)?);
         let mut hash = Sha256::new();
-        let size = io::copy(&mut file, &mut hash).map_err(|e| failed(self.name, format!("{path}: {e}")))?;
+        let size = io::copy(&mut file, &mut hash).map_err(|e| import_error(self.name, format!("{path}: {e}")))?;
         Ok((format!("sha256:{}", hex(&hash.finalize())), size))
     }
 
     fn document(&self, path: &str) -> Result<Vec<u8>, ImageError> {
-        self.root.read(path, MAX_DOCUMENT_BYTES).ok_or_else(|| failed(self.name, format!("{path} is missing")))
+        self.root.read(path, MAX_DOCUMENT_BYTES).ok_or_else(|| import_error(self.name, format!("{path} is missing")))
     }
 
     fn blob(&self, descriptor: &Descriptor) -> Result<Vec<u8>, ImageError> {
         let bytes = self.document(&blob_path(&descriptor.digest))?;
-        let got = bytes_digest(&bytes);
-        if got != descriptor.digest {
-            return Err(ImageError::corrupt(self.name, &descriptor.digest, &descriptor.digest, &got));
+        let actual = bytes_digest(&bytes);
+        if actual != descriptor.digest {
+            return Err(ImageError::corrupt(self.name, &descriptor.digest, &descriptor.digest, &actual));
         }
         Ok(bytes)
     }
@@ -239,6 +239,6 @@ fn bytes_digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex(&Sha256::digest(bytes)))
 }
 
-fn failed(name: &str, message: String) -> ImageError {
+fn import_error(name: &str, message: String) -> ImageError {
     ImageError::Store { operation: "import", path: name.to_owned(), message }
 }

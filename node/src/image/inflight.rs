@@ -55,11 +55,11 @@ impl Pulls {
     /// Returns the progress of the furthest pull of an image.
     pub fn progress(&self, image: &str) -> Option<Progress> {
         let running = lock(&self.running);
-        let same = running.iter().filter(|((name, _), (pull, _))| name == image && pull.upgrade().is_some());
+        let matching = running.iter().filter(|((name, _), (pull, _))| name == image && pull.upgrade().is_some());
         let read = |counter: &Counter| Progress {
             done: counter.done.load(Ordering::Relaxed),
             total: counter.total.load(Ordering::Relaxed),
         };
-        same.map(|(_, (_, counter))| read(counter)).max_by_key(|progress| progress.done)
+        matching.map(|(_, (_, counter))| read(counter)).max_by_key(|progress| progress.done)
     }
 }

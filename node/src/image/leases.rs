@@ -26,18 +26,19 @@ const VOLUMES: &str = "volumes";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ImageLease {
     /// `namespace/pod`; empty for a pull.
-    pub by: String,
+    #[serde(rename = "by")]
+    pub holder: String,
     /// The image's id; empty for a pull.
     pub image: String,
     pub layers: Vec<String>,
     /// The mount point of an image volume. The lease ends when it is unmounted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub at: Option<PathBuf>,
+    #[serde(rename = "at", default, skip_serializing_if = "Option::is_none")]
+    pub mount_point: Option<PathBuf>,
 }
 
 impl ImageLease {
     fn is_mounted(&self) -> bool {
-        self.at.as_deref().is_some_and(is_mounted)
+        self.mount_point.as_deref().is_some_and(is_mounted)
     }
 }
 
@@ -49,31 +50,40 @@ pub(crate) struct LeaseHolder<'a> {
 }
 
 /// Protects the layers of an in-flight pull until dropped, or until its process dies.
-pub(super) struct Pin {
+pub(super) struct LayerPin {
     file: Flock<fs::File>,
     path: PathBuf,
 }
 
-impl Drop for Pin {
+impl Drop for LayerPin {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }
 }
 
-impl Pin {
+impl LayerPin {
     /// Pins layers. Call before checking whether they exist.
     pub(super) fn layers(&mut self, store: &ImageStore, layers: Vec<String>) -> Result<(), ImageError> {
-        let _held = store.block_gc()?;
-        let text = encode(&ImageLease { by: String::new(), image: String::new(), layers, at: None }, &self.path)?;
+        let _gc_guard = store.block_gc()?;
+        let text =
+            encode(&ImageLease { holder: String::new(), image: String::new(), layers, mount_point: None }, &self.path)?;
         self.file.write_all(&text).map_err(ImageError::io("write", &self.path))
     }
 }
 
 impl ImageStore {
     /// Records that a container uses an image. Garbage collection must stay blocked until it is mounted.
-    pub(crate) fn acquire_lease(&self, user: LeaseHolder<'_>, by: String, image: &Image) -> Result<(), ImageError> {
-        let path = self.boot_leases_dir()?.join(user.pod_uid).join(user.container);
-        self.write_lease(&path, &ImageLease { by, image: image.id.clone(), layers: image.layers.clone(), at: None })
+    pub(crate) fn acquire_lease(
+        &self,
+        holder: LeaseHolder<'_>,
+        pod_key: String,
+        image: &Image,
+    ) -> Result<(), ImageError> {
+        let path = self.boot_leases_dir()?.join(holder.pod_uid).join(holder.container);
+        self.write_lease(
+            &path,
+            &ImageLease { holder: pod_key, image: image.id.clone(), layers: image.layers.clone(), mount_point: None },
+        )
     }
 
     /// Mounts an image volume and records its lease.
@@ -81,16 +91,19 @@ impl ImageStore {
         &self,
         pod_uid: &str,
         volume: &str,
-        by: String,
+        pod_key: String,
         image: &Image,
-        at: &Path,
+        mount_point: &Path,
         mount: impl FnOnce(&[PathBuf]) -> io::Result<()>,
     ) -> Result<(), ImageError> {
-        let _held = self.block_gc()?;
+        let _gc_guard = self.block_gc()?;
         let path = self.leases_dir().join(VOLUMES).join(format!("{pod_uid}.{volume}"));
         let layers = image.layers.clone();
-        self.write_lease(&path, &ImageLease { by, image: image.id.clone(), layers, at: Some(at.to_owned()) })?;
-        mount(&self.layer_dirs(image)).map_err(ImageError::io("mount the image at", at))
+        self.write_lease(
+            &path,
+            &ImageLease { holder: pod_key, image: image.id.clone(), layers, mount_point: Some(mount_point.to_owned()) },
+        )?;
+        mount(&self.layer_dirs(image)).map_err(ImageError::io("mount the image at", mount_point))
     }
 
     fn write_lease(&self, path: &Path, lease: &ImageLease) -> Result<(), ImageError> {
@@ -108,9 +121,9 @@ impl ImageStore {
     }
 
     /// Releases a container's lease after its rootfs is unmounted.
-    pub(crate) fn release_lease(&self, user: LeaseHolder<'_>) -> Result<(), ImageError> {
-        let pod = self.boot_leases_dir()?.join(user.pod_uid);
-        remove_if_exists(&pod.join(user.container), |path| fs::remove_file(path))?;
+    pub(crate) fn release_lease(&self, holder: LeaseHolder<'_>) -> Result<(), ImageError> {
+        let pod = self.boot_leases_dir()?.join(holder.pod_uid);
+        remove_if_exists(&pod.join(holder.container), |path| fs::remove_file(path))?;
         // Fails if the pod has other leases.
         let _ = fs::remove_dir(&pod);
         Ok(())
@@ -128,17 +141,17 @@ impl ImageStore {
         for pod in list(&root)? {
             let uid = name(&pod);
             for path in list(&pod)? {
-                let user = LeaseHolder { pod_uid: &uid, container: &name(&path) };
-                if !exists(user) {
-                    self.release_lease(user)?;
+                let holder = LeaseHolder { pod_uid: &uid, container: &name(&path) };
+                if !exists(holder) {
+                    self.release_lease(holder)?;
                 }
             }
         }
         Ok(())
     }
 
-    pub(crate) fn is_used_by(&self, user: LeaseHolder<'_>) -> bool {
-        self.boot_leases_dir().is_ok_and(|dir| dir.join(user.pod_uid).join(user.container).exists())
+    pub(crate) fn is_used_by(&self, holder: LeaseHolder<'_>) -> bool {
+        self.boot_leases_dir().is_ok_and(|dir| dir.join(holder.pod_uid).join(holder.container).exists())
     }
 
     /// Returns the IDs of images used by containers and volumes.
@@ -150,9 +163,9 @@ impl ImageStore {
     /// dead.
     pub(super) fn leases(&self) -> Result<Vec<ImageLease>, ImageError> {
         let mut out = self.container_leases()?;
-        for (path, found) in self.volume_records()? {
-            match found.is_mounted() {
-                true => out.push(found),
+        for (path, lease) in self.volume_records()? {
+            match lease.is_mounted() {
+                true => out.push(lease),
                 false => remove_if_exists(&path, |path| fs::remove_file(path))?,
             }
         }
@@ -188,38 +201,38 @@ impl ImageStore {
     }
 
     fn volume_leases(&self) -> Result<Vec<ImageLease>, ImageError> {
-        Ok(self.volume_records()?.into_iter().map(|(_, found)| found).filter(ImageLease::is_mounted).collect())
+        Ok(self.volume_records()?.into_iter().map(|(_, lease)| lease).filter(ImageLease::is_mounted).collect())
     }
 
     fn volume_records(&self) -> Result<Vec<(PathBuf, ImageLease)>, ImageError> {
-        let all = list(&self.leases_dir().join(VOLUMES))?.into_iter();
-        let read = all.filter_map(|path| fs::read(&path).ok().map(|text| (path, text)));
+        let paths = list(&self.leases_dir().join(VOLUMES))?.into_iter();
+        let read = paths.filter_map(|path| fs::read(&path).ok().map(|text| (path, text)));
         // Leases are written atomically, so an unreadable one is from a crashed earlier boot.
-        let whole = read.filter_map(|(path, text)| match decode(&text, &path) {
-            Ok(found) => Some(Ok((path, found))),
+        let valid = read.filter_map(|(path, text)| match decode(&text, &path) {
+            Ok(lease) => Some(Ok((path, lease))),
             Err(_) => remove_if_exists(&path, |path| fs::remove_file(path)).err().map(Err),
         });
-        whole.collect()
+        valid.collect()
     }
 
-    pub(super) fn pin(&self) -> Result<Pin, ImageError> {
-        let _held = self.block_gc()?;
+    pub(super) fn pin(&self) -> Result<LayerPin, ImageError> {
+        let _gc_guard = self.block_gc()?;
         let dir = self.leases_dir().join(PULLS);
         fs::create_dir_all(&dir).map_err(ImageError::io("create directory", &dir))?;
         let path = dir.join(name(&self.tmp_path("pull")));
         let file = fs::File::create(&path).map_err(ImageError::io("create", &path))?;
         let file =
             Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, e)| ImageError::io("lock", &path)(e.into()))?;
-        Ok(Pin { file, path })
+        Ok(LayerPin { file, path })
     }
 
     /// Removes leases from earlier boots, whose mounts are gone.
     pub(super) fn clear_stale_boots(&self) -> Result<(), ImageError> {
-        let own = self.boot_leases_dir()?;
-        let former = list(&self.leases_dir())?
+        let current_boot = self.boot_leases_dir()?;
+        let stale = list(&self.leases_dir())?
             .into_iter()
-            .filter(|dir| *dir != own && !dir.ends_with(PULLS) && !dir.ends_with(VOLUMES));
-        former.for_each(|dir| remove_tree(&dir));
+            .filter(|dir| *dir != current_boot && !dir.ends_with(PULLS) && !dir.ends_with(VOLUMES));
+        stale.for_each(|dir| remove_tree(&dir));
         Ok(())
     }
 

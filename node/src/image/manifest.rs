@@ -105,7 +105,7 @@ fn check_layer_count(layers: &[Descriptor]) -> Result<(), String> {
 }
 
 /// Go's name for an architecture. Some build tools write the kernel's or Debian's, and containerd accepts those.
-fn normalized(architecture: &str) -> String {
+fn normalize_architecture(architecture: &str) -> String {
     let name = architecture.to_ascii_lowercase();
     match name.as_str() {
         "x86_64" | "x86-64" => "amd64",
@@ -128,12 +128,12 @@ fn architectures() -> &'static [&'static str] {
 
 /// Ranks a platform, lowest best. Returns `None` if it cannot run here.
 fn rank(platform: &Platform, architectures: &[&str]) -> Option<(usize, i32)> {
-    let architecture = normalized(&platform.architecture);
-    let place = architectures.iter().position(|known| *known == architecture);
+    let architecture = normalize_architecture(&platform.architecture);
+    let preference = architectures.iter().position(|supported| *supported == architecture);
     let is_linux = platform.os.is_empty() || platform.os.eq_ignore_ascii_case("linux");
     let version = platform.variant.trim_start_matches('v').parse().unwrap_or(0);
     // Prefer the lowest variant of the native architecture, which every CPU runs, and the highest of the 32-bit one.
-    place.filter(|_| is_linux).map(|place| (place, if place == 0 { version } else { -version }))
+    preference.filter(|_| is_linux).map(|preference| (preference, if preference == 0 { version } else { -version }))
 }
 
 /// Config media types of runnable images. Any other type is an artifact.
@@ -151,7 +151,7 @@ impl Descriptor {
 
     /// Converts an artifact layer to a named file, or to an archive to unpack.
     fn artifact_layer(&self) -> Option<Layer> {
-        let is_archive = ["tar", "tar+gzip", "tar+zstd"].iter().any(|end| self.media_type.ends_with(end));
+        let is_archive = ["tar", "tar+gzip", "tar+zstd"].iter().any(|suffix| self.media_type.ends_with(suffix));
         let is_packed = self.annotations.get(UNPACK).is_some_and(|unpack| unpack == "true");
         let layer = Layer { digest: self.digest.clone(), size: self.size, diff_id: None, content: Content::Archive };
         match self.annotations.get(TITLE) {
@@ -189,8 +189,8 @@ impl Manifest {
             Some(platform) => rank(platform, architectures()),
             None => Some((0, 0)),
         };
-        let fitting = self.manifests.iter().filter_map(|d| Some((ranked(d)?, d)));
-        let found = fitting.min_by_key(|(rank, _)| *rank).map(|(_, d)| d).filter(|d| is_digest(&d.digest));
+        let runnable = self.manifests.iter().filter_map(|d| Some((ranked(d)?, d)));
+        let found = runnable.min_by_key(|(rank, _)| *rank).map(|(_, d)| d).filter(|d| is_digest(&d.digest));
         found.ok_or_else(|| format!("no manifest for linux/{}", architectures()[0]))
     }
 
@@ -209,7 +209,9 @@ impl ConfigFile {
     pub fn parse(bytes: &[u8]) -> Result<ConfigFile, String> {
         let file: ConfigFile =
             go_json::from_slice(bytes).map_err(|e| format!("the image's configuration is malformed: {e}"))?;
-        if !file.architecture.is_empty() && !architectures().contains(&normalized(&file.architecture).as_str()) {
+        if !file.architecture.is_empty()
+            && !architectures().contains(&normalize_architecture(&file.architecture).as_str())
+        {
             return Err(format!(
                 "the image is built for {}, but this node is {}",
                 file.architecture,
@@ -269,7 +271,7 @@ mod tests {
             let mut next = || parts.next().unwrap_or_default();
             Platform { os: next(), architecture: next(), variant: next() }
         };
-        for (architectures, offered, want) in [
+        for (architectures, offered, expected) in [
             (["amd64", "386"], &["unknown/unknown", "linux/amd64/v3", "linux/386", "linux/amd64"][..], 3),
             (["amd64", "386"], &["windows/amd64", "linux/386"], 1),
             (["arm64", "arm"], &["linux/arm/v6", "linux/arm/v7", "linux/amd64"], 1),
@@ -277,7 +279,7 @@ mod tests {
         ] {
             let ranks =
                 offered.iter().enumerate().filter_map(|(n, text)| Some((rank(&platform(text), &architectures)?, n)));
-            assert_eq!(ranks.min().map(|(_, n)| n), Some(want), "{offered:?}");
+            assert_eq!(ranks.min().map(|(_, n)| n), Some(expected), "{offered:?}");
         }
         assert_eq!(rank(&platform("linux/arm64"), &["amd64", "386"]), None);
     }
@@ -286,7 +288,7 @@ mod tests {
     fn artifacts_have_files_and_archives() {
         let layers = |text: serde_json::Value| -> Vec<Descriptor> { serde_json::from_value(text).expect("layers") };
         let [a, b] = ["a", "b"].map(|digit| format!("sha256:{}", digit.repeat(64)));
-        let all = serde_json::json!([
+        let descriptors = serde_json::json!([
             {"digest": a, "size": 3, "mediaType": "text/plain", "annotations": {TITLE: "notes/a.txt"}},
             {"digest": a, "size": 3, "mediaType": "text/plain", "annotations": {TITLE: "b.txt"}},
             {"digest": b, "size": 9, "mediaType": "application/vnd.oci.image.layer.v1.tar+gzip",
@@ -294,12 +296,12 @@ mod tests {
             {"digest": b, "size": 9, "mediaType": "application/vnd.cncf.helm.chart.content.v1.tar+gzip"},
             {"digest": a, "size": 2, "mediaType": "application/vnd.oci.empty.v1+json"},
         ]);
-        let found = artifact_layers(&layers(all)).expect("an artifact");
-        let shown: Vec<_> = found.iter().map(|layer| (layer.blob(), &layer.content)).collect();
+        let found = artifact_layers(&layers(descriptors)).expect("an artifact");
+        let blobs: Vec<_> = found.iter().map(|layer| (layer.blob(), &layer.content)).collect();
         let file = |name: &str| Content::File { blob: a.clone(), name: name.to_owned() };
         let (first, second) = (file("notes/a.txt"), file("b.txt"));
         let archive = (b.as_str(), &Content::Archive);
-        assert_eq!(shown, [(a.as_str(), &first), (a.as_str(), &second), archive, archive]);
+        assert_eq!(blobs, [(a.as_str(), &first), (a.as_str(), &second), archive, archive]);
         assert!(found[0].digest != found[1].digest && is_digest(&found[0].digest));
         assert!(artifact_layers(&layers(serde_json::json!([{"digest": a, "size": 2}]))).is_err());
     }
@@ -311,7 +313,7 @@ mod tests {
             ("{\"schemaVersion\": 1, \"fsLayers\": []}", "schema version 1"),
             ("{", "malformed"),
         ] {
-            let error = Manifest::parse(text.as_bytes()).expect_err("that is no manifest");
+            let error = Manifest::parse(text.as_bytes()).expect_err("not a valid manifest");
             assert!(error.contains(expected), "{error}");
         }
         let error = ConfigFile::parse(b"{}").and_then(|file| file.layers(&[Descriptor::default()]));

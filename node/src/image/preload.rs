@@ -22,7 +22,8 @@ type Preloaded = BTreeMap<PathBuf, Archive>;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Archive {
-    mark: FileStamp,
+    #[serde(rename = "mark")]
+    stamp: FileStamp,
     /// The ids of its images.
     images: BTreeSet<String>,
 }
@@ -30,8 +31,8 @@ struct Archive {
 impl ImageStore {
     /// Imports archives that are new or whose images are incomplete. Logs and skips unreadable ones.
     pub async fn preload_archives(&self, dir: &Path) {
-        let before = self.load_preloaded();
-        let mut now = Preloaded::new();
+        let previous = self.load_preloaded();
+        let mut current = Preloaded::new();
         let found = match archives(dir) {
             Ok(found) => found,
             Err(error) => {
@@ -39,14 +40,16 @@ impl ImageStore {
             }
         };
         for (path, mark) in found {
-            let is_here = |known: &&Archive| known.mark == mark && known.images.iter().all(|id| self.has(id));
-            let archive = match before.get(&path).filter(is_here) {
-                Some(known) => known.clone(),
+            let is_imported = |recorded: &&Archive| {
+                recorded.stamp == mark && recorded.images.iter().all(|id| self.is_image_complete(id))
+            };
+            let archive = match previous.get(&path).filter(is_imported) {
+                Some(recorded) => recorded.clone(),
                 None => match self.import(&path).await {
                     Ok(images) => {
                         let names: Vec<&str> = images.iter().map(|image| image.reference.as_str()).collect();
                         tracing::info!(archive = %path.display(), images = names.join(" "), "imported image archive");
-                        Archive { mark, images: images.into_iter().map(|image| image.id).collect() }
+                        Archive { stamp: mark, images: images.into_iter().map(|image| image.id).collect() }
                     }
                     Err(error) => {
                         tracing::error!(%error, archive = %path.display(), "failed to import image archive");
@@ -54,12 +57,12 @@ impl ImageStore {
                     }
                 },
             };
-            now.insert(path, archive);
+            current.insert(path, archive);
         }
-        if now == before {
+        if current == previous {
             return;
         }
-        let text = serde_json::to_vec_pretty(&now).unwrap_or_default();
+        let text = serde_json::to_vec_pretty(&current).unwrap_or_default();
         if let Err(error) = self.write_file(&self.root().join(STATE_FILE), &text) {
             tracing::warn!(%error, "failed to record imported archives; they will be imported again on the next start");
         }
@@ -70,7 +73,7 @@ impl ImageStore {
         self.load_preloaded().into_values().flat_map(|archive| archive.images).collect()
     }
 
-    fn has(&self, id: &str) -> bool {
+    fn is_image_complete(&self, id: &str) -> bool {
         self.get(id).is_some_and(|image| self.is_complete(&image))
     }
 

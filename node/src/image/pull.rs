@@ -56,17 +56,17 @@ async fn pull(
     let endpoints = store.inner.registries.endpoints(reference);
     let registry_host = reference.registry_host();
     let mut failures = Vec::new();
-    let mut worst = None;
+    let mut corruption = None;
     let mut is_denied = false;
     for endpoint in &endpoints {
         // Send a pull secret only to its own registry, never to a mirror.
         let secret = secret.filter(|_| endpoint.host == registry_host);
         let auth = secret.map(|secret| &secret.auth).or(endpoint.auth.as_ref());
-        let source = Source::new(store, reference, endpoint, auth, counter)?;
-        match source.image(Access::pulled_with(secret)).await {
+        let source = EndpointPull::new(store, reference, endpoint, auth, counter)?;
+        match source.pull_image(Access::pulled_with(secret)).await {
             Ok(image) => return Ok(image),
             // Report corruption in preference to a later unreachable endpoint.
-            Err(e @ (ImageError::Corrupt { .. } | ImageError::Unpack { .. })) => worst = Some(e),
+            Err(e @ (ImageError::Corrupt { .. } | ImageError::Unpack { .. })) => corruption = Some(e),
             Err(ImageError::Pull { message, .. }) => failures.push(format!("{}: {message}", endpoint.host)),
             Err(ImageError::Denied { message, .. }) => {
                 is_denied = true;
@@ -76,7 +76,7 @@ async fn pull(
         }
     }
     let (image, message) = (reference.to_string(), failures.join("; "));
-    Err(match worst {
+    Err(match corruption {
         Some(error) => error,
         None if is_denied => ImageError::Denied { image, message },
         None => ImageError::Pull { image, message },
@@ -84,7 +84,7 @@ async fn pull(
 }
 
 /// A pull of one image from one endpoint.
-struct Source<'a> {
+struct EndpointPull<'a> {
     store: &'a ImageStore,
     registry: Registry,
     name: String,
@@ -92,29 +92,29 @@ struct Source<'a> {
     counter: &'a Counter,
 }
 
-impl<'a> Source<'a> {
+impl<'a> EndpointPull<'a> {
     fn new(
         store: &'a ImageStore,
         reference: &'a Reference,
         endpoint: &Endpoint,
         auth: Option<&Auth>,
         counter: &'a Counter,
-    ) -> Result<Source<'a>, ImageError> {
+    ) -> Result<EndpointPull<'a>, ImageError> {
         let registry = Registry::new(endpoint, auth)?;
-        Ok(Source { store, registry, name: reference.to_string(), reference, counter })
+        Ok(EndpointPull { store, registry, name: reference.to_string(), reference, counter })
     }
 
-    async fn image(&self, access: Access) -> Result<Image, ImageError> {
+    async fn pull_image(&self, access: Access) -> Result<Image, ImageError> {
         let store = self.store;
         let (manifest, mut documents) = self.resolve_manifest().await?;
         // The image's digest is the top-level one: the index's, for a multi-platform image.
         let digest = documents[0].0.clone();
-        let (config, descriptors) = manifest.parts().map_err(|m| self.failed(m))?;
+        let (config, descriptors) = manifest.parts().map_err(|m| self.pull_error(m))?;
         // Artifacts share an empty config, so their manifest digest is their ID.
         let (mut id, mut file) = (documents[documents.len() - 1].0.clone(), ConfigFile::default());
         if config.is_config() {
-            let bytes = self.document(config).await?;
-            file = ConfigFile::parse(&bytes).map_err(|m| self.failed(m))?;
+            let bytes = self.fetch_document(config).await?;
+            file = ConfigFile::parse(&bytes).map_err(|m| self.pull_error(m))?;
             documents.push((config.digest.clone(), bytes));
         }
         let artifact = file.is_artifact(descriptors);
@@ -124,19 +124,19 @@ impl<'a> Source<'a> {
             id.clone_from(&config.digest);
             file.layers(descriptors)
         };
-        let layers = layers.map_err(|m| self.failed(m))?;
+        let layers = layers.map_err(|m| self.pull_error(m))?;
         let mut pin = store.pin()?;
         pin.layers(store, store.with_implied(&layers))?;
-        let size = total(layers.iter());
+        let size = total_size(layers.iter());
         self.counter.total.store(size, Ordering::Relaxed);
         let budget = Arc::new(Budget::of_image(size, store.root()));
-        let missing = total(layers.iter().filter(|l| !store.layer_dir(&l.digest).exists()));
+        let missing = total_size(layers.iter().filter(|l| !store.layer_dir(&l.digest).exists()));
         // An image that is already present needs no space.
         if missing > 0 {
-            budget.disk_guard().check(missing).map_err(|m| self.failed(m))?;
+            budget.disk_guard().check(missing).map_err(|m| self.pull_error(m))?;
         }
         let budget = &budget;
-        let fetches = layers.clone().into_iter().map(|layer| async move { self.layer(&layer, budget).await });
+        let fetches = layers.clone().into_iter().map(|layer| async move { self.ensure_layer(&layer, budget).await });
         stream::iter(fetches).buffer_unordered(CONCURRENT_LAYERS).try_collect::<Vec<()>>().await?;
         let ambiguous = {
             let (store, layers) = (store.clone(), layers.clone());
@@ -169,22 +169,22 @@ impl<'a> Source<'a> {
 
     /// Resolves the manifest for this host. Also returns every index and manifest on the way, with digests.
     async fn resolve_manifest(&self) -> Result<(Manifest, Vec<(String, Vec<u8>)>), ImageError> {
-        let (bytes, digest) = self.manifest(self.reference.selector(), self.reference.digest.as_deref()).await?;
-        let mut manifest = Manifest::parse(&bytes).map_err(|m| self.failed(m))?;
+        let (bytes, digest) = self.fetch_manifest(self.reference.selector(), self.reference.digest.as_deref()).await?;
+        let mut manifest = Manifest::parse(&bytes).map_err(|m| self.pull_error(m))?;
         let mut documents = vec![(digest, bytes)];
         while manifest.config.is_none() {
             if documents.len() > MAX_DEPTH {
-                return Err(self.failed("its indexes are nested too deeply".to_owned()));
+                return Err(self.pull_error("its indexes are nested too deeply".to_owned()));
             }
-            let chosen = manifest.platform().map_err(|m| self.failed(m))?.digest.clone();
-            let (bytes, _) = self.manifest(&chosen, Some(&chosen)).await?;
-            manifest = Manifest::parse(&bytes).map_err(|m| self.failed(m))?;
+            let chosen = manifest.platform().map_err(|m| self.pull_error(m))?.digest.clone();
+            let (bytes, _) = self.fetch_manifest(&chosen, Some(&chosen)).await?;
+            manifest = Manifest::parse(&bytes).map_err(|m| self.pull_error(m))?;
             documents.push((chosen, bytes));
         }
         Ok((manifest, documents))
     }
 
-    async fn manifest(&self, selector: &str, expected: Option<&str>) -> Result<(Vec<u8>, String), ImageError> {
+    async fn fetch_manifest(&self, selector: &str, expected: Option<&str>) -> Result<(Vec<u8>, String), ImageError> {
         let bytes = self.registry.manifest(selector).await.map_err(|error| self.request_failed(&error, ""))?;
         // Compute the digest instead of trusting the registry's.
         let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
@@ -194,20 +194,20 @@ impl<'a> Source<'a> {
         }
     }
 
-    async fn document(&self, descriptor: &Descriptor) -> Result<Vec<u8>, ImageError> {
+    async fn fetch_document(&self, descriptor: &Descriptor) -> Result<Vec<u8>, ImageError> {
         if descriptor.size > MAX_DOCUMENT_BYTES {
-            return Err(self.failed(format!("its configuration is {} bytes long", descriptor.size)));
+            return Err(self.pull_error(format!("its configuration is {} bytes long", descriptor.size)));
         }
         let mut bytes = Vec::new();
-        let got = self.stream(&descriptor.digest, descriptor.size, &mut bytes, |_| Ok(())).await?;
-        if got != descriptor.digest {
-            return Err(ImageError::corrupt(&self.name, &descriptor.digest, &descriptor.digest, &got));
+        let actual_digest = self.download_blob(&descriptor.digest, descriptor.size, &mut bytes, |_| Ok(())).await?;
+        if actual_digest != descriptor.digest {
+            return Err(ImageError::corrupt(&self.name, &descriptor.digest, &descriptor.digest, &actual_digest));
         }
         Ok(bytes)
     }
 
     /// Fetches, verifies and unpacks a layer unless it exists.
-    async fn layer(&self, layer: &Layer, budget: &Arc<Budget>) -> Result<(), ImageError> {
+    async fn ensure_layer(&self, layer: &Layer, budget: &Arc<Budget>) -> Result<(), ImageError> {
         let _guard = self.store.inner.fetching.acquire(&layer.digest).await;
         if self.store.layer_dir(&layer.digest).exists() {
             self.counter.done.fetch_add(layer.size, Ordering::Relaxed);
@@ -221,13 +221,13 @@ impl<'a> Source<'a> {
     async fn fetch(&self, layer: &Layer, path: &Path, budget: &Arc<Budget>) -> Result<(), ImageError> {
         let mut file = tokio::fs::File::create(path).await.map_err(ImageError::io("create", path))?;
         let mut disk = budget.disk_guard();
-        let count = |bytes: u64| {
+        let on_bytes = |bytes: u64| {
             self.counter.done.fetch_add(bytes, Ordering::Relaxed);
             disk.charge(bytes)
         };
-        let got = self.stream(layer.blob(), layer.size, &mut file, count).await?;
-        if got != layer.blob() {
-            return Err(ImageError::corrupt(&self.name, layer.blob(), layer.blob(), &got));
+        let actual_digest = self.download_blob(layer.blob(), layer.size, &mut file, on_bytes).await?;
+        if actual_digest != layer.blob() {
+            return Err(ImageError::corrupt(&self.name, layer.blob(), layer.blob(), &actual_digest));
         }
         file.flush().await.map_err(ImageError::io("write", path))?;
         // Unpack through the open descriptor, because unpacking continues if the pull is cancelled.
@@ -237,12 +237,12 @@ impl<'a> Source<'a> {
     }
 
     /// Copies a blob of known size and returns the digest of the received bytes.
-    async fn stream(
+    async fn download_blob(
         &self,
         digest: &str,
         size: u64,
-        to: &mut (impl tokio::io::AsyncWrite + Unpin),
-        mut count: impl FnMut(u64) -> Result<(), String>,
+        output: &mut (impl tokio::io::AsyncWrite + Unpin),
+        mut on_bytes: impl FnMut(u64) -> Result<(), String>,
     ) -> Result<String, ImageError> {
         let failed = |error: RegistryError| self.request_failed(&error, &format!("{digest}: "));
         let mut blob = self.registry.blob(digest, size).await.map_err(failed)?;
@@ -252,9 +252,9 @@ impl<'a> Source<'a> {
             if received > size {
                 return Err(ImageError::corrupt(&self.name, digest, &format!("{size} bytes"), "more"));
             }
-            count(chunk.len() as u64).map_err(|message| self.failed(format!("{digest}: {message}")))?;
+            on_bytes(chunk.len() as u64).map_err(|message| self.pull_error(format!("{digest}: {message}")))?;
             hash.update(&chunk);
-            to.write_all(&chunk).await.map_err(ImageError::io("write", digest))?;
+            output.write_all(&chunk).await.map_err(ImageError::io("write", digest))?;
         }
         if received < size {
             return Err(ImageError::corrupt(&self.name, digest, &format!("{size} bytes"), &received.to_string()));
@@ -264,16 +264,20 @@ impl<'a> Source<'a> {
 
     fn request_failed(&self, error: &RegistryError, prefix: &str) -> ImageError {
         let message = format!("{prefix}{error}");
-        if error.is_denied() { ImageError::Denied { image: self.name.clone(), message } } else { self.failed(message) }
+        if error.is_denied() {
+            ImageError::Denied { image: self.name.clone(), message }
+        } else {
+            self.pull_error(message)
+        }
     }
 
-    fn failed(&self, message: String) -> ImageError {
+    fn pull_error(&self, message: String) -> ImageError {
         ImageError::Pull { image: self.name.clone(), message }
     }
 }
 
 /// Compressed bytes.
-fn total<'a>(layers: impl Iterator<Item = &'a Layer>) -> u64 {
+fn total_size<'a>(layers: impl Iterator<Item = &'a Layer>) -> u64 {
     layers.fold(0, |sum, l| sum.saturating_add(l.size))
 }
 

@@ -50,17 +50,19 @@ impl Access {
     }
 
     pub fn allows(&self, secrets: &[PullSecret]) -> bool {
-        let Access::Secrets(known) = self else { return true };
+        let Access::Secrets(authorized) = self else { return true };
         // A secret stays authorized after its password is rotated.
-        secrets.iter().any(|secret| known.contains_key(&secret.uid) || known.values().any(|is| *is == secret.digest()))
+        secrets.iter().any(|secret| {
+            authorized.contains_key(&secret.uid) || authorized.values().any(|digest| *digest == secret.digest())
+        })
     }
 
     /// Merges in the access from another pull of the same image.
-    pub fn merge(self, by: Access) -> Access {
-        let (Access::Secrets(mut known), Access::Secrets(new)) = (self, by) else { return Access::Public };
-        while known.len() + new.len() > MAX_SECRETS && known.pop_first().is_some() {}
-        known.extend(new);
-        Access::Secrets(known)
+    pub fn merge(self, other: Access) -> Access {
+        let (Access::Secrets(mut authorized), Access::Secrets(new)) = (self, other) else { return Access::Public };
+        while authorized.len() + new.len() > MAX_SECRETS && authorized.pop_first().is_some() {}
+        authorized.extend(new);
+        Access::Secrets(authorized)
     }
 }
 
@@ -75,15 +77,15 @@ mod tests {
 
     #[test]
     fn allows_only_secrets_that_pulled_the_image() {
-        let one = Access::pulled_with(Some(&secret("1", "p")));
-        let both = one.clone().merge(Access::pulled_with(Some(&secret("2", "q"))));
+        let single = Access::pulled_with(Some(&secret("1", "p")));
+        let both = single.clone().merge(Access::pulled_with(Some(&secret("2", "q"))));
         for (access, secrets, admitted) in [
             (&Access::Public, vec![], true),
-            (&one, vec![], false),
-            (&one, vec![secret("1", "p")], true),
-            (&one, vec![secret("1", "changed")], true),
-            (&one, vec![secret("3", "p")], true),
-            (&one, vec![secret("3", "x"), secret("2", "q")], false),
+            (&single, vec![], false),
+            (&single, vec![secret("1", "p")], true),
+            (&single, vec![secret("1", "changed")], true),
+            (&single, vec![secret("3", "p")], true),
+            (&single, vec![secret("3", "x"), secret("2", "q")], false),
             (&both, vec![secret("3", "x"), secret("2", "q")], true),
             (&both, vec![secret("1", "p")], true),
         ] {
@@ -95,7 +97,9 @@ mod tests {
     #[test]
     fn bounds_recorded_secrets() {
         let secrets = (0..2 * MAX_SECRETS).map(|n| Access::pulled_with(Some(&secret(&n.to_string(), &n.to_string()))));
-        let Some(Access::Secrets(known)) = secrets.reduce(Access::merge) else { panic!("access must stay restricted") };
-        assert_eq!(known.len(), MAX_SECRETS);
+        let Some(Access::Secrets(authorized)) = secrets.reduce(Access::merge) else {
+            panic!("access must stay restricted")
+        };
+        assert_eq!(authorized.len(), MAX_SECRETS);
     }
 }

@@ -91,11 +91,11 @@ pub fn is_digest(digest: &str) -> bool {
 }
 
 fn is_tag(tag: &str) -> bool {
-    let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+    let is_word_char = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     !tag.is_empty()
         && tag.len() <= MAX_TAG
-        && word(tag.as_bytes()[0])
-        && tag.bytes().all(|b| word(b) || b == b'.' || b == b'-')
+        && is_word_char(tag.as_bytes()[0])
+        && tag.bytes().all(|b| is_word_char(b) || b == b'.' || b == b'-')
 }
 
 fn is_registry(host: &str) -> bool {
@@ -135,13 +135,13 @@ fn is_repository(repository: &str) -> bool {
 mod tests {
     use super::*;
 
-    const D: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+    const DIGEST: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
     #[test]
     fn names_are_normalized() {
-        let with_digest = format!("nginx@{D}");
-        let both = format!("quay.io/a/b:v1@{D}");
-        for (name, want) in [
+        let with_digest = format!("nginx@{DIGEST}");
+        let both = format!("quay.io/a/b:v1@{DIGEST}");
+        for (name, expected) in [
             ("nginx", "docker.io/library/nginx:latest"),
             ("nginx:1.27", "docker.io/library/nginx:1.27"),
             ("docker.io/nginx", "docker.io/library/nginx:latest"),
@@ -152,10 +152,10 @@ mod tests {
             ("10.0.0.9:5000/nginx", "10.0.0.9:5000/nginx:latest"),
             ("[::1]:5000/nginx", "[::1]:5000/nginx:latest"),
             ("registry.k8s.io/pause:3.10", "registry.k8s.io/pause:3.10"),
-            (&with_digest, &format!("docker.io/library/nginx@{D}")),
+            (&with_digest, &format!("docker.io/library/nginx@{DIGEST}")),
             (&both, &both),
         ] {
-            assert_eq!(Reference::parse(name).map(|r| r.to_string()), Ok(want.to_owned()), "{name}");
+            assert_eq!(Reference::parse(name).map(|r| r.to_string()), Ok(expected.to_owned()), "{name}");
         }
     }
 

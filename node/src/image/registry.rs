@@ -87,7 +87,7 @@ pub(super) struct Registry {
 
 impl Registry {
     pub fn new(endpoint: &Endpoint, auth: Option<&Auth>) -> Result<Registry, ImageError> {
-        let unusable = |message: String| ImageError::Store {
+        let invalid_config = |message: String| ImageError::Store {
             operation: "use registry",
             path: endpoint.host.clone(),
             message: format!("invalid registry configuration: {message}"),
@@ -101,12 +101,13 @@ impl Registry {
             .redirect(redirects())
             .tls_danger_accept_invalid_certs(tls.insecure_skip_verify);
         if let Some(file) = &tls.ca_file {
-            let all = Certificate::from_pem_bundle(&read(file)?).map_err(|e| unusable(reason(&e)))?;
-            http = http.tls_certs_merge(all);
+            let certificates =
+                Certificate::from_pem_bundle(&read(file)?).map_err(|e| invalid_config(root_cause(&e)))?;
+            http = http.tls_certs_merge(certificates);
         }
         if let (Some(certificate), Some(key)) = (&tls.cert_file, &tls.key_file) {
             let pem = [read(certificate)?, read(key)?].join(&b'\n');
-            http = http.identity(Identity::from_pem(&pem).map_err(|e| unusable(reason(&e)))?);
+            http = http.identity(Identity::from_pem(&pem).map_err(|e| invalid_config(root_cause(&e)))?);
         }
         let scheme = if endpoint.plain_http { "http" } else { "https" };
         let base = format!("{scheme}://{}/v2/{}/", endpoint.host, endpoint.repository);
@@ -115,8 +116,8 @@ impl Registry {
             Some(Auth::Basic { .. } | Auth::Identity(_)) | None => None,
         };
         Ok(Registry {
-            http: http.build().map_err(|e| unusable(reason(&e)))?,
-            base: base.parse().map_err(|e| unusable(format!("{base}: {e}")))?,
+            http: http.build().map_err(|e| invalid_config(root_cause(&e)))?,
+            base: base.parse().map_err(|e| invalid_config(format!("{base}: {e}")))?,
             plain_http: endpoint.plain_http,
             repository: endpoint.repository.clone(),
             auth: auth.cloned(),
@@ -136,8 +137,8 @@ impl Registry {
     pub async fn blob(&self, digest: &str, size: u64) -> Result<Blob<'_>, RegistryError> {
         let path = format!("blobs/{digest}");
         let response = self.get(&path, None).await?;
-        let pace = StallDetector::new(self.timeouts.progress, Instant::now());
-        Ok(Blob { registry: self, path, response, stall: pace, size, received: 0, resumed_at: 0, skip: 0 })
+        let stall = StallDetector::new(self.timeouts.progress, Instant::now());
+        Ok(Blob { registry: self, path, response, stall: stall, size, received: 0, resumed_at: 0, skip: 0 })
     }
 
     /// Sends a GET, retrying once with credentials if challenged.
@@ -149,9 +150,9 @@ impl Registry {
             if let Some((name, value)) = &header {
                 request = request.header(name, *value);
             }
-            let known = lock(&self.authorization).clone();
-            if let Some(known) = known {
-                request = request.header(AUTHORIZATION, known);
+            let authorization = lock(&self.authorization).clone();
+            if let Some(authorization) = authorization {
+                request = request.header(AUTHORIZATION, authorization);
             }
             let response = self.send(request).await.map_err(RegistryError::Other)?;
             if response.status() == StatusCode::UNAUTHORIZED && !challenged {
@@ -166,15 +167,15 @@ impl Registry {
 
     /// Returns the Authorization header for a challenge, or `None` without suitable credentials.
     async fn authorize(&self, headers: &HeaderMap) -> Result<Option<String>, RegistryError> {
-        let all = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|v| v.to_str().ok());
+        let challenges = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|v| v.to_str().ok());
         let basic = match &self.auth {
             Some(Auth::Basic { username, password }) => Some((username, password)),
             Some(Auth::Bearer(_) | Auth::Identity(_)) | None => None,
         };
-        match all.filter_map(Challenge::parse).next() {
+        match challenges.filter_map(Challenge::parse).next() {
             Some(Challenge::Basic) => Ok(basic.map(|(user, password)| {
-                let plain = format!("{user}:{password}");
-                format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(plain))
+                let credentials = format!("{user}:{password}");
+                format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(credentials))
             })),
             Some(Challenge::Bearer { realm, service, scope }) => {
                 let mut url = token_server(&realm, self.plain_http).map_err(RegistryError::Other)?;
@@ -214,7 +215,7 @@ impl Registry {
             access_token: Option<String>,
         }
         let host = url.host_str().unwrap_or_default();
-        let failed = |what: String| RegistryError::Other(format!("the token server {host} {what}"));
+        let failed = |detail: String| RegistryError::Other(format!("the token server {host} {detail}"));
         let response = self.send(request).await.map_err(failed)?;
         match response.status() {
             status if status.is_success() => {}
@@ -238,8 +239,8 @@ impl Registry {
             Ok(Err(error)) if error.is_connect() && error.is_timeout() => {
                 Err(format!("cannot be reached: no connection in {CONNECT_TIMEOUT:?}"))
             }
-            Ok(Err(error)) if error.is_connect() => Err(format!("cannot be reached: {}", reason(&error))),
-            Ok(Err(error)) => Err(reason(&error)),
+            Ok(Err(error)) if error.is_connect() => Err(format!("cannot be reached: {}", root_cause(&error))),
+            Ok(Err(error)) => Err(root_cause(&error)),
             Err(_) => Err(format!("did not respond within {:?}", self.timeouts.response)),
         }
     }
@@ -263,11 +264,11 @@ impl Registry {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Errors {
-            errors: Vec<Fault>,
+            errors: Vec<ErrorEntry>,
         }
         #[derive(Default, Deserialize)]
         #[serde(default)]
-        struct Fault {
+        struct ErrorEntry {
             message: String,
         }
         let status = response.status();
@@ -276,16 +277,16 @@ impl Registry {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return self.denied(),
             _ => {}
         }
-        let plain = format!("the registry returned {status}");
+        let summary = format!("the registry returned {status}");
         // Do not disclose the body of a redirect target.
         if response.url().host_str() != self.base.host_str() {
-            return RegistryError::Other(plain);
+            return RegistryError::Other(summary);
         }
-        let text = timeout(self.timeouts.document, head(response, MAX_ERROR_BYTES)).await.unwrap_or_default();
-        let faults = super::go_json::from_slice::<Errors>(&text).unwrap_or_default().errors;
-        match faults.first().map(|fault| printable(&fault.message)).filter(|m| !m.is_empty()) {
-            Some(message) => RegistryError::Other(format!("{plain}: {message}")),
-            None => RegistryError::Other(plain),
+        let text = timeout(self.timeouts.document, read_prefix(response, MAX_ERROR_BYTES)).await.unwrap_or_default();
+        let entries = super::go_json::from_slice::<Errors>(&text).unwrap_or_default().errors;
+        match entries.first().map(|entry| printable(&entry.message)).filter(|m| !m.is_empty()) {
+            Some(message) => RegistryError::Other(format!("{summary}: {message}")),
+            None => RegistryError::Other(summary),
         }
     }
 }
@@ -309,13 +310,13 @@ impl Blob<'_> {
     /// blobs survive a bad link.
     pub async fn next(&mut self) -> Result<Option<bytes::Bytes>, RegistryError> {
         loop {
-            let so_far = format!("after {} of {} bytes", self.received, self.size);
-            let end = match tokio::time::timeout_at(self.stall.deadline(), self.response.chunk()).await {
+            let progress = format!("after {} of {} bytes", self.received, self.size);
+            let outcome = match tokio::time::timeout_at(self.stall.deadline(), self.response.chunk()).await {
                 Ok(Ok(Some(mut chunk))) => {
                     self.stall.record(chunk.len() as u64, Instant::now());
-                    let known = chunk.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX));
-                    self.skip -= known as u64;
-                    drop(chunk.split_to(known));
+                    let duplicate = chunk.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX));
+                    self.skip -= duplicate as u64;
+                    drop(chunk.split_to(duplicate));
                     self.received += chunk.len() as u64;
                     if chunk.is_empty() {
                         continue;
@@ -325,14 +326,14 @@ impl Blob<'_> {
                 // Once all bytes have arrived, it does not matter how the connection ends.
                 Ok(Ok(None) | Err(_)) if self.received >= self.size => return Ok(None),
                 Ok(Ok(None)) => Ok(None),
-                Ok(Err(error)) => Err(format!("the download was interrupted {so_far}: {}", reason(&error))),
+                Ok(Err(error)) => Err(format!("the download was interrupted {progress}: {}", root_cause(&error))),
                 Err(_) => {
-                    let (got, time) = (self.stall.bytes, self.stall.window);
-                    Err(format!("the download stalled {so_far}: {got} bytes in the last {time:?}"))
+                    let (received, window) = (self.stall.bytes, self.stall.window);
+                    Err(format!("the download stalled {progress}: {received} bytes in the last {window:?}"))
                 }
             };
             if self.received - self.resumed_at < MIN_PROGRESS_BYTES {
-                return end.map_err(RegistryError::Other);
+                return outcome.map_err(RegistryError::Other);
             }
             self.resume().await?;
         }
@@ -429,8 +430,8 @@ fn token_server(realm: &str, plain_http: bool) -> Result<Url, String> {
         _ => false,
     };
     if !allowed || !url.username().is_empty() || url.password().is_some() || url.host_str().is_none() {
-        let shown = printable(realm);
-        return Err(format!("refusing to request a token from {shown}: not an HTTPS URL"));
+        let sanitized = printable(realm);
+        return Err(format!("refusing to request a token from {sanitized}: not an HTTPS URL"));
     }
     Ok(url)
 }
@@ -448,7 +449,7 @@ fn redirects() -> redirect::Policy {
 }
 
 /// Reads at most `limit` bytes of a body.
-async fn head(response: Response, limit: u64) -> Vec<u8> {
+async fn read_prefix(response: Response, limit: u64) -> Vec<u8> {
     let (mut bytes, _) = read(response, limit).await;
     bytes.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
     bytes
@@ -461,14 +462,14 @@ async fn read(mut response: Response, limit: u64) -> (Vec<u8>, Result<(), String
         match response.chunk().await {
             Ok(Some(chunk)) => bytes.extend_from_slice(&chunk),
             Ok(None) => break,
-            Err(error) => return (bytes, Err(reason(&error))),
+            Err(error) => return (bytes, Err(root_cause(&error))),
         }
     }
     (bytes, Ok(()))
 }
 
 /// Returns the innermost cause; outer errors only say that the request failed.
-fn reason(error: &reqwest::Error) -> String {
+fn root_cause(error: &reqwest::Error) -> String {
     let innermost = std::iter::successors(std::error::Error::source(error), |e| e.source()).last();
     let reason = innermost.map_or_else(|| error.to_string(), ToString::to_string);
     // A non-TLS record usually means plain HTTP.

@@ -175,7 +175,7 @@ fn by_host<T>(named: BTreeMap<String, T>) -> BTreeMap<String, T> {
         Some((_, rest)) => rest.split('/').next().unwrap_or(rest).to_owned(),
         None => name,
     };
-    named.into_iter().map(|(name, what)| (host(name), what)).collect()
+    named.into_iter().map(|(name, value)| (host(name), value)).collect()
 }
 
 /// Loopback registries use plain HTTP, as in containerd.
@@ -230,18 +230,19 @@ configs:
   "mirror.example.com":
     tls: {insecure_skip_verify: true}
 "#;
-        let got = Registries::parse(text).unwrap().endpoints(&image("nginx"));
-        let brief: Vec<_> = got.iter().map(|e| (e.host.as_str(), e.plain_http, e.repository.as_str())).collect();
+        let endpoints = Registries::parse(text).unwrap().endpoints(&image("nginx"));
+        let summary: Vec<_> =
+            endpoints.iter().map(|e| (e.host.as_str(), e.plain_http, e.repository.as_str())).collect();
         assert_eq!(
-            brief,
+            summary,
             [
                 ("10.0.0.9:5000", true, "base/nginx"),
                 ("mirror.example.com", false, "hub/base/nginx"),
                 ("registry-1.docker.io", false, "library/nginx"),
             ]
         );
-        assert_eq!(got[0].auth, Some(Auth::Basic { username: "u".into(), password: "p".into() }));
-        assert!(got[1].tls.insecure_skip_verify);
+        assert_eq!(endpoints[0].auth, Some(Auth::Basic { username: "u".into(), password: "p".into() }));
+        assert!(endpoints[1].tls.insecure_skip_verify);
     }
 
     #[test]
@@ -252,37 +253,41 @@ configs:
         for (host, is_plain) in [("localhost:5000", true), ("127.0.0.1:5000", true), ("10.0.0.9:5000", false)] {
             assert_eq!(Registries::default().endpoints(&image(&format!("{host}/a")))[0].plain_http, is_plain, "{host}");
         }
-        let star = Registries::parse("mirrors: {'*': {endpoint: ['http://m:1']}}").unwrap();
-        assert_eq!(star.endpoints(&image("quay.io/a/b"))[0].host, "m:1");
-        let own = Registries::parse("mirrors: {'r:5000': {endpoint: ['http://r:5000']}}").unwrap();
-        assert_eq!(own.endpoints(&image("r:5000/a")).len(), 1, "a plain-HTTP mirror of itself is not tried twice");
+        let wildcard = Registries::parse("mirrors: {'*': {endpoint: ['http://m:1']}}").unwrap();
+        assert_eq!(wildcard.endpoints(&image("quay.io/a/b"))[0].host, "m:1");
+        let self_mirror = Registries::parse("mirrors: {'r:5000': {endpoint: ['http://r:5000']}}").unwrap();
+        assert_eq!(
+            self_mirror.endpoints(&image("r:5000/a")).len(),
+            1,
+            "a plain-HTTP mirror of itself is not tried twice"
+        );
     }
 
     #[test]
     fn honors_wildcard_and_url_keys() {
         let basic = |name: &str| Some(Auth::Basic { username: name.into(), password: "p".into() });
         let text = "{mirrors: {'*': {endpoint: ['https://m:1']}}, configs: {'*': {auth: {username: a, password: p}, tls: {insecure_skip_verify: true}}}}";
-        let got = Registries::parse(text).unwrap().endpoints(&image("quay.io/a/b"));
-        assert_eq!((got[0].auth.clone(), got[0].tls.insecure_skip_verify), (basic("a"), true));
-        let rest = (got[1].auth.clone(), got[1].tls.insecure_skip_verify);
+        let endpoints = Registries::parse(text).unwrap().endpoints(&image("quay.io/a/b"));
+        assert_eq!((endpoints[0].auth.clone(), endpoints[0].tls.insecure_skip_verify), (basic("a"), true));
+        let rest = (endpoints[1].auth.clone(), endpoints[1].tls.insecure_skip_verify);
         assert_eq!(rest, (None, false), "quay.io gets no wildcard credentials and is verified");
         let text = "{mirrors: {'https://r:5000': {endpoint: ['https://m/v2']}}, configs: {'https://r:5000/': {auth: {username: u, password: p}, tls: {insecure_skip_verify: true}}}}";
-        let got = Registries::parse(text).unwrap().endpoints(&image("r:5000/a"));
-        assert_eq!(got.iter().map(|it| it.host.as_str()).collect::<Vec<_>>(), ["m", "r:5000"]);
-        assert!(got.iter().all(|it| it.tls.insecure_skip_verify));
-        assert_eq!((got[0].auth.clone(), got[1].auth.clone()), (None, basic("u")));
+        let endpoints = Registries::parse(text).unwrap().endpoints(&image("r:5000/a"));
+        assert_eq!(endpoints.iter().map(|it| it.host.as_str()).collect::<Vec<_>>(), ["m", "r:5000"]);
+        assert!(endpoints.iter().all(|it| it.tls.insecure_skip_verify));
+        assert_eq!((endpoints[0].auth.clone(), endpoints[1].auth.clone()), (None, basic("u")));
     }
 
     #[test]
     fn rewrites_are_regular_expressions() {
-        for (pattern, to, want) in [
+        for (pattern, to, expected) in [
             ("(.*)", "hub/$1", "hub/library/nginx"),
             ("^(.+)$", "cache/${1}", "cache/library/nginx"),
             ("^(library|bitnami)/(.*)", "$2", "nginx"),
             ("^rancher/(.*)", "x/$1", "library/nginx"),
         ] {
             let rewrite = [(pattern.to_owned(), to.to_owned())].into();
-            assert_eq!(Mirror { endpoint: Vec::new(), rewrite }.rewritten("library/nginx"), want, "{pattern}");
+            assert_eq!(Mirror { endpoint: Vec::new(), rewrite }.rewritten("library/nginx"), expected, "{pattern}");
         }
     }
 
@@ -306,8 +311,8 @@ configs:
     #[test]
     fn an_encoded_auth_is_read() {
         let file = Registries::parse("configs: {quay.io: {auth: {auth: dTpw}}}").unwrap();
-        let want = Some(Auth::Basic { username: "u".into(), password: "p".into() });
-        assert_eq!(file.endpoints(&image("quay.io/a"))[0].auth, want);
+        let expected = Some(Auth::Basic { username: "u".into(), password: "p".into() });
+        assert_eq!(file.endpoints(&image("quay.io/a"))[0].auth, expected);
     }
 
     #[test]
@@ -325,7 +330,7 @@ configs:
 
     #[test]
     fn unknown_key_error_lists_valid_keys() {
-        for (text, typo, right) in [
+        for (text, typo, valid_key) in [
             ("mirror: {docker.io: {endpoint: ['http://m:1']}}", "`mirror`", "mirrors"),
             ("mirrors: {docker.io: {endpoints: ['http://m:1']}}", "`endpoints`", "endpoint"),
             ("configs: {r: {auth: {user: secret-user, password: secret}}}", "`user`", "username"),
@@ -333,7 +338,7 @@ configs:
             ("configs: {r: {credentials: {}}}", "`credentials`", "auth"),
         ] {
             let error = Registries::parse(text).unwrap_err();
-            assert!(error.contains(typo) && error.contains(right), "{error}");
+            assert!(error.contains(typo) && error.contains(valid_key), "{error}");
             assert!(!error.contains("secret") && !error.contains('\n'), "the file holds passwords: {error}");
         }
     }

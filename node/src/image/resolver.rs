@@ -41,9 +41,9 @@ async fn lookup(mut servers: ResolverBuilder<TokioRuntimeProvider>, name: &str) 
     // Keep results cached for the whole lookup, whatever their TTL.
     servers.options_mut().positive_min_ttl = Some(LOOKUP_TIMEOUT);
     let servers = servers.build().map_err(|error| error.to_string())?;
-    let mut both = pin!(servers.lookup_ip(name));
+    let mut dual_stack_lookup = pin!(servers.lookup_ip(name));
     for wait in [DUAL_STACK_TIMEOUT, LOOKUP_TIMEOUT - DUAL_STACK_TIMEOUT] {
-        let found = match timeout(wait, both.as_mut()).await {
+        let found = match timeout(wait, dual_stack_lookup.as_mut()).await {
             Ok(found) => found,
             Err(_) => match cached(&servers, name) {
                 Some(found) => Ok(found),
@@ -111,7 +111,7 @@ mod tests {
             };
             let found = tokio::select! {
                 found = lookup(resolver_builder(config), "registry.example.com") => found,
-                () = serve(&socket, kind, &octets) => unreachable!("it answers for ever"),
+                () = serve(&socket, kind, &octets) => unreachable!("the fake DNS server never returns"),
             };
             assert_eq!(found, Ok(vec![SocketAddr::new(address, 0)]));
         }
@@ -130,7 +130,7 @@ mod tests {
     #[tokio::test]
     async fn resolves_localhost_without_dns_servers() {
         let found = lookup(resolver_builder(ResolverConfig::default()), "localhost").await.unwrap();
-        assert!(!found.is_empty() && found.iter().all(|place| place.ip().is_loopback()), "{found:?}");
+        assert!(!found.is_empty() && found.iter().all(|address| address.ip().is_loopback()), "{found:?}");
         assert!(lookup(resolver_builder(ResolverConfig::default()), "registry.example.com").await.is_err());
     }
 }

@@ -48,14 +48,16 @@ impl Budget {
 
     /// Charges unpacked bytes.
     pub fn charge(&self, bytes: u64) -> Result<(), String> {
-        let left = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes));
-        left.map(drop).map_err(|_| "the image unpacks to far more than its size allows".to_owned())
+        let remaining =
+            self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(bytes));
+        remaining.map(drop).map_err(|_| "the image unpacks to far more than its size allows".to_owned())
     }
 
     /// Charges one file, directory or link.
     pub fn entry(&self) -> Result<(), String> {
-        let left = self.entries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-        left.map(drop).map_err(|_| format!("the image has more than {MAX_ENTRIES} files"))
+        let remaining =
+            self.entries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
+        remaining.map(drop).map_err(|_| format!("the image has more than {MAX_ENTRIES} files"))
     }
 }
 
@@ -89,16 +91,16 @@ impl DiskGuard {
         self.check(0)
     }
 
-    /// Checks that `more` bytes fit.
-    pub fn check(&self, more: u64) -> Result<(), String> {
+    /// Checks that `extra_bytes` fit.
+    pub fn check(&self, extra_bytes: u64) -> Result<(), String> {
         // If statvfs fails, the write will report the error.
         let Ok(fs) = nix::sys::statvfs::statvfs(&self.disk) else { return Ok(()) };
         let disk = FreeSpace {
             bytes: fs.blocks_available() * fs.fragment_size(),
             files: Some(fs.files_available()).filter(|_| fs.files() > 0),
         };
-        disk.fits(self.reserve, more)
-            .map_err(|what| format!("stopped before the disk of {} is full: {what}", self.disk.display()))
+        disk.fits(self.reserve, extra_bytes)
+            .map_err(|reason| format!("stopped before the disk of {} is full: {reason}", self.disk.display()))
     }
 }
 
@@ -110,9 +112,9 @@ struct FreeSpace {
 }
 
 impl FreeSpace {
-    fn fits(self, reserve: u64, more: u64) -> Result<(), String> {
+    fn fits(self, reserve: u64, extra_bytes: u64) -> Result<(), String> {
         const MIB: u64 = 1 << 20;
-        let needed = reserve.saturating_add(more);
+        let needed = reserve.saturating_add(extra_bytes);
         if self.bytes < needed {
             let (free, needed) = (self.bytes / MIB, needed / MIB);
             return Err(format!(
@@ -144,8 +146,8 @@ mod tests {
             (FreeSpace { files: Some(RESERVED_FILES - 1), ..big }, 0, false),
             (big, u64::MAX, false),
         ];
-        for (disk, more, fits) in table {
-            assert_eq!(disk.fits(RESERVE, more).is_ok(), fits, "{disk:?} and {more} more");
+        for (disk, extra_bytes, fits) in table {
+            assert_eq!(disk.fits(RESERVE, extra_bytes).is_ok(), fits, "{disk:?} and {extra_bytes} more");
         }
     }
 

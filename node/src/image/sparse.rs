@@ -54,33 +54,33 @@ impl SparseMap {
     }
 
     /// Completes a map from PAX records. Afterwards the member has only the file's data left.
-    pub fn read_pax(mut self, members: &mut TarEntries<impl Read>) -> io::Result<SparseMap> {
+    pub fn read_pax(mut self, archive: &mut TarEntries<impl Read>) -> io::Result<SparseMap> {
         if self.is_in_data {
-            let start = members.remaining();
-            for _ in 0..read_line(members)?.saturating_mul(2) {
-                self.push(read_line(members)?)?;
+            let start = archive.remaining();
+            for _ in 0..read_line(archive)?.saturating_mul(2) {
+                self.push(read_line(archive)?)?;
             }
-            let padding = (start - members.remaining()).wrapping_neg() % TAR_BLOCK;
-            io::copy(&mut members.by_ref().take(padding), &mut io::sink())?;
+            let padding = (start - archive.remaining()).wrapping_neg() % TAR_BLOCK;
+            io::copy(&mut archive.by_ref().take(padding), &mut io::sink())?;
         }
-        self.checked(members.remaining())
+        self.checked(archive.remaining())
     }
 
     /// Reads the map of a member of type `S`. Afterwards the member has only the file's data left.
-    pub fn read_gnu(header: &Header, members: &mut TarEntries<impl Read>) -> io::Result<SparseMap> {
+    pub fn read_gnu(header: &Header, archive: &mut TarEntries<impl Read>) -> io::Result<SparseMap> {
         let header = header.as_gnu().ok_or_else(malformed)?;
         let mut map = SparseMap { size: header.real_size().ok(), ..SparseMap::default() };
         map.push_entries(&header.sparse)?;
         let mut is_extended = header.is_extended();
         while is_extended {
             // These blocks do not count towards the member's length.
-            members.set_size(members.remaining().saturating_add(TAR_BLOCK));
+            archive.set_size(archive.remaining().saturating_add(TAR_BLOCK));
             let mut block = GnuExtSparseHeader::new();
-            members.read_exact(block.as_mut_bytes())?;
+            archive.read_exact(block.as_mut_bytes())?;
             map.push_entries(block.sparse())?;
             is_extended = block.is_extended();
         }
-        map.checked(members.remaining())
+        map.checked(archive.remaining())
     }
 
     /// An upper bound on what the file takes on disk beyond its data.

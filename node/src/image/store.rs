@@ -86,8 +86,8 @@ impl ImageStore {
     pub fn get(&self, name: &str) -> Option<Image> {
         if super::is_digest(name) {
             // The same image can exist twice with different layers; prefer an intact one.
-            let own = |i: &Image| i.id == name || i.digest == name;
-            let images: Vec<Image> = self.list().ok()?.into_iter().filter(own).collect();
+            let matches_digest = |i: &Image| i.id == name || i.digest == name;
+            let images: Vec<Image> = self.list().ok()?.into_iter().filter(matches_digest).collect();
             return images.iter().find(|i| self.is_complete(i)).or(images.first()).cloned();
         }
         self.find(&Reference::parse(name).ok()?).ok()?
@@ -106,46 +106,48 @@ impl ImageStore {
     pub fn age(&self, image: &Image, now: SystemTime) -> Duration {
         let blob = image.id.strip_prefix("sha256:").map(|hex| self.inner.root.join("blobs/sha256").join(hex));
         let modified = blob.and_then(|path| fs::metadata(path).ok()?.modified().ok());
-        modified.and_then(|at| now.duration_since(at).ok()).unwrap_or_default()
+        modified.and_then(|modified_at| now.duration_since(modified_at).ok()).unwrap_or_default()
     }
 
     /// Removes a name, or all names of an ID; `gc` frees the space. Returns `false` if absent. An image in use keeps
     /// its last name, because its containers restart from it.
     pub fn remove(&self, name: &str) -> Result<bool, ImageError> {
-        let wanted = if super::is_digest(name) { None } else { Some(Reference::parse(name)?.to_string()) };
+        let requested = if super::is_digest(name) { None } else { Some(Reference::parse(name)?.to_string()) };
         let _gc_lock = self.lock_for_gc()?;
-        let uses = self.leases()?;
+        let leases = self.leases()?;
         self.update_index(|index| {
-            let (gone, kept): (Vec<Image>, Vec<Image>) = index.images.iter().cloned().partition(|i| match &wanted {
-                Some(reference) => i.reference == *reference,
-                None => i.id == name || i.digest == name,
-            });
-            let last = |id: &str| gone.iter().any(|i| i.id == id) && kept.iter().all(|i| i.id != id);
-            let by: BTreeSet<String> = uses.into_iter().filter(|u| last(&u.image)).map(|u| u.by).collect();
-            if !by.is_empty() {
-                return Err(ImageError::InUse { image: name.to_owned(), by: by.into_iter().collect() });
+            let (removed, kept): (Vec<Image>, Vec<Image>) =
+                index.images.iter().cloned().partition(|i| match &requested {
+                    Some(reference) => i.reference == *reference,
+                    None => i.id == name || i.digest == name,
+                });
+            let loses_last_name = |id: &str| removed.iter().any(|i| i.id == id) && kept.iter().all(|i| i.id != id);
+            let users: BTreeSet<String> =
+                leases.into_iter().filter(|u| loses_last_name(&u.image)).map(|u| u.holder).collect();
+            if !users.is_empty() {
+                return Err(ImageError::InUse { image: name.to_owned(), by: users.into_iter().collect() });
             }
             index.images = kept;
-            Ok(!gone.is_empty())
+            Ok(!removed.is_empty())
         })?
     }
 
     /// Collects garbage, except leased content and the image IDs in `spared`.
     pub fn gc(&self, spared: &BTreeSet<String>, collect: Collect) -> Result<Collected, ImageError> {
         let gc_lock = self.lock_for_gc()?;
-        let uses = self.leases()?;
+        let leases = self.leases()?;
         let lock = self.lock(FlockArg::LockExclusive)?;
         let mut index = self.read_index()?;
         let mut out = Collected::default();
-        let needed = |i: &Image| spared.contains(&i.id) || uses.iter().any(|u| u.image == i.id);
-        let (keep, gone): (Vec<Image>, Vec<Image>) = index
+        let needed = |i: &Image| spared.contains(&i.id) || leases.iter().any(|u| u.image == i.id);
+        let (keep, removed): (Vec<Image>, Vec<Image>) = index
             .images
             .drain(..)
             .partition(|i| needed(i) || (collect == Collect::Unreferenced && !i.reference.is_empty()));
-        out.images = gone.into_iter().map(|i| if i.reference.is_empty() { i.id } else { i.reference }).collect();
+        out.images = removed.into_iter().map(|i| if i.reference.is_empty() { i.id } else { i.reference }).collect();
         index.images = keep;
         self.write_index(&index)?;
-        let named = index.images.iter().flat_map(|i| &i.layers).chain(uses.iter().flat_map(|u| &u.layers));
+        let named = index.images.iter().flat_map(|i| &i.layers).chain(leases.iter().flat_map(|u| &u.layers));
         let layers: BTreeSet<String> = named.map(|d| short_digest(d).to_owned()).collect();
         let blobs: BTreeSet<&str> =
             index.images.iter().flat_map(|i| [&i.id, &i.digest]).filter_map(|d| d.strip_prefix("sha256:")).collect();
@@ -166,9 +168,9 @@ impl ImageStore {
         let mut out = Vec::new();
         for path in list(dir)? {
             if !keep(&name(&path)) {
-                let aside = self.tmp_path("gone");
-                fs::rename(&path, &aside).map_err(ImageError::io("set aside", &path))?;
-                out.push(aside);
+                let trash_path = self.tmp_path("gone");
+                fs::rename(&path, &trash_path).map_err(ImageError::io("set aside", &path))?;
+                out.push(trash_path);
             }
         }
         Ok(out)
@@ -177,7 +179,8 @@ impl ImageStore {
     /// Returns an image's layer directories, lowest first. overlayfs rejects duplicates, so a repeated layer (such as
     /// an empty one) keeps only its last position, which is equivalent.
     pub fn layer_dirs(&self, image: &Image) -> Vec<PathBuf> {
-        let last = image.layers.iter().enumerate().filter(|(at, digest)| !image.layers[at + 1..].contains(digest));
+        let last =
+            image.layers.iter().enumerate().filter(|(index, digest)| !image.layers[index + 1..].contains(digest));
         last.map(|(_, digest)| self.layer_dir(digest)).collect()
     }
 
@@ -195,19 +198,19 @@ impl ImageStore {
         self.inner.root.join("layers").join(short_digest(digest))
     }
 
-    pub(super) fn find(&self, wanted: &Reference) -> Result<Option<Image>, ImageError> {
+    pub(super) fn find(&self, requested: &Reference) -> Result<Option<Image>, ImageError> {
         // An image with missing layers counts as absent and is pulled again.
         let mut images = self.list()?;
         images.retain(|i| self.is_complete(i));
-        let name = wanted.to_string();
+        let name = requested.to_string();
         if let Some(exact) = images.iter().find(|i| i.reference == name) {
             return Ok(Some(exact.clone()));
         }
-        let Some(digest) = &wanted.digest else { return Ok(None) };
+        let Some(digest) = &requested.digest else { return Ok(None) };
         let same_repository = |i: &&Image| {
             i.digest == *digest
                 && Reference::parse(&i.reference)
-                    .is_ok_and(|r| r.registry == wanted.registry && r.repository == wanted.repository)
+                    .is_ok_and(|r| r.registry == requested.registry && r.repository == requested.repository)
         };
         Ok(images.iter().find(same_repository).cloned())
     }
@@ -228,17 +231,17 @@ impl ImageStore {
                 .map(|i| i.id.clone())
                 .chain([image.id.clone()])
                 .collect();
-            let mut nameless = BTreeSet::new();
+            let mut untagged = BTreeSet::new();
             index
                 .images
-                .retain(|i| !i.reference.is_empty() || (!named.contains(&i.id) && nameless.insert(i.id.clone())));
+                .retain(|i| !i.reference.is_empty() || (!named.contains(&i.id) && untagged.insert(i.id.clone())));
             index.images.push(image);
         })
     }
 
     /// Records an image and its documents, blocking garbage collection in between.
     pub(super) fn record_with(&self, documents: &[(String, Vec<u8>)], image: Image) -> Result<(), ImageError> {
-        let _held = self.block_gc()?;
+        let _gc_guard = self.block_gc()?;
         documents.iter().try_for_each(|(digest, bytes)| self.write_blob(digest, bytes))?;
         self.record(image)
     }
@@ -264,19 +267,19 @@ impl ImageStore {
     }
 
     /// Returns a unique path under `tmp/`. It contains the PID, so that later processes can identify leftovers.
-    pub(super) fn tmp_path(&self, what: &str) -> PathBuf {
+    pub(super) fn tmp_path(&self, label: &str) -> PathBuf {
         let serial = self.inner.tmp_serial.fetch_add(1, Ordering::Relaxed);
-        self.inner.root.join("tmp").join(format!("{}-{serial}-{what}", std::process::id()))
+        self.inner.root.join("tmp").join(format!("{}-{serial}-{label}", std::process::id()))
     }
 
     fn clear_stale_tmp(&self) -> Result<(), ImageError> {
         let tmp = self.inner.root.join("tmp");
-        let own = std::process::id().to_string();
+        let own_pid = std::process::id().to_string();
         for entry in fs::read_dir(&tmp).map_err(ImageError::io("read directory", &tmp))?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let owner = name.split('-').next().unwrap_or_default();
             // Keep the files of this process and of other live ones.
-            if owner != own && !Path::new("/proc").join(owner).exists() {
+            if owner != own_pid && !Path::new("/proc").join(owner).exists() {
                 remove_tree(&entry.path());
             }
         }
@@ -301,11 +304,11 @@ impl ImageStore {
         self.lock_file("pull.lock", FlockArg::LockExclusive)
     }
 
-    fn lock(&self, how: FlockArg) -> Result<Flock<OwnedFd>, ImageError> {
-        self.lock_file("lock", how)
+    fn lock(&self, mode: FlockArg) -> Result<Flock<OwnedFd>, ImageError> {
+        self.lock_file("lock", mode)
     }
 
-    fn lock_file(&self, name: &str, how: FlockArg) -> Result<Flock<OwnedFd>, ImageError> {
+    fn lock_file(&self, name: &str, mode: FlockArg) -> Result<Flock<OwnedFd>, ImageError> {
         let path = self.inner.root.join(name);
         let file = fs::OpenOptions::new()
             .create(true)
@@ -313,7 +316,7 @@ impl ImageStore {
             .write(true)
             .open(&path)
             .map_err(ImageError::io("open", &path))?;
-        Flock::lock(OwnedFd::from(file), how).map_err(|(_, e)| ImageError::io("lock", &path)(e.into()))
+        Flock::lock(OwnedFd::from(file), mode).map_err(|(_, e)| ImageError::io("lock", &path)(e.into()))
     }
 
     /// The index. Configurations that an earlier release has parsed are parsed again.
@@ -436,9 +439,9 @@ mod tests {
         let index = serde_json::json!({"images": [image(&id("1")), image(&id("2"))]}).to_string();
         fs::write(store.root().join("index.json"), index).unwrap();
         let images = ImageStore::open(tmp.path(), Registries::default()).unwrap().list().unwrap();
-        let shown: Vec<_> = images.into_iter().map(|i| (i.config.user, i.config.volumes)).collect();
+        let configs: Vec<_> = images.into_iter().map(|i| (i.config.user, i.config.volumes)).collect();
         // The second image's config blob is missing.
-        assert_eq!(shown, [("7".to_owned(), Some(vec!["/data".to_owned()])), ("7".to_owned(), None)]);
+        assert_eq!(configs, [("7".to_owned(), Some(vec!["/data".to_owned()])), ("7".to_owned(), None)]);
     }
 
     #[test]

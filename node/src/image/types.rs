@@ -121,7 +121,7 @@ fn some(names: &[String]) -> String {
     let shown = names.iter().take(MAX_LISTED_PODS).map(String::as_str).collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(MAX_LISTED_PODS) {
         0 => shown,
-        more => format!("{shown} and {more} more"),
+        omitted => format!("{shown} and {omitted} more"),
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) struct Unpacked {
 /// Unpacks a layer into the empty directory `dest`, as far as the image's budget allows it.
 pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<Unpacked, String> {
     let plain = decompressed(layer).map_err(|e| format!("decompress: {e}"))?;
-    let mut source = Hashed { inner: plain, hash: Sha256::new(), budget, disk_guard: budget.disk_guard() };
+    let mut source = HashingReader { inner: plain, hash: Sha256::new(), budget, disk_guard: budget.disk_guard() };
     let dest = fs::canonicalize(dest).map_err(|e| e.to_string())?;
     let root = Root::open(&dest).map_err(|e| e.to_string())?;
     let mut unpacker = Unpacker { root, dest, dirs: Vec::new(), parent: None, implied: BTreeSet::new() };
@@ -118,14 +118,14 @@ impl<R: io::BufRead> Read for Zstd<R> {
 }
 
 /// Hashes the stream and enforces the budget.
-struct Hashed<'a, R> {
+struct HashingReader<'a, R> {
     inner: R,
     hash: Sha256,
     budget: &'a Budget,
     disk_guard: DiskGuard,
 }
 
-impl<R: Read> Read for Hashed<'_, R> {
+impl<R: Read> Read for HashingReader<'_, R> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(buf)?;
         self.hash.update(&buf[..n]);
@@ -175,40 +175,40 @@ struct Unpacker {
 }
 
 impl Unpacker {
-    fn unpack_all(&mut self, mut members: TarEntries<impl Read>, budget: &Budget) -> Result<(), String> {
+    fn unpack_all(&mut self, mut archive: TarEntries<impl Read>, budget: &Budget) -> Result<(), String> {
         let mut extensions = Extensions::default();
         let mut disk_guard = budget.disk_guard();
-        while let Some(header) = members.next().map_err(|e| format!("read: {e}"))? {
+        while let Some(header) = archive.next().map_err(|e| format!("read: {e}"))? {
             budget.entry().and_then(|()| disk_guard.entry())?;
             match header.entry_type() {
-                EntryType::GNULongName => extensions.path = Some(header_text(&mut members)?),
-                EntryType::GNULongLink => extensions.link = Some(header_text(&mut members)?),
-                EntryType::XHeader => pax(&header_bytes(&mut members)?, &mut extensions)?,
-                EntryType::XGlobalHeader => drop(header_bytes(&mut members)?),
+                EntryType::GNULongName => extensions.path = Some(header_text(&mut archive)?),
+                EntryType::GNULongLink => extensions.link = Some(header_text(&mut archive)?),
+                EntryType::XHeader => parse_pax_records(&header_bytes(&mut archive)?, &mut extensions)?,
+                EntryType::XGlobalHeader => drop(header_bytes(&mut archive)?),
                 kind => {
                     let is_file = matches!(kind, EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse);
-                    extensions.size.take().filter(|_| is_file).into_iter().for_each(|size| members.set_size(size));
+                    extensions.size.take().filter(|_| is_file).into_iter().for_each(|size| archive.set_size(size));
                     let sparse = match extensions.sparse.take() {
-                        _ if kind == EntryType::GNUSparse => Some(SparseMap::read_gnu(&header, &mut members)),
-                        map => map.filter(|_| is_file).map(|map| map.read_pax(&mut members)),
+                        _ if kind == EntryType::GNUSparse => Some(SparseMap::read_gnu(&header, &mut archive)),
+                        map => map.filter(|_| is_file).map(|map| map.read_pax(&mut archive)),
                     };
                     extensions.sparse = sparse.transpose().map_err(|e| format!("read: {e}"))?;
                     if let Some(overhead) = extensions.sparse.as_ref().map(SparseMap::disk_overhead) {
                         budget.charge(overhead).and_then(|()| disk_guard.check(overhead))?;
                     }
-                    let member = member(&header, std::mem::take(&mut extensions))?;
-                    let shown = member.path.display().to_string();
-                    self.unpack_entry(member, &mut members).map_err(|e| format!("{shown}: {e}"))?;
+                    let tar_entry = parse_entry(&header, std::mem::take(&mut extensions))?;
+                    let display_path = tar_entry.path.display().to_string();
+                    self.unpack_entry(tar_entry, &mut archive).map_err(|e| format!("{display_path}: {e}"))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn unpack_entry(&mut self, member: TarEntry, data: &mut impl Read) -> Result<(), String> {
-        let Some((dir, name)) = split(&member.path)? else {
-            return if member.kind.is_dir() {
-                self.apply_root_metadata(&member)
+    fn unpack_entry(&mut self, tar_entry: TarEntry, data: &mut impl Read) -> Result<(), String> {
+        let Some((dir, name)) = split(&tar_entry.path)? else {
+            return if tar_entry.kind.is_dir() {
+                self.apply_root_metadata(&tar_entry)
             } else {
                 Err("the root is not a directory".to_owned())
             };
@@ -227,61 +227,61 @@ impl Unpacker {
             }
             return self.whiteout(&dir, OsStr::new(hidden)).map_err(|e| e.to_string());
         }
-        self.create(&dir, &name, member, data)
+        self.create(&dir, &name, tar_entry, data)
     }
 
-    fn create(&mut self, dir: &Path, name: &OsStr, member: TarEntry, data: &mut impl Read) -> Result<(), String> {
+    fn create(&mut self, dir: &Path, name: &OsStr, tar_entry: TarEntry, data: &mut impl Read) -> Result<(), String> {
         let describe = |e: Errno| e.desc().to_owned();
         let path = dir.join(name);
-        if member.kind.is_dir() {
+        if tar_entry.kind.is_dir() {
             let parent = self.parent(dir).map_err(describe)?;
             make_dir(parent, name).map_err(describe)?;
             let fd = openat(parent, name, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())
                 .map_err(describe)?;
-            apply_metadata(&fd, &member)?;
+            apply_metadata(&fd, &tar_entry)?;
             if !self.implied.is_empty()
-                && let Some(named) = self.real_path(&fd)
+                && let Some(explicit_path) = self.real_path(&fd)
             {
-                self.implied.remove(&named);
+                self.implied.remove(&explicit_path);
             }
-            self.dirs.push((path, member.mtime));
+            self.dirs.push((path, tar_entry.mtime));
             return Ok(());
         }
-        let target = match (&member.link, member.kind) {
+        let target = match (&tar_entry.link, tar_entry.kind) {
             (Some(link), EntryType::Link) => Some(self.link_target(link)?),
             _ => None,
         };
-        if !matches!(member.kind, EntryType::Regular | EntryType::Continuous) {
-            self.parent = self.parent.take().filter(|(known, _)| !known.starts_with(&path));
+        if !matches!(tar_entry.kind, EntryType::Regular | EntryType::Continuous) {
+            self.parent = self.parent.take().filter(|(cached_dir, _)| !cached_dir.starts_with(&path));
         }
         let parent = self.parent(dir).map_err(describe)?;
-        clear(parent, name).map_err(describe)?;
-        match member.kind {
+        remove_existing(parent, name).map_err(describe)?;
+        match tar_entry.kind {
             EntryType::Regular | EntryType::Continuous => {
                 let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
                 let fd = openat(parent, name, flags, Mode::from_bits_truncate(0o600)).map_err(describe)?;
                 let mut file = fs::File::from(fd);
-                let written = match &member.sparse {
+                let written = match &tar_entry.sparse {
                     Some(map) => map.write(data, &mut file),
                     None => io::copy(data, &mut file).map(drop),
                 };
                 written.map_err(|e| format!("write: {e}"))?;
                 let fd = OwnedFd::from(file);
-                apply_metadata(&fd, &member)?;
-                futimens(&fd, &member.mtime, &member.mtime).map_err(describe)
+                apply_metadata(&fd, &tar_entry)?;
+                futimens(&fd, &tar_entry.mtime, &tar_entry.mtime).map_err(describe)
             }
             EntryType::Link => {
                 let (fd, from) = target.ok_or("hard link without a target")?;
                 linkat(&fd, from.as_os_str(), parent, name, AtFlags::empty()).map_err(describe)
             }
             EntryType::Symlink => {
-                let to = member.link.as_ref().ok_or("symbolic link without a target")?;
+                let to = tar_entry.link.as_ref().ok_or("symbolic link without a target")?;
                 symlinkat(to, parent, name).map_err(describe)?;
-                apply_metadata_at(parent, name, &member).map_err(describe)
+                apply_metadata_at(parent, name, &tar_entry).map_err(describe)
             }
             EntryType::Char | EntryType::Block | EntryType::Fifo => {
-                node(parent, name, &member).map_err(describe)?;
-                apply_metadata_at(parent, name, &member).map_err(describe)
+                make_device_node(parent, name, &tar_entry).map_err(describe)?;
+                apply_metadata_at(parent, name, &tar_entry).map_err(describe)
             }
             other => Err(format!("tar entry type {:?} is not supported", other.as_byte() as char)),
         }
@@ -299,7 +299,7 @@ impl Unpacker {
 
     fn parent(&mut self, dir: &Path) -> nix::Result<&OwnedFd> {
         let fd = match self.parent.take() {
-            Some((known, fd)) if known == dir => fd,
+            Some((cached_dir, fd)) if cached_dir == dir => fd,
             _ => self.make_dirs(dir)?,
         };
         Ok(&self.parent.insert((dir.to_owned(), fd)).1)
@@ -308,7 +308,7 @@ impl Unpacker {
     fn whiteout(&mut self, dir: &Path, hidden: &OsStr) -> nix::Result<()> {
         self.parent = None;
         let parent = self.parent(dir)?;
-        clear(parent, hidden)?;
+        remove_existing(parent, hidden)?;
         mknodat(parent, hidden, SFlag::S_IFCHR, Mode::empty(), makedev(0, 0))
     }
 
@@ -323,8 +323,8 @@ impl Unpacker {
         ancestors.reverse();
         for part in ancestors {
             if let Err(Errno::ENOENT) = self.root.open_at(part, flags) {
-                let made = self.root.make_dirs(part)?;
-                self.implied.extend(self.real_path(&made));
+                let created = self.root.make_dirs(part)?;
+                self.implied.extend(self.real_path(&created));
             }
         }
         self.root.open_at(dir, flags)
@@ -342,9 +342,9 @@ impl Unpacker {
         set_xattr(&fd, OPAQUE_ATTRIBUTE, b"y")
     }
 
-    fn apply_root_metadata(&mut self, member: &TarEntry) -> Result<(), String> {
+    fn apply_root_metadata(&mut self, tar_entry: &TarEntry) -> Result<(), String> {
         let fd = self.root.open_at(Path::new("."), OFlag::O_DIRECTORY).map_err(|e| e.to_string())?;
-        apply_metadata(&fd, member)
+        apply_metadata(&fd, tar_entry)
     }
 
     fn finish(&mut self) -> Result<(), String> {
@@ -364,7 +364,7 @@ fn make_dir(parent: &OwnedFd, name: &OsStr) -> nix::Result<()> {
             match openat(parent, name, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty()) {
                 Ok(_) => Ok(()),
                 Err(_) => {
-                    clear(parent, name)?;
+                    remove_existing(parent, name)?;
                     mkdirat(parent, name, Mode::from_bits_truncate(0o755))
                 }
             }
@@ -374,7 +374,7 @@ fn make_dir(parent: &OwnedFd, name: &OsStr) -> nix::Result<()> {
 }
 
 /// Removes an earlier entry of the same name. Fails on a non-empty directory.
-fn clear(parent: &OwnedFd, name: &OsStr) -> nix::Result<()> {
+fn remove_existing(parent: &OwnedFd, name: &OsStr) -> nix::Result<()> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
         Err(Errno::EISDIR) => unlinkat(parent, name, UnlinkatFlags::RemoveDir),
@@ -382,35 +382,35 @@ fn clear(parent: &OwnedFd, name: &OsStr) -> nix::Result<()> {
     }
 }
 
-fn node(parent: &OwnedFd, name: &OsStr, member: &TarEntry) -> nix::Result<()> {
-    let kind = match member.kind {
+fn make_device_node(parent: &OwnedFd, name: &OsStr, tar_entry: &TarEntry) -> nix::Result<()> {
+    let kind = match tar_entry.kind {
         EntryType::Char => SFlag::S_IFCHR,
         EntryType::Block => SFlag::S_IFBLK,
         _ => SFlag::S_IFIFO,
     };
     // Device 0/0 is an overlayfs whiteout; layers must use `.wh.` names instead.
-    if member.kind != EntryType::Fifo && member.device == makedev(0, 0) {
+    if tar_entry.kind != EntryType::Fifo && tar_entry.device == makedev(0, 0) {
         return Err(Errno::EINVAL);
     }
-    mknodat(parent, name, kind, Mode::empty(), member.device)?;
-    fchmodat(parent, name, member.mode, FchmodatFlags::FollowSymlink)
+    mknodat(parent, name, kind, Mode::empty(), tar_entry.device)?;
+    fchmodat(parent, name, tar_entry.mode, FchmodatFlags::FollowSymlink)
 }
 
 /// Sets the owner and times of an entry that cannot be opened.
-fn apply_metadata_at(parent: &OwnedFd, name: &OsStr, member: &TarEntry) -> nix::Result<()> {
-    fchownat(parent, name, Some(member.uid), Some(member.gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
-    if member.kind != EntryType::Symlink {
+fn apply_metadata_at(parent: &OwnedFd, name: &OsStr, tar_entry: &TarEntry) -> nix::Result<()> {
+    fchownat(parent, name, Some(tar_entry.uid), Some(tar_entry.gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+    if tar_entry.kind != EntryType::Symlink {
         // Changing the owner clears the set-id bits.
-        fchmodat(parent, name, member.mode, FchmodatFlags::FollowSymlink)?;
+        fchmodat(parent, name, tar_entry.mode, FchmodatFlags::FollowSymlink)?;
     }
-    utimensat(parent, name, &member.mtime, &member.mtime, UtimensatFlags::NoFollowSymlink)
+    utimensat(parent, name, &tar_entry.mtime, &tar_entry.mtime, UtimensatFlags::NoFollowSymlink)
 }
 
 /// Sets owner, mode and xattrs, in an order in which none clears another.
-fn apply_metadata(fd: &OwnedFd, member: &TarEntry) -> Result<(), String> {
-    fchown(fd, Some(member.uid), Some(member.gid)).map_err(|e| e.desc().to_owned())?;
-    fchmod(fd, member.mode).map_err(|e| e.desc().to_owned())?;
-    for (name, value) in &member.xattrs {
+fn apply_metadata(fd: &OwnedFd, tar_entry: &TarEntry) -> Result<(), String> {
+    fchown(fd, Some(tar_entry.uid), Some(tar_entry.gid)).map_err(|e| e.desc().to_owned())?;
+    fchmod(fd, tar_entry.mode).map_err(|e| e.desc().to_owned())?;
+    for (name, value) in &tar_entry.xattrs {
         set_xattr(fd, name, value).map_err(|e| format!("attribute {name:?}: {e}"))?;
     }
     Ok(())
@@ -432,22 +432,22 @@ pub(super) fn is_opaque(dir: &Path) -> bool {
     let Ok(path) = CString::new(dir.as_os_str().as_bytes()) else { return false };
     let mut value = [0u8; 1];
     // SAFETY: path and name are terminated, and the kernel writes no more than the buffer's length.
-    let got = unsafe {
+    let length = unsafe {
         let (path, name) = (path.as_ptr(), OPAQUE_ATTRIBUTE.as_ptr());
         nix::libc::lgetxattr(path, name, value.as_mut_ptr().cast(), value.len())
     };
-    got == 1 && value == *b"y"
+    length == 1 && value == *b"y"
 }
 
-fn member(header: &tar::Header, mut extensions: Extensions) -> Result<TarEntry, String> {
-    let bytes = |e: io::Error| format!("a header is malformed: {e}");
+fn parse_entry(header: &tar::Header, mut extensions: Extensions) -> Result<TarEntry, String> {
+    let malformed = |e: io::Error| format!("a header is malformed: {e}");
     let sparse_name = extensions.sparse.as_mut().and_then(|map| map.name.take());
     let path = sparse_name.or(extensions.path).unwrap_or_else(|| header.path_bytes().into_owned());
     let link = extensions.link.or_else(|| header.link_name_bytes().map(|l| l.into_owned()));
-    let id = |own: Option<u32>, header: io::Result<u64>| -> Result<u32, String> {
-        match own {
+    let id = |from_extension: Option<u32>, header: io::Result<u64>| -> Result<u32, String> {
+        match from_extension {
             Some(id) => Ok(id),
-            None => u32::try_from(header.map_err(bytes)?).map_err(|_| "invalid UID or GID".to_owned()),
+            None => u32::try_from(header.map_err(malformed)?).map_err(|_| "invalid UID or GID".to_owned()),
         }
     };
     let number = |n: io::Result<Option<u32>>| n.ok().flatten().map_or(0, u64::from);
@@ -455,27 +455,27 @@ fn member(header: &tar::Header, mut extensions: Extensions) -> Result<TarEntry, 
         path: PathBuf::from(OsStr::from_bytes(&path)),
         link: link.map(|l| PathBuf::from(OsStr::from_bytes(&l))),
         kind: if extensions.sparse.is_some() { EntryType::Regular } else { header.entry_type() },
-        mode: Mode::from_bits_truncate(header.mode().map_err(bytes)? & 0o7777),
+        mode: Mode::from_bits_truncate(header.mode().map_err(malformed)? & 0o7777),
         uid: Uid::from_raw(id(extensions.uid, header.uid())?),
         gid: Gid::from_raw(id(extensions.gid, header.gid())?),
-        mtime: TimeSpec::new(header.mtime().map_err(bytes)?.try_into().unwrap_or(0), 0),
+        mtime: TimeSpec::new(header.mtime().map_err(malformed)?.try_into().unwrap_or(0), 0),
         device: makedev(number(header.device_major()), number(header.device_minor())),
         xattrs: extensions.xattrs,
         sparse: extensions.sparse,
     })
 }
 
-fn header_bytes(members: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
-    if members.remaining() > MAX_HEADER_BYTES {
+fn header_bytes(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
+    if archive.remaining() > MAX_HEADER_BYTES {
         return Err("an extension header is too long".to_owned());
     }
     let mut bytes = Vec::new();
-    members.read_to_end(&mut bytes).map_err(|e| format!("read: {e}"))?;
+    archive.read_to_end(&mut bytes).map_err(|e| format!("read: {e}"))?;
     Ok(bytes)
 }
 
-fn header_text(members: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
-    let mut bytes = header_bytes(members)?;
+fn header_text(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
+    let mut bytes = header_bytes(archive)?;
     while bytes.last() == Some(&0) {
         bytes.pop();
     }
@@ -483,7 +483,7 @@ fn header_text(members: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
 }
 
 /// Records of the form `<length> <key>=<value>\n`; a value may hold anything, newlines too.
-fn pax(mut bytes: &[u8], out: &mut Extensions) -> Result<(), String> {
+fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Result<(), String> {
     let malformed = || "an extended header is malformed".to_owned();
     // A later header replaces an earlier one, as in Go. Attributes would otherwise pile up without bound.
     out.xattrs.clear();

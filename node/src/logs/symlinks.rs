@@ -18,13 +18,13 @@ use crate::{
     shim::log::with_number,
 };
 
-/// The directory that both are in.
-const ALL_LOGS: &str = "/var/log";
+/// The parent of both directories.
+const HOST_LOG_DIR: &str = "/var/log";
 const NAME_MAX: usize = 255;
 const SUFFIX: &str = ".log";
 
 /// Returns the symlink name, which collectors parse.
-fn name(pod: &Pod, id: &ContainerId) -> String {
+fn link_name(pod: &Pod, id: &ContainerId) -> String {
     let (namespace, pod) = (pod.metadata.namespace.as_deref().unwrap_or_default(), object::name(pod));
     let mut name = format!("{pod}_{namespace}_{}-{}", id.name, id.hex());
     name.truncate(NAME_MAX - SUFFIX.len());
@@ -38,7 +38,7 @@ pub fn link(paths: &Paths, pod: &Pod, id: &ContainerId) -> io::Result<()> {
     let target = Path::new(POD_LOGS).join(log.strip_prefix(paths.logs()).unwrap_or(&log));
     let links = paths.kubelet().resolve(Path::new(LOG_LINKS));
     fs::create_dir_all(&links)?;
-    match symlink(target, links.join(name(pod, id))) {
+    match symlink(target, links.join(link_name(pod, id))) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
@@ -48,12 +48,12 @@ pub fn link(paths: &Paths, pod: &Pod, id: &ContainerId) -> io::Result<()> {
 pub fn remove_dangling(paths: &Paths) {
     let kubelet = paths.kubelet();
     for link in fs::read_dir(kubelet.resolve(Path::new(LOG_LINKS))).into_iter().flatten().flatten() {
-        let gone = |target: PathBuf| {
+        let is_dangling = |target: PathBuf| {
             // During rotation only the rotated file exists.
             let log = kubelet.resolve(&target);
             [&log, &with_number(&log, 1)].iter().all(|file| fs::symlink_metadata(file).is_err())
         };
-        if fs::read_link(link.path()).is_ok_and(gone) {
+        if fs::read_link(link.path()).is_ok_and(is_dangling) {
             // It may have been removed concurrently.
             let _ = fs::remove_file(link.path());
         }
@@ -65,11 +65,11 @@ pub fn remove_dangling(paths: &Paths) {
 pub fn extra_mounts(paths: &Paths, mounts: &[Mount]) -> Vec<Mount> {
     let kubelet = paths.kubelet();
     let mut out = Vec::new();
-    for MountTarget { parent, known, container_path } in mount_targets(mounts) {
+    for MountTarget { parent, well_known_path, container_path } in mount_targets(mounts) {
         // Create the mount point. If the host directory is read-only, the pod gets only the mount it requested.
-        if fs::create_dir_all(known).and_then(|()| kubelet.share(known)).is_ok() {
+        if fs::create_dir_all(well_known_path).and_then(|()| kubelet.share(well_known_path)).is_ok() {
             out.push(Mount {
-                host_path: kubelet.resolve(known),
+                host_path: kubelet.resolve(well_known_path),
                 container_path,
                 access: Access::Read,
                 ..parent.clone()
@@ -84,16 +84,17 @@ struct MountTarget<'a> {
     /// The container's mount of `/var/log`.
     parent: &'a Mount,
     /// The well-known host path, such as `/var/log/pods`.
-    known: &'static Path,
+    well_known_path: &'static Path,
     container_path: PathBuf,
 }
 
 fn mount_targets(mounts: &[Mount]) -> Vec<MountTarget<'_>> {
-    let parents = mounts.iter().filter(|mount| mount.host_path == Path::new(ALL_LOGS));
+    let parents = mounts.iter().filter(|mount| mount.host_path == Path::new(HOST_LOG_DIR));
     let targets = parents.flat_map(|parent| {
-        [POD_LOGS, LOG_LINKS].map(Path::new).map(|known| {
-            let container_path = parent.container_path.join(known.strip_prefix(ALL_LOGS).unwrap_or(known));
-            MountTarget { parent, known, container_path }
+        [POD_LOGS, LOG_LINKS].map(Path::new).map(|well_known_path| {
+            let container_path =
+                parent.container_path.join(well_known_path.strip_prefix(HOST_LOG_DIR).unwrap_or(well_known_path));
+            MountTarget { parent, well_known_path, container_path }
         })
     });
     targets.filter(|target| !mounts.iter().any(|other| other.container_path == target.container_path)).collect()
@@ -122,11 +123,11 @@ mod tests {
             fs::write(&log, "").expect("written");
             link(&paths, pod, &id).expect("linked");
             link(&paths, pod, &id).expect("linked again");
-            (log, links.join(name(pod, &id)))
+            (log, links.join(link_name(pod, &id)))
         };
         let (first, second) = (start(&pod("a"), 0), start(&pod("a"), 1));
-        let shown = second.1.file_name().and_then(|name| name.to_str()).expect("text");
-        assert!(shown.starts_with("a_shop_web-") && shown.len() == "a_shop_web-.log".len() + 64, "{shown}");
+        let file_name = second.1.file_name().and_then(|name| name.to_str()).expect("text");
+        assert!(file_name.starts_with("a_shop_web-") && file_name.len() == "a_shop_web-.log".len() + 64, "{file_name}");
         let target = fs::read_link(&second.1).expect("a link");
         assert_eq!(target, Path::new("/var/log/pods/shop_a_u/web/1.log"));
         assert_eq!(paths.kubelet().resolve(&target), second.0);
@@ -136,24 +137,28 @@ mod tests {
         fs::remove_file(&first.0).expect("removed");
         fs::rename(&second.0, with_number(&second.0, 1)).expect("moved");
         remove_dangling(&paths);
-        let left = [&first.1, &second.1, &long].map(|link| fs::symlink_metadata(link).is_ok());
-        assert_eq!(left, [false, true, true], "one log is gone, one is begun anew");
+        let exists = [&first.1, &second.1, &long].map(|link| fs::symlink_metadata(link).is_ok());
+        assert_eq!(
+            exists,
+            [false, true, true],
+            "the link to a deleted log is removed; the link to a rotated log stays"
+        );
     }
 
     #[test]
     fn var_log_mount_gets_node_log_directories() {
-        let mount = |host: &str, at: &str| Mount {
+        let mount = |host: &str, container_path: &str| Mount {
             host_path: host.into(),
-            container_path: at.into(),
+            container_path: container_path.into(),
             access: Access::Write,
             propagation: Propagation::None,
         };
-        let shown = |mounts: &[Mount]| -> Vec<String> {
+        let describe = |mounts: &[Mount]| -> Vec<String> {
             let found = mount_targets(mounts).into_iter();
-            found.map(|it| format!("{} at {}", it.known.display(), it.container_path.display())).collect()
+            found.map(|it| format!("{} at {}", it.well_known_path.display(), it.container_path.display())).collect()
         };
         let both = [mount("/var/log", "/host/log"), mount("/x", "/host/log/containers")];
-        assert_eq!(shown(&both), ["/var/log/pods at /host/log/pods"]);
-        assert!(shown(&[mount("/", "/host"), mount("/var/log/nginx", "/logs")]).is_empty());
+        assert_eq!(describe(&both), ["/var/log/pods at /host/log/pods"]);
+        assert!(describe(&[mount("/", "/host"), mount("/var/log/nginx", "/logs")]).is_empty());
     }
 }

@@ -104,7 +104,7 @@ pub fn mount_point(kubelet: &KubeletDirs, pod: &Pod, name: &str) -> Result<PathB
 }
 
 impl CsiVolume {
-    fn of(pod: &Pod, volume: &Volume, sources: &Sources) -> Option<CsiVolume> {
+    fn from_pod_volume(pod: &Pod, volume: &Volume, sources: &Sources) -> Option<CsiVolume> {
         if let Some(source) = &volume.csi {
             let secret = source.node_publish_secret_ref.as_ref().map(|secret| SecretReference {
                 name: Some(secret.name.clone()),
@@ -167,17 +167,17 @@ pub async fn mount_volumes(
     drivers: &Drivers,
     pod: &Pod,
     sources: &Sources,
-    mut stops: watch::Receiver<bool>,
+    mut terminating: watch::Receiver<bool>,
 ) -> Result<(), String> {
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        let Some(volume) = CsiVolume::of(pod, volume, sources) else { continue };
-        let done = tokio::select! {
-            done = tokio::time::timeout(OPERATION_TIMEOUT, mount_volume(client, drivers, pod, &volume)) => done,
-            _ = stops.wait_for(|stops| *stops) => return Err("the pod is terminating".to_owned()),
+        let Some(volume) = CsiVolume::from_pod_volume(pod, volume, sources) else { continue };
+        let result = tokio::select! {
+            result = tokio::time::timeout(OPERATION_TIMEOUT, mount_volume(client, drivers, pod, &volume)) => result,
+            _ = terminating.wait_for(|terminating| *terminating) => return Err("the pod is terminating".to_owned()),
         };
-        let done =
-            done.unwrap_or_else(|_| Err(format!("driver {} timed out after {OPERATION_TIMEOUT:?}", volume.driver)));
-        done.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))?;
+        let result =
+            result.unwrap_or_else(|_| Err(format!("driver {} timed out after {OPERATION_TIMEOUT:?}", volume.driver)));
+        result.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))?;
     }
     Ok(())
 }
@@ -194,7 +194,7 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
     let mounted = mounts::is_mounted(&target);
     let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
     let group = group.and_then(|group| u32::try_from(group).ok()).filter(|_| applies_fs_group(volume, &driver_spec));
-    let was_set_up = target.parent().and_then(read).is_some_and(|record| !record.fs_group_pending);
+    let was_set_up = target.parent().and_then(read_record).is_some_and(|record| !record.fs_group_pending);
     let needs_group = group.is_some() && !(mounted && was_set_up);
     if mounted && !needs_group && driver_spec.requires_republish != Some(true) && !needs_expansion(volume) {
         return Ok(());
@@ -252,12 +252,12 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
     }
     let tokens = tokens(client, pod, &driver_spec).await?;
     let mut publish_secrets = secrets(client, volume.publish_secret.as_ref()).await?;
-    let for_tokens = if driver_spec.service_account_token_in_secrets == Some(true) {
+    let token_destination = if driver_spec.service_account_token_in_secrets == Some(true) {
         &mut publish_secrets
     } else {
         &mut volume_context
     };
-    for_tokens.extend(tokens.map(|tokens| ("csi.storage.k8s.io/serviceAccount.tokens".to_owned(), tokens)));
+    token_destination.extend(tokens.map(|tokens| ("csi.storage.k8s.io/serviceAccount.tokens".to_owned(), tokens)));
     let target_path = format!("{}/{}/mount", volumes_dir(object::uid(pod)), volume.name);
     let publish = NodePublishVolumeRequest {
         volume_id: volume_id.clone(),
@@ -319,27 +319,27 @@ async fn wait_reported_in_use(
     volume: &CsiVolume,
     node: &str,
 ) -> Result<(), String> {
-    let (name, mut pause) = (unique_volume_name(&volume.driver, &volume.handle), POLL_MIN);
+    let (name, mut backoff) = (unique_volume_name(&volume.driver, &volume.handle), POLL_MIN);
     loop {
-        let known: Node = client.get("", node).await.map_err(|error| with_causes(&error))?;
-        let known = known.status.and_then(|status| status.volumes_in_use).unwrap_or_default();
-        if known.contains(&name) {
+        let volumes_in_use: Node = client.get("", node).await.map_err(|error| with_causes(&error))?;
+        let volumes_in_use = volumes_in_use.status.and_then(|status| status.volumes_in_use).unwrap_or_default();
+        if volumes_in_use.contains(&name) {
             return Ok(());
         }
         drivers.in_use.send_replace(());
-        back_off(&mut pause).await;
+        back_off(&mut backoff).await;
     }
 }
 
 /// Sleeps with exponential backoff.
-async fn back_off(pause: &mut Duration) {
-    tokio::time::sleep(*pause).await;
-    *pause = (*pause * 2).min(POLL_MAX);
+async fn back_off(backoff: &mut Duration) {
+    tokio::time::sleep(*backoff).await;
+    *backoff = (*backoff * 2).min(POLL_MAX);
 }
 
 /// Waits for the VolumeAttachment and returns its publish context.
 async fn wait_attached(client: &Client, volume: &CsiVolume, node: &str) -> Result<BTreeMap<String, String>, String> {
-    let mut pause = POLL_MIN;
+    let mut backoff = POLL_MIN;
     let source = volume.claimed.as_ref().and_then(|claimed| csi_source(&claimed.volume));
     let name = source.map(|source| attachment_name(source, node)).unwrap_or_default();
     loop {
@@ -356,7 +356,7 @@ async fn wait_attached(client: &Client, volume: &CsiVolume, node: &str) -> Resul
         if let Some(reason) = status.attach_error.and_then(|error| error.message) {
             return Err(format!("failed to attach the volume to this node: {reason}"));
         }
-        back_off(&mut pause).await;
+        back_off(&mut backoff).await;
     }
 }
 
@@ -369,13 +369,13 @@ fn staging_path(volume: &CsiVolume) -> String {
 fn write_record(target: &Path, record: &VolumeRecord) -> io::Result<()> {
     let dir = target.parent().unwrap_or(target);
     fs::create_dir_all(dir)?;
-    let (draft, path) = (dir.join(".new"), dir.join(RECORD));
-    fs::write(&draft, serde_json::to_vec(record)?)?;
-    fs::rename(draft, path)
+    let (temp_path, path) = (dir.join(".new"), dir.join(RECORD));
+    fs::write(&temp_path, serde_json::to_vec(record)?)?;
+    fs::rename(temp_path, path)
 }
 
-async fn secrets(client: &Client, of: Option<&SecretReference>) -> Result<BTreeMap<String, String>, String> {
-    let Some(SecretReference { name: Some(name), namespace }) = of else { return Ok(BTreeMap::new()) };
+async fn secrets(client: &Client, secret_ref: Option<&SecretReference>) -> Result<BTreeMap<String, String>, String> {
+    let Some(SecretReference { name: Some(name), namespace }) = secret_ref else { return Ok(BTreeMap::new()) };
     let found = client.get::<Secret>(namespace.as_deref().unwrap_or_default(), name).await;
     let data = found.map_err(|error| with_causes(&error))?.data.unwrap_or_default();
     Ok(data.into_iter().map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned())).collect())
@@ -384,27 +384,27 @@ async fn secrets(client: &Client, of: Option<&SecretReference>) -> Result<BTreeM
 /// Returns the volume context for `podInfoOnMount`.
 fn pod_info(pod: &Pod, volume: &CsiVolume) -> BTreeMap<String, String> {
     let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone()).unwrap_or_default();
-    let all = [
+    let entries = [
         ("pod.name", object::name(pod).to_owned()),
         ("pod.namespace", object::namespace(pod).to_owned()),
         ("pod.uid", object::uid(pod).to_owned()),
         ("serviceAccount.name", account),
         ("ephemeral", volume.claimed.is_none().to_string()),
     ];
-    all.into_iter().map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value)).collect()
+    entries.into_iter().map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value)).collect()
 }
 
 /// Requests the driver's service account tokens and encodes them by audience.
 async fn tokens(client: &Client, pod: &Pod, driver_spec: &CSIDriverSpec) -> Result<Option<String>, String> {
     let mut tokens = serde_json::Map::new();
     for request in driver_spec.token_requests.iter().flatten() {
-        let life = request.expiration_seconds.unwrap_or(DEFAULT_TOKEN_TTL_SECONDS);
+        let ttl_seconds = request.expiration_seconds.unwrap_or(DEFAULT_TOKEN_TTL_SECONDS);
         let audience = Some(request.audience.clone()).filter(|audience| !audience.is_empty());
-        let key = TokenKey { audience, expiration_seconds: life };
-        let ends = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(life);
+        let key = TokenKey { audience, expiration_seconds: ttl_seconds };
+        let expires_at = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(ttl_seconds);
         let token = token(client, pod, &key).await.map_err(|error| with_causes(&error))?;
         let token = token.ok_or("no token was issued for the pod's service account")?;
-        tokens.insert(request.audience.clone(), json!({"token": token, "expirationTimestamp": ends.to_string()}));
+        tokens.insert(request.audience.clone(), json!({"token": token, "expirationTimestamp": expires_at.to_string()}));
     }
     Ok((!tokens.is_empty()).then(|| serde_json::Value::from(tokens).to_string()))
 }
@@ -421,10 +421,10 @@ fn applies_fs_group(volume: &CsiVolume, driver_spec: &CSIDriverSpec) -> bool {
 
 async fn apply_fs_group(pod: &Pod, target: &Path, group: u32) -> Result<(), String> {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    let only_root = context.and_then(|it| it.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
+    let on_root_mismatch = context.and_then(|it| it.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
     let target = target.to_owned();
     let result =
-        tokio::task::spawn_blocking(move || match only_root && fs_tree::has_group_ownership(&target, group)? {
+        tokio::task::spawn_blocking(move || match on_root_mismatch && fs_tree::has_group_ownership(&target, group)? {
             true => Ok(()),
             false => fs_tree::set_group_ownership(&target, group),
         });
@@ -457,8 +457,8 @@ async fn update_claim_capacity(client: &Client, volume: &CsiVolume) -> Result<()
     let Some(BoundClaim { claim, volume }) = &volume.claimed else { return Ok(()) };
     let capacity = volume.spec.as_ref().and_then(|spec| spec.capacity.clone());
     let conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let left: Vec<_> = conditions.filter(|it| !it.type_.contains("Resiz")).collect();
-    let status = json!({"capacity": capacity, "conditions": left, "allocatedResourceStatuses": null});
+    let remaining_conditions: Vec<_> = conditions.filter(|it| !it.type_.contains("Resiz")).collect();
+    let status = json!({"capacity": capacity, "conditions": remaining_conditions, "allocatedResourceStatuses": null});
     let patch = Patch::Merge(json!({ "status": status }));
     let patched = client
         .patch_status::<k8s_openapi::api::core::v1::PersistentVolumeClaim>(
@@ -472,33 +472,33 @@ async fn update_claim_capacity(client: &Client, volume: &CsiVolume) -> Result<()
 
 /// Unpublishes a pod's volumes, and unstages those that no other pod uses. Idempotent.
 pub async fn release(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
-    let home = volumes_dir(component(pod_uid).map_err(|error| error.to_string())?);
-    let here = drivers.kubelet.resolve(Path::new(&home));
-    for dir in children(&here) {
-        let Some(record) = read(&dir) else { continue };
+    let driver_dir = volumes_dir(component(pod_uid).map_err(|error| error.to_string())?);
+    let local_dir = drivers.kubelet.resolve(Path::new(&driver_dir));
+    for dir in children(&local_dir) {
+        let Some(record) = read_record(&dir) else { continue };
         let _guard = drivers.volume_locks.acquire(&record.volume_handle).await;
-        let work = release_one(drivers, &home, &dir, &record);
-        let done = tokio::time::timeout(OPERATION_TIMEOUT, work).await;
-        let done = done
+        let work = release_one(drivers, &driver_dir, &dir, &record);
+        let result = tokio::time::timeout(OPERATION_TIMEOUT, work).await;
+        let result = result
             .unwrap_or_else(|_| Err(format!("driver {} timed out after {OPERATION_TIMEOUT:?}", record.driver_name)));
-        done.map_err(|error| format!("UnmountVolume.TearDown failed for {}: {error}", record.volume_handle))?;
+        result.map_err(|error| format!("UnmountVolume.TearDown failed for {}: {error}", record.volume_handle))?;
     }
     // Remove only empty directories: anything still mounted is user data.
-    for dir in here.ancestors().take(3) {
+    for dir in local_dir.ancestors().take(3) {
         let _ = fs::remove_dir(dir);
     }
     Ok(())
 }
 
-async fn release_one(drivers: &Drivers, home: &str, dir: &Path, record: &VolumeRecord) -> Result<(), String> {
+async fn release_one(drivers: &Drivers, driver_dir: &str, dir: &Path, record: &VolumeRecord) -> Result<(), String> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let mut grpc = drivers.find(&record.driver_name)?.connect().await.map_err(|error| error.to_string())?;
-    let target_path = format!("{home}/{name}/mount");
+    let target_path = format!("{driver_dir}/{name}/mount");
     let unpublish = NodeUnpublishVolumeRequest { volume_id: record.volume_handle.clone(), target_path };
     call_node(&mut grpc, "NodeUnpublishVolume", &unpublish).await?;
     let target = dir.join("mount");
     if mounts::is_mounted(&target) {
-        return Err(format!("driver {} has left it mounted", record.driver_name));
+        return Err(format!("driver {} left the volume mounted", record.driver_name));
     }
     // A raw block volume's target is a file.
     let _ = fs::remove_dir(&target).or_else(|_| fs::remove_file(&target));
@@ -515,15 +515,15 @@ async fn release_one(drivers: &Drivers, home: &str, dir: &Path, record: &VolumeR
         let staging = drivers.kubelet.resolve(Path::new(path));
         let _ = fs::remove_dir(&staging).and_then(|()| fs::remove_dir(staging.parent().unwrap_or(&staging)));
     }
-    let gone = fs::remove_file(dir.join(RECORD)).and_then(|()| fs::remove_dir(dir));
-    gone.map_err(|error| format!("remove {}: {error}", dir.display()))
+    let removed = fs::remove_file(dir.join(RECORD)).and_then(|()| fs::remove_dir(dir));
+    removed.map_err(|error| format!("remove {}: {error}", dir.display()))
 }
 
 fn children(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
-fn read(dir: &Path) -> Option<VolumeRecord> {
+fn read_record(dir: &Path) -> Option<VolumeRecord> {
     serde_json::from_slice(&fs::read(dir.join(RECORD)).ok()?).ok()
 }
 
@@ -531,14 +531,14 @@ fn read(dir: &Path) -> Option<VolumeRecord> {
 fn records(kubelet: &KubeletDirs) -> Vec<(PathBuf, VolumeRecord)> {
     let pods = children(&kubelet.resolve(Path::new(PODS)));
     let dirs = pods.iter().flat_map(|pod| children(&pod.join("volumes/kubernetes.io~csi")));
-    dirs.filter_map(|dir| read(&dir).map(|record| (dir, record))).collect()
+    dirs.filter_map(|dir| read_record(&dir).map(|record| (dir, record))).collect()
 }
 
 /// Returns the Node's `volumesInUse`, which blocks detaching.
 pub fn in_use(kubelet: &KubeletDirs) -> Vec<String> {
-    let all = records(kubelet).into_iter();
+    let entries = records(kubelet).into_iter();
     let mut names: Vec<String> =
-        all.map(|(_, record)| unique_volume_name(&record.driver_name, &record.volume_handle)).collect();
+        entries.map(|(_, record)| unique_volume_name(&record.driver_name, &record.volume_handle)).collect();
     names.sort();
     names.dedup();
     names

@@ -51,7 +51,7 @@ use crate::{
     runtime::{CdiMount, DeviceNode, Edits},
     util::{keyed_mutex::KeyedMutex, state_files},
 };
-use allocate::{DeviceAllocation, PodAllocations, choose, offer};
+use allocate::{DeviceAllocation, PodAllocations, choose, find_candidates};
 
 pub const WATCHDOG_TIMEOUT: Duration = watchdog::CONTROLLER_STALL_TIMEOUT;
 /// The directory of the kubelet's and the plugins' sockets.
@@ -64,7 +64,7 @@ const REGISTER: &str = "/v1beta1.Registration/Register";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The capacity of the registration queue.
-const REGISTRATIONS: usize = 16;
+const REGISTRATION_QUEUE_SIZE: usize = 16;
 /// How long a container waits for a plugin to return or another pod to release a device.
 const ALLOCATE_WAIT: Duration = Duration::from_secs(5);
 /// Allows for resetting a device.
@@ -107,7 +107,7 @@ pub struct DeviceEdits {
 }
 
 /// Capacity and allocatable count by resource.
-pub type Amounts = BTreeMap<String, (usize, usize)>;
+pub type ResourceCounts = BTreeMap<String, (usize, usize)>;
 
 #[derive(Debug, thiserror::Error)]
 enum AllocateError {
@@ -134,21 +134,21 @@ pub struct Devices {
     /// Per-resource allocation locks.
     resource_locks: KeyedMutex,
     /// Guards checkpoint updates, since a pod's containers allocate concurrently.
-    recording: Mutex<()>,
+    checkpoint_lock: Mutex<()>,
 }
 
 impl Devices {
     pub fn new(paths: Paths) -> Devices {
-        let known = state_files::read(&paths.identity(), RESOURCES_FILE).ok().flatten();
-        let known: Vec<String> = known.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
-        let plugins = known.into_iter().map(|resource| (resource, Plugin::default())).collect();
+        let resources = state_files::read(&paths.identity(), RESOURCES_FILE).ok().flatten();
+        let resources: Vec<String> = resources.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+        let plugins = resources.into_iter().map(|resource| (resource, Plugin::default())).collect();
         Devices {
             claims: Arc::new(dra::Drivers::new(paths.clone())),
             kubelet: paths.kubelet(),
             paths,
             plugins: watch::Sender::new(plugins),
             resource_locks: KeyedMutex::default(),
-            recording: Mutex::default(),
+            checkpoint_lock: Mutex::default(),
         }
     }
 
@@ -157,7 +157,7 @@ impl Devices {
         self.plugins.subscribe()
     }
 
-    pub fn amounts(&self) -> Amounts {
+    pub fn resource_counts(&self) -> ResourceCounts {
         let count =
             |plugin: &Plugin| (plugin.devices.len(), plugin.devices.values().filter(|healthy| **healthy).count());
         self.plugins.borrow().iter().map(|(resource, plugin)| (resource.clone(), count(plugin))).collect()
@@ -165,7 +165,7 @@ impl Devices {
 
     /// Accepts plugin registrations and watches their devices until dropped.
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
-        let (registered, mut registrations) = mpsc::channel(REGISTRATIONS);
+        let (registered, mut registrations) = mpsc::channel(REGISTRATION_QUEUE_SIZE);
         let serve = async {
             match self.listen() {
                 Ok(listener) => {
@@ -178,7 +178,7 @@ impl Devices {
             }
         };
         let mut serve = std::pin::pin!(serve);
-        let mut following = JoinSet::new();
+        let mut watch_tasks = JoinSet::new();
         let mut generations: BTreeMap<String, (u64, AbortHandle)> = BTreeMap::new();
         loop {
             heartbeat.beat();
@@ -186,17 +186,17 @@ impl Devices {
                 () = &mut serve => {}
                 Some(plugin) = registrations.recv() => {
                     let generation = match generations.get(&plugin.resource_name) {
-                        Some((generation, before)) => {
-                            before.abort();
+                        Some((generation, previous_task)) => {
+                            previous_task.abort();
                             generation + 1
                         }
                         None => 1,
                     };
                     let resource = plugin.resource_name.clone();
-                    let task = following.spawn(Arc::clone(&self).follow(plugin, generation));
+                    let task = watch_tasks.spawn(Arc::clone(&self).watch_plugin(plugin, generation));
                     generations.insert(resource, (generation, task));
                 }
-                Some(_) = following.join_next() => {}
+                Some(_) = watch_tasks.join_next() => {}
                 () = tokio::time::sleep(watchdog::HEARTBEAT_INTERVAL) => {}
             }
         }
@@ -215,11 +215,11 @@ impl Devices {
         UnixListener::bind(dir.join(SOCKET))
     }
 
-    async fn follow(self: Arc<Self>, plugin: RegisterRequest, generation: u64) {
+    async fn watch_plugin(self: Arc<Self>, plugin: RegisterRequest, generation: u64) {
         let resource = plugin.resource_name.clone();
         tracing::info!(resource, "device plugin registered");
-        let ended = self.list_and_watch(plugin, generation).await;
-        tracing::warn!(resource, error = ended.err().map(|error| with_causes(&error)), "device plugin disconnected");
+        let result = self.list_and_watch(plugin, generation).await;
+        tracing::warn!(resource, error = result.err().map(|error| with_causes(&error)), "device plugin disconnected");
         self.plugins.send_modify(|plugins| {
             if let Some(plugin) = plugins.get_mut(&resource).filter(|plugin| plugin.generation <= generation) {
                 plugin.socket = None;
@@ -234,7 +234,7 @@ impl Devices {
         let mut client = loop {
             match GrpcClient::connect_unix(&socket).await {
                 Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
-                met => break met?,
+                result => break result?,
             }
         };
         let mut lists = client.call_streaming::<ListAndWatchResponse>(&method("ListAndWatch"), &Empty {}).await?;
@@ -243,9 +243,10 @@ impl Devices {
             let topologies =
                 list.devices.into_iter().filter_map(|device| Some((device.id, device.topology?))).collect();
             let options = plugin.options.unwrap_or_default();
-            let now = Plugin { socket: Some(socket.clone()), options, devices, topologies, generation };
+            let updated = Plugin { socket: Some(socket.clone()), options, devices, topologies, generation };
             let mut is_new = false;
-            self.plugins.send_modify(|plugins| is_new = plugins.insert(plugin.resource_name.clone(), now).is_none());
+            self.plugins
+                .send_modify(|plugins| is_new = plugins.insert(plugin.resource_name.clone(), updated).is_none());
             if is_new {
                 self.persist_resources();
             }
@@ -255,38 +256,39 @@ impl Devices {
 
     /// Persists the resource names, so that after a restart they are known before their plugins register.
     fn persist_resources(&self) {
-        let known: Vec<String> = self.plugins.borrow().keys().cloned().collect();
-        let written = state_files::write(&self.paths.identity(), RESOURCES_FILE, &serde_json::json!(known).to_string());
+        let resources: Vec<String> = self.plugins.borrow().keys().cloned().collect();
+        let written =
+            state_files::write(&self.paths.identity(), RESOURCES_FILE, &serde_json::json!(resources).to_string());
         if let Err(error) = written {
             tracing::warn!(error = with_causes(&error), "failed to persist device plugin resources");
         }
     }
 
     /// Allocates a container's devices. Restarts get the same ones.
-    pub async fn provide(&self, pod: &Pod, container: &Container) -> Result<DeviceEdits, String> {
-        let mut provided = DeviceEdits::default();
+    pub async fn allocate_for_container(&self, pod: &Pod, container: &Container) -> Result<DeviceEdits, String> {
+        let mut device_edits = DeviceEdits::default();
         let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
-        let mut named = self.claims.names(pod, container)?;
+        let mut cdi_names = self.claims.cdi_names(pod, container)?;
         for (resource, amount) in limits {
             let count = usize::try_from(quantity::units(amount)).unwrap_or(0);
             if count == 0 || !self.plugins.borrow().contains_key(resource) {
                 continue;
             }
             let allocation = self.allocate_or_wait(pod, &container.name, resource, count).await?;
-            if allocation.is_asked {
+            if allocation.pre_start_required {
                 let request = PreStartContainerRequest { devices_ids: allocation.ids.clone() };
                 self.call::<PreStartContainerResponse>(resource, "PreStartContainer", &request).await?;
             }
-            provided.env.extend(allocation.env);
-            provided.edits.extend(allocation.edits);
-            named.extend(allocation.named);
+            device_edits.env.extend(allocation.env);
+            device_edits.edits.extend(allocation.edits);
+            cdi_names.extend(allocation.cdi_names);
         }
-        provided.edits.extend(cdi::edits(&named)?);
-        Ok(provided)
+        device_edits.edits.extend(cdi::edits(&cdi_names)?);
+        Ok(device_edits)
     }
 
     /// Returns the healthy devices.
-    pub fn usable(&self) -> Vec<ContainerDevices> {
+    pub fn allocatable(&self) -> Vec<ContainerDevices> {
         let healthy = |(resource, plugin): (&String, &Plugin)| -> Vec<ContainerDevices> {
             let healthy = plugin.devices.iter().filter(|(_, healthy)| **healthy);
             healthy.map(|(id, _)| plugin.describe(resource, id)).collect()
@@ -295,7 +297,7 @@ impl Devices {
     }
 
     /// Returns a pod's allocated devices by container.
-    pub fn held(&self, pod_uid: &str) -> BTreeMap<String, Vec<ContainerDevices>> {
+    pub fn allocated_to(&self, pod_uid: &str) -> BTreeMap<String, Vec<ContainerDevices>> {
         let dir = self.paths.pod(pod_uid).map_err(|error| error.to_string());
         let allocations: PodAllocations =
             dir.and_then(|dir| checkpoint::read(&dir, CHECKPOINT_FILE)).unwrap_or_default();
@@ -306,7 +308,7 @@ impl Devices {
         };
         allocations
             .into_iter()
-            .map(|(container, all)| (container, all.into_iter().flat_map(describe).collect()))
+            .map(|(container, by_resource)| (container, by_resource.into_iter().flat_map(describe).collect()))
             .collect()
     }
 
@@ -352,14 +354,14 @@ impl Devices {
         let _guard = self.resource_locks.acquire(resource).await;
         let dir = self.paths.pod(object::uid(pod)).map_err(|error| error.to_string())?;
         let allocations: PodAllocations = checkpoint::read(&dir, CHECKPOINT_FILE)?;
-        if let Some(allocation) = allocations.get(container).and_then(|all| all.get(resource)) {
+        if let Some(allocation) = allocations.get(container).and_then(|by_resource| by_resource.get(resource)) {
             return Ok(allocation.clone());
         }
-        let others: Vec<PodAllocations> = checkpoint::others(&self.paths.pods(), &dir, CHECKPOINT_FILE)?;
+        let others: Vec<PodAllocations> = checkpoint::read_other_pods(&self.paths.pods(), &dir, CHECKPOINT_FILE)?;
         let plugin = self.plugins.borrow().get(resource).cloned().unwrap_or_default();
         let spec = pod.spec.clone().unwrap_or_default();
-        let healthy = plugin.devices.iter().filter(|(_, fit)| **fit).map(|(id, _)| id);
-        let offer = offer(&spec, container, resource, healthy, &allocations, &others);
+        let healthy = plugin.devices.iter().filter(|(_, is_healthy)| **is_healthy).map(|(id, _)| id);
+        let offer = find_candidates(&spec, container, resource, healthy, &allocations, &others);
         let mut preferred = Vec::new();
         let available_count = offer.reusable.len() + offer.free.len();
         if plugin.options.get_preferred_allocation_available && available_count > count {
@@ -385,9 +387,12 @@ impl Devices {
         let response = response.container_responses.into_iter().next();
         let response =
             response.ok_or_else(|| format!("the device plugin of {resource} returned an empty Allocate response"))?;
-        let allocation =
-            DeviceAllocation { ids, is_asked: plugin.options.pre_start_required, ..self.convert_response(response) };
-        let _recording = lock(&self.recording);
+        let allocation = DeviceAllocation {
+            ids,
+            pre_start_required: plugin.options.pre_start_required,
+            ..self.convert_response(response)
+        };
+        let _checkpoint_guard = lock(&self.checkpoint_lock);
         // Reread: the pod may have got other allocations meanwhile.
         let mut allocations: PodAllocations = checkpoint::read(&dir, CHECKPOINT_FILE)?;
         allocations.entry(container.to_owned()).or_default().insert(resource.to_owned(), allocation.clone());
@@ -404,10 +409,10 @@ impl Devices {
         let socket = self.plugins.borrow().get(resource).and_then(|plugin| plugin.socket.clone());
         let socket = socket.ok_or_else(|| format!("the device plugin of {resource} is not connected"))?;
         let work = async { GrpcClient::connect_unix(&socket).await?.call(&method(rpc), request).await };
-        let done = tokio::time::timeout(CALL_TIMEOUT, work).await;
-        let done =
-            done.map_err(|_| format!("the device plugin of {resource} timed out on {rpc} after {CALL_TIMEOUT:?}"))?;
-        done.map_err(|error: grpc::Error| format!("the device plugin of {resource}, {rpc}: {error}"))
+        let result = tokio::time::timeout(CALL_TIMEOUT, work).await;
+        let result =
+            result.map_err(|_| format!("the device plugin of {resource} timed out on {rpc} after {CALL_TIMEOUT:?}"))?;
+        result.map_err(|error: grpc::Error| format!("the device plugin of {resource}, {rpc}: {error}"))
     }
 
     /// Converts an `Allocate` response to CDI edits.
@@ -425,9 +430,9 @@ impl Devices {
             kind: None,
         };
         // Older plugins name CDI devices in annotations.
-        let (noted, annotations): (BTreeMap<String, String>, _) =
+        let (cdi_annotations, annotations): (BTreeMap<String, String>, _) =
             response.annotations.into_iter().partition(|(key, _)| key.starts_with("cdi.k8s.io/"));
-        let noted = noted.values().flat_map(|names| names.split(',')).map(str::to_owned);
+        let cdi_annotations = cdi_annotations.values().flat_map(|names| names.split(',')).map(str::to_owned);
         DeviceAllocation {
             env: response.envs,
             edits: Edits {
@@ -436,7 +441,7 @@ impl Devices {
                 annotations,
                 ..Edits::default()
             },
-            named: response.cdi_devices.into_iter().map(|device| device.name).chain(noted).collect(),
+            cdi_names: response.cdi_devices.into_iter().map(|device| device.name).chain(cdi_annotations).collect(),
             ..DeviceAllocation::default()
         }
     }
@@ -448,15 +453,16 @@ fn method(name: &str) -> String {
 
 /// Handles `v1beta1.Registration/Register`.
 async fn register(registered: mpsc::Sender<RegisterRequest>, message: Bytes) -> Result<Vec<u8>, grpc::Error> {
-    let refused = |code, message: String| grpc::Error::Status { code, message };
-    let plugin = RegisterRequest::decode(message).map_err(|error| refused(Code::InvalidArgument, error.to_string()))?;
-    check(&plugin).map_err(|reason| refused(Code::InvalidArgument, reason))?;
-    let gone = |_| refused(Code::Unavailable, "the node is stopping".to_owned());
-    registered.send(plugin).await.map_err(gone)?;
+    let status_error = |code, message: String| grpc::Error::Status { code, message };
+    let plugin =
+        RegisterRequest::decode(message).map_err(|error| status_error(Code::InvalidArgument, error.to_string()))?;
+    validate_registration(&plugin).map_err(|reason| status_error(Code::InvalidArgument, reason))?;
+    let unavailable = |_| status_error(Code::Unavailable, "the node is stopping".to_owned());
+    registered.send(plugin).await.map_err(unavailable)?;
     Ok(Empty {}.encode_to_vec())
 }
 
-fn check(plugin: &RegisterRequest) -> Result<(), String> {
+fn validate_registration(plugin: &RegisterRequest) -> Result<(), String> {
     if plugin.version != VERSION {
         return Err(format!(
             "requested API version {:?} is not supported: this node supports {VERSION}",

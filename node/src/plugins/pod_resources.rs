@@ -68,11 +68,11 @@ impl PodResourcesServer {
     fn respond(&self, method: &str, message: Bytes) -> Result<Vec<u8>, Error> {
         match method {
             LIST => {
-                let all = self.pods.list();
-                let pods = all
+                let cached_pods = self.pods.list();
+                let pods = cached_pods
                     .iter()
                     .filter(|pod| !pod.status.as_ref().is_some_and(is_terminal))
-                    .map(|pod| self.pod(pod))
+                    .map(|pod| self.pod_resources(pod))
                     .collect();
                 Ok(ListPodResourcesResponse { pod_resources: pods }.encode_to_vec())
             }
@@ -86,14 +86,14 @@ impl PodResourcesServer {
                 let pod = self.pods.get(&namespace, &name);
                 let missing = || format!("pod {name} in namespace {namespace} not found");
                 let pod = pod.ok_or_else(|| Error::Status { code: Code::Unknown, message: missing() })?;
-                Ok(GetPodResourcesResponse { pod_resources: Some(self.pod(&pod)) }.encode_to_vec())
+                Ok(GetPodResourcesResponse { pod_resources: Some(self.pod_resources(&pod)) }.encode_to_vec())
             }
-            _ => Ok(AllocatableResourcesResponse { devices: self.devices.usable() }.encode_to_vec()),
+            _ => Ok(AllocatableResourcesResponse { devices: self.devices.allocatable() }.encode_to_vec()),
         }
     }
 
-    fn pod(&self, pod: &Pod) -> PodResources {
-        let mut held = self.devices.held(object::uid(pod));
+    fn pod_resources(&self, pod: &Pod) -> PodResources {
+        let mut allocated = self.devices.allocated_to(object::uid(pod));
         let spec = pod.spec.iter();
         let containers = spec.flat_map(|spec| {
             spec.init_containers
@@ -104,12 +104,12 @@ impl PodResourcesServer {
         });
         let containers = containers.map(|container| ContainerResources {
             name: container.name.clone(),
-            devices: held.remove(&container.name).unwrap_or_default(),
+            devices: allocated.remove(&container.name).unwrap_or_default(),
             // Unprepared claims have no devices yet.
             dynamic_resources: self
                 .devices
                 .claims
-                .held(pod, container)
+                .claim_devices(pod, container)
                 .unwrap_or_default()
                 .into_iter()
                 .map(dynamic_resource)
@@ -173,9 +173,9 @@ mod tests {
         let tmp = tempfile::tempdir().expect("a directory");
         let paths = Paths::new(tmp.path());
         let pod = |name: &str, phase: &str| {
-            let before = json!([{"name": "once"}, {"name": "side", "restartPolicy": "Always"}]);
+            let init_containers = json!([{"name": "once"}, {"name": "side", "restartPolicy": "Always"}]);
             let main = json!([{"name": "c", "resources": {"claims": [{"name": "nic"}]}}]);
-            let spec = json!({"initContainers": before, "containers": main});
+            let spec = json!({"initContainers": init_containers, "containers": main});
             let metadata = json!({"name": name, "namespace": "n", "uid": name, "resourceVersion": "5"});
             json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})
         };
@@ -186,12 +186,12 @@ mod tests {
         let allocations = json!({"c": {"v.com/gpu": {"ids": ["0", "1"]}}});
         fs::write(dir.join("devices.json"), allocations.to_string()).expect("written");
         let device = json!({"names": ["v.com/nic=x"], "driver": "v.com", "pool": "p", "device": "x"});
-        let ready = json!([{"claim": "nic", "namespace": "n", "name": "nic-1", "devices": [device]}]);
-        fs::write(dir.join("claims.json"), ready.to_string()).expect("written");
+        let prepared_claims = json!([{"claim": "nic", "namespace": "n", "name": "nic-1", "devices": [device]}]);
+        fs::write(dir.join("claims.json"), prepared_claims.to_string()).expect("written");
 
         let (kubelet, devices) = (paths.kubelet(), Arc::new(Devices::new(paths)));
         let socket = kubelet.resolve(Path::new(SOCKET));
-        let asking = async {
+        let requests = async {
             let mut client = loop {
                 match GrpcClient::connect_unix(&socket).await {
                     Ok(client) => break client,
@@ -212,8 +212,11 @@ mod tests {
                 |name: &str| GetPodResourcesRequest { pod_name: name.to_owned(), pod_namespace: "n".to_owned() };
             let found: GetPodResourcesResponse = client.call(GET, &request("a")).await.expect("a pod");
             assert_eq!(found.pod_resources.as_ref(), pods.first());
-            let missing =
-                client.call::<GetPodResourcesResponse>(GET, &request("z")).await.expect_err("nobody").to_string();
+            let missing = client
+                .call::<GetPodResourcesResponse>(GET, &request("z"))
+                .await
+                .expect_err("the pod does not exist")
+                .to_string();
             assert_eq!(missing, "gRPC status 2: pod z in namespace n not found");
             assert_eq!(
                 client
@@ -224,8 +227,8 @@ mod tests {
             );
         };
         tokio::select! {
-            () = PodResourcesServer { kubelet, pods, devices }.run() => panic!("it ends"),
-            asked = tokio::time::timeout(Duration::from_secs(20), asking) => asked.expect("in time"),
+            () = PodResourcesServer { kubelet, pods, devices }.run() => panic!("the server exited"),
+            result = tokio::time::timeout(Duration::from_secs(20), requests) => result.expect("in time"),
         }
     }
 }

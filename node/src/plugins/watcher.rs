@@ -36,8 +36,8 @@ const REGISTRY: &str = "/var/lib/kubelet/plugins_registry";
 
 /// A registered plugin.
 enum RegisteredPlugin {
-    Storage(csi::Driver),
-    Devices(dra::Driver),
+    Csi(csi::Driver),
+    Dra(dra::Driver),
     /// An unsupported plugin type.
     Unsupported,
 }
@@ -49,7 +49,7 @@ struct Socket {
     inode: u64,
 }
 
-pub struct Plugins {
+pub struct PluginWatcher {
     pub client: Client,
     pub node: String,
     pub kubelet: KubeletDirs,
@@ -57,7 +57,7 @@ pub struct Plugins {
     pub devices: Arc<dra::Drivers>,
 }
 
-impl Plugins {
+impl PluginWatcher {
     /// Tracks plugin sockets until dropped.
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
         let mut registered: HashMap<Socket, RegisteredPlugin> = HashMap::new();
@@ -93,8 +93,8 @@ impl Plugins {
         let (mut storage, mut devices) = (Vec::new(), Vec::new());
         for plugin in registered.values() {
             match plugin {
-                RegisteredPlugin::Storage(driver) => storage.push(driver.clone()),
-                RegisteredPlugin::Devices(driver) => devices.push(driver.clone()),
+                RegisteredPlugin::Csi(driver) => storage.push(driver.clone()),
+                RegisteredPlugin::Dra(driver) => devices.push(driver.clone()),
                 RegisteredPlugin::Unsupported => {}
             }
         }
@@ -123,10 +123,8 @@ impl Plugins {
         };
         let name = info.name.clone();
         let plugin = match &*info.r#type {
-            "CSIPlugin" => Ok(RegisteredPlugin::Storage(csi::Driver::probe(&name, endpoint).await?)),
-            "DRAPlugin" => {
-                dra::Driver::negotiate(&name, &info.supported_versions, endpoint).map(RegisteredPlugin::Devices)
-            }
+            "CSIPlugin" => Ok(RegisteredPlugin::Csi(csi::Driver::probe(&name, endpoint).await?)),
+            "DRAPlugin" => dra::Driver::negotiate(&name, &info.supported_versions, endpoint).map(RegisteredPlugin::Dra),
             _ => Err("only CSI and DRA plugins are supported".to_owned()),
         };
         let error = plugin.as_ref().err().cloned().unwrap_or_default();
@@ -180,7 +178,8 @@ mod tests {
         let heartbeat = client.watchdog().register("loop/plugins", WATCHDOG_TIMEOUT);
         let (kubelet, storage) = (paths.kubelet(), Arc::new(csi::Drivers::new(paths.kubelet())));
         let devices = Arc::new(dra::Drivers::new(paths));
-        let plugins = Plugins { client, node: "node".to_owned(), kubelet, storage: Arc::clone(&storage), devices };
+        let plugins =
+            PluginWatcher { client, node: "node".to_owned(), kubelet, storage: Arc::clone(&storage), devices };
         tokio::spawn(Arc::new(plugins).run(heartbeat));
         let registered = async {
             while storage.find("ready").is_err() {

@@ -46,15 +46,16 @@ use crate::{
 };
 
 /// The size limit of a termination message.
-const MESSAGE_MAX: u64 = 4096;
+const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4096;
 /// Limits for `FallbackToLogsOnError`.
-const MESSAGE_FROM_LOG: usize = 2048;
-const MESSAGE_LINES: u64 = 80;
+const MAX_LOG_FALLBACK_BYTES: usize = 2048;
+const MAX_LOG_FALLBACK_LINES: u64 = 80;
 /// The API gives postStart hooks no timeout; one that takes this long is stuck.
-const POST_START_MAX: Duration = Duration::from_secs(600);
+const POST_START_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How many containers of one pod are created at a time. Each holds its sources and its environment in memory until then.
-const LAUNCH_LANES: usize = 4;
+/// How many containers of one pod are created at a time. Each holds its sources and its environment in memory until it
+/// is created.
+const MAX_PARALLEL_LAUNCHES: usize = 4;
 
 /// How an action ended.
 pub enum Outcome {
@@ -113,23 +114,23 @@ pub async fn volumes(
     context: Arc<Context>,
     pod: Arc<Pod>,
     mut credentials: references::CachedCredentials,
-    known: Arc<Sources>,
-    stops: watch::Receiver<bool>,
+    cached_sources: Arc<Sources>,
+    terminating: watch::Receiver<bool>,
 ) -> Outcome {
     let work = async {
-        let services = references::services(&context.services, &known).await.unwrap_or_default();
+        let services = references::services(&context.services, &cached_sources).await.unwrap_or_default();
         let sources =
             references::sources(&context.client, &pod, services, context.node.clone(), &mut credentials).await;
         let sources = Arc::new(sources.map_err(|error| VolumeError::Other(with_causes(&error)))?);
         let dir = context.paths.pod(uid(&pod)).map_err(|error| VolumeError::Other(error.to_string()))?;
-        let mounted = csi::mount_volumes(&context.client, &context.drivers, &pod, &sources, stops.clone()).await;
-        // Termination cancels the mounts, which is no failure of the driver.
-        mounted.map_err(if *stops.borrow() { VolumeError::Other } else { VolumeError::Csi })?;
-        pull::volumes(&context, &pod, &dir, stops).await?;
-        let (from, of) = (Arc::clone(&sources), Arc::clone(&pod));
+        let mounted = csi::mount_volumes(&context.client, &context.drivers, &pod, &sources, terminating.clone()).await;
+        // Termination cancels the mounts, which is not a driver failure.
+        mounted.map_err(if *terminating.borrow() { VolumeError::Other } else { VolumeError::Csi })?;
+        pull::volumes(&context, &pod, &dir, terminating).await?;
+        let (task_sources, task_pod) = (Arc::clone(&sources), Arc::clone(&pod));
         let prepared = blocking(move || {
             std::fs::create_dir_all(&dir).map_err(|error| format!("create {}: {error}", dir.display()))?;
-            Ok(volumes::prepare(&dir, &of, &from))
+            Ok(volumes::prepare(&dir, &task_pod, &task_sources))
         });
         let prepared = prepared.await.map_err(VolumeError::Other)??;
         context.volume_stats.register(&pod, &sources, &prepared);
@@ -153,7 +154,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
     let work = async {
         let uid = uid(&pod);
         if leftovers == Leftovers::Possible {
-            clear(&context, uid).await?;
+            remove_sandbox_and_network(&context, uid).await?;
         }
         references::check_runtime(&context.client, &pod).await?;
         context.devices.claims.prepare(&context.client, &pod).await?;
@@ -170,7 +171,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         match sandbox.map_err(|error| with_causes(&error))?.netns {
             Some(netns) => {
                 let ips = context.network.attach(netns, &pod).await?;
-                match reachable(&context, &ips) {
+                match within_pod_cidrs(&context, &ips) {
                     true => Ok(ips),
                     false => Err(format!("pod IPs {ips:?} are outside the node's current pod CIDR")),
                 }
@@ -188,10 +189,10 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
 
 /// Removes a pod's sandbox and network. CNI plugins run first, because DEL needs the namespace; the sandbox is removed
 /// even if they fail.
-pub async fn clear(context: &Context, uid: &str) -> Result<(), String> {
+pub async fn remove_sandbox_and_network(context: &Context, uid: &str) -> Result<(), String> {
     let detach = || context.network.detach(uid.to_owned());
     let remove = async { context.runtime.remove_sandbox(uid).await.map_err(|error| with_causes(&error)) };
-    match context.network.wiring() {
+    match context.network.mode() {
         NetworkMode::Bridge => {
             remove.await?;
             detach().await
@@ -202,7 +203,7 @@ pub async fn clear(context: &Context, uid: &str) -> Result<(), String> {
 
 /// Releases a pod's sandbox, devices and CSI volumes.
 async fn release(context: &Context, uid: &str) -> Result<(), String> {
-    clear(context, uid).await?;
+    remove_sandbox_and_network(context, uid).await?;
     context.devices.release(uid).await?;
     csi::release(&context.drivers, uid).await
 }
@@ -249,7 +250,7 @@ pub struct Start {
     pub image: String,
     pub prepared: PreparedVolumes,
     /// The last known sources, used while the API server is unreachable.
-    pub known: Arc<Sources>,
+    pub cached_sources: Arc<Sources>,
     pub ips: Vec<IpAddr>,
     /// The previous, exited attempt to remove first.
     pub previous: Option<u32>,
@@ -281,7 +282,7 @@ async fn after_start(
     ip: Option<IpAddr>,
 ) -> Result<(), StartFailure> {
     match container.lifecycle.as_ref().and_then(|l| l.post_start.as_ref()) {
-        Some(hook) => run_hook(context, hook, container, id, ip, POST_START_MAX).await.map_err(StartFailure::Hook),
+        Some(hook) => run_hook(context, hook, container, id, ip, POST_START_TIMEOUT).await.map_err(StartFailure::Hook),
         None => Ok(()),
     }
 }
@@ -308,7 +309,7 @@ fn start_outcome(
 }
 
 async fn launch(context: &Context, start: &Start, started: impl FnOnce() + Send) -> Result<(), StartFailure> {
-    let config = |message: String| StartFailure::Retry { reason: "CreateContainerConfigError", message };
+    let config_error = |message: String| StartFailure::Retry { reason: "CreateContainerConfigError", message };
     let name = &start.container.name;
     let id = |attempt| ContainerId { pod_uid: uid(&start.pod).to_owned(), name: name.clone(), attempt };
     if let Some(previous) = start.previous {
@@ -318,13 +319,14 @@ async fn launch(context: &Context, start: &Start, started: impl FnOnce() + Send)
         }
     }
     let position = start.pod.spec.iter().flat_map(containers).position(|container| container.name == *name);
-    let lane = format!("{}/{}", uid(&start.pod), position.unwrap_or(0) % LAUNCH_LANES);
-    let lane = context.permits.launches.acquire(&lane).await;
-    let parts = parts(context, start).await.map_err(config)?;
-    let spec = spec::container(&start.pod, &start.container, parts).map_err(|error| config(error.to_string()))?;
+    let slot_key = format!("{}/{}", uid(&start.pod), position.unwrap_or(0) % MAX_PARALLEL_LAUNCHES);
+    let slot = context.permits.launches.acquire(&slot_key).await;
+    let inputs = container_inputs(context, start).await.map_err(config_error)?;
+    let spec =
+        spec::container(&start.pod, &start.container, inputs).map_err(|error| config_error(error.to_string()))?;
     let permit = context.permits.starts.acquire().await;
     let created = context.runtime.create_container(&spec).await;
-    drop((spec, lane));
+    drop((spec, slot));
     let id = created.map_err(classify_create_error)?;
     let event = |reason, message| context.events.pod(&start.pod, Some(name), EventNote::normal(reason, message));
     event("Created", format!("Container created: {name}"));
@@ -364,30 +366,36 @@ fn classify_create_error(error: runtime::Error) -> StartFailure {
 }
 
 /// Environment, mounts and files of a container.
-async fn parts(context: &Context, start: &Start) -> Result<ContainerInputs, String> {
+async fn container_inputs(context: &Context, start: &Start) -> Result<ContainerInputs, String> {
     let mut credentials = references::CachedCredentials::default();
     let (maps, secrets) = env::references(&start.container);
     // A static pod may be what makes the API server reachable, so it starts without Services if it has to.
-    let services = references::services(&context.services, &start.known).await;
+    let services = references::services(&context.services, &start.cached_sources).await;
     let services = services.or_else(|| is_static(&start.pod).then(Vec::new));
     let services = services.ok_or("cannot set service variables: no API server has listed the Services yet")?;
     // Nothing to fetch is the common case, and then no request is made.
     let mut sources = if maps.is_empty() && secrets.is_empty() {
         Sources { services, node: context.node.clone(), ..Sources::default() }
     } else {
-        let mut only = (*start.pod).clone();
-        if let Some(spec) = &mut only.spec {
+        let mut single_container_pod = (*start.pod).clone();
+        if let Some(spec) = &mut single_container_pod.spec {
             spec.volumes = None;
             spec.init_containers = None;
             spec.containers = vec![start.container.clone()];
         }
-        match references::sources(&context.client, &only, services.clone(), context.node.clone(), &mut credentials)
-            .await
+        match references::sources(
+            &context.client,
+            &single_container_pod,
+            services.clone(),
+            context.node.clone(),
+            &mut credentials,
+        )
+        .await
         {
             Ok(sources) => sources,
             Err(error) => {
                 tracing::debug!(pod = uid(&start.pod), %error, "failed to fetch ConfigMaps or Secrets; using the last known ones");
-                Sources { services, ..(*start.known).clone() }
+                Sources { services, ..(*start.cached_sources).clone() }
             }
         }
     };
@@ -395,9 +403,9 @@ async fn parts(context: &Context, start: &Start) -> Result<ContainerInputs, Stri
         let (prepared, container) = (start.prepared.clone(), start.container.clone());
         sources.files = blocking(move || Ok(volumes::files(&prepared, &container))).await?;
     }
-    let mut devices = context.devices.provide(&start.pod, &start.container).await?;
-    let raw = volumes::devices(&start.prepared, &start.container).map_err(|error| error.to_string())?;
-    devices.edits.device_nodes.extend(raw);
+    let mut devices = context.devices.allocate_for_container(&start.pod, &start.container).await?;
+    let block_devices = volumes::devices(&start.prepared, &start.container).map_err(|error| error.to_string())?;
+    devices.edits.device_nodes.extend(block_devices);
     let ips: Vec<String> = start.ips.iter().map(ToString::to_string).collect();
     let env = env::environment(&start.pod, &start.container, &sources, &ips).map_err(|error| error.to_string())?;
     let paths = context.paths.clone();
@@ -409,8 +417,8 @@ async fn parts(context: &Context, start: &Start) -> Result<ContainerInputs, Stri
     let (pod, container, prepared) = (Arc::clone(&start.pod), start.container.clone(), start.prepared.clone());
     let (dns, log, environment) = (context.dns.clone(), log_path.clone(), env.clone());
     let mounts = blocking(move || {
-        let files = |error: io::Error| format!("prepare the container's files: {error}");
-        crate::shim::log::make_directory(&log).map_err(files)?;
+        let io_error = |error: io::Error| format!("prepare the container's files: {error}");
+        crate::shim::log::make_directory(&log).map_err(io_error)?;
         if let Err(error) = logs::prune_attempts(&log) {
             tracing::debug!(log = %log.display(), %error, "failed to remove old container logs");
         }
@@ -419,17 +427,17 @@ async fn parts(context: &Context, start: &Start) -> Result<ContainerInputs, Stri
         }
         let mut mounts = volumes::mounts(&dir, &prepared, &container, &environment).map_err(|e| e.to_string())?;
         mounts.extend(symlinks::extra_mounts(&paths, &mounts));
-        let managed = write_files(&dir, &pod, &ips, &dns).map_err(files)?;
-        for (host_path, at) in managed {
-            mounts.extend(spec::managed_file(&container, host_path, at));
+        let managed = write_files(&dir, &pod, &ips, &dns).map_err(io_error)?;
+        for (host_path, container_path) in managed {
+            mounts.extend(spec::managed_file(&container, host_path, container_path));
         }
-        message.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(files)?;
-        write_if_changed(&message, "", 0o666).map_err(files)?;
+        message.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(io_error)?;
+        write_if_changed(&message, "", 0o666).map_err(io_error)?;
         // That termination message is already in the status or obsolete.
         let _ = outdated.map(std::fs::remove_file);
-        let at =
+        let container_path =
             container.termination_message_path.as_deref().filter(|p| p.starts_with('/')).unwrap_or(TERMINATION_LOG);
-        mounts.extend(spec::managed_file(&container, message, at));
+        mounts.extend(spec::managed_file(&container, message, container_path));
         Ok(mounts)
     })
     .await?;
@@ -449,19 +457,19 @@ fn write_files(
     dns: &etc_files::ClusterDns,
 ) -> io::Result<[(std::path::PathBuf, &'static str); 3]> {
     let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
-    let of_node = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let read_host_file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let hosts = if host_network {
-        etc_files::hosts_of_node(pod, &of_node("/etc/hosts"))
+        etc_files::host_network_hosts(pod, &read_host_file("/etc/hosts"))
     } else {
         etc_files::hosts(pod, ips, &dns.domain)
     };
-    let resolv = etc_files::resolv_conf(pod, dns, &of_node("/etc/resolv.conf"));
+    let resolv = etc_files::resolv_conf(pod, dns, &read_host_file("/etc/resolv.conf"));
     let name = if host_network {
-        of_node("/etc/hostname")
+        read_host_file("/etc/hostname")
     } else {
         format!("{}\n", etc_files::kernel_hostname(pod, &dns.domain))
     };
-    let files = MANAGED_FILES.map(|(name, at)| (dir.join(name), at));
+    let files = MANAGED_FILES.map(|(name, container_path)| (dir.join(name), container_path));
     for ((path, _), text) in files.iter().zip([hosts, resolv, name]) {
         write_if_changed(path, &text, 0o644)?;
     }
@@ -565,9 +573,9 @@ pub async fn resize(context: Arc<Context>, pod: Arc<Pod>, change: PodResize) -> 
 }
 
 /// Whether the IPs are within the node's pod CIDRs.
-pub fn reachable(context: &Context, ips: &[IpAddr]) -> bool {
-    let range = *context.network.pod_cidrs().borrow();
-    range.is_none_or(|range| ips.iter().all(|ip| range.iter().any(|range| range.contains(*ip))))
+pub fn within_pod_cidrs(context: &Context, ips: &[IpAddr]) -> bool {
+    let cidrs = *context.network.pod_cidrs().borrow();
+    cidrs.is_none_or(|cidrs| ips.iter().all(|ip| cidrs.iter().any(|cidrs| cidrs.contains(*ip))))
 }
 
 /// Queries the pod's containers, with the termination messages of exited ones.
@@ -599,7 +607,7 @@ async fn termination_message(context: &Context, pod: &Pod, state: &ContainerStat
     let path = context.paths.termination_log(uid(pod), &state.id.name, state.id.attempt).ok()?;
     // Only this file is mounted, so the container cannot replace it.
     let file = std::fs::File::open(path).ok()?;
-    let text = end_of(file, MESSAGE_MAX).await.unwrap_or_default();
+    let text = read_tail(file, MAX_TERMINATION_MESSAGE_BYTES).await.unwrap_or_default();
     if !text.is_empty() {
         return Some(text);
     }
@@ -614,24 +622,24 @@ async fn termination_message(context: &Context, pod: &Pod, state: &ContainerStat
 
 /// Returns the tail of a log as a termination message.
 async fn last_lines(log: &Path) -> io::Result<String> {
-    let options = logs::Options { tail: Some(MESSAGE_LINES), ..logs::Options::default() };
+    let options = logs::Options { tail: Some(MAX_LOG_FALLBACK_LINES), ..logs::Options::default() };
     let mut reader = logs::Reader::open(log, &options).await?;
-    let mut end = Vec::new();
+    let mut tail = Vec::new();
     loop {
         let chunk = reader.next().await?;
         if chunk.is_empty() {
             break;
         }
-        end.extend(chunk);
-        end.drain(..end.len().saturating_sub(MESSAGE_FROM_LOG));
+        tail.extend(chunk);
+        tail.drain(..tail.len().saturating_sub(MAX_LOG_FALLBACK_BYTES));
     }
     // Drop a partial leading character.
-    let from = end.iter().take_while(|byte| **byte & 0xc0 == 0x80).count();
-    Ok(String::from_utf8_lossy(&end[from..]).into_owned())
+    let from = tail.iter().take_while(|byte| **byte & 0xc0 == 0x80).count();
+    Ok(String::from_utf8_lossy(&tail[from..]).into_owned())
 }
 
 /// Reads the last `limit` bytes of a file.
-async fn end_of(file: std::fs::File, limit: u64) -> io::Result<String> {
+async fn read_tail(file: std::fs::File, limit: u64) -> io::Result<String> {
     let mut file = tokio::fs::File::from_std(file);
     let length = file.metadata().await?.len();
     file.seek(io::SeekFrom::Start(length.saturating_sub(limit))).await?;
@@ -655,14 +663,14 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().expect("a runtime");
         runtime.block_on(async {
             let permits = Permits::default().disk_scans;
-            let taken = permits.acquire().await;
+            let permit = permits.acquire().await;
             let measuring = tokio::spawn(measure(Arc::clone(&permits), StoragePaths::default()));
             tokio::task::yield_now().await;
             // There is one blocking thread: a measurement that had started would finish before this.
             blocking(|| Ok(())).await.expect("nothing");
             tokio::task::yield_now().await;
             assert!(!measuring.is_finished());
-            drop(taken);
+            drop(permit);
             assert!(matches!(measuring.await, Ok(Outcome::Measured { .. })));
         });
     }
@@ -675,8 +683,8 @@ mod tests {
         for (lines, text, want_lines, want_bytes) in
             [(84, "x", 80, 160), (3, "x", 3, 6), (84, &long, 2, 2048), (0, "", 0, 0)]
         {
-            let all: String = (0..lines).map(|_| format!("2026-01-01T00:00:01Z stderr F {text}\n")).collect();
-            std::fs::write(&path, all).expect("written");
+            let log_text: String = (0..lines).map(|_| format!("2026-01-01T00:00:01Z stderr F {text}\n")).collect();
+            std::fs::write(&path, log_text).expect("written");
             let got = last_lines(&path).await.expect("read");
             assert_eq!((got.lines().count(), got.len()), (want_lines, want_bytes), "{lines} lines of {}", text.len());
             assert!(!got.contains('\u{fffd}'));

@@ -21,7 +21,7 @@ pub type PodRejection = (&'static str, String);
 /// Rejects pods with settings that would otherwise be silently ignored.
 pub fn rejection(pod: &Pod, allowed: &AllowedSysctls) -> Option<PodRejection> {
     let spec = pod.spec.as_ref()?;
-    system(spec).or_else(|| sysctls(spec, allowed)).or_else(|| profiles(spec)).map(rejected)
+    check_os(spec).or_else(|| check_sysctls(spec, allowed)).or_else(|| check_app_armor(spec)).map(rejected)
 }
 
 /// Rejects a pod whose node selector or affinity does not match. Started pods are not rechecked.
@@ -43,7 +43,7 @@ fn rejected((reason, message): PodRejection) -> PodRejection {
 /// bypass.
 #[derive(Debug)]
 pub struct NodeCapacity {
-    has: Resources,
+    allocatable: Resources,
     max_pods: i64,
     used: Resources,
     pods: i64,
@@ -54,7 +54,7 @@ impl NodeCapacity {
     pub fn new(allocatable: &BTreeMap<String, Quantity>) -> NodeCapacity {
         let max_pods = allocatable.get("pods").map_or(i64::MAX, |pods| resources::parse(pods).units());
         NodeCapacity {
-            has: Resources::parse(Some(allocatable)),
+            allocatable: Resources::parse(Some(allocatable)),
             max_pods,
             used: Resources::default(),
             pods: 0,
@@ -63,7 +63,7 @@ impl NodeCapacity {
     }
 
     /// Accounts for a pod on the node.
-    pub fn take(&mut self, pod: &Pod) {
+    pub fn add_pod(&mut self, pod: &Pod) {
         if let Some(spec) = active_spec(pod) {
             self.used.add(&Resources::of_full_pod(pod));
             self.pods += 1;
@@ -79,34 +79,38 @@ impl NodeCapacity {
     /// Returns why a pod does not fit.
     pub fn shortage(&self, pod: &Pod) -> Option<PodRejection> {
         let spec = active_spec(pod)?;
-        if ports(spec).any(|port| self.ports.iter().any(|taken| taken.conflicts(&port))) {
+        if ports(spec).any(|port| self.ports.iter().any(|occupied| occupied.conflicts(&port))) {
             let message = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
             return Some(("NodePorts", message.to_owned()));
         }
-        let wants = Resources::of_full_pod(pod);
+        let requests = Resources::of_full_pod(pod);
         let rows = [
             ("OutOfpods", "pods", 1, self.pods, self.max_pods),
-            ("OutOfcpu", "cpu", wants.milli_cpu, self.used.milli_cpu, self.has.milli_cpu),
-            ("OutOfmemory", "memory", wants.memory, self.used.memory, self.has.memory),
+            ("OutOfcpu", "cpu", requests.milli_cpu, self.used.milli_cpu, self.allocatable.milli_cpu),
+            ("OutOfmemory", "memory", requests.memory, self.used.memory, self.allocatable.memory),
             (
                 "OutOfephemeral-storage",
                 "ephemeral-storage",
-                wants.ephemeral_storage,
+                requests.ephemeral_storage,
                 self.used.ephemeral_storage,
-                self.has.ephemeral_storage,
+                self.allocatable.ephemeral_storage,
             ),
         ];
-        let lacking = rows.into_iter().find(|(_, _, wanted, used, has)| *wanted > 0 && *wanted > has - used);
-        lacking.map(|(reason, what, wanted, used, has)| {
+        let insufficient =
+            rows.into_iter().find(|(_, _, requested, used, capacity)| *requested > 0 && *requested > capacity - used);
+        insufficient.map(|(reason, resource, requested, used, capacity)| {
             let message =
-                format!("Node didn't have enough resource: {what}, requested: {wanted}, used: {used}, capacity: {has}");
+                format!("Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}");
             (reason, message)
         })
     }
 }
 
 fn ports(spec: &PodSpec) -> impl Iterator<Item = HostPort> {
-    spec.containers.iter().flat_map(|container| container.ports.iter().flatten()).filter_map(HostPort::of)
+    spec.containers
+        .iter()
+        .flat_map(|container| container.ports.iter().flatten())
+        .filter_map(HostPort::from_container_port)
 }
 
 /// Returns the spec of a non-terminal pod; terminal pods need no resources.
@@ -114,25 +118,26 @@ fn active_spec(pod: &Pod) -> Option<&PodSpec> {
     pod.spec.as_ref().filter(|_| !pod.status.as_ref().is_some_and(is_terminal))
 }
 
-fn system(spec: &PodSpec) -> Option<PodRejection> {
-    let other = spec.os.as_ref().is_some_and(|os| os.name != "linux");
-    other.then(|| ("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS".to_owned()))
+fn check_os(spec: &PodSpec) -> Option<PodRejection> {
+    let is_other_os = spec.os.as_ref().is_some_and(|os| os.name != "linux");
+    is_other_os.then(|| ("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS".to_owned()))
 }
 
-fn sysctls(spec: &PodSpec, allowed: &AllowedSysctls) -> Option<PodRejection> {
+fn check_sysctls(spec: &PodSpec, allowed: &AllowedSysctls) -> Option<PodRejection> {
     let shared = HostNamespaces { network: spec.host_network == Some(true), ipc: spec.host_ipc == Some(true) };
-    let all = spec.security_context.iter().flat_map(|s| s.sysctls.iter().flatten());
-    all.into_iter()
+    let requested_sysctls = spec.security_context.iter().flat_map(|s| s.sysctls.iter().flatten());
+    requested_sysctls
+        .into_iter()
         .find_map(|s| sysctl::rejection(&s.name, shared, allowed))
         .map(|message| ("SysctlForbidden", message))
 }
 
 /// A container's AppArmor profile overrides the pod's. The runtime default is no profile.
-fn profiles(spec: &PodSpec) -> Option<PodRejection> {
-    let of_pod = spec.security_context.as_ref().and_then(|s| s.app_armor_profile.as_ref());
+fn check_app_armor(spec: &PodSpec) -> Option<PodRejection> {
+    let pod_profile = spec.security_context.as_ref().and_then(|s| s.app_armor_profile.as_ref());
     let confined = containers(spec).any(|container| {
-        let own = container.security_context.as_ref().and_then(|s| s.app_armor_profile.as_ref());
-        own.or(of_pod).is_some_and(|profile| profile.type_ == "Localhost")
+        let container_profile = container.security_context.as_ref().and_then(|s| s.app_armor_profile.as_ref());
+        container_profile.or(pod_profile).is_some_and(|profile| profile.type_ == "Localhost")
     });
     confined.then(|| ("AppArmor", "Cannot enforce AppArmor: this node has no profiles".to_owned()))
 }
@@ -153,25 +158,25 @@ mod tests {
             serde_json::from_value(json!({"spec": {"containers": containers}, "status": {"phase": phase}})).unwrap()
         };
         let mut capacity = NodeCapacity::new(&allocatable);
-        capacity.take(&pod(json!({"cpu": "1500m", "memory": "512Mi"}), "Running"));
-        capacity.take(&pod(json!({"cpu": "2"}), "Succeeded"));
-        capacity.take(&pod(json!({}), "Pending"));
+        capacity.add_pod(&pod(json!({"cpu": "1500m", "memory": "512Mi"}), "Running"));
+        capacity.add_pod(&pod(json!({"cpu": "2"}), "Succeeded"));
+        capacity.add_pod(&pod(json!({}), "Pending"));
         let check = |requests| capacity.rejection(&pod(requests, "Pending"));
         assert_eq!((check(json!({})), check(json!({"cpu": "500m", "memory": "512Mi"}))), (None, None));
         let cpu = "Pod was rejected: Node didn't have enough resource: cpu, requested: 501, used: 1500, capacity: 2000";
         assert_eq!(check(json!({"cpu": "501m", "memory": "1Gi"})), Some(("OutOfcpu", cpu.to_owned())));
         assert_eq!(check(json!({"memory": "513Mi"})).map(|(reason, _)| reason), Some("OutOfmemory"));
         assert_eq!(check(json!({"ephemeral-storage": "2Gi"})).map(|(r, _)| r), Some("OutOfephemeral-storage"));
-        assert_eq!(capacity.rejection(&pod(json!({"cpu": "9"}), "Failed")), None, "it asks for nothing any more");
+        assert_eq!(capacity.rejection(&pod(json!({"cpu": "9"}), "Failed")), None, "a terminal pod requests nothing");
         let with_port = |port: i32| -> Pod {
             let containers = json!([{"name": "c", "ports": [{"containerPort": 1, "hostPort": port}]}]);
             serde_json::from_value(json!({"spec": {"containers": containers}})).unwrap()
         };
-        let mut taken = NodeCapacity::new(&allocatable);
-        taken.take(&with_port(80));
-        let refused = |port| taken.rejection(&with_port(port)).map(|(reason, _)| reason);
-        assert_eq!((refused(80), refused(81)), (Some("NodePorts"), None));
-        capacity.take(&pod(json!({}), "Running"));
+        let mut occupied = NodeCapacity::new(&allocatable);
+        occupied.add_pod(&with_port(80));
+        let rejection_reason = |port| occupied.rejection(&with_port(port)).map(|(reason, _)| reason);
+        assert_eq!((rejection_reason(80), rejection_reason(81)), (Some("NodePorts"), None));
+        capacity.add_pod(&pod(json!({}), "Running"));
         let pods = "Pod was rejected: Node didn't have enough resource: pods, requested: 1, used: 3, capacity: 3";
         assert_eq!(capacity.rejection(&pod(json!({}), "Pending")), Some(("OutOfpods", pods.to_owned())));
     }
@@ -179,19 +184,19 @@ mod tests {
     #[test]
     fn rejects_new_pod_on_affinity_mismatch() {
         let node = serde_json::from_value(json!({"metadata": {"name": "n1", "labels": {"disk": "ssd"}}})).unwrap();
-        let on = |name: &str| {
+        let node_name_affinity = |name: &str| {
             let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]}]);
             json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}})
         };
-        let with = |disk: &str| json!({"nodeSelector": {"disk": disk}});
+        let disk_selector = |disk: &str| json!({"nodeSelector": {"disk": disk}});
         for (spec, status, expected) in [
             (json!({}), json!({}), None),
-            (with("ssd"), json!({}), None),
-            (with("tape"), json!({}), Some("NodeAffinity")),
-            (with("tape"), json!({"startTime": "2026-01-01T00:00:00Z"}), None),
-            (with("tape"), json!({"phase": "Succeeded"}), None),
-            (on("n1"), json!({}), None),
-            (on("n2"), json!({}), Some("NodeAffinity")),
+            (disk_selector("ssd"), json!({}), None),
+            (disk_selector("tape"), json!({}), Some("NodeAffinity")),
+            (disk_selector("tape"), json!({"startTime": "2026-01-01T00:00:00Z"}), None),
+            (disk_selector("tape"), json!({"phase": "Succeeded"}), None),
+            (node_name_affinity("n1"), json!({}), None),
+            (node_name_affinity("n2"), json!({}), Some("NodeAffinity")),
         ] {
             let pod = serde_json::from_value(json!({"spec": spec, "status": status})).unwrap();
             assert_eq!(affinity(&pod, &node).map(|(reason, _)| reason), expected, "{spec} {status}");

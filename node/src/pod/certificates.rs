@@ -39,21 +39,21 @@ fn projections(pod: &Pod) -> impl Iterator<Item = &VolumeProjection> {
 
 /// Fetches the trust bundles of a pod's volumes.
 pub async fn bundles(client: &Client, pod: &Pod) -> Result<HashMap<String, Option<String>>, client::Error> {
-    let (mut all, mut bytes) = (HashMap::new(), 0);
-    for wanted in projections(pod).filter_map(|part| part.cluster_trust_bundle.as_ref()) {
-        if let Entry::Vacant(entry) = all.entry(payload::bundle_key(wanted))
+    let (mut by_key, mut bytes) = (HashMap::new(), 0);
+    for projection in projections(pod).filter_map(|source| source.cluster_trust_bundle.as_ref()) {
+        if let Entry::Vacant(entry) = by_key.entry(payload::bundle_key(projection))
             && bytes <= payload::MAX_EXTRA_BYTES
         {
-            let found = bundle(client, wanted).await?;
+            let found = bundle(client, projection).await?;
             bytes += found.as_ref().map_or(0, String::len);
             entry.insert(found);
         }
     }
-    Ok(all)
+    Ok(by_key)
 }
 
-async fn bundle(client: &Client, wanted: &ClusterTrustBundleProjection) -> Result<Option<String>, client::Error> {
-    let found = match (&wanted.name, &wanted.signer_name) {
+async fn bundle(client: &Client, projection: &ClusterTrustBundleProjection) -> Result<Option<String>, client::Error> {
+    let found = match (&projection.name, &projection.signer_name) {
         (Some(name), _) => match client.get::<ClusterTrustBundle>("", name).await {
             Ok(bundle) => vec![bundle],
             Err(error) if error.is_not_found() => Vec::new(),
@@ -62,7 +62,7 @@ async fn bundle(client: &Client, wanted: &ClusterTrustBundleProjection) -> Resul
         (None, signer) => {
             let signer = signer.as_deref().unwrap_or_default();
             let list = ListParams::fields(format!("spec.signerName={signer}"));
-            let selector = wanted.label_selector.as_ref().map_or_else(Selector::nothing, Selector::from_typed);
+            let selector = projection.label_selector.as_ref().map_or_else(Selector::nothing, Selector::from_typed);
             let mut found = client.list::<ClusterTrustBundle>("", &list).await?.items;
             found.retain(|bundle| selector.matches(bundle.metadata.labels.as_ref()));
             found
@@ -76,38 +76,39 @@ async fn bundle(client: &Client, wanted: &ClusterTrustBundleProjection) -> Resul
 fn merge_bundles(bundles: &[&str]) -> String {
     const END: &str = "-----END CERTIFICATE-----";
     let certificates = bundles.iter().flat_map(|bundle| bundle.split_inclusive(END));
-    let blocks = certificates.filter_map(|text| text.find("-----BEGIN CERTIFICATE-----").map(|begins| &text[begins..]));
-    let each: BTreeSet<&str> = blocks.collect();
-    each.into_iter().map(|block| format!("{block}\n")).collect()
+    let blocks = certificates.filter_map(|text| text.find("-----BEGIN CERTIFICATE-----").map(|start| &text[start..]));
+    let unique: BTreeSet<&str> = blocks.collect();
+    unique.into_iter().map(|block| format!("{block}\n")).collect()
 }
 
 /// Returns the certificates of a pod's volumes, reusing those not yet due for refresh.
-pub async fn certificates(client: &Client, pod: &Pod, node: &str, had: &Certificates) -> Certificates {
-    let mut all = Certificates::new();
-    for wanted in projections(pod).filter_map(|part| part.pod_certificate.as_ref()) {
-        let key = payload::key(wanted);
-        let fresh = had.get(&key).filter(|had| had.as_ref().is_ok_and(|had| Timestamp::now() < had.renew));
+pub async fn certificates(client: &Client, pod: &Pod, node: &str, cached: &Certificates) -> Certificates {
+    let mut by_key = Certificates::new();
+    for projection in projections(pod).filter_map(|source| source.pod_certificate.as_ref()) {
+        let key = payload::key(projection);
+        let fresh =
+            cached.get(&key).filter(|cached| cached.as_ref().is_ok_and(|cached| Timestamp::now() < cached.refresh_at));
         let issued = match fresh {
             Some(issued) => issued.clone(),
-            None => match certificate(client, pod, node, wanted).await {
+            None => match certificate(client, pod, node, projection).await {
                 Ok(issued) => Ok(Arc::new(issued)),
                 // Keep the old certificate if renewal fails.
-                Err(error) => had.get(&key).filter(|had| had.is_ok()).cloned().unwrap_or(Err(error)),
+                Err(error) => cached.get(&key).filter(|cached| cached.is_ok()).cloned().unwrap_or(Err(error)),
             },
         };
-        all.insert(key, issued);
+        by_key.insert(key, issued);
     }
-    all
+    by_key
 }
 
 async fn certificate(
     client: &Client,
     pod: &Pod,
     node: &str,
-    wanted: &PodCertificateProjection,
+    projection: &PodCertificateProjection,
 ) -> Result<IssuedCertificate, String> {
     let failed = |error: client::Error| with_causes(&error);
-    let algorithm = match &*wanted.key_type {
+    let algorithm = match &*projection.key_type {
         "ECDSAP256" => &PKCS_ECDSA_P256_SHA256,
         "ECDSAP384" => &PKCS_ECDSA_P384_SHA384,
         "ED25519" => &PKCS_ED25519,
@@ -127,35 +128,36 @@ async fn certificate(
             ..ObjectMeta::default()
         },
         spec: PodCertificateRequestSpec {
-            signer_name: wanted.signer_name.clone(),
+            signer_name: projection.signer_name.clone(),
             pod_name: name.to_owned(),
             pod_uid: object::uid(pod).to_owned(),
             service_account_name: object::name(&account).to_owned(),
             service_account_uid: object::uid(&account).to_owned(),
             node_name: object::name(&node).to_owned(),
             node_uid: object::uid(&node).to_owned(),
-            max_expiration_seconds: Some(wanted.max_expiration_seconds.unwrap_or(DEFAULT_EXPIRATION_SECONDS)),
+            max_expiration_seconds: Some(projection.max_expiration_seconds.unwrap_or(DEFAULT_EXPIRATION_SECONDS)),
             stub_pkc_s10_request: ByteString(stub.der().to_vec()),
-            unverified_user_annotations: wanted.user_annotations.clone(),
+            unverified_user_annotations: projection.user_annotations.clone(),
         },
         status: None,
     };
     let request = client.create(&request).await.map_err(failed)?;
     let name = object::name(&request);
     let signed = async {
-        let mut pause = POLL_MIN;
+        let mut backoff = POLL_MIN;
         loop {
-            let now = client.get::<PodCertificateRequest>(namespace, name).await.map_err(failed)?;
-            if let Some(ended) = request_result(now) {
-                return ended;
+            let current = client.get::<PodCertificateRequest>(namespace, name).await.map_err(failed)?;
+            if let Some(result) = request_result(current) {
+                return result;
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(backoff).await;
+            backoff *= 2;
         }
     };
-    let late = || Err(format!("signer {:?} has not responded to the request {name} yet", wanted.signer_name));
-    let (chain, renew) = tokio::time::timeout(SIGNER_TIMEOUT, signed).await.unwrap_or_else(|_| late())?;
-    Ok(IssuedCertificate { key: key.serialize_pem(), chain, renew })
+    let timeout_error =
+        || Err(format!("signer {:?} has not responded to the request {name} yet", projection.signer_name));
+    let (chain, refresh_at) = tokio::time::timeout(SIGNER_TIMEOUT, signed).await.unwrap_or_else(|_| timeout_error())?;
+    Ok(IssuedCertificate { key: key.serialize_pem(), chain, refresh_at })
 }
 
 /// Returns the chain and refresh time, or the failure; `None` while pending.
@@ -169,8 +171,9 @@ fn request_result(request: PodCertificateRequest) -> Option<Result<(String, Time
             condition.message
         )));
     }
-    let renew = status.begin_refresh_at.map_or_else(|| Timestamp::now() + SignedDuration::from_hours(12), |at| at.0);
-    Some(Ok((status.certificate_chain?, renew)))
+    let refresh_at =
+        status.begin_refresh_at.map_or_else(|| Timestamp::now() + SignedDuration::from_hours(12), |at| at.0);
+    Some(Ok((status.certificate_chain?, refresh_at)))
 }
 
 #[cfg(test)]

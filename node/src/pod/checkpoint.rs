@@ -16,10 +16,10 @@ const FILE: &str = "pod.json";
 /// Swapping two files would be cheaper, but ext4 flushes promptly only on replace-by-rename.
 pub fn save(pod_dir: &Path, pod: &Pod) -> io::Result<()> {
     fs::create_dir_all(pod_dir)?;
-    let next = pod_dir.join("pod.json.next");
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+    let temp_path = pod_dir.join("pod.json.next");
+    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
     file.write_all(&serde_json::to_vec(pod)?)?;
-    fs::rename(next, pod_dir.join(FILE))
+    fs::rename(temp_path, pod_dir.join(FILE))
 }
 
 /// Loads every pod directory; `None` where the checkpoint is missing or unreadable.
@@ -33,8 +33,8 @@ pub fn load_all(pods_dir: &Path) -> io::Result<Vec<(PathBuf, Option<Pod>)>> {
         let dir = entry?.path();
         let pod = fs::read(dir.join(FILE)).ok().and_then(|bytes| serde_json::from_slice::<Pod>(&bytes).ok());
         // The directory's name is the uid; a file that says otherwise is not this pod's.
-        let own = |pod: &Pod| pod.metadata.uid.as_deref().is_some_and(|uid| dir.ends_with(uid));
-        out.push((dir.clone(), pod.filter(own)));
+        let matches_dir = |pod: &Pod| pod.metadata.uid.as_deref().is_some_and(|uid| dir.ends_with(uid));
+        out.push((dir.clone(), pod.filter(matches_dir)));
     }
     Ok(out)
 }
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn loads_only_valid_checkpoints() {
         let tmp = tempfile::tempdir().expect("a directory");
-        assert!(load_all(&tmp.path().join("none")).expect("no directory is no pod").is_empty());
+        assert!(load_all(&tmp.path().join("none")).expect("a missing directory is not an error").is_empty());
         let value = serde_json::json!({"metadata": {"name": "p", "uid": "u1"}, "status": {"phase": "Running"}});
         let pod: Pod = serde_json::from_value(value).expect("a pod");
         save(&tmp.path().join("u1"), &pod).expect("saved");

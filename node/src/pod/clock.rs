@@ -9,24 +9,24 @@ const MIN_STEP: SignedDuration = SignedDuration::from_secs(2);
 
 /// The wall clock as it was last seen.
 pub struct WallClock {
-    seen: Timestamp,
-    at: Instant,
+    wall: Timestamp,
+    monotonic: Instant,
 }
 
 impl WallClock {
     pub fn start() -> WallClock {
-        WallClock { seen: Timestamp::now(), at: Instant::now() }
+        WallClock { wall: Timestamp::now(), monotonic: Instant::now() }
     }
 
     /// Returns the step since the last call, if any.
     pub fn step(&mut self) -> Option<SignedDuration> {
         let before = std::mem::replace(self, WallClock::start());
-        step(before.seen, self.at.duration_since(before.at), self.seen)
+        step(before.wall, self.monotonic.duration_since(before.monotonic), self.wall)
     }
 }
 
-fn step(before: Timestamp, passed: Duration, now: Timestamp) -> Option<SignedDuration> {
-    let expected = before + SignedDuration::try_from(passed).unwrap_or(SignedDuration::MAX);
+fn step(before: Timestamp, elapsed: Duration, now: Timestamp) -> Option<SignedDuration> {
+    let expected = before + SignedDuration::try_from(elapsed).unwrap_or(SignedDuration::MAX);
     let step = now.duration_since(expected);
     (step.abs() >= MIN_STEP).then_some(step)
 }

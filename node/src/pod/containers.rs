@@ -52,28 +52,28 @@ pub fn pod_containers(pod: &Pod) -> Vec<PodContainer<'_>> {
 }
 
 /// Returns the first restart rule that matches exit `code`.
-pub(super) fn rule(member: PodContainer<'_>, code: i32) -> Option<&ContainerRestartRule> {
-    member.spec.restart_policy_rules.iter().flatten().find(|rule| {
+pub(super) fn matching_restart_rule(container: PodContainer<'_>, code: i32) -> Option<&ContainerRestartRule> {
+    container.spec.restart_policy_rules.iter().flatten().find(|rule| {
         let codes = rule.exit_codes.as_ref();
         codes.is_some_and(|codes| codes.values.iter().flatten().any(|it| *it == code) == (codes.operator == "In"))
     })
 }
 
-pub(super) fn policy<'a>(pod: &'a Pod, member: PodContainer<'a>) -> &'a str {
-    let of_pod = pod.spec.as_ref().and_then(|s| s.restart_policy.as_deref());
-    member.spec.restart_policy.as_deref().or(of_pod).unwrap_or("Always")
+pub(super) fn restart_policy<'a>(pod: &'a Pod, container: PodContainer<'a>) -> &'a str {
+    let pod_policy = pod.spec.as_ref().and_then(|s| s.restart_policy.as_deref());
+    container.spec.restart_policy.as_deref().or(pod_policy).unwrap_or("Always")
 }
 
 /// Whether a container that exited with `code` is to be started again.
-pub(super) fn restarts(pod: &Pod, member: PodContainer<'_>, code: i32) -> bool {
+pub(super) fn should_restart(pod: &Pod, container: PodContainer<'_>, code: i32) -> bool {
     // Every rule action restarts the container, alone or with the others.
-    let has_rule = rule(member, code).is_some();
-    let policy = match member.role {
+    let has_rule = matching_restart_rule(container, code).is_some();
+    let policy = match container.role {
         Role::Sidecar => return true,
         Role::Ephemeral => return false,
         Role::Init if code == 0 => return false,
         Role::Init | Role::Main if has_rule => return true,
-        Role::Init | Role::Main => policy(pod, member),
+        Role::Init | Role::Main => restart_policy(pod, container),
     };
     match policy {
         "Never" => false,
@@ -102,7 +102,7 @@ mod tests {
             let container = json!({"name": "c", "restartPolicy": policy, "restartPolicyRules": rules});
             let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}});
             let pod: Pod = serde_json::from_value(pod).expect("a pod");
-            assert_eq!(restarts(&pod, pod_containers(&pod)[0], code), expected, "{policy} {rules:?} {code}");
+            assert_eq!(should_restart(&pod, pod_containers(&pod)[0], code), expected, "{policy} {rules:?} {code}");
         }
     }
 }

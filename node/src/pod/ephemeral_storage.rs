@@ -57,12 +57,12 @@ fn empty_dirs(pod: &Pod) -> impl Iterator<Item = (&str, Option<&Quantity>)> {
 }
 
 /// Whether the pod has any storage limit.
-pub fn limited(pod: &Pod) -> bool {
+pub fn has_limits(pod: &Pod) -> bool {
     containers(pod).any(|c| limit(c).is_some()) || empty_dirs(pod).any(|(_, size)| size.is_some())
 }
 
 /// The names of the volumes that count.
-pub fn counted(pod: &Pod) -> impl Iterator<Item = &str> {
+pub fn counted_volumes(pod: &Pod) -> impl Iterator<Item = &str> {
     empty_dirs(pod).map(|(name, _)| name)
 }
 
@@ -84,11 +84,11 @@ pub fn eviction_message(pod: &Pod, usage: &Usage) -> Option<String> {
 }
 
 fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
-    let over = |used: u64, limit: &Quantity| i64::try_from(used).unwrap_or(i64::MAX) > quantity::units(limit);
-    let of = |map: &BTreeMap<String, u64>, name: &str| map.get(name).copied().unwrap_or(0);
+    let exceeds = |used: u64, limit: &Quantity| i64::try_from(used).unwrap_or(i64::MAX) > quantity::units(limit);
+    let usage_of = |map: &BTreeMap<String, u64>, name: &str| map.get(name).copied().unwrap_or(0);
     for (name, size) in empty_dirs(pod).filter_map(|(name, size)| Some((name, size?))) {
         // A zero limit means unlimited.
-        if quantity::units(size) > 0 && over(of(&usage.volumes, name), size) {
+        if quantity::units(size) > 0 && exceeds(usage_of(&usage.volumes, name), size) {
             return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit {:?}. ", size.0));
         }
     }
@@ -104,33 +104,38 @@ fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
         };
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. "));
     }
-    let (container, limit) = limits.into_iter().find(|(c, limit)| over(of(&usage.containers, &c.name), limit))?;
+    let (container, limit) =
+        limits.into_iter().find(|(c, limit)| exceeds(usage_of(&usage.containers, &c.name), limit))?;
     Some(format!("Container {} exceeded its local ephemeral storage limit {:?}. ", container.name, limit.0))
 }
 
-/// Picks the pod to evict to free `missing` bytes: over its request first, then lowest priority, then largest.
+/// Picks the pod to evict to free `bytes_to_free`: over its request first, then lowest priority, then largest.
 ///
 /// Returns `None` if evicting all pods would not free enough. Something else fills the disk then, as is common on
 /// laptops.
-pub fn eviction_candidate(pods: &[(Arc<Pod>, u64)], missing: u64) -> Option<&(Arc<Pod>, u64)> {
+pub fn eviction_candidate(pods: &[(Arc<Pod>, u64)], bytes_to_free: u64) -> Option<&(Arc<Pod>, u64)> {
     let priority = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
     let requested = |pod: &Pod| Resources::of_full_pod(pod).ephemeral_storage;
     let rank = |(pod, bytes): &&(Arc<Pod>, u64)| {
         (i64::try_from(*bytes).unwrap_or(i64::MAX) > requested(pod), Reverse(priority(pod)), *bytes)
     };
-    let free = || pods.iter().filter(|(pod, bytes)| priority(pod) < CRITICAL_PRIORITY && *bytes > 0);
-    let enough = free().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add) >= missing;
-    if enough { free().max_by_key(rank) } else { None }
+    let evictable = || pods.iter().filter(|(pod, bytes)| priority(pod) < CRITICAL_PRIORITY && *bytes > 0);
+    let enough = evictable().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add) >= bytes_to_free;
+    if enough { evictable().max_by_key(rank) } else { None }
 }
 
 /// Measures usage, blocking. Missing paths count as zero.
 pub fn measure(paths_to_measure: &StoragePaths) -> Usage {
     let bytes = |path: &PathBuf| fs_tree::usage(path).map_or(0, |bytes| bytes.unwrap_or(UNCOUNTED));
-    let all = |paths: &[PathBuf]| paths.iter().map(bytes).fold(0, u64::saturating_add);
+    let total_bytes = |paths: &[PathBuf]| paths.iter().map(bytes).fold(0, u64::saturating_add);
     Usage {
         volumes: paths_to_measure.volumes.iter().map(|(name, path)| (name.clone(), bytes(path))).collect(),
-        containers: paths_to_measure.containers.iter().map(|(name, paths)| (name.clone(), all(paths))).collect(),
-        files: all(&paths_to_measure.files),
+        containers: paths_to_measure
+            .containers
+            .iter()
+            .map(|(name, paths)| (name.clone(), total_bytes(paths)))
+            .collect(),
+        files: total_bytes(&paths_to_measure.files),
     }
 }
 
@@ -156,8 +161,8 @@ mod tests {
     #[test]
     fn reports_exceeded_limit() {
         let usage = |volumes: &[(&str, u64)], containers: &[(&str, u64)]| {
-            let own = |list: &[(&str, u64)]| list.iter().map(|(name, n)| ((*name).to_owned(), n << 10)).collect();
-            Usage { volumes: own(volumes), containers: own(containers), files: 0 }
+            let to_bytes = |list: &[(&str, u64)]| list.iter().map(|(name, n)| ((*name).to_owned(), n << 10)).collect();
+            Usage { volumes: to_bytes(volumes), containers: to_bytes(containers), files: 0 }
         };
         let uncounted = Usage { containers: [("a".to_owned(), UNCOUNTED)].into(), ..Usage::default() };
         let table = [
@@ -188,8 +193,8 @@ mod tests {
         for (usage, expected) in table {
             assert_eq!(eviction_message(&pod(), &usage).as_deref(), expected, "{usage:?}");
         }
-        assert!(limited(&pod()) && !limited(&Pod::default()));
-        assert_eq!(counted(&pod()).collect::<Vec<_>>(), ["v", "free"]);
+        assert!(has_limits(&pod()) && !has_limits(&Pod::default()));
+        assert_eq!(counted_volumes(&pod()).collect::<Vec<_>>(), ["v", "free"]);
     }
 
     #[test]
@@ -200,18 +205,22 @@ mod tests {
             Arc::new(serde_json::from_value::<Pod>(json!({"metadata": {"name": name}, "spec": spec})).expect("a pod"))
         };
         let (requested, small, large) = (pod("asked", 0, "1Gi"), pod("small", 0, "0"), pod("large", 0, "0"));
-        let (dear, system) = (pod("dear", 5, "0"), pod("system", CRITICAL_PRIORITY, "0"));
+        let (high_priority, system) = (pod("dear", 5, "0"), pod("system", CRITICAL_PRIORITY, "0"));
         let table = [
-            (vec![(&requested, 900), (&small, 100), (&large, 200), (&dear, 500), (&system, 9000)], 1000, Some("large")),
-            (vec![(&requested, 900), (&dear, 500)], 1000, Some("dear")),
+            (
+                vec![(&requested, 900), (&small, 100), (&large, 200), (&high_priority, 500), (&system, 9000)],
+                1000,
+                Some("large"),
+            ),
+            (vec![(&requested, 900), (&high_priority, 500)], 1000, Some("dear")),
             (vec![(&requested, 900)], 900, Some("asked")),
             (vec![(&small, 100), (&large, 200), (&system, 9000)], 301, None),
             (vec![(&small, 0)], 0, None),
         ];
-        for (pods, missing, first) in table {
+        for (pods, bytes_to_free, first) in table {
             let pods: Vec<_> = pods.into_iter().map(|(pod, bytes)| (Arc::clone(pod), bytes)).collect();
-            let found = eviction_candidate(&pods, missing).and_then(|(pod, _)| pod.metadata.name.as_deref());
-            assert_eq!(found, first, "{missing}");
+            let found = eviction_candidate(&pods, bytes_to_free).and_then(|(pod, _)| pod.metadata.name.as_deref());
+            assert_eq!(found, first, "{bytes_to_free}");
         }
     }
 

@@ -79,10 +79,10 @@ impl Inputs {
         }
         let has_links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
         let is_linked = |service: &&Arc<Service>| {
-            let Key { namespace, name } = &service.head.key;
+            let Key { namespace, name } = &service.identity.key;
             (namespace == "default" && name == "kubernetes") || (has_links && namespace == object::namespace(pod))
         };
-        let services = sources.services.iter().filter(is_linked).map(|service| reduced(service)).collect();
+        let services = sources.services.iter().filter(is_linked).map(|service| service_env_fields(service)).collect();
         let volume = |prepared: &PreparedVolume| Volume { path: prepared.path.clone(), access: prepared.access };
         let volumes = prepared.iter().map(|(name, prepared)| (name.clone(), volume(prepared))).collect();
         Inputs { volumes, config_maps, secrets, services }
@@ -94,10 +94,10 @@ impl Inputs {
         if fs::read(&path).is_ok_and(|saved| saved == bytes) {
             return Ok(());
         }
-        let next = path.with_extension("json.next");
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        let temp_path = path.with_extension("json.next");
+        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
         file.write_all(&bytes)?;
-        fs::rename(next, path)
+        fs::rename(temp_path, path)
     }
 
     /// None if the file is missing or damaged: the pod then waits for an API server.
@@ -125,8 +125,8 @@ impl Inputs {
     }
 }
 
-fn reduced(service: &Service) -> Value {
-    let Key { namespace, name } = &service.head.key;
+fn service_env_fields(service: &Service) -> Value {
+    let Key { namespace, name } = &service.identity.key;
     let ports = service.ports.iter();
     let ports: Vec<Value> = ports
         .map(|port| json!({"name": port.name, "port": port.number, "protocol": port.protocol.name().to_uppercase()}))
@@ -143,8 +143,8 @@ mod tests {
 
     #[test]
     fn saved_inputs_give_the_same_environment_and_volumes() {
-        let from = json!([{"secretRef": {"name": "env"}}, {"configMapRef": {"name": "absent", "optional": true}}]);
-        let spec = json!({"containers": [{"name": "c", "envFrom": from}]});
+        let env_from = json!([{"secretRef": {"name": "env"}}, {"configMapRef": {"name": "absent", "optional": true}}]);
+        let spec = json!({"containers": [{"name": "c", "envFrom": env_from}]});
         let pod: Pod = from_value(json!({"metadata": {"namespace": "ns"}, "spec": spec})).expect("a pod");
         let service = |(namespace, name): (&str, &str)| {
             let spec = json!({"clusterIP": "10.96.0.7", "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]});
@@ -158,13 +158,13 @@ mod tests {
             services: [("default", "kubernetes"), ("ns", "db"), ("other", "web")].map(service).into(),
             ..Sources::default()
         };
-        let home = tempfile::tempdir().expect("a directory");
-        let path = home.path().join("volume");
+        let tmp = tempfile::tempdir().expect("a directory");
+        let path = tmp.path().join("volume");
         fs::create_dir(&path).expect("created");
         let prepared: PreparedVolumes = [("v".to_owned(), PreparedVolume::new(path.clone(), Access::Projected))].into();
-        Inputs::new(&pod, &prepared, &sources).save(home.path()).expect("saved");
+        Inputs::new(&pod, &prepared, &sources).save(tmp.path()).expect("saved");
 
-        let loaded = Inputs::load(home.path()).expect("loaded");
+        let loaded = Inputs::load(tmp.path()).expect("loaded");
         assert_eq!((loaded.secrets.len(), loaded.services.len()), (1, 2), "only what environments show is saved");
         assert_eq!(loaded.volumes(), Some(prepared));
         fs::remove_dir(&path).expect("removed");

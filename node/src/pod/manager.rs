@@ -47,8 +47,8 @@ use crate::{
 /// Long, because startup inspects every sandbox.
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(300);
 /// An orphan's CSI and DRA drivers are pods themselves and may take ten minutes to start.
-const ORPHAN_TRIES: usize = 60;
-const ORPHAN_PAUSE: Duration = Duration::from_secs(10);
+const MAX_ORPHAN_CLEANUP_ATTEMPTS: usize = 60;
+const ORPHAN_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a pod waits for a deleted predecessor. Its containers stop within seconds, but its volumes may hang.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -82,15 +82,15 @@ impl Manager {
         let orphans = self.restore().await;
         let pods = Arc::clone(&self.pods);
         let mut changes = pods.subscribe();
-        let mut range = self.context.network.pod_cidrs();
-        let mut first = std::pin::pin!(pods.synced());
-        let mut disk = tokio::time::interval(node_status::PRESSURE_INTERVAL);
-        disk.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut pod_cidrs = self.context.network.pod_cidrs();
+        let mut initial_sync = std::pin::pin!(pods.synced());
+        let mut disk_check = tokio::time::interval(node_status::PRESSURE_INTERVAL);
+        disk_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             heartbeat.beat();
             tokio::select! {
                 () = tokio::time::sleep(watchdog::HEARTBEAT_INTERVAL) => {}
-                () = &mut first, if !self.synced => {
+                () = &mut initial_sync, if !self.synced => {
                     self.synced = true;
                     self.reconcile();
                     self.remove_orphans(&orphans);
@@ -107,10 +107,10 @@ impl Manager {
                     }
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
-                _ = disk.tick() => self.evict_on_disk_pressure(),
+                _ = disk_check.tick() => self.evict_on_disk_pressure(),
                 // The node's pod CIDR changed, so existing pod IPs may be unroutable.
-                Ok(()) = range.changed() => self.on_pod_cidr_change(*range.borrow_and_update()),
-                Some(ended) = self.tasks.join_next_with_id() => self.on_worker_exit(ended),
+                Ok(()) = pod_cidrs.changed() => self.on_pod_cidr_change(*pod_cidrs.borrow_and_update()),
+                Some(joined) = self.tasks.join_next_with_id() => self.on_worker_exit(joined),
             }
         }
     }
@@ -146,28 +146,28 @@ impl Manager {
             }
             let found = Some(RuntimePod { sandbox: alive.get(&uid) == Some(&true), containers });
             orphans.remove(&uid);
-            let seed = WorkerSeed { pod: Arc::new(pod.clone()), ran: Some(pod), found };
+            let seed = WorkerSeed { pod: Arc::new(pod.clone()), started_from: Some(pod), found };
             self.start(uid, seed, None);
         }
         orphans
     }
 
     /// Starts workers for new pods, rejecting those that do not fit.
-    fn start_new(&mut self, mut new: Vec<(String, Arc<Pod>)>, here: &mut Vec<PodAllocation>) {
-        if new.is_empty() {
+    fn start_new(&mut self, mut new_pods: Vec<(String, Arc<Pod>)>, allocations: &mut Vec<PodAllocation>) {
+        if new_pods.is_empty() {
             return;
         }
         // Admit in creation order.
-        new.sort_by_key(|(uid, pod)| (pod.meta().creation_timestamp.as_ref().map(|at| at.0), uid.clone()));
+        new_pods.sort_by_key(|(uid, pod)| (pod.meta().creation_timestamp.as_ref().map(|at| at.0), uid.clone()));
         let mut capacity = NodeCapacity::new(&self.context.node.allocatable);
-        here.iter().for_each(|claim| capacity.take(&claim.allocated));
-        for (uid, pod) in new {
+        allocations.iter().for_each(|allocation| capacity.add_pod(&allocation.allocated));
+        for (uid, pod) in new_pods {
             let rejection = capacity.rejection(&pod);
             if rejection.is_none() {
-                capacity.take(&pod);
-                here.push(PodAllocation { desired: Arc::clone(&pod), allocated: Arc::clone(&pod) });
+                capacity.add_pod(&pod);
+                allocations.push(PodAllocation { desired: Arc::clone(&pod), allocated: Arc::clone(&pod) });
             }
-            self.start(uid, WorkerSeed { pod, ran: None, found: Some(RuntimePod::default()) }, rejection);
+            self.start(uid, WorkerSeed { pod, started_from: None, found: Some(RuntimePod::default()) }, rejection);
         }
     }
 
@@ -176,15 +176,15 @@ impl Manager {
         let rejection = rejection.map_or_else(OnceLock::new, OnceLock::from);
         let signals = Arc::new(Signals { rejection, unconfirmed: AtomicBool::new(!self.synced), ..Signals::default() });
         let (context, node, worker_signals) = (Arc::clone(&self.context), self.node.clone(), Arc::clone(&signals));
-        let before = if seed.ran.is_none() { self.predecessors(&seed.pod) } else { Vec::new() };
+        let predecessors = if seed.started_from.is_none() { self.predecessors(&seed.pod) } else { Vec::new() };
         let work = async move {
-            let ended = async move {
-                for worker in before {
+            let predecessors_done = async move {
+                for worker in predecessors {
                     worker.closed().await;
                 }
             };
-            let _ = tokio::time::timeout(PREDECESSOR_TIMEOUT, ended).await;
-            if seed.ran.is_none()
+            let _ = tokio::time::timeout(PREDECESSOR_TIMEOUT, predecessors_done).await;
+            if seed.started_from.is_none()
                 && let Some(rejection) = node.rejection(&context.client, &seed.pod).boxed().await
             {
                 let _ = worker_signals.rejection.set(rejection);
@@ -199,11 +199,11 @@ impl Manager {
     /// Returns the workers of deleted but still running pods that this one replaces, as after a force deletion or
     /// snapshot restore. Each channel closes when its worker ends.
     fn predecessors(&self, pod: &Pod) -> Vec<watch::Sender<DesiredPod>> {
-        let is_one = |desired: &DesiredPod| desired.is_gone && replaces(pod, &desired.pod);
+        let is_predecessor = |desired: &DesiredPod| desired.is_gone && replaces(pod, &desired.pod);
         self.workers
             .values()
             .map(|handle| &handle.desired)
-            .filter(|desired| is_one(&desired.borrow()))
+            .filter(|desired| is_predecessor(&desired.borrow()))
             .cloned()
             .collect()
     }
@@ -224,26 +224,26 @@ impl Manager {
                 tracing::debug!(uid, "the pod's object is gone");
             }
         }
-        let (mut here, mut new) = (Vec::new(), Vec::new());
+        let (mut allocations, mut new) = (Vec::new(), Vec::new());
         for (uid, pod) in &listed {
             match self.workers.get(uid) {
                 None => new.push((uid.clone(), Arc::clone(pod))),
                 // A rejected pod uses no resources.
                 Some(handle) if handle.signals.rejection.get().is_some() => handle.update(pod),
                 Some(handle) => {
-                    let DesiredPod { pod: has, is_gone } = &*handle.desired.borrow();
+                    let DesiredPod { pod: allocated, is_gone } = &*handle.desired.borrow();
                     if !is_gone {
-                        here.push(PodAllocation { desired: Arc::clone(pod), allocated: Arc::clone(has) });
+                        allocations.push(PodAllocation { desired: Arc::clone(pod), allocated: Arc::clone(allocated) });
                     }
                 }
             }
         }
-        let resizing = allocation::refresh(&mut here);
-        self.start_new(new, &mut here);
-        allocation::admit_resizes(&mut here, resizing, &self.context.node.allocatable);
-        for PodAllocation { allocated: has, .. } in &here {
-            if let Some(handle) = has.metadata.uid.as_ref().and_then(|uid| self.workers.get(uid)) {
-                handle.update(has);
+        let resizing = allocation::refresh(&mut allocations);
+        self.start_new(new, &mut allocations);
+        allocation::admit_resizes(&mut allocations, resizing, &self.context.node.allocatable);
+        for PodAllocation { allocated: allocated, .. } in &allocations {
+            if let Some(handle) = allocated.metadata.uid.as_ref().and_then(|uid| self.workers.get(uid)) {
+                handle.update(allocated);
             }
         }
         for (_, Handle { signals, .. }) in self.workers.iter().filter(|(uid, _)| !gone(uid)) {
@@ -260,12 +260,12 @@ impl Manager {
             tracing::info!(uid, "removing orphaned pod");
             let context = Arc::clone(&self.context);
             self.tasks.spawn(async move {
-                for _ in 0..ORPHAN_TRIES {
+                for _ in 0..MAX_ORPHAN_CLEANUP_ATTEMPTS {
                     match remove_orphan(&context, &uid).await {
                         Ok(()) => return,
                         Err(error) => tracing::debug!(uid, error, "failed to remove orphaned pod; retrying"),
                     }
-                    tokio::time::sleep(ORPHAN_PAUSE).await;
+                    tokio::time::sleep(ORPHAN_RETRY_DELAY).await;
                 }
                 tracing::warn!(uid, "failed to remove orphaned pod; giving up until the agent restarts");
             });
@@ -273,39 +273,40 @@ impl Manager {
     }
 
     /// Has workers recheck their sandboxes if the pod IP is outside the node's pod CIDRs.
-    fn on_pod_cidr_change(&self, range: Option<Dual<Cidr>>) {
-        let Some(range) = range else { return };
-        let within = |pod: &Pod| {
+    fn on_pod_cidr_change(&self, pod_cidrs: Option<Dual<Cidr>>) {
+        let Some(pod_cidrs) = pod_cidrs else { return };
+        let has_ip_in_cidrs = |pod: &Pod| {
             let ip = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()?.parse::<std::net::IpAddr>().ok());
-            ip.is_some_and(|ip| range.iter().any(|range| range.contains(ip)))
+            ip.is_some_and(|ip| pod_cidrs.iter().any(|pod_cidrs| pod_cidrs.contains(ip)))
         };
-        for handle in self.workers.values().filter(|handle| !within(&handle.desired.borrow().pod)) {
-            handle.signals.lost.store(true, Ordering::Release);
+        for handle in self.workers.values().filter(|handle| !has_ip_in_cidrs(&handle.desired.borrow().pod)) {
+            handle.signals.check_sandbox.store(true, Ordering::Release);
             handle.signals.wake.notify_one();
         }
     }
 
     /// Evicts a pod under disk pressure. Image garbage collection starts well before this.
     fn evict_on_disk_pressure(&self) {
-        let missing = Disk::of(&self.context.paths.pods()).ok().and_then(Disk::shortfall);
-        let (mut pods, mut leaving) = (Vec::new(), 0u64);
+        let shortfall = Disk::of(&self.context.paths.pods()).ok().and_then(Disk::shortfall);
+        let (mut pods, mut bytes_being_freed) = (Vec::new(), 0u64);
         for Handle { desired, signals } in self.workers.values() {
-            if signals.disk_pressure.swap(missing.is_some(), Ordering::AcqRel) != missing.is_some() {
+            if signals.disk_pressure.swap(shortfall.is_some(), Ordering::AcqRel) != shortfall.is_some() {
                 signals.wake.notify_one();
             }
-            let taken = signals.disk_usage.load(Ordering::Acquire);
+            let used_bytes = signals.disk_usage.load(Ordering::Acquire);
             if signals.evicted.get().is_some() {
-                leaving = leaving.saturating_add(taken);
+                bytes_being_freed = bytes_being_freed.saturating_add(used_bytes);
                 continue;
             }
-            pods.push((Arc::clone(&desired.borrow().pod), taken));
+            pods.push((Arc::clone(&desired.borrow().pod), used_bytes));
         }
-        let missing = missing.map_or(0, |missing| missing.saturating_sub(leaving));
-        let Some((pod, taken)) = ephemeral_storage::eviction_candidate(&pods, missing).filter(|_| missing > 0) else {
+        let shortfall = shortfall.map_or(0, |shortfall| shortfall.saturating_sub(bytes_being_freed));
+        let Some((pod, used_bytes)) = ephemeral_storage::eviction_candidate(&pods, shortfall).filter(|_| shortfall > 0)
+        else {
             return;
         };
         let message =
-            format!("The node was low on resource: ephemeral-storage. The pod was using {}Ki. ", taken / 1024);
+            format!("The node was low on resource: ephemeral-storage. The pod was using {}Ki. ", used_bytes / 1024);
         if let Some(handle) = pod.metadata.uid.as_ref().and_then(|uid| self.workers.get(uid)) {
             let _ = handle.signals.evicted.set(message);
             handle.signals.wake.notify_one();
@@ -314,25 +315,25 @@ impl Manager {
 
     fn forward_event(&self, event: &RuntimeEvent) {
         let Some(handle) = self.workers.get(&event.pod_uid) else { return };
-        if matches!(event.what, RuntimeChange::ShimLost) {
-            handle.signals.lost.store(true, Ordering::Release);
+        if matches!(event.change, RuntimeChange::ShimLost) {
+            handle.signals.check_sandbox.store(true, Ordering::Release);
         }
         handle.signals.wake.notify_one();
     }
 
-    fn on_worker_exit(&mut self, on_worker_exit: Result<(Id, ()), tokio::task::JoinError>) {
-        let id = match &on_worker_exit {
+    fn on_worker_exit(&mut self, joined: Result<(Id, ()), tokio::task::JoinError>) {
+        let id = match &joined {
             Ok((id, ())) => *id,
             Err(error) => error.id(),
         };
         let Some(uid) = self.uids.remove(&id) else { return };
         let handle = self.workers.remove(&uid);
-        if let (Err(error), Some(handle)) = (on_worker_exit, handle) {
+        if let (Err(error), Some(handle)) = (joined, handle) {
             tracing::error!(uid, %error, "pod worker crashed; restarting it");
             // Restart even if the object is gone, or nothing would stop its containers.
             let pod = Arc::clone(&handle.desired.borrow().pod);
             let rejection = handle.signals.rejection.get().cloned();
-            self.start(uid, WorkerSeed { ran: Some((*pod).clone()), pod, found: None }, rejection);
+            self.start(uid, WorkerSeed { started_from: Some((*pod).clone()), pod, found: None }, rejection);
         }
         if self.synced {
             self.reconcile();
@@ -351,7 +352,7 @@ fn replaces(new: &Pod, old: &Pod) -> bool {
 }
 
 async fn remove_orphan(context: &Context, uid: &str) -> Result<(), String> {
-    let cleared = actions::clear(context, uid).await;
+    let cleared = actions::remove_sandbox_and_network(context, uid).await;
     let released = context.devices.release(uid).await;
     let unmounted = csi::release(&context.drivers, uid).await;
     cleared.and(released).and(unmounted)?;

@@ -28,7 +28,7 @@ impl OwnNode {
         let name = pod.spec.as_ref()?.node_name.as_deref()?;
         admission::affinity(pod, &self.nodes.get("", name).unwrap_or_default())?;
         let fetch = async {
-            self.registration.wait_for(|standing| *standing != RegistrationState::Unregistered).await.map(drop).ok()?;
+            self.registration.wait_for(|state| *state != RegistrationState::Unregistered).await.map(drop).ok()?;
             client.get::<Node>("", name).await.ok()
         };
         admission::affinity(pod, &timeout(LOOKUP_TIMEOUT, fetch).await.ok()??)

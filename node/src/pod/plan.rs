@@ -13,24 +13,24 @@ use client::events::EventNote;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, Probe};
 
-use self::termination::{grace, period};
+use self::termination::{grace_duration, grace_period};
 use super::{
     admission,
     containers::{PodContainer, Role, pod_containers},
     resize::{self, PodResize},
     state::{
-        ContainerNow, ContainerView, Desired, ImageStep, Phase, PodState, Step, StopStage, Terminal, init_done,
+        ContainerRunState, ContainerView, Desired, ImageStep, Phase, PodState, Step, StopStage, Terminal, init_done,
         restarts_all, started,
     },
 };
 use crate::probe::ProbeKind;
 
 /// SIGKILL is sent again when the process is still seen after this time; a signal can be lost with a dying shim.
-pub const KILL_AGAIN: SignedDuration = SignedDuration::from_secs(5);
+pub const KILL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(5);
 /// The minimum time after SIGTERM when the preStop hook or earlier containers used up the grace period.
 const MIN_GRACE: SignedDuration = SignedDuration::from_secs(2);
-/// `ErrImagePull` is shown so long before it turns into `ImagePullBackOff`.
-pub const SHOW_PULL_ERROR: SignedDuration = SignedDuration::from_secs(3);
+/// How long `ErrImagePull` is shown before it turns into `ImagePullBackOff`.
+pub const PULL_ERROR_DISPLAY_TIME: SignedDuration = SignedDuration::from_secs(3);
 /// The status reason of an evicted pod.
 const EVICTED: &str = "Evicted";
 
@@ -125,7 +125,7 @@ pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     match (&state.desired, &state.terminal) {
         (Desired::Stop { since, grace_seconds }, _) => {
-            let grace = if state.eviction.is_some() { SignedDuration::ZERO } else { period(*grace_seconds) };
+            let grace = if state.eviction.is_some() { SignedDuration::ZERO } else { grace_duration(*grace_seconds) };
             stop_all(pod, state, now, *since + grace, &mut plan);
         }
         (Desired::Run, Some(terminal)) => stop_all(pod, state, now, now + terminal_grace(pod, terminal), &mut plan),
@@ -154,7 +154,7 @@ pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
 /// An active probe.
 #[derive(Clone, Copy, Debug)]
 pub struct ActiveProbe<'a> {
-    pub of: PodContainer<'a>,
+    pub container: PodContainer<'a>,
     pub kind: ProbeKind,
     pub probe: &'a Probe,
     pub attempt: u32,
@@ -166,37 +166,44 @@ pub struct ActiveProbe<'a> {
 pub fn probes<'a>(pod: &'a Pod, state: &PodState) -> Vec<ActiveProbe<'a>> {
     let stopping = state.is_stopping();
     let mut out = Vec::new();
-    for of in pod_containers(pod).into_iter().filter(|m| m.role != Role::Init) {
-        let view = state.view(of.name());
-        let ContainerNow::Running { started_at, .. } = view.now else { continue };
+    for container in pod_containers(pod).into_iter().filter(|m| m.role != Role::Init) {
+        let view = state.view(container.name());
+        let ContainerRunState::Running { started_at, .. } = view.run_state else { continue };
         if matches!(view.start, Step::InProgress { .. }) {
             continue;
         }
-        let up = started(of, &view);
-        let all = [
-            (ProbeKind::Startup, &of.spec.startup_probe, !up && !stopping),
-            (ProbeKind::Liveness, &of.spec.liveness_probe, up && !stopping && view.kill.is_none()),
-            (ProbeKind::Readiness, &of.spec.readiness_probe, up),
+        let has_started = started(container, &view);
+        let candidates = [
+            (ProbeKind::Startup, &container.spec.startup_probe, !has_started && !stopping),
+            (ProbeKind::Liveness, &container.spec.liveness_probe, has_started && !stopping && view.kill.is_none()),
+            (ProbeKind::Readiness, &container.spec.readiness_probe, has_started),
         ];
-        let apply =
-            all.into_iter().filter_map(|(kind, probe, applies)| Some((kind, probe.as_ref().filter(|_| applies)?)));
-        out.extend(apply.map(|(kind, probe)| ActiveProbe { of, kind, probe, attempt: view.attempt, started_at }));
+        let active = candidates
+            .into_iter()
+            .filter_map(|(kind, probe, applies)| Some((kind, probe.as_ref().filter(|_| applies)?)));
+        out.extend(active.map(|(kind, probe)| ActiveProbe {
+            container,
+            kind,
+            probe,
+            attempt: view.attempt,
+            started_at,
+        }));
     }
     out
 }
 
 /// Returns the grace period of a terminal pod. Evicted pods get none, since they keep filling the disk.
 fn terminal_grace(pod: &Pod, terminal: &Terminal) -> SignedDuration {
-    if terminal.reason.as_deref() == Some(EVICTED) { SignedDuration::ZERO } else { grace(pod) }
+    if terminal.reason.as_deref() == Some(EVICTED) { SignedDuration::ZERO } else { grace_period(pod) }
 }
 
 /// Fails a rejected or evicted pod, with an event.
 fn reject_or_evict(pod: &Pod, state: &PodState, plan: &mut Plan) -> Option<Terminal> {
     // A pod that is already running is not re-admitted.
-    let refuse = || admission::rejection(pod, &state.sysctls).or_else(|| state.rejection.clone());
-    let refused = if state.sandbox == Step::Done { None } else { refuse() };
-    let (reason, message) = match (refused, &state.eviction) {
-        (Some(refused), _) => refused,
+    let find_rejection = || admission::rejection(pod, &state.sysctls).or_else(|| state.rejection.clone());
+    let rejection = if state.sandbox == Step::Done { None } else { find_rejection() };
+    let (reason, message) = match (rejection, &state.eviction) {
+        (Some(rejection), _) => rejection,
         (None, Some(message)) => (EVICTED, message.clone()),
         (None, None) => return None,
     };
@@ -226,21 +233,22 @@ fn terminal_state(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) 
         return None;
     }
     let members = pod_containers(pod);
-    let over = |member: &&PodContainer<'_>| {
+    let final_exit = |member: &&PodContainer<'_>| {
         let view = state.view(member.name());
         view.exit().filter(|exit| !view.replacing && !view.restarts(pod, **member, exit)).cloned()
     };
     let failed = Terminal { phase: Phase::Failed, reason: None, message: None };
-    let init_failed = members.iter().filter(|m| m.role == Role::Init).filter_map(|m| over(&m)).any(|e| e.code != 0);
+    let init_failed =
+        members.iter().filter(|m| m.role == Role::Init).filter_map(|m| final_exit(&m)).any(|e| e.code != 0);
     if init_failed {
         return Some(failed);
     }
     let mains: Vec<_> = members.iter().filter(|m| m.role == Role::Main).collect();
-    let ends: Vec<_> = mains.iter().filter_map(over).collect();
-    if mains.is_empty() || ends.len() < mains.len() {
+    let exits: Vec<_> = mains.iter().filter_map(final_exit).collect();
+    if mains.is_empty() || exits.len() < mains.len() {
         return None;
     }
-    let succeeded = ends.iter().all(|exit| exit.code == 0);
+    let succeeded = exits.iter().all(|exit| exit.code == 0);
     Some(if succeeded { Terminal { phase: Phase::Succeeded, ..failed } } else { failed })
 }
 
@@ -251,19 +259,20 @@ fn run(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     if let Some(change) = change {
         plan.step(&state.resize, now, Action::Resize(change));
     }
-    let mut open = true;
-    let again = state.sandbox == Step::Done && state.restarting_all(pod);
-    if again {
+    let mut predecessors_done = true;
+    let is_restarting_all = state.sandbox == Step::Done && state.restarting_all(pod);
+    if is_restarting_all {
         restart_all(pod, state, now, plan);
     }
-    for member in pod_containers(pod).into_iter().filter(|member| !again || member.role == Role::Ephemeral) {
+    for member in pod_containers(pod).into_iter().filter(|member| !is_restarting_all || member.role == Role::Ephemeral)
+    {
         // Init containers run in order, but a crashed sidecar restarts even while later ones wait.
         let view = state.view(member.name());
         let done = init_done(member, &view) && !blocks_later_containers(member, &view);
-        if open || member.role == Role::Ephemeral || !matches!(view.now, ContainerNow::Absent) {
+        if predecessors_done || member.role == Role::Ephemeral || !matches!(view.run_state, ContainerRunState::Absent) {
             advance(pod, state, member, &view, now, plan);
         }
-        open &= done;
+        predecessors_done &= done;
     }
 }
 
@@ -271,12 +280,12 @@ fn run(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
 /// application. A container that cannot start blocks nothing.
 fn blocks_later_containers(member: PodContainer<'_>, view: &ContainerView) -> bool {
     let has_hook = member.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
-    let is_coming = match view.start {
+    let is_starting = match view.start {
         Step::Idle => view.image.failure().is_none() && view.exit().is_none(),
         Step::InProgress { .. } => true,
         Step::Done | Step::Failed(_) => false,
     };
-    member.role == Role::Main && has_hook && is_coming
+    member.role == Role::Main && has_hook && is_starting
 }
 
 /// Kills running containers without hooks for `RestartAllContainers`. Ephemeral containers keep running.
@@ -284,19 +293,19 @@ fn restart_all(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     let members = pod_containers(pod).into_iter().filter(|member| member.role != Role::Ephemeral);
     let views: Vec<_> = members.map(|member| (member, state.view(member.name()))).collect();
     let causes = || views.iter().filter(|(member, view)| restarts_all(*member, view));
-    let ended = causes().filter_map(|(_, view)| Some(view.exit()?.finished_at)).min().unwrap_or(now).min(now);
+    let first_exit_at = causes().filter_map(|(_, view)| Some(view.exit()?.finished_at)).min().unwrap_or(now).min(now);
     for (member, view) in views.iter().filter(|(_, view)| view.running()) {
         let message = format!("Container {} is restarted with all containers of its pod", member.name());
-        stop_one(*member, view, now, ended, &message, plan);
+        stop_container(*member, view, now, first_exit_at, &message, plan);
     }
     if views.iter().any(|(_, view)| view.alive()) {
         return;
     }
-    let mut waits = false;
+    let mut is_backing_off = false;
     for (member, view) in causes() {
-        waits |= backs_off(pod, *member, view, now, plan);
+        is_backing_off |= backs_off(pod, *member, view, now, plan);
     }
-    if !waits {
+    if !is_backing_off {
         plan.actions.push(Action::RestartAll);
     }
 }
@@ -309,7 +318,7 @@ fn backs_off(pod: &Pod, member: PodContainer<'_>, view: &ContainerView, now: Tim
     if !view.backoff.announced {
         let container = member.name().to_owned();
         plan.actions.push(Action::AnnounceBackoff { container: container.clone() });
-        let message = format!("Back-off restarting failed container {container} in pod {}", title(pod));
+        let message = format!("Back-off restarting failed container {container} in pod {}", format_pod(pod));
         plan.actions.push(Action::Record { container: Some(container), note: EventNote::warning("BackOff", message) });
     }
     true
@@ -324,25 +333,32 @@ fn advance(
     now: Timestamp,
     plan: &mut Plan,
 ) {
-    match &view.now {
-        ContainerNow::Running { .. } => {
+    match &view.run_state {
+        ContainerRunState::Running { .. } => {
             let changed =
                 view.image_name.is_some() && view.image_name != member.spec.image && member.role != Role::Init;
             if let Some(request) = &view.kill {
-                let grace = request.grace_seconds.map_or_else(|| grace(pod), period);
-                stop_one(member, view, now, now + grace, &request.message, plan);
-            } else if changed || view.replacing || resize::restarts(pod, member, view) {
+                let grace = request.grace_seconds.map_or_else(|| grace_period(pod), grace_duration);
+                stop_container(member, view, now, now + grace, &request.message, plan);
+            } else if changed || view.replacing || resize::requires_restart(pod, member, view) {
                 let message = if changed { "definition changed, will be restarted" } else { "resize requires restart" };
-                stop_one(member, view, now, now + grace(pod), &format!("Container {} {message}", member.name()), plan);
+                stop_container(
+                    member,
+                    view,
+                    now,
+                    now + grace_period(pod),
+                    &format!("Container {} {message}", member.name()),
+                    plan,
+                );
             } else if view.start == Step::Idle {
                 plan.actions.push(Action::PostStart { container: member.name().to_owned() });
             }
         }
         // An ephemeral container that already ran in a lost sandbox.
-        ContainerNow::Absent if member.role == Role::Ephemeral && view.last.is_some() => {}
-        ContainerNow::Absent => launch(state, member, view, view.attempt, now, plan),
-        ContainerNow::Exited(exit) if view.replacing => launch(state, member, view, exit.attempt + 1, now, plan),
-        ContainerNow::Exited(exit) => {
+        ContainerRunState::Absent if member.role == Role::Ephemeral && view.last.is_some() => {}
+        ContainerRunState::Absent => launch(state, member, view, view.attempt, now, plan),
+        ContainerRunState::Exited(exit) if view.replacing => launch(state, member, view, exit.attempt + 1, now, plan),
+        ContainerRunState::Exited(exit) => {
             if view.restarts(pod, member, exit) && !backs_off(pod, member, view, now, plan) {
                 launch(state, member, view, exit.attempt + 1, now, plan);
             }
@@ -351,7 +367,7 @@ fn advance(
 }
 
 /// `name_namespace(uid)`, as messages name a pod.
-pub fn title(pod: &Pod) -> String {
+pub fn format_pod(pod: &Pod) -> String {
     let meta = &pod.metadata;
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     format!("{}_{}({})", text(&meta.name), text(&meta.namespace), text(&meta.uid))
@@ -382,23 +398,27 @@ fn launch(
             return plan.actions.push(Action::PullImage { container });
         }
         ImageStep::Failed(failure) => {
-            let shown = failure.at + SHOW_PULL_ERROR;
-            return plan.wake_at(if now < shown { shown.min(failure.retry_at) } else { failure.retry_at });
+            let display_until = failure.at + PULL_ERROR_DISPLAY_TIME;
+            return plan.wake_at(if now < display_until {
+                display_until.min(failure.retry_at)
+            } else {
+                failure.retry_at
+            });
         }
     }
     // A container's cgroup cannot exceed the pod's, so wait for the resize.
     let resizes = plan.actions.iter().any(|action| matches!(action, Action::Resize(_)));
-    let is_free = !resizes && !matches!(state.resize, Step::InProgress { .. });
-    if is_free && state.sandbox == Step::Done && state.volumes == Step::Done {
-        let again = matches!(view.now, ContainerNow::Exited(_));
+    let no_resize_pending = !resizes && !matches!(state.resize, Step::InProgress { .. });
+    if no_resize_pending && state.sandbox == Step::Done && state.volumes == Step::Done {
+        let is_restart = matches!(view.run_state, ContainerRunState::Exited(_));
         // Restart with up-to-date volumes, in case the configuration was fixed.
-        if again && state.refreshing {
+        if is_restart && state.refreshing {
             return;
         }
-        if again && state.volumes_stale(now) {
+        if is_restart && state.volumes_stale(now) {
             return plan.refresh();
         }
-        if again && !matches!(view.start, Step::Failed(_) | Step::InProgress { .. }) {
+        if is_restart && !matches!(view.start, Step::Failed(_) | Step::InProgress { .. }) {
             plan.actions.push(Action::StartContainer { container, attempt });
         } else {
             plan.step(&view.start, now, Action::StartContainer { container, attempt });
@@ -407,7 +427,7 @@ fn launch(
 }
 
 /// Plans the next step in stopping a running container.
-fn stop_one(
+fn stop_container(
     member: PodContainer<'_>,
     view: &ContainerView,
     now: Timestamp,
@@ -453,25 +473,25 @@ fn has_pre_stop(member: PodContainer<'_>) -> bool {
 fn stop_all(pod: &Pod, state: &PodState, now: Timestamp, deadline: Timestamp, plan: &mut Plan) {
     let members = pod_containers(pod);
     let running = |member: &&PodContainer<'_>| state.view(member.name()).running();
-    let mut go = |member: &PodContainer<'_>, deadline: Timestamp| {
+    let mut stop = |member: &PodContainer<'_>, deadline: Timestamp| {
         let message = format!("Stopping container {}", member.name());
-        stop_one(*member, &state.view(member.name()), now, deadline, &message, plan);
+        stop_container(*member, &state.view(member.name()), now, deadline, &message, plan);
     };
     let others: Vec<_> = members.iter().filter(|m| m.role != Role::Sidecar).filter(running).collect();
     let mut sidecars = members.iter().rev().filter(|m| m.role == Role::Sidecar).filter(running);
     if others.is_empty() {
-        let ends = members.iter().filter_map(|m| Some(state.view(m.name()).exit()?.finished_at));
-        let earliest = ends.max().map_or(deadline, |last| last.min(now) + MIN_GRACE);
-        sidecars.next().into_iter().for_each(|member| go(member, deadline.max(earliest)));
+        let exits = members.iter().filter_map(|m| Some(state.view(m.name()).exit()?.finished_at));
+        let earliest = exits.max().map_or(deadline, |last| last.min(now) + MIN_GRACE);
+        sidecars.next().into_iter().for_each(|member| stop(member, deadline.max(earliest)));
     } else {
-        others.into_iter().for_each(|member| go(member, deadline));
+        others.into_iter().for_each(|member| stop(member, deadline));
     }
-    let is_unwarned =
+    let needs_pre_stop =
         |member: &&PodContainer<'_>| has_pre_stop(**member) && state.view(member.name()).stopping.is_none();
-    sidecars.filter(is_unwarned).filter(|_| now < deadline).for_each(|member| go(member, deadline));
+    sidecars.filter(needs_pre_stop).filter(|_| now < deadline).for_each(|member| stop(member, deadline));
     // Wait for in-progress creation so that it can be removed completely; its outcome wakes the worker.
     let busy = |step: &Step| matches!(step, Step::InProgress { .. });
-    if state.anything_alive() || busy(&state.sandbox) || busy(&state.volumes) {
+    if state.any_container_alive() || busy(&state.sandbox) || busy(&state.volumes) {
         return;
     }
     plan.stopped = true;

@@ -46,13 +46,14 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
     let ImageRequest { container, image, policy } = request;
     let event = |note| context.events.pod(pod, container, note);
     let found = if policy == PullPolicy::Always { None } else { context.runtime.image(image) };
-    let is_open = found.as_ref().is_some_and(|found| found.access == Access::Public || has_run(pod, container, found));
-    let (secrets, missing) = if is_open || found.is_none() && policy == PullPolicy::Never {
+    let needs_no_credentials =
+        found.as_ref().is_some_and(|found| found.access == Access::Public || has_run(pod, container, found));
+    let (secrets, missing) = if needs_no_credentials || found.is_none() && policy == PullPolicy::Never {
         Default::default()
     } else {
         references::pull_secrets(&context.client, pod, image).await
     };
-    if let Some(found) = found.filter(|found| is_open || found.access.allows(&secrets)) {
+    if let Some(found) = found.filter(|found| needs_no_credentials || found.access.allows(&secrets)) {
         let message = format!("Container image {image:?} already present on machine and can be accessed by the pod");
         event(EventNote::normal("Pulled", message));
         return Ok(found);
@@ -75,7 +76,7 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
     let result = try_secrets(secrets, |secret| pull_with_progress(context, pod, request, secret)).await;
     match &result {
         Ok(found) => {
-            let took = seconds(started.elapsed());
+            let took = format_duration(started.elapsed());
             let message = format!(
                 "Successfully pulled image {image:?} in {took} ({took} including waiting). Image size: {} bytes.",
                 found.size
@@ -106,9 +107,9 @@ pub async fn runnable(context: &Context, pod: &Pod, request: ImageRequest<'_>) -
 /// fetched.
 fn has_run(pod: &Pod, container: Option<&str>, image: &Image) -> bool {
     let Some(status) = &pod.status else { return false };
-    let all = [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
-    let mut all = all.into_iter().flatten().flatten();
-    all.any(|reported| Some(reported.name.as_str()) == container && reported.image_id == image.repo_digest())
+    let statuses = [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
+    let mut statuses = statuses.into_iter().flatten().flatten();
+    statuses.any(|reported| Some(reported.name.as_str()) == container && reported.image_id == image.repo_digest())
 }
 
 /// Tries each secret in turn while access is denied.
@@ -137,14 +138,14 @@ async fn pull_with_progress(
     let ImageRequest { container, image, policy } = request;
     let started = tokio::time::Instant::now();
     let mut pulling = context.runtime.pull(image, secret, policy);
-    let mut pause = PROGRESS_INTERVAL_MIN;
+    let mut interval = PROGRESS_INTERVAL_MIN;
     loop {
-        match tokio::time::timeout(pause, &mut pulling).await {
+        match tokio::time::timeout(interval, &mut pulling).await {
             Ok(result) => return result,
             Err(_) => {
-                let message = still_pulling(image, started.elapsed(), context.runtime.pull_progress(image));
+                let message = progress_message(image, started.elapsed(), context.runtime.pull_progress(image));
                 context.events.pod(pod, container, EventNote::normal("Pulling", message));
-                pause = (pause * 2).min(PROGRESS_INTERVAL_MAX);
+                interval = (interval * 2).min(PROGRESS_INTERVAL_MAX);
             }
         }
     }
@@ -155,30 +156,31 @@ pub async fn volumes(
     context: &Context,
     pod: &Pod,
     dir: &Path,
-    mut stops: watch::Receiver<bool>,
+    mut terminating: watch::Receiver<bool>,
 ) -> Result<(), VolumeError> {
     let pod_uid = pod.metadata.uid.as_deref().unwrap_or_default();
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         let Some(source) = &volume.image else { continue };
         let failed = |reason: String| VolumeError::set_up(&volume.name, reason);
-        let at = volumes::volume_dir(dir, &volume.name)?;
-        if mounts::is_mounted(&at) {
+        let mount_dir = volumes::volume_dir(dir, &volume.name)?;
+        if mounts::is_mounted(&mount_dir) {
             continue;
         }
         let request = ImageRequest::new(None, source.reference.as_deref(), source.pull_policy.as_deref());
         let image = tokio::select! {
             image = image(context, pod, request) => image.map_err(|error| failed(with_causes(&error)))?,
-            _ = stops.wait_for(|stops| *stops) => return Err(failed("the pod is terminating".to_owned())),
+            _ = terminating.wait_for(|terminating| *terminating) => return Err(failed("the pod is terminating".to_owned())),
         };
-        let by = format!("{}/{}", object::namespace(pod), object::name(pod));
-        let mount = ImageMount { pod_uid, by: &by, volume: &volume.name, image: &image, at: &at };
+        let pod_name = format!("{}/{}", object::namespace(pod), object::name(pod));
+        let mount =
+            ImageMount { pod_uid, pod_name: &pod_name, volume: &volume.name, image: &image, target: &mount_dir };
         context.runtime.mount_image(mount).await.map_err(|error| failed(with_causes(&error)))?;
     }
     Ok(())
 }
 
 /// Formats a duration like Go: `850ms`, `1.204s`, `2m3.5s`.
-fn seconds(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     let millis = time.as_millis();
     let fraction = |millis: u128| {
         let text = format!("{}.{:03}", millis / 1000, millis % 1000);
@@ -192,13 +194,13 @@ fn seconds(time: Duration) -> String {
 }
 
 /// Returns the progress event of a slow pull.
-fn still_pulling(image: &str, time: Duration, progress: Option<Progress>) -> String {
-    let after = seconds(Duration::from_secs(time.as_secs()));
+fn progress_message(image: &str, time: Duration, progress: Option<Progress>) -> String {
+    let elapsed = format_duration(Duration::from_secs(time.as_secs()));
     match progress {
         Some(Progress { done, total }) if total > 0 => {
-            format!("Pulling image {image:?}: {done} of {total} bytes ({}%) after {after}", done * 100 / total)
+            format!("Pulling image {image:?}: {done} of {total} bytes ({}%) after {elapsed}", done * 100 / total)
         }
-        _ => format!("Pulling image {image:?}: waiting for the registry's response for {after}"),
+        _ => format!("Pulling image {image:?}: waiting for the registry's response for {elapsed}"),
     }
 }
 
@@ -210,12 +212,12 @@ mod tests {
     #[tokio::test]
     async fn tries_next_secret_when_denied() {
         let denied = Err(ImageError::Denied { image: "x".to_owned(), message: "not found".to_owned() });
-        let away = Err(ImageError::Pull { image: "x".to_owned(), message: "cannot be reached".to_owned() });
+        let unreachable = Err(ImageError::Pull { image: "x".to_owned(), message: "cannot be reached".to_owned() });
         for (secrets, results, attempts) in [
             (0, vec![denied.clone()], 1),
             (2, vec![Ok(())], 1),
             (3, vec![denied.clone(), Ok(())], 2),
-            (3, vec![away.clone()], 1),
+            (3, vec![unreachable.clone()], 1),
             (2, vec![denied.clone(), denied], 2),
         ] {
             let secret = |n: u32| PullSecret { uid: n.to_string(), auth: Auth::Bearer(n.to_string()) };
@@ -233,18 +235,18 @@ mod tests {
 
     #[test]
     fn formats_progress_events() {
-        for (millis, want) in
+        for (millis, expected) in
             [(0, "0ms"), (850, "850ms"), (1200, "1.2s"), (3000, "3s"), (59_999, "59.999s"), (123_500, "2m3.5s")]
         {
-            assert_eq!(seconds(Duration::from_millis(millis)), want);
+            assert_eq!(format_duration(Duration::from_millis(millis)), expected);
         }
         let progress = |done, total| Some(Progress { done, total });
-        for (progress, want) in [
+        for (progress, expected) in [
             (progress(30, 40), "Pulling image \"x\": 30 of 40 bytes (75%) after 1m10s"),
             (progress(0, 0), "Pulling image \"x\": waiting for the registry's response for 1m10s"),
             (None, "Pulling image \"x\": waiting for the registry's response for 1m10s"),
         ] {
-            assert_eq!(still_pulling("x", Duration::from_millis(70_400), progress), want);
+            assert_eq!(progress_message("x", Duration::from_millis(70_400), progress), expected);
         }
     }
 }

@@ -11,26 +11,26 @@ use crate::image::{Auth, PullSecret, Reference};
 /// Returns the matching credentials from Docker config files, given with their Secret UIDs, most specific first. One
 /// registry may have several entries for different paths.
 pub fn for_image(files: &[(String, Vec<u8>)], image: &Reference) -> Vec<PullSecret> {
-    let of = |(uid, file): &(String, Vec<u8>)| {
+    let matching_secrets = |(uid, file): &(String, Vec<u8>)| {
         let uid = uid.clone();
         entries(file, image).into_iter().map(move |(length, auth)| (length, PullSecret { uid: uid.clone(), auth }))
     };
-    let mut found: Vec<(usize, PullSecret)> = files.iter().flat_map(of).collect();
+    let mut found: Vec<(usize, PullSecret)> = files.iter().flat_map(matching_secrets).collect();
     found.sort_by_key(|(length, _)| Reverse(*length));
-    let mut all: Vec<PullSecret> = Vec::new();
+    let mut secrets: Vec<PullSecret> = Vec::new();
     for (_, secret) in found {
-        if !all.iter().any(|other| other.auth == secret.auth) {
-            all.push(secret);
+        if !secrets.iter().any(|other| other.auth == secret.auth) {
+            secrets.push(secret);
         }
     }
-    all
+    secrets
 }
 
 fn entries(file: &[u8], image: &Reference) -> Vec<(usize, Auth)> {
     let file: Value = serde_json::from_slice(file).unwrap_or_default();
     let auths = file.as_object().into_iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case("auths"));
-    let all = auths.map_or(&file, |(_, auths)| auths).as_object().into_iter().flatten();
-    all.filter_map(|(key, entry)| Some((match_length(key, image)?, auth(entry)?))).collect()
+    let registries = auths.map_or(&file, |(_, auths)| auths).as_object().into_iter().flatten();
+    registries.filter_map(|(key, entry)| Some((match_length(key, image)?, auth(entry)?))).collect()
 }
 
 /// Returns the length of the repository prefix that a key matches, or `None` if it does not match.
@@ -42,16 +42,16 @@ fn match_length(key: &str, image: &Reference) -> Option<usize> {
     let mut parts = path.split('/').filter(|part| !part.is_empty()).peekable();
     parts.next_if(|part| matches!(*part, "v1" | "v2"));
     let path = parts.collect::<Vec<_>>().join("/");
-    (is_host(host, &image.registry) && image.repository.starts_with(&path)).then_some(path.len())
+    (host_matches(host, &image.registry) && image.repository.starts_with(&path)).then_some(path.len())
 }
 
 /// Matches a host against a pattern such as `*.azurecr.io`.
-fn is_host(pattern: &str, host: &str) -> bool {
-    let is = |(pattern, part): (&str, &str)| match pattern.split_once('*') {
+fn host_matches(pattern: &str, host: &str) -> bool {
+    let label_matches = |(pattern, part): (&str, &str)| match pattern.split_once('*') {
         Some((start, end)) => part.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
         None => pattern == part,
     };
-    pattern.split('.').count() == host.split('.').count() && pattern.split('.').zip(host.split('.')).all(is)
+    pattern.split('.').count() == host.split('.').count() && pattern.split('.').zip(host.split('.')).all(label_matches)
 }
 
 fn auth(entry: &Value) -> Option<Auth> {
@@ -67,12 +67,12 @@ fn auth(entry: &Value) -> Option<Auth> {
     if let Some(token) = text("identitytoken") {
         return Some(Auth::Identity(token));
     }
-    let Some(both) = text("auth") else {
+    let Some(encoded) = text("auth") else {
         return Some(Auth::Basic { username: text("username")?, password: text("password")? });
     };
     // Some tools omit base64 padding.
-    let plain = String::from_utf8(STANDARD_NO_PAD.decode(both.trim().trim_end_matches('=')).ok()?).ok()?;
-    let (username, password) = plain.split_once(':')?;
+    let decoded = String::from_utf8(STANDARD_NO_PAD.decode(encoded.trim().trim_end_matches('=')).ok()?).ok()?;
+    let (username, password) = decoded.split_once(':')?;
     Some(Auth::Basic { username: username.to_owned(), password: password.to_owned() })
 }
 
@@ -115,11 +115,11 @@ mod tests {
             ("a.b.azurecr.io/x", &[]),
         ] {
             let found = for_image(&files, &Reference::parse(image).expect("a name"));
-            let shown = found.iter().map(|secret| match &secret.auth {
+            let credentials = found.iter().map(|secret| match &secret.auth {
                 Auth::Basic { username, password } => format!("{username} {password}"),
                 Auth::Bearer(token) | Auth::Identity(token) => token.clone(),
             });
-            assert_eq!(shown.collect::<Vec<_>>(), expected, "{image}");
+            assert_eq!(credentials.collect::<Vec<_>>(), expected, "{image}");
         }
     }
 

@@ -47,67 +47,67 @@ pub async fn sources(
     pod: &Pod,
     services: Vec<Arc<Service>>,
     node: NodeView,
-    held: &mut CachedCredentials,
+    credentials: &mut CachedCredentials,
 ) -> Result<Sources, client::Error> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let wanted = payload::references(pod);
-    let mut maps: BTreeSet<String> = wanted.config_maps.into_iter().collect();
-    let mut secrets: BTreeSet<String> = wanted.secrets.into_iter().collect();
+    let referenced = payload::references(pod);
+    let mut maps: BTreeSet<String> = referenced.config_maps.into_iter().collect();
+    let mut secrets: BTreeSet<String> = referenced.secrets.into_iter().collect();
     for container in pod.spec.iter().flat_map(containers) {
-        let (more_maps, more_secrets) = env::references(container);
-        maps.extend(more_maps);
-        secrets.extend(more_secrets);
+        let (env_maps, env_secrets) = env::references(container);
+        maps.extend(env_maps);
+        secrets.extend(env_secrets);
     }
     let (config_maps, secrets) =
         tokio::try_join!(get_all::<ConfigMap>(client, namespace, maps), get_all::<Secret>(client, namespace, secrets))?;
     let now = Timestamp::now();
-    for key in wanted.tokens {
-        if held.tokens.get(&key).is_none_or(|(_, renew)| *renew <= now)
+    for key in referenced.tokens {
+        if credentials.tokens.get(&key).is_none_or(|(_, refresh_at)| *refresh_at <= now)
             && let Some(token) = token(client, pod, &key).await?
         {
             // Refresh at 80% of the TTL, since clients reread the file only periodically.
-            let renew = now + SignedDuration::from_secs(key.expiration_seconds * 4 / 5);
-            held.tokens.insert(key, (token, renew));
+            let refresh_at = now + SignedDuration::from_secs(key.expiration_seconds * 4 / 5);
+            credentials.tokens.insert(key, (token, refresh_at));
         }
     }
-    let tokens = held.tokens.iter().map(|(key, (token, _))| (key.clone(), token.clone())).collect();
-    let claimed = claimed(client, pod, namespace).await?;
+    let tokens = credentials.tokens.iter().map(|(key, (token, _))| (key.clone(), token.clone())).collect();
+    let claimed = resolve_claims(client, pod, namespace).await?;
     let bundles = certificates::bundles(client, pod).await?;
     let name = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
-    held.certificates = certificates::certificates(client, pod, name, &held.certificates).await;
-    let certificates = held.certificates.clone();
+    credentials.certificates = certificates::certificates(client, pod, name, &credentials.certificates).await;
+    let certificates = credentials.certificates.clone();
     // Each container reads its own when it starts.
     let files = HashMap::new();
-    let memory = pod.spec.as_ref().map(spec::pod_cgroup).and_then(|whole| whole.memory_limit);
+    let memory = pod.spec.as_ref().map(spec::pod_cgroup).and_then(|cgroup| cgroup.memory_limit);
     Ok(Sources { config_maps, secrets, services, tokens, bundles, certificates, files, claimed, memory, node })
 }
 
-/// The Services for a pod's service variables: the cluster's or, until those are listed, the ones in `known`. None if
+/// The Services for a pod's service variables: the cluster's or, until those are listed, the ones in `cached`. None if
 /// there are neither.
-pub async fn services(cache: &Cache<Service>, known: &Sources) -> Option<Vec<Arc<Service>>> {
-    if cache.revision() == 0 && !known.services.is_empty() {
-        return Some(known.services.clone());
+pub async fn services(cache: &Cache<Service>, cached: &Sources) -> Option<Vec<Arc<Service>>> {
+    if cache.revision() == 0 && !cached.services.is_empty() {
+        return Some(cached.services.clone());
     }
     tokio::time::timeout(SERVICES_TIMEOUT, cache.synced()).await.ok().map(|()| cache.list())
 }
 
 /// Resolves a pod's PVCs to their PersistentVolumes.
-async fn claimed(
+async fn resolve_claims(
     client: &Client,
     pod: &Pod,
     namespace: &str,
 ) -> Result<HashMap<String, Result<BoundClaim, String>>, client::Error> {
     let volumes = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let names = volumes().filter_map(|volume| claim_of(pod, volume)).collect();
-    let made: Vec<String> =
+    let ephemeral_claims: Vec<String> =
         volumes().filter(|volume| volume.ephemeral.is_some()).filter_map(|volume| claim_of(pod, volume)).collect();
     let claims = get_all::<PersistentVolumeClaim>(client, namespace, names).await?;
-    let all = claims.into_iter().map(|(name, claim)| (made.contains(&name), name, claim));
-    let all = all.map(|(is_made, name, claim)| async move {
+    let lookups = claims.into_iter().map(|(name, claim)| (ephemeral_claims.contains(&name), name, claim));
+    let lookups = lookups.map(|(is_ephemeral, name, claim)| async move {
         let Some(claim) = claim else {
             return Ok((name.clone(), Err(format!("persistentvolumeclaim {name:?} not found"))));
         };
-        if is_made && object::controller(&*claim).map(|owner| owner.uid.as_str()) != Some(object::uid(pod)) {
+        if is_ephemeral && object::controller(&*claim).map(|owner| owner.uid.as_str()) != Some(object::uid(pod)) {
             return Ok((name.clone(), Err(format!("persistentvolumeclaim {name:?} was not created for this pod"))));
         }
         let Some(volume) = volume_name(&claim).filter(|_| is_bound(&claim)) else {
@@ -120,7 +120,7 @@ async fn claimed(
         };
         Ok((name, found))
     });
-    Ok(try_join_all(all).await?.into_iter().collect())
+    Ok(try_join_all(lookups).await?.into_iter().collect())
 }
 
 async fn get_all<K: Object>(
@@ -128,14 +128,14 @@ async fn get_all<K: Object>(
     namespace: &str,
     names: BTreeSet<String>,
 ) -> Result<HashMap<String, Option<Arc<K>>>, client::Error> {
-    let all = names.into_iter().map(|name| async move {
+    let lookups = names.into_iter().map(|name| async move {
         match client.get::<K>(namespace, &name).await {
             Ok(object) => Ok((name, Some(Arc::new(object)))),
             Err(error) if error.is_not_found() => Ok((name, None)),
             Err(error) => Err(error),
         }
     });
-    Ok(try_join_all(all).await?.into_iter().collect())
+    Ok(try_join_all(lookups).await?.into_iter().collect())
 }
 
 /// RuntimeClass handlers that map to the built-in runtime.
@@ -164,16 +164,16 @@ pub async fn pull_secrets(client: &Client, pod: &Pod, image: &str) -> (Vec<PullS
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let Ok(image) = Reference::parse(image) else { return Default::default() };
     let (mut files, mut missing) = (Vec::new(), Vec::new());
-    for wanted in pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten()) {
-        match client.get::<Secret>(namespace, &wanted.name).await {
+    for secret_ref in pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten()) {
+        match client.get::<Secret>(namespace, &secret_ref.name).await {
             Ok(secret) => {
                 let uid = object::uid(&secret).to_owned();
                 let mut data = secret.data.unwrap_or_default();
                 let file = data.remove(".dockerconfigjson").or_else(|| data.remove(".dockercfg"));
                 files.extend(file.map(|file| (uid, file.0)));
             }
-            Err(error) if error.is_not_found() => missing.push(wanted.name.clone()),
-            Err(error) => tracing::debug!(secret = wanted.name, %error, "failed to get image pull secret"),
+            Err(error) if error.is_not_found() => missing.push(secret_ref.name.clone()),
+            Err(error) => tracing::debug!(secret = secret_ref.name, %error, "failed to get image pull secret"),
         }
     }
     (pull_secrets::for_image(&files, &image), missing)

@@ -18,7 +18,7 @@ use shared::resources;
 use super::{
     allocation::{DEFERRED, PENDING},
     containers::{PodContainer, Role, pod_containers},
-    spec::{self, effective, same_resources},
+    spec::{self, effective_resources, same_resources},
     state::{ContainerView, PodState},
 };
 use crate::{host::cgroup::Usage, runtime::Resources, util::pod_object::is_terminal};
@@ -48,16 +48,17 @@ pub struct ContainerResize {
 
 /// Returns the change to apply now, if any.
 pub fn change(pod: &Pod, state: &PodState) -> Option<PodResize> {
-    let (of_pod, had) = (pod.spec.as_ref()?, state.cgroup.as_ref()?);
-    let mut change = PodResize { pod: spec::pod_cgroup(of_pod), ..PodResize::default() };
+    let (pod_spec, current_cgroup) = (pod.spec.as_ref()?, state.cgroup.as_ref()?);
+    let mut change = PodResize { pod: spec::pod_cgroup(pod_spec), ..PodResize::default() };
     for member in pod_containers(pod) {
         let view = state.view(member.name());
-        if restarts(pod, member, &view) {
+        if requires_restart(pod, member, &view) {
             // Keep the old limits until it has restarted.
-            change.pod = larger(had, &change.pod);
+            change.pod = larger(current_cgroup, &change.pod);
         } else if is_resized(pod, member, &view) {
             let container = member.name().to_owned();
-            let (limits, resources) = (spec::container_cgroup(of_pod, member.spec), effective(of_pod, member.spec));
+            let (limits, resources) =
+                (spec::container_cgroup(pod_spec, member.spec), effective_resources(pod_spec, member.spec));
             let before =
                 view.applied.as_ref().and_then(|current| current.limits.as_ref()?.get("memory")).map(quantity::units);
             let limit = lowered(before, limits.memory_limit);
@@ -65,8 +66,10 @@ pub fn change(pod: &Pod, state: &PodState) -> Option<PodResize> {
             change.containers.push(ContainerResize { container, attempt: view.attempt, limits, resources });
         }
     }
-    change.lowered_memory.extend(lowered(had.memory_limit, change.pod.memory_limit).map(|limit| (None, limit)));
-    (!change.containers.is_empty() || change.pod != *had).then_some(change)
+    change
+        .lowered_memory
+        .extend(lowered(current_cgroup.memory_limit, change.pod.memory_limit).map(|limit| (None, limit)));
+    (!change.containers.is_empty() || change.pod != *current_cgroup).then_some(change)
 }
 
 /// Whether a resize is in progress.
@@ -77,85 +80,87 @@ pub fn is_in_progress(pod: &Pod, state: &PodState) -> bool {
 
 /// Whether a running container's resources differ from its allocation.
 fn is_resized(pod: &Pod, member: PodContainer<'_>, view: &ContainerView) -> bool {
-    let differs = |spec: &PodSpec| !same_resources(view.applied.as_ref(), Some(&effective(spec, member.spec)));
+    let differs =
+        |spec: &PodSpec| !same_resources(view.applied.as_ref(), Some(&effective_resources(spec, member.spec)));
     member.role != Role::Ephemeral && view.running() && pod.spec.as_ref().is_some_and(differs)
 }
 
 /// Whether the resize policy of a changed resource requires a restart.
-pub fn restarts(pod: &Pod, member: PodContainer<'_>, view: &ContainerView) -> bool {
+pub fn requires_restart(pod: &Pod, member: PodContainer<'_>, view: &ContainerView) -> bool {
     let Some(spec) = pod.spec.as_ref().filter(|_| is_resized(pod, member, view)) else { return false };
-    let (has, gets) = (view.applied.clone().unwrap_or_default(), effective(spec, member.spec));
-    let of = |current: &ResourceRequirements, name: &str| {
+    let (applied, desired) = (view.applied.clone().unwrap_or_default(), effective_resources(spec, member.spec));
+    let request_and_limit = |current: &ResourceRequirements, name: &str| {
         [&current.requests, &current.limits].map(|list| list.as_ref()?.get(name).map(resources::parse))
     };
     let mut policies = member.spec.resize_policy.iter().flatten();
     policies.any(|policy| {
         let name = &policy.resource_name;
-        policy.restart_policy == "RestartContainer" && of(&has, name) != of(&gets, name)
+        policy.restart_policy == "RestartContainer"
+            && request_and_limit(&applied, name) != request_and_limit(&desired, name)
     })
 }
 
 /// A limit that is lower than the one before, or new.
-fn lowered(before: Option<i64>, now: Option<i64>) -> Option<i64> {
-    now.filter(|now| before.is_none_or(|before| *now < before))
+fn lowered(before: Option<i64>, after: Option<i64>) -> Option<i64> {
+    after.filter(|after| before.is_none_or(|before| *after < before))
 }
 
 /// Returns the larger of each limit.
-fn larger(one: &Resources, other: &Resources) -> Resources {
+fn larger(left: &Resources, right: &Resources) -> Resources {
     // Unlimited is the largest.
-    fn max_limit<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
-        Some(one?.max(other?))
+    fn max_limit<T: Ord>(left: Option<T>, right: Option<T>) -> Option<T> {
+        Some(left?.max(right?))
     }
     Resources {
-        cpu_shares: max_limit(one.cpu_shares, other.cpu_shares),
-        cpu_quota: max_limit(one.cpu_quota, other.cpu_quota),
-        memory_limit: max_limit(one.memory_limit, other.memory_limit),
-        ..other.clone()
+        cpu_shares: max_limit(left.cpu_shares, right.cpu_shares),
+        cpu_quota: max_limit(left.cpu_quota, right.cpu_quota),
+        memory_limit: max_limit(left.memory_limit, right.memory_limit),
+        ..right.clone()
     }
 }
 
 /// Returns an error if a new memory limit is below current usage, which would cause an OOM kill.
 pub fn memory_conflict(change: &PodResize, used: &[(String, Usage)]) -> Option<String> {
-    let memory_conflict = |(whose, limit): &(Option<String>, i64)| {
-        let own = used.iter().filter(|(name, _)| whose.as_ref().is_none_or(|whose| whose == name));
-        let used: u64 = own.map(|(_, usage)| usage.memory).sum();
-        let whose = whose.as_ref().map_or("pod".to_owned(), |name| format!("container {name:?}"));
-        let is_free = i64::try_from(used).is_ok_and(|used| used < *limit);
-        (!is_free).then(|| format!("attempting to set {whose} memory limit ({limit}) below current usage ({used})"))
+    let memory_conflict = |(container, limit): &(Option<String>, i64)| {
+        let relevant = used.iter().filter(|(name, _)| container.as_ref().is_none_or(|container| container == name));
+        let used: u64 = relevant.map(|(_, usage)| usage.memory).sum();
+        let container = container.as_ref().map_or("pod".to_owned(), |name| format!("container {name:?}"));
+        let fits = i64::try_from(used).is_ok_and(|used| used < *limit);
+        (!fits).then(|| format!("attempting to set {container} memory limit ({limit}) below current usage ({used})"))
     };
-    let all: Vec<String> = change.lowered_memory.iter().filter_map(memory_conflict).collect();
-    (!all.is_empty()).then(|| format!("cannot decrease memory limits: {}", all.join(", ")))
+    let conflicts: Vec<String> = change.lowered_memory.iter().filter_map(memory_conflict).collect();
+    (!conflicts.is_empty()).then(|| format!("cannot decrease memory limits: {}", conflicts.join(", ")))
 }
 
 /// Returns the pod's total allocated resources, without overhead.
 pub fn allocated(spec: &PodSpec) -> ResourceRequirements {
     type Amounts = BTreeMap<String, quantity::Quantity>;
-    type Part = fn(&ResourceRequirements) -> Option<&BTreeMap<String, Quantity>>;
-    let read = |current: Option<&ResourceRequirements>, part: Part| -> Amounts {
-        let list = current.and_then(part).into_iter().flatten();
+    type ListSelector = fn(&ResourceRequirements) -> Option<&BTreeMap<String, Quantity>>;
+    let read = |current: Option<&ResourceRequirements>, select: ListSelector| -> Amounts {
+        let list = current.and_then(select).into_iter().flatten();
         list.map(|(name, amount)| (name.clone(), resources::parse(amount))).collect()
     };
-    let all = |part: Part| {
+    let total = |select: ListSelector| {
         let share = |container: &Container| ContainerAmounts {
-            amounts: read(container.resources.as_ref(), part),
+            amounts: read(container.resources.as_ref(), select),
             is_sidecar: is_sidecar(container.restart_policy.as_deref()),
         };
         let init = spec.init_containers.iter().flatten().map(share);
         let none = Amounts::new();
-        let mut all = pod_total(init, spec.containers.iter().map(share), &none, &none);
-        all.extend(read(spec.resources.as_ref(), part));
-        let all = all.into_iter().map(|(name, amount)| (name, Quantity(amount.to_string())));
-        Some(all.collect::<BTreeMap<_, _>>()).filter(|all| !all.is_empty())
+        let mut amounts = pod_total(init, spec.containers.iter().map(share), &none, &none);
+        amounts.extend(read(spec.resources.as_ref(), select));
+        let amounts = amounts.into_iter().map(|(name, amount)| (name, Quantity(amount.to_string())));
+        Some(amounts.collect::<BTreeMap<_, _>>()).filter(|amounts| !amounts.is_empty())
     };
     ResourceRequirements {
-        requests: all(|current| current.requests.as_ref()),
-        limits: all(|current| current.limits.as_ref()),
+        requests: total(|current| current.requests.as_ref()),
+        limits: total(|current| current.limits.as_ref()),
         ..ResourceRequirements::default()
     }
 }
 
 /// Returns a container's applied resources, keeping only the limits that its spec names.
-pub fn in_force(current: &ResourceRequirements, allocated: &ResourceRequirements) -> ResourceRequirements {
+pub fn reported_resources(current: &ResourceRequirements, allocated: &ResourceRequirements) -> ResourceRequirements {
     let mut out = current.clone();
     if let Some(limits) = &mut out.limits {
         limits.retain(|name, _| allocated.limits.as_ref().is_some_and(|named| named.contains_key(name)));
@@ -165,24 +170,26 @@ pub fn in_force(current: &ResourceRequirements, allocated: &ResourceRequirements
 }
 
 /// Returns the resize events for a status transition.
-pub fn notes(pod: &Pod, before: &PodStatus, now: &PodStatus) -> Vec<EventNote> {
+pub fn resize_events(pod: &Pod, before: &PodStatus, after: &PodStatus) -> Vec<EventNote> {
     let find = |status: &PodStatus, kind: &str| -> Option<PodCondition> {
         status.conditions.iter().flatten().find(|condition| condition.type_ == kind).cloned()
     };
     let detail = |condition: &PodCondition| condition.message.clone().unwrap_or_default();
     let mut notes = Vec::new();
-    let waited = find(before, PENDING).map(|condition| condition.observed_generation);
-    if let Some(waits) = find(now, PENDING).filter(|condition| waited != Some(condition.observed_generation)) {
-        let message = summary(pod, &format!("Pod resize {DEFERRED}"), &detail(&waits));
+    let deferred_generation = find(before, PENDING).map(|condition| condition.observed_generation);
+    if let Some(pending) =
+        find(after, PENDING).filter(|condition| deferred_generation != Some(condition.observed_generation))
+    {
+        let message = summary(pod, &format!("Pod resize {DEFERRED}"), &detail(&pending));
         notes.push(EventNote::warning("ResizeDeferred", message));
     }
     let has_failed = |condition: &PodCondition| condition.reason.as_deref() == Some(FAILED);
-    match (find(before, RESIZING), find(now, RESIZING)) {
+    match (find(before, RESIZING), find(after, RESIZING)) {
         (None, Some(_)) => notes.push(EventNote::normal("ResizeStarted", summary(pod, "Pod resize started", ""))),
-        (Some(before), Some(now)) if has_failed(&now) && !has_failed(&before) => {
-            notes.push(EventNote::warning("ResizeError", summary(pod, "Pod resize error", &detail(&now))));
+        (Some(before), Some(after)) if has_failed(&after) && !has_failed(&before) => {
+            notes.push(EventNote::warning("ResizeError", summary(pod, "Pod resize error", &detail(&after))));
         }
-        (Some(_), None) if !is_terminal(now) => {
+        (Some(_), None) if !is_terminal(after) => {
             notes.push(EventNote::normal("ResizeCompleted", summary(pod, "Pod resize completed", "")));
         }
         _ => {}
@@ -194,32 +201,32 @@ pub fn notes(pod: &Pod, before: &PodStatus, now: &PodStatus) -> Vec<EventNote> {
 fn summary(pod: &Pod, message: &str, error: &str) -> String {
     let show = |container: &Container| json!({"name": container.name, "resources": container.resources.clone().unwrap_or_default()});
     let spec = pod.spec.clone().unwrap_or_default();
-    let mut about = json!({"generation": pod.metadata.generation.unwrap_or_default()});
+    let mut details = json!({"generation": pod.metadata.generation.unwrap_or_default()});
     for (list, containers) in
         [("initContainers", spec.init_containers.unwrap_or_default()), ("containers", spec.containers)]
     {
         if !containers.is_empty() {
-            about[list] = containers.iter().map(show).collect::<Vec<Value>>().into();
+            details[list] = containers.iter().map(show).collect::<Vec<Value>>().into();
         }
     }
     if !error.is_empty() {
-        about["error"] = error.into();
+        details["error"] = error.into();
     }
-    format!("{message}: {about}")
+    format!("{message}: {details}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pod::state::ContainerNow;
+    use crate::pod::state::ContainerRunState;
 
-    fn pod(whole: Value, containers: &[(&str, Value)]) -> Pod {
+    fn pod(pod_resources: Value, containers: &[(&str, Value)]) -> Pod {
         let policy = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
         let container =
             |(name, resources): &(&str, Value)| json!({"name": name, "resources": resources, "resizePolicy": policy});
         let containers: Vec<Value> = containers.iter().map(container).collect();
         serde_json::from_value(
-            json!({"metadata": {"generation": 2}, "spec": {"resources": whole, "containers": containers}}),
+            json!({"metadata": {"generation": 2}, "spec": {"resources": pod_resources, "containers": containers}}),
         )
         .expect("a pod")
     }
@@ -230,8 +237,8 @@ mod tests {
         let mut pod_state = PodState { cgroup: Some(spec::pod_cgroup(spec)), ..PodState::default() };
         for container in &spec.containers {
             let view = pod_state.view_mut(&container.name);
-            view.now = ContainerNow::Running { id: "i".to_owned(), started_at: jiff::Timestamp::UNIX_EPOCH };
-            view.applied = Some(effective(spec, container));
+            view.run_state = ContainerRunState::Running { id: "i".to_owned(), started_at: jiff::Timestamp::UNIX_EPOCH };
+            view.applied = Some(effective_resources(spec, container));
         }
         pod_state
     }
@@ -245,7 +252,7 @@ mod tests {
         let before = pod(Value::Null, &[("a", limits("1", "1Gi")), ("b", limits("1", "1Gi"))]);
         let pod_state = pod_state(&before);
         assert_eq!(change(&before, &pod_state), None);
-        let shown = |after: &Pod| {
+        let summarize = |after: &Pod| {
             let change = change(after, &pod_state).expect("a change");
             let names: Vec<String> = change.containers.into_iter().map(|container| container.container).collect();
             (
@@ -255,24 +262,27 @@ mod tests {
                 change.lowered_memory,
             )
         };
-        let of_pod = |limit: i64| (None, limit << 20);
+        let pod_limit = |limit: i64| (None, limit << 20);
         for (a, b, expected) in [
             (limits("1", "2Gi"), limits("1000m", "1024Mi"), ("a", 200_000, 3072, vec![])),
             (
                 limits("1", "512Mi"),
                 limits("1", "1Gi"),
-                ("a", 200_000, 1536, vec![(Some("a".to_owned()), 512 << 20), of_pod(1536)]),
+                ("a", 200_000, 1536, vec![(Some("a".to_owned()), 512 << 20), pod_limit(1536)]),
             ),
             // A CPU change restarts it; until then the pod's limits cover both sizes.
             (limits("2", "1Gi"), limits("1", "1Gi"), ("", 300_000, 2048, vec![])),
         ] {
             let (names, quota, memory, lowered_memory) = expected;
             let after = pod(Value::Null, &[("a", a), ("b", b)]);
-            assert_eq!(shown(&after), (names.to_owned(), Some(quota), Some(memory), lowered_memory));
+            assert_eq!(summarize(&after), (names.to_owned(), Some(quota), Some(memory), lowered_memory));
         }
-        let less = pod(Value::Null, &[("a", limits("500m", "1Gi")), ("b", limits("1", "1Gi"))]);
-        assert_eq!(change(&less, &pod_state), None, "there is nothing to do before it has begun anew");
-        assert!(is_in_progress(&less, &pod_state) && restarts(&less, pod_containers(&less)[0], &pod_state.view("a")));
+        let lower_cpu = pod(Value::Null, &[("a", limits("500m", "1Gi")), ("b", limits("1", "1Gi"))]);
+        assert_eq!(change(&lower_cpu, &pod_state), None, "nothing to apply before the container has restarted");
+        assert!(
+            is_in_progress(&lower_cpu, &pod_state)
+                && requires_restart(&lower_cpu, pod_containers(&lower_cpu)[0], &pod_state.view("a"))
+        );
     }
 
     #[test]
@@ -283,7 +293,7 @@ mod tests {
         let names: Vec<&str> = change.containers.iter().map(|container| container.container.as_str()).collect();
         assert_eq!((names, change.pod.memory_limit), (vec!["a"], Some(2 << 30)));
         let spec = after.spec.as_ref().expect("a spec");
-        assert_eq!(in_force(&change.containers[0].resources, &ResourceRequirements::default()).limits, None);
+        assert_eq!(reported_resources(&change.containers[0].resources, &ResourceRequirements::default()).limits, None);
         let allocated = serde_json::to_value(allocated(spec)).expect("JSON");
         assert_eq!(allocated, json!({"limits": {"cpu": "2", "memory": "2Gi"}}));
     }
@@ -318,14 +328,14 @@ mod tests {
         ];
         let mut before = PodStatus::default();
         for (conditions, expected) in steps {
-            let now = status(conditions);
-            let reasons: Vec<&str> = notes(&pod, &before, &now).iter().map(|note| note.reason).collect();
-            assert_eq!(reasons, expected, "{:?}", now.conditions);
-            before = now;
+            let after = status(conditions);
+            let reasons: Vec<&str> = resize_events(&pod, &before, &after).iter().map(|note| note.reason).collect();
+            assert_eq!(reasons, expected, "{:?}", after.conditions);
+            before = after;
         }
         let message = summary(&pod, "Pod resize error", "why");
-        let about: Value = serde_json::from_str(message.trim_start_matches("Pod resize error: ")).expect("JSON");
+        let details: Value = serde_json::from_str(message.trim_start_matches("Pod resize error: ")).expect("JSON");
         let container = json!({"name": "a", "resources": {"requests": {"cpu": "1"}}});
-        assert_eq!(about, json!({"generation": 2, "error": "why", "containers": [container]}));
+        assert_eq!(details, json!({"generation": 2, "error": "why", "containers": [container]}));
     }
 }

@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod}
 
 use super::{
     containers::{PodContainer, pod_containers},
-    spec::{effective, pod_cgroup},
-    state::{ContainerNow, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, Step, Terminal},
+    spec::{effective_resources, pod_cgroup},
+    state::{ContainerRunState, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, Step, Terminal},
     status::{CRASH_LOOP_BACK_OFF, ID_SCHEME},
 };
 use crate::runtime::{self, ContainerState, RunState};
@@ -20,8 +20,8 @@ pub struct RuntimePod {
     pub containers: Vec<ContainerState>,
 }
 
-/// Builds a worker's initial state. `ran` is the spec that the containers were started from, if known.
-pub fn restore_state(pod: &Pod, ran: Option<&Pod>, found: &RuntimePod, now: Timestamp) -> PodState {
+/// Builds a worker's initial state. `started_from` is the spec that the containers were started from, if known.
+pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, found: &RuntimePod, now: Timestamp) -> PodState {
     let status = pod.status.clone().unwrap_or_default();
     let mut pod_state = PodState {
         started_at: status.start_time.as_ref().map(|t| t.0),
@@ -37,43 +37,46 @@ pub fn restore_state(pod: &Pod, ran: Option<&Pod>, found: &RuntimePod, now: Time
         phase.map(|phase| Terminal { phase, reason: status.reason.clone(), message: status.message.clone() });
     let host_network = pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false);
     // A sandbox without an IP was never attached to the network, and is re-created.
-    let is_whole = found.sandbox && (host_network || !pod_state.ips.is_empty());
-    if is_whole {
+    let has_usable_sandbox = found.sandbox && (host_network || !pod_state.ips.is_empty());
+    if has_usable_sandbox {
         pod_state.sandbox = Step::Done;
     } else if pod_state.terminal.is_none() {
         pod_state.ips.clear();
     }
     let statuses = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
     let statuses: Vec<&ContainerStatus> = statuses.into_iter().flatten().flatten().collect();
-    let had = in_force(pod, &statuses, found);
-    pod_state.cgroup = had.spec.as_ref().filter(|_| is_whole).map(pod_cgroup);
-    for (member, had_member) in pod_containers(pod).into_iter().zip(pod_containers(&had)) {
+    let applied_pod = with_reported_resources(pod, &statuses, found);
+    pod_state.cgroup = applied_pod.spec.as_ref().filter(|_| has_usable_sandbox).map(pod_cgroup);
+    for (member, applied_member) in pod_containers(pod).into_iter().zip(pod_containers(&applied_pod)) {
         let reported = statuses.iter().find(|s| s.name == member.name()).copied();
         let mut view = view(member, reported, found, now);
         // It was in back-off, so this attempt counted as failed whatever its exit code.
-        let same = reported.filter(|reported| u32::try_from(reported.restart_count) == Ok(view.attempt));
-        view.probe_failed = same.and_then(|reported| reported.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
+        let same_attempt = reported.filter(|reported| u32::try_from(reported.restart_count) == Ok(view.attempt));
+        view.probe_failed = same_attempt
+            .and_then(|reported| reported.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
             == Some(CRASH_LOOP_BACK_OFF);
-        if !is_whole && pod_state.terminal.is_none() {
-            view.lose(pod, member, now);
+        if !has_usable_sandbox && pod_state.terminal.is_none() {
+            view.apply_sandbox_loss(pod, member, now);
         }
-        let before = ran.map_or_else(Vec::new, pod_containers).into_iter().find(|m| m.name() == member.name());
-        view.image_name = match view.now {
-            ContainerNow::Absent => None,
+        let before = started_from.map_or_else(Vec::new, pod_containers).into_iter().find(|m| m.name() == member.name());
+        view.image_name = match view.run_state {
+            ContainerRunState::Absent => None,
             _ => before.unwrap_or(member).spec.image.clone(),
         };
-        view.applied = had.spec.as_ref().map(|spec| effective(spec, had_member.spec));
+        view.applied = applied_pod.spec.as_ref().map(|spec| effective_resources(spec, applied_member.spec));
         pod_state.containers.insert(member.name().to_owned(), view);
     }
     pod_state
 }
 
 /// Returns the pod with the resources reported in its status.
-fn in_force(pod: &Pod, statuses: &[&ContainerStatus], found: &RuntimePod) -> Pod {
+fn with_reported_resources(pod: &Pod, statuses: &[&ContainerStatus], found: &RuntimePod) -> Pod {
     let mut spec = pod.spec.clone().unwrap_or_default();
     let reported = pod.status.as_ref().and_then(|status| status.resources.as_ref());
-    if let (Some(own), Some(reported)) = (&mut spec.resources, reported) {
-        for (own, reported) in [(&mut own.requests, &reported.requests), (&mut own.limits, &reported.limits)] {
+    if let (Some(spec_resources), Some(reported)) = (&mut spec.resources, reported) {
+        for (own, reported) in
+            [(&mut spec_resources.requests, &reported.requests), (&mut spec_resources.limits, &reported.limits)]
+        {
             for (name, amount) in own.iter_mut().flatten() {
                 *amount = reported.as_ref().and_then(|reported| reported.get(name)).unwrap_or(amount).clone();
             }
@@ -81,7 +84,7 @@ fn in_force(pod: &Pod, statuses: &[&ContainerStatus], found: &RuntimePod) -> Pod
     }
     for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {
         let attempts =
-            found.containers.iter().filter(|former| former.id.name == container.name).map(|former| former.id.attempt);
+            found.containers.iter().filter(|state| state.id.name == container.name).map(|state| state.id.attempt);
         let current = attempts.max().and_then(|attempt| i32::try_from(attempt).ok());
         // A later attempt has the spec's resources.
         let reported =
@@ -103,11 +106,11 @@ fn view(
     states.sort_by_key(|state| std::cmp::Reverse(state.id.attempt));
     let attempt = reported.and_then(|s| u32::try_from(s.restart_count).ok()).unwrap_or(0);
     let last = reported.and_then(|s| s.last_state.as_ref()?.terminated.as_ref());
-    let last = last.map(|ended| exit_from_status(ended, attempt.saturating_sub(1), now));
+    let last = last.map(|terminated| exit_from_status(terminated, attempt.saturating_sub(1), now));
     let mut view = ContainerView { attempt, last, ..ContainerView::default() };
     let mut states = states.into_iter();
     let Some(current) = states.next() else {
-        view.now = reported.map(|s| state_from_status(s, attempt, now)).unwrap_or_default();
+        view.run_state = reported.map(|s| state_from_status(s, attempt, now)).unwrap_or_default();
         return view;
     };
     if let Some((RunState::Exited(exit), state)) = states.next().map(|s| (&s.state, s)) {
@@ -122,17 +125,17 @@ fn view(
         // It was never started; the worker removes it and starts the same attempt again.
         RunState::Created => {}
         RunState::Running { started_at } => {
-            view.now = ContainerNow::Running { id: current.id.hex(), started_at: *started_at };
-            let same = reported.filter(|s| u32::try_from(s.restart_count).ok() == Some(current.id.attempt));
+            view.run_state = ContainerRunState::Running { id: current.id.hex(), started_at: *started_at };
+            let same_attempt = reported.filter(|s| u32::try_from(s.restart_count).ok() == Some(current.id.attempt));
             // A container is reported running only after its postStart hook, so rerun a hook that the previous agent
             // did not finish.
-            let reported_running = same.and_then(|s| s.state.as_ref()?.running.as_ref()).is_some();
+            let reported_running = same_attempt.and_then(|s| s.state.as_ref()?.running.as_ref()).is_some();
             let hook = member.spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
             view.start = if hook.is_some() && !reported_running { Step::Idle } else { Step::Done };
             // Keep the last probe results until new ones arrive, so an agent restart removes no endpoints.
             view.probes = ProbeView {
-                startup: same.and_then(|s| s.started).filter(|started| *started),
-                readiness: same.map(|s| s.ready),
+                startup: same_attempt.and_then(|s| s.started).filter(|started| *started),
+                readiness: same_attempt.map(|s| s.ready),
             };
         }
         RunState::Exited(exit) => {
@@ -141,7 +144,7 @@ fn view(
             match reported.and_then(|s| u32::try_from(s.restart_count).ok()).filter(|next| *next > current.id.attempt) {
                 // A restart was already decided, regardless of policy, but had not happened.
                 Some(next) => (view.attempt, view.last) = (next, Some(exit)),
-                None => (view.now, view.start) = (ContainerNow::Exited(exit), Step::Done),
+                None => (view.run_state, view.start) = (ContainerRunState::Exited(exit), Step::Done),
             }
         }
     }
@@ -167,17 +170,21 @@ pub fn exit_from_runtime(state: &ContainerState, exit: &runtime::Exit, message: 
     }
 }
 
-fn state_from_status(status: &ContainerStatus, attempt: u32, now: Timestamp) -> ContainerNow {
+fn state_from_status(status: &ContainerStatus, attempt: u32, now: Timestamp) -> ContainerRunState {
     let state = status.state.clone().unwrap_or_default();
     let id = status.container_id.as_deref().unwrap_or_default().trim_start_matches(ID_SCHEME).to_owned();
     match (state.running, state.terminated) {
-        (Some(running), _) => ContainerNow::Running { id, started_at: running.started_at.map_or(now, |time| time.0) },
-        (None, Some(terminated)) => ContainerNow::Exited(exit_from_status(&terminated, attempt, now)),
+        (Some(running), _) => {
+            ContainerRunState::Running { id, started_at: running.started_at.map_or(now, |time| time.0) }
+        }
+        (None, Some(terminated)) => ContainerRunState::Exited(exit_from_status(&terminated, attempt, now)),
         (None, None) => {
             // During back-off, the restart count is that of the exited attempt.
             let backs_off = state.waiting.is_some_and(|waiting| waiting.reason.as_deref() == Some(CRASH_LOOP_BACK_OFF));
-            let ended = status.last_state.as_ref().and_then(|s| s.terminated.as_ref()).filter(|_| backs_off);
-            ended.map_or(ContainerNow::Absent, |ended| ContainerNow::Exited(exit_from_status(ended, attempt, now)))
+            let last_termination = status.last_state.as_ref().and_then(|s| s.terminated.as_ref()).filter(|_| backs_off);
+            last_termination.map_or(ContainerRunState::Absent, |ended| {
+                ContainerRunState::Exited(exit_from_status(ended, attempt, now))
+            })
         }
     }
 }
@@ -272,14 +279,14 @@ mod tests {
         use crate::pod::plan::{Action, plan};
         let found =
             RuntimePod { sandbox: true, containers: vec![state(0, RunState::Running { started_at: second(5) })] };
-        let waits = json!({"ready": false, "restartCount": 0, "state": {"waiting": {"reason": "ContainerCreating"}}});
-        for (status, is_run) in [(waits, true), (running_status(0), false)] {
+        let waiting = json!({"ready": false, "restartCount": 0, "state": {"waiting": {"reason": "ContainerCreating"}}});
+        for (status, reruns_hook) in [(waiting, true), (running_status(0), false)] {
             let mut pod = pod(status, "Pending");
             let hook = json!({"postStart": {"exec": {"command": ["x"]}}});
             let spec = pod.spec.as_mut().expect("a spec");
             spec.containers[0].lifecycle = serde_json::from_value(hook).expect("a hook");
             let actions = plan(&pod, &restore_state(&pod, None, &found, second(10)), second(10)).actions;
-            assert_eq!(actions.contains(&Action::PostStart { container: "c".to_owned() }), is_run, "{actions:?}");
+            assert_eq!(actions.contains(&Action::PostStart { container: "c".to_owned() }), reruns_hook, "{actions:?}");
         }
     }
 
@@ -310,20 +317,25 @@ mod tests {
     #[test]
     fn keeps_reported_next_attempt() {
         let found = RuntimePod { sandbox: true, containers: vec![state(0, RunState::Exited(exit(0)))] };
-        let waits = json!({"ready": false, "restartCount": 1, "state": {"waiting": {"reason": "PodInitializing"}}});
-        let view = restore_state(&pod(waits, "Running"), None, &found, second(10)).view("c");
-        assert_eq!((view.attempt, view.now, view.last.map(|exit| exit.code)), (1, ContainerNow::Absent, Some(0)));
+        let waiting = json!({"ready": false, "restartCount": 1, "state": {"waiting": {"reason": "PodInitializing"}}});
+        let view = restore_state(&pod(waiting, "Running"), None, &found, second(10)).view("c");
+        assert_eq!(
+            (view.attempt, view.run_state, view.last.map(|exit| exit.code)),
+            (1, ContainerRunState::Absent, Some(0))
+        );
     }
 
     #[test]
     fn keeps_restart_count_of_failing_starts() {
         use crate::pod::plan::{Action, plan};
-        let ended = json!({"terminated": {"exitCode": 128, "reason": "StartError"}});
-        let waits = |reason: &str| json!({"waiting": {"reason": reason}});
+        let terminated = json!({"terminated": {"exitCode": 128, "reason": "StartError"}});
+        let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
         // (the state at the seventh restart, the next attempt)
-        for (state, next) in [(ended.clone(), 8), (waits(CRASH_LOOP_BACK_OFF), 8), (waits("ContainerCreating"), 7)] {
+        for (state, next) in
+            [(terminated.clone(), 8), (waiting(CRASH_LOOP_BACK_OFF), 8), (waiting("ContainerCreating"), 7)]
+        {
             for sandbox in [true, false] {
-                let status = json!({"ready": false, "restartCount": 7, "state": state, "lastState": ended});
+                let status = json!({"ready": false, "restartCount": 7, "state": state, "lastState": terminated});
                 let pod = pod(status, "Running");
                 // A failed create leaves nothing in the runtime.
                 let found = RuntimePod { sandbox, containers: Vec::new() };
@@ -341,7 +353,7 @@ mod tests {
         let pod_state = restore_state(&pod(running_status(4), "Running"), None, &RuntimePod::default(), second(10));
         let view = pod_state.view("c");
         assert_eq!((&pod_state.sandbox, pod_state.ips.is_empty(), view.attempt), (&Step::Idle, true, 5));
-        assert_eq!(view.now, ContainerNow::Absent);
+        assert_eq!(view.run_state, ContainerRunState::Absent);
         assert_eq!(view.last.as_ref().map(|e| e.reason.clone()), Some("ContainerStatusUnknown".to_owned()));
     }
 
@@ -350,7 +362,7 @@ mod tests {
         let status = json!({"ready": false, "restartCount": 0, "state": {"waiting": {"reason": "ContainerCreating"}}});
         let pod_state = restore_state(&pod(status, "Pending"), None, &RuntimePod::default(), second(10));
         let view = pod_state.view("c");
-        assert_eq!((view.attempt, view.last.clone(), view.now.clone()), (0, None, ContainerNow::Absent));
+        assert_eq!((view.attempt, view.last.clone(), view.run_state.clone()), (0, None, ContainerRunState::Absent));
     }
 
     #[test]
@@ -368,9 +380,9 @@ mod tests {
 
     #[test]
     fn recreates_sandbox_without_ip() {
-        let mut half = pod(running_status(0), "Running");
-        half.status.as_mut().expect("a status").pod_ips = None;
+        let mut without_ip = pod(running_status(0), "Running");
+        without_ip.status.as_mut().expect("a status").pod_ips = None;
         let found = RuntimePod { sandbox: true, containers: Vec::new() };
-        assert_eq!(restore_state(&half, None, &found, second(10)).sandbox, Step::Idle);
+        assert_eq!(restore_state(&without_ip, None, &found, second(10)).sandbox, Step::Idle);
     }
 }

@@ -6,16 +6,16 @@ use client::{events::EventNote, with_causes};
 use k8s_openapi::api::core::v1::Pod;
 use netdata::podnet::cni::PodNetworkStatus;
 
-use super::actions::{Outcome, reachable, uid};
+use super::actions::{Outcome, uid, within_pod_cidrs};
 use crate::{context::Context, runtime::SandboxState};
 
 /// Checks the sandbox. A runtime error does not count as loss; an IP outside the node's pod CIDRs does.
 pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, ips: Vec<IpAddr>) -> Outcome {
-    if has_own_network(&pod) && !reachable(&context, &ips) {
+    if has_own_network(&pod) && !within_pod_cidrs(&context, &ips) {
         return recreate(&context, &pod, "The node's pod CIDR changed");
     }
     let alive = match context.runtime.sandboxes().await {
-        Ok(all) => all.iter().any(|s| s.uid == uid(&pod) && s.state == SandboxState::Ready),
+        Ok(sandboxes) => sandboxes.iter().any(|s| s.uid == uid(&pod) && s.state == SandboxState::Ready),
         Err(error) => {
             tracing::warn!(pod = uid(&pod), error = with_causes(&error), "failed to list pod sandboxes");
             true

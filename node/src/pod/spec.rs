@@ -101,8 +101,8 @@ fn quota(millis: i64) -> i64 {
 /// A missing request defaults to the limit.
 fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
     let resources = resources?;
-    let of = |map: &Option<BTreeMap<String, Quantity>>| map.as_ref()?.get(name).cloned();
-    of(&resources.requests).or_else(|| of(&resources.limits))
+    let lookup = |map: &Option<BTreeMap<String, Quantity>>| map.as_ref()?.get(name).cloned();
+    lookup(&resources.requests).or_else(|| lookup(&resources.limits))
 }
 
 fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
@@ -123,7 +123,7 @@ pub fn container_cgroup(spec: &PodSpec, container: &Container) -> Resources {
 }
 
 /// Returns a container's resources, including inherited pod-level limits.
-pub fn effective(spec: &PodSpec, container: &Container) -> ResourceRequirements {
+pub fn effective_resources(spec: &PodSpec, container: &Container) -> ResourceRequirements {
     let mut resources = container.resources.clone().unwrap_or_default();
     for name in ["cpu", "memory"] {
         if let Some(max) = limit(spec.resources.as_ref(), name) {
@@ -134,25 +134,26 @@ pub fn effective(spec: &PodSpec, container: &Container) -> ResourceRequirements 
 }
 
 /// Compares resources by value, ignoring notation.
-pub fn same_resources<'a>(one: Option<&'a ResourceRequirements>, other: Option<&'a ResourceRequirements>) -> bool {
-    let read = |given: Option<&'a ResourceRequirements>| -> [BTreeMap<&'a str, quantity::Quantity>; 2] {
-        let lists = given.map_or([None, None], |given| [given.requests.as_ref(), given.limits.as_ref()]);
+pub fn same_resources<'a>(left: Option<&'a ResourceRequirements>, right: Option<&'a ResourceRequirements>) -> bool {
+    let read = |resources: Option<&'a ResourceRequirements>| -> [BTreeMap<&'a str, quantity::Quantity>; 2] {
+        let lists =
+            resources.map_or([None, None], |resources| [resources.requests.as_ref(), resources.limits.as_ref()]);
         lists.map(|list| {
             list.into_iter().flatten().map(|(name, amount)| (name.as_str(), resources::parse(amount))).collect()
         })
     };
-    one == other || read(one) == read(other)
+    left == right || read(left) == read(right)
 }
 
 /// The pod's cgroup. Its weight is that of the requests that the scheduler reserves. It has a limit where the pod names
 /// one, or where every container does.
 pub fn pod_cgroup(spec: &PodSpec) -> Resources {
-    let (of_pod, of_containers) = (limits(spec.resources.as_ref()), container_limits(spec));
+    let (pod_limits, summed_limits) = (limits(spec.resources.as_ref()), container_limits(spec));
     let overhead = Amounts::parse(spec.overhead.as_ref());
     let pod_limit = |amount: fn(&Amounts) -> i64| {
         let is_limited = |container: &Container| amount(&limits(container.resources.as_ref())) > 0;
-        let all_are_limited = regular(spec).chain(spec.init_containers.iter().flatten()).all(is_limited);
-        let limit = [Some(amount(&of_pod)), all_are_limited.then(|| amount(&of_containers))];
+        let all_are_limited = regular_containers(spec).chain(spec.init_containers.iter().flatten()).all(is_limited);
+        let limit = [Some(amount(&pod_limits)), all_are_limited.then(|| amount(&summed_limits))];
         limit.into_iter().flatten().find(|limit| *limit > 0).map(|limit| limit.saturating_add(amount(&overhead)))
     };
     Resources {
@@ -182,11 +183,11 @@ fn aggregate(spec: &PodSpec, amounts: fn(Option<&ResourceRequirements>) -> Amoun
     let share =
         |c: &Container| ContainerAmounts { amounts: amounts(c.resources.as_ref()), is_sidecar: restarts_always(c) };
     let none = Amounts::default();
-    pod_total(spec.init_containers.iter().flatten().map(share), regular(spec).map(share), &none, &none)
+    pod_total(spec.init_containers.iter().flatten().map(share), regular_containers(spec).map(share), &none, &none)
 }
 
 /// The containers that are neither init containers nor ephemeral ones.
-fn regular(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+fn regular_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.containers.iter().filter(|container| ephemeral_containers::find(spec, &container.name).is_none())
 }
 
@@ -208,33 +209,33 @@ pub struct ContainerInputs {
     pub paths: Paths,
 }
 
-pub fn container(pod: &Pod, container: &Container, parts: ContainerInputs) -> Result<ContainerSpec, ConfigError> {
+pub fn container(pod: &Pod, container: &Container, inputs: ContainerInputs) -> Result<ContainerSpec, ConfigError> {
     let spec = pod.spec.as_ref().ok_or_else(|| ConfigError("the pod has no spec".to_owned()))?;
-    let (command, args) = parts.env.expand_command(container)?;
-    let written = container.command.iter().chain(&container.args).flatten().next();
-    let program_name = written.filter(|written| Some(*written) != command.first().or(args.first())).cloned();
+    let (command, args) = inputs.env.expand_command(container)?;
+    let unexpanded = container.command.iter().chain(&container.args).flatten().next();
+    let program_name = unexpanded.filter(|unexpanded| Some(*unexpanded) != command.first().or(args.first())).cloned();
     Ok(ContainerSpec {
         pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
         name: container.name.clone(),
-        attempt: parts.attempt,
-        image: parts.image,
+        attempt: inputs.attempt,
+        image: inputs.image,
         command,
         args,
         program_name,
         working_dir: container.working_dir.clone().filter(|d| !d.is_empty()).map(PathBuf::from),
-        mounts: parts.mounts,
-        edits: parts.devices.edits,
+        mounts: inputs.mounts,
+        edits: inputs.devices.edits,
         user: user(spec, container),
-        security: security(spec, container, &parts.paths)?,
+        security: security(spec, container, &inputs.paths)?,
         resources: container_cgroup(spec, container),
-        oom_score_adj: Some(oom_score(pod, container, parts.node_memory)),
+        oom_score_adj: Some(oom_score(pod, container, inputs.node_memory)),
         tty: container.tty.unwrap_or(false),
         stdin: container.stdin.unwrap_or(false),
         stdin_once: container.stdin_once.unwrap_or(false),
         target_container: ephemeral_containers::find(spec, &container.name)
             .and_then(|c| c.target_container_name.clone()),
-        log_path: parts.log_path,
-        env: parts.devices.env.into_iter().chain(parts.env.into_pairs()).collect(),
+        log_path: inputs.log_path,
+        env: inputs.devices.env.into_iter().chain(inputs.env.into_pairs()).collect(),
     })
 }
 
@@ -249,7 +250,7 @@ fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i32 {
             let memory = |container: &Container| requests(container.resources.as_ref()).memory;
             let is_init = spec.init_containers.iter().flatten().any(|init| init.name == container.name);
             // A sidecar is not killed before the containers that it serves.
-            let floor = regular(spec).map(memory).min().filter(|_| is_init && restarts_always(container));
+            let floor = regular_containers(spec).map(memory).min().filter(|_| is_init && restarts_always(container));
             let requested = memory(container).max(floor.unwrap_or(0)).saturating_add(shared_memory(spec));
             let score = 1000 - i128::from(requested) * 1000 / i128::from(node_memory.max(1));
             i32::try_from(score.clamp(3, 999)).unwrap_or(999)
@@ -259,35 +260,37 @@ fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i32 {
 
 /// Returns each container's share of the memory requested only at pod level.
 fn shared_memory(spec: &PodSpec) -> i64 {
-    let rest = requests(spec.resources.as_ref()).memory.saturating_sub(aggregate(spec, requests).memory).max(0);
-    let count = regular(spec).count() + spec.init_containers.as_ref().map_or(0, Vec::len);
-    rest / i64::try_from(count).unwrap_or(i64::MAX).max(1)
+    let pod_only_memory =
+        requests(spec.resources.as_ref()).memory.saturating_sub(aggregate(spec, requests).memory).max(0);
+    let count = regular_containers(spec).count() + spec.init_containers.as_ref().map_or(0, Vec::len);
+    pod_only_memory / i64::try_from(count).unwrap_or(i64::MAX).max(1)
 }
 
 fn user(spec: &PodSpec, container: &Container) -> UserSpec {
-    let (own, of_pod) = (container.security_context.as_ref(), spec.security_context.as_ref());
-    let groups = of_pod.iter().flat_map(|s| s.supplemental_groups.iter().flatten().chain(s.fs_group.as_ref()));
+    let (container_context, pod_context) = (container.security_context.as_ref(), spec.security_context.as_ref());
+    let groups = pod_context.iter().flat_map(|s| s.supplemental_groups.iter().flatten().chain(s.fs_group.as_ref()));
     UserSpec {
-        uid: own.and_then(|s| s.run_as_user).or(of_pod.and_then(|s| s.run_as_user)),
-        gid: own.and_then(|s| s.run_as_group).or(of_pod.and_then(|s| s.run_as_group)),
+        uid: container_context.and_then(|s| s.run_as_user).or(pod_context.and_then(|s| s.run_as_user)),
+        gid: container_context.and_then(|s| s.run_as_group).or(pod_context.and_then(|s| s.run_as_group)),
         supplemental_groups: groups.filter_map(|g| u32::try_from(*g).ok()).collect(),
-        groups: match of_pod.and_then(|s| s.supplemental_groups_policy.as_deref()) {
+        groups: match pod_context.and_then(|s| s.supplemental_groups_policy.as_deref()) {
             Some("Strict") => GroupsPolicy::Strict,
             Some(_) | None => GroupsPolicy::Merge,
         },
-        must_not_be_root: own
+        run_as_non_root: container_context
             .and_then(|s| s.run_as_non_root)
-            .or(of_pod.and_then(|s| s.run_as_non_root))
+            .or(pod_context.and_then(|s| s.run_as_non_root))
             .unwrap_or(false),
     }
 }
 
 fn security(spec: &PodSpec, container: &Container, paths: &Paths) -> Result<Security, ConfigError> {
     let none = SecurityContext::default();
-    let own = container.security_context.as_ref().unwrap_or(&none);
-    let of_pod = spec.security_context.as_ref();
-    let privileged = own.privileged.unwrap_or(false);
-    let profile = own.seccomp_profile.as_ref().or_else(|| of_pod.and_then(|s| s.seccomp_profile.as_ref()));
+    let container_context = container.security_context.as_ref().unwrap_or(&none);
+    let pod_context = spec.security_context.as_ref();
+    let privileged = container_context.privileged.unwrap_or(false);
+    let profile =
+        container_context.seccomp_profile.as_ref().or_else(|| pod_context.and_then(|s| s.seccomp_profile.as_ref()));
     let seccomp = match profile.map(|p| p.type_.as_str()) {
         _ if privileged => Seccomp::Unconfined,
         None | Some("RuntimeDefault") => Seccomp::RuntimeDefault,
@@ -298,44 +301,46 @@ fn security(spec: &PodSpec, container: &Container, paths: &Paths) -> Result<Secu
         }
         Some(other) => return Err(ConfigError(format!("seccomp profiles of type {other} are not supported"))),
     };
-    let capabilities = own.capabilities.clone().unwrap_or_default();
+    let capabilities = container_context.capabilities.clone().unwrap_or_default();
     Ok(Security {
         privileged,
         capabilities_add: capabilities.add.unwrap_or_default(),
         capabilities_drop: capabilities.drop.unwrap_or_default(),
-        read_only_rootfs: own.read_only_root_filesystem.unwrap_or(false),
-        no_new_privs: own.allow_privilege_escalation == Some(false),
+        read_only_rootfs: container_context.read_only_root_filesystem.unwrap_or(false),
+        no_new_privs: container_context.allow_privilege_escalation == Some(false),
         seccomp,
-        unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
+        unmasked_proc: container_context.proc_mount.as_deref() == Some("Unmasked"),
     })
 }
 
 /// A managed file at a path of the container, unless one of its volumes is mounted there.
-pub fn managed_file(container: &Container, host_path: PathBuf, at: &str) -> Option<Mount> {
-    let taken = container.volume_mounts.iter().flatten().any(|m| m.mount_path.trim_end_matches('/') == at);
-    (!taken).then(|| Mount {
+pub fn managed_file(container: &Container, host_path: PathBuf, mount_path: &str) -> Option<Mount> {
+    let is_shadowed =
+        container.volume_mounts.iter().flatten().any(|m| m.mount_path.trim_end_matches('/') == mount_path);
+    (!is_shadowed).then(|| Mount {
         host_path,
-        container_path: PathBuf::from(at),
+        container_path: PathBuf::from(mount_path),
         access: Access::Write,
         propagation: Propagation::None,
     })
 }
 
 /// Returns the container's stop signal.
-pub fn stop_signal(container: &Container, of_image: Option<&str>) -> i32 {
-    let wanted = container.lifecycle.as_ref().and_then(|l| l.stop_signal.as_deref()).or(of_image).unwrap_or("SIGTERM");
-    signal(wanted).unwrap_or(Signal::SIGTERM as i32)
+pub fn stop_signal(container: &Container, image_signal: Option<&str>) -> i32 {
+    let name =
+        container.lifecycle.as_ref().and_then(|l| l.stop_signal.as_deref()).or(image_signal).unwrap_or("SIGTERM");
+    signal(name).unwrap_or(Signal::SIGTERM as i32)
 }
 
 /// Parses a signal number or name, with or without `SIG`, in either case.
 fn signal(text: &str) -> Option<i32> {
     let text = text.to_ascii_uppercase();
     let name = text.strip_prefix("SIG").unwrap_or(&text);
-    if let Some((from, steps)) =
+    if let Some((from, offset)) =
         [("RTMIN", SIGRTMIN), ("RTMAX", SIGRTMAX)].iter().find_map(|(end, n)| Some((n, name.strip_prefix(end)?)))
     {
-        let steps: i8 = if steps.is_empty() { 0 } else { steps.parse().ok()? };
-        return Some(from + i32::from(steps)).filter(|n| (SIGRTMIN..=SIGRTMAX).contains(n));
+        let offset: i8 = if offset.is_empty() { 0 } else { offset.parse().ok()? };
+        return Some(from + i32::from(offset)).filter(|n| (SIGRTMIN..=SIGRTMAX).contains(n));
     }
     let name = match name {
         "CLD" => "CHLD",
@@ -353,7 +358,7 @@ mod tests {
 
     use super::*;
 
-    fn parts() -> ContainerInputs {
+    fn inputs() -> ContainerInputs {
         ContainerInputs {
             attempt: 2,
             image: "sha256:1".to_owned(),
@@ -366,18 +371,19 @@ mod tests {
         }
     }
 
-    fn made(pod: serde_json::Value) -> (SandboxSpec, ContainerSpec) {
-        let (pod, parts): (Pod, _) = (serde_json::from_value(pod).expect("a pod"), parts());
+    fn build_specs(pod: serde_json::Value) -> (SandboxSpec, ContainerSpec) {
+        let (pod, inputs): (Pod, _) = (serde_json::from_value(pod).expect("a pod"), inputs());
         let main = &pod.spec.as_ref().expect("a spec").containers[0];
         (
             sandbox(&pod, "/logs".into(), "cluster.local").expect("a sandbox"),
-            container(&pod, main, parts).expect("a container"),
+            container(&pod, main, inputs).expect("a container"),
         )
     }
 
     #[test]
     fn resources_become_cgroup_values() {
-        let (sandbox, container) = made(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": {
+        let (sandbox, container) =
+            build_specs(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": {
             "containers": [{"name": "c", "resources": {
                 "limits": {"cpu": "500m", "memory": "256Mi"}, "requests": {"cpu": "250m", "memory": "128Mi"},
             }}],
@@ -397,7 +403,7 @@ mod tests {
 
     #[test]
     fn applies_pod_level_limits() {
-        let (sandbox, container) = made(json!({"metadata": {"name": "p"}, "spec": {
+        let (sandbox, container) = build_specs(json!({"metadata": {"name": "p"}, "spec": {
             "resources": {"limits": {"cpu": "1", "memory": "512Mi"}, "requests": {"cpu": "500m", "memory": "512Mi"}},
             "containers": [{"name": "c", "resources": {"limits": {"cpu": "200m"}}}, {"name": "d"}],
         }, "status": {"qosClass": "Burstable"}}));
@@ -409,29 +415,30 @@ mod tests {
             pids_limit: Some(POD_PIDS),
         };
         assert_eq!(sandbox.resources, expected);
-        let own = Resources { cpu_shares: Some(204), cpu_quota: Some(20_000), pids_limit: None, ..expected };
-        assert_eq!(container.resources, own);
-        assert_eq!(container.oom_score_adj, Some(750), "half of what the pod asks for");
+        let expected_container =
+            Resources { cpu_shares: Some(204), cpu_quota: Some(20_000), pids_limit: None, ..expected };
+        assert_eq!(container.resources, expected_container);
+        assert_eq!(container.oom_score_adj, Some(750), "half of the pod-level request");
     }
 
     #[test]
     fn compares_resources_by_value() {
         let read =
             |value: serde_json::Value| -> ResourceRequirements { serde_json::from_value(value).expect("resources") };
-        let one = read(json!({"requests": {"cpu": "1", "memory": "500Mi"}}));
-        for (other, alike) in [
+        let left = read(json!({"requests": {"cpu": "1", "memory": "500Mi"}}));
+        for (other, expected) in [
             (json!({"requests": {"cpu": "1000m", "memory": "524288k"}, "limits": {}}), true),
             (json!({"requests": {"cpu": "1", "memory": "500M"}}), false),
             (json!({"requests": {"cpu": "1", "memory": "500Mi"}, "limits": {"cpu": "1"}}), false),
         ] {
-            assert_eq!(same_resources(Some(&one), Some(&read(other.clone()))), alike, "{other}");
+            assert_eq!(same_resources(Some(&left), Some(&read(other.clone()))), expected, "{other}");
         }
-        assert!(same_resources(None, Some(&ResourceRequirements::default())) && !same_resources(None, Some(&one)));
+        assert!(same_resources(None, Some(&ResourceRequirements::default())) && !same_resources(None, Some(&left)));
     }
 
     #[test]
     fn security_context_of_container_wins_over_the_pods() {
-        let (sandbox, container) = made(json!({"metadata": {"name": "p"}, "spec": {
+        let (sandbox, container) = build_specs(json!({"metadata": {"name": "p"}, "spec": {
             "securityContext": {"runAsUser": 1000, "runAsGroup": 2000, "fsGroup": 3000, "supplementalGroups": [4000],
                 "runAsNonRoot": true, "supplementalGroupsPolicy": "Strict", "sysctls": [{"name": "net.core.somaxconn", "value": "64"}]},
             "containers": [{"name": "c", "command": ["$(HOME)", "$$x"], "securityContext": {
@@ -445,7 +452,7 @@ mod tests {
             gid: Some(2000),
             supplemental_groups: vec![4000, 3000],
             groups: GroupsPolicy::Strict,
-            must_not_be_root: true,
+            run_as_non_root: true,
         };
         assert_eq!(container.user, user);
         assert!(container.security.no_new_privs && container.security.read_only_rootfs);
@@ -458,7 +465,7 @@ mod tests {
     #[test]
     fn rejects_host_users_false() {
         let pod = serde_json::from_value(json!({"spec": {"hostUsers": false, "containers": []}})).expect("a pod");
-        let error = sandbox(&pod, "/logs".into(), "cluster.local").expect_err("a refusal");
+        let error = sandbox(&pod, "/logs".into(), "cluster.local").expect_err("hostUsers: false is rejected");
         assert!(error.contains("does not support user namespaces"), "{error}");
     }
 
@@ -477,8 +484,8 @@ mod tests {
             (Some("SIGRTMAX+1"), 15),
             (Some("SIGRTMIN-25"), 15),
         ];
-        for (of_image, expected) in table {
-            assert_eq!(stop_signal(&Container::default(), of_image), expected, "{of_image:?}");
+        for (image_signal, expected) in table {
+            assert_eq!(stop_signal(&Container::default(), image_signal), expected, "{image_signal:?}");
         }
     }
 
@@ -492,33 +499,33 @@ mod tests {
 
     #[test]
     fn pod_cgroup_counts_sidecars_init_containers_and_overhead() {
-        let uses = |cpu: &str| {
+        let resources = |cpu: &str| {
             let amounts = json!({"cpu": cpu, "memory": "100"});
             json!({"requests": amounts, "limits": amounts})
         };
-        let sidecar = json!({"name": "s", "restartPolicy": "Always", "resources": uses("2")});
-        let init = json!({"name": "i", "resources": uses("3")});
+        let sidecar = json!({"name": "s", "restartPolicy": "Always", "resources": resources("2")});
+        let init = json!({"name": "i", "resources": resources("3")});
         for (mut spec, millis, memory) in [
             (json!({"initContainers": [sidecar]}), 2100, 200),
             (json!({"initContainers": [init]}), 3000, 100),
             (json!({"initContainers": [sidecar, init]}), 5000, 200),
             (json!({"overhead": {"cpu": "250m", "memory": "20"}}), 350, 120),
-            (json!({"overhead": {"cpu": "250m", "memory": "20"}, "resources": uses("1")}), 1250, 120),
+            (json!({"overhead": {"cpu": "250m", "memory": "20"}, "resources": resources("1")}), 1250, 120),
         ] {
-            spec["containers"] = json!([{"name": "c", "resources": uses("100m")}]);
-            let group = pod_cgroup(&serde_json::from_value(spec.clone()).expect("a spec"));
+            spec["containers"] = json!([{"name": "c", "resources": resources("100m")}]);
+            let cgroup = pod_cgroup(&serde_json::from_value(spec.clone()).expect("a spec"));
             let expected = (Some(shares(millis)), Some(millis * 100), Some(memory));
-            assert_eq!((group.cpu_shares, group.cpu_quota, group.memory_limit), expected, "{spec}");
+            assert_eq!((cgroup.cpu_shares, cgroup.cpu_quota, cgroup.memory_limit), expected, "{spec}");
         }
         let unlimited = json!({"containers": [{"name": "c"}], "overhead": {"cpu": "1", "memory": "20"}});
-        let group = pod_cgroup(&serde_json::from_value(unlimited).expect("a spec"));
-        assert_eq!((group.cpu_quota, group.memory_limit), (None, None));
+        let cgroup = pod_cgroup(&serde_json::from_value(unlimited).expect("a spec"));
+        assert_eq!((cgroup.cpu_quota, cgroup.memory_limit), (None, None));
     }
 
     #[test]
     fn oom_score_follows_the_kubelet() {
-        let asks = |memory: &str| json!({"requests": {"memory": memory}});
-        let main = json!([{"name": "c", "resources": asks("256Mi")}]);
+        let memory_request = |memory: &str| json!({"requests": {"memory": memory}});
+        let main = json!([{"name": "c", "resources": memory_request("256Mi")}]);
         let sidecar = json!([{"name": "first", "restartPolicy": "Always"}]);
         for (spec, qos, expected) in [
             (json!({"containers": [{"name": "c"}], "priorityClassName": "system-node-critical"}), "BestEffort", -997),
@@ -530,7 +537,7 @@ mod tests {
             (json!({"containers": main, "initContainers": sidecar}), "Burstable", 750),
             (json!({"containers": main, "initContainers": [{"name": "first"}]}), "Burstable", 999),
             (
-                json!({"containers": main, "initContainers": [{"name": "first"}], "resources": asks("512Mi")}),
+                json!({"containers": main, "initContainers": [{"name": "first"}], "resources": memory_request("512Mi")}),
                 "Burstable",
                 875,
             ),
@@ -543,15 +550,15 @@ mod tests {
 
     #[test]
     fn rejects_a_command_that_exec_would_refuse() {
-        for (field, words, expected) in [
+        for (field, arguments, expected) in [
             ("command", vec!["sh".to_owned(), "$(V)$(V)".to_owned()], "command[1] is longer than"),
             ("args", vec!["$(V)".to_owned(); 30], "command, args and environment are larger than"),
         ] {
-            let value = json!({"spec": {"containers": [{"name": "c", field: words}]}});
-            let (pod, mut parts): (Pod, _) = (serde_json::from_value(value).expect("a pod"), parts());
-            parts.env.set("V".to_owned(), "x".repeat(100 << 10));
+            let value = json!({"spec": {"containers": [{"name": "c", field: arguments}]}});
+            let (pod, mut inputs): (Pod, _) = (serde_json::from_value(value).expect("a pod"), inputs());
+            inputs.env.set("V".to_owned(), "x".repeat(100 << 10));
             let main = &pod.spec.as_ref().expect("a spec").containers[0];
-            let error = container(&pod, main, parts).map(drop).expect_err(expected);
+            let error = container(&pod, main, inputs).map(drop).expect_err(expected);
             assert!(error.0.contains(expected), "{error}");
         }
     }

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 
 use super::{
     admission::PodRejection,
-    containers::{PodContainer, Role, image_of, pod_containers, policy, restarts, rule},
+    containers::{PodContainer, Role, image_of, matching_restart_rule, pod_containers, restart_policy, should_restart},
     plan::Action,
     spec,
 };
@@ -62,21 +62,27 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(reason: &str, message: String, tries: u32, now: Timestamp) -> Failure {
-        Failure::after(reason, message, tries, now, [STEP_DELAY, STEP_DELAY_MAX])
+        Failure::with_backoff(reason, message, tries, now, [STEP_DELAY, STEP_DELAY_MAX])
     }
 
     pub fn pull(reason: &str, message: String, tries: u32, now: Timestamp) -> Failure {
-        Failure::after(reason, message, tries, now, [PULL_DELAY, RESTART_DELAY_MAX])
+        Failure::with_backoff(reason, message, tries, now, [PULL_DELAY, RESTART_DELAY_MAX])
     }
 
-    fn after(reason: &str, message: String, tries: u32, now: Timestamp, [first, max]: [SignedDuration; 2]) -> Failure {
+    fn with_backoff(
+        reason: &str,
+        message: String,
+        tries: u32,
+        now: Timestamp,
+        [first, max]: [SignedDuration; 2],
+    ) -> Failure {
         let delay = first.saturating_mul(1 << tries.min(16)).min(max);
         Failure { reason: reason.to_owned(), message, at: now, tries: tries + 1, retry_at: now + delay }
     }
 
-    fn shift(&mut self, by: SignedDuration) {
-        self.at += by;
-        self.retry_at += by;
+    fn shift(&mut self, offset: SignedDuration) {
+        self.at += offset;
+        self.retry_at += offset;
     }
 }
 
@@ -107,9 +113,9 @@ impl Step {
         *self = Step::Failed(Failure::new(reason, message, self.tries(), now));
     }
 
-    fn shift(&mut self, by: SignedDuration) {
+    fn shift(&mut self, offset: SignedDuration) {
         if let Step::Failed(failure) = self {
-            failure.shift(by);
+            failure.shift(offset);
         }
     }
 }
@@ -120,7 +126,7 @@ pub enum ImageStep {
     Unknown,
     Pulling {
         /// The previous pull's failure, which stays the waiting reason during the retry.
-        before: Option<Failure>,
+        previous_failure: Option<Failure>,
     },
     Present {
         /// Digest of the image's configuration, what a container is created from.
@@ -136,7 +142,7 @@ impl ImageStep {
     pub fn failure(&self) -> Option<&Failure> {
         match self {
             ImageStep::Failed(failure) => Some(failure),
-            ImageStep::Pulling { before } => before.as_ref(),
+            ImageStep::Pulling { previous_failure } => previous_failure.as_ref(),
             ImageStep::Unknown | ImageStep::Present { .. } => None,
         }
     }
@@ -156,7 +162,7 @@ pub struct Exit {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum ContainerNow {
+pub enum ContainerRunState {
     /// Never created, or lost with its sandbox.
     #[default]
     Absent,
@@ -211,7 +217,7 @@ impl Backoff {
     }
 
     /// Counts a restart after an end at `finished_at`.
-    pub fn count(&mut self, finished_at: Timestamp, now: Timestamp) {
+    pub fn record_restart(&mut self, finished_at: Timestamp, now: Timestamp) {
         self.delay = if self.delay.is_zero() || self.is_reset(finished_at) {
             RESTART_DELAY
         } else {
@@ -234,11 +240,11 @@ pub struct KillRequest {
 pub struct ContainerView {
     /// Number of the current attempt, or of the next one while nothing has been created.
     pub attempt: u32,
-    pub now: ContainerNow,
+    pub run_state: ContainerRunState,
     /// How the attempt before the current one ended.
     pub last: Option<Exit>,
     pub image: ImageStep,
-    /// `image` of the spec that `image` stands for, and that the current attempt was started from.
+    /// The spec's image name that `image` was resolved from, and that the current attempt was started from.
     pub image_name: Option<String>,
     /// The repeated pull of a present image before the next attempt.
     pub recheck: Step,
@@ -258,20 +264,20 @@ pub struct ContainerView {
 
 impl ContainerView {
     pub fn running(&self) -> bool {
-        matches!(self.now, ContainerNow::Running { .. })
+        matches!(self.run_state, ContainerRunState::Running { .. })
     }
 
     pub fn exit(&self) -> Option<&Exit> {
-        match &self.now {
-            ContainerNow::Exited(exit) => Some(exit),
-            ContainerNow::Absent | ContainerNow::Running { .. } => None,
+        match &self.run_state {
+            ContainerRunState::Exited(exit) => Some(exit),
+            ContainerRunState::Absent | ContainerRunState::Running { .. } => None,
         }
     }
 
     /// Whether it restarts after this exit. A container killed by a probe has failed even if it exits with 0.
     pub fn restarts(&self, pod: &Pod, member: PodContainer<'_>, exit: &Exit) -> bool {
-        restarts(pod, member, exit.code)
-            || self.probe_failed && member.role == Role::Main && policy(pod, member) == "OnFailure"
+        should_restart(pod, member, exit.code)
+            || self.probe_failed && member.role == Role::Main && restart_policy(pod, member) == "OnFailure"
     }
 
     /// Whether it is running or being created.
@@ -281,10 +287,10 @@ impl ContainerView {
 
     /// Handles the loss of the sandbox. The next attempt counts as a restart if this one ran; a run-once container
     /// stays exited.
-    pub fn lose(&mut self, pod: &Pod, member: PodContainer<'_>, now: Timestamp) {
-        let exit = match std::mem::take(&mut self.now) {
-            ContainerNow::Absent => None,
-            ContainerNow::Running { id, started_at } => Some(Exit {
+    pub fn apply_sandbox_loss(&mut self, pod: &Pod, member: PodContainer<'_>, now: Timestamp) {
+        let exit = match std::mem::take(&mut self.run_state) {
+            ContainerRunState::Absent => None,
+            ContainerRunState::Running { id, started_at } => Some(Exit {
                 id,
                 attempt: self.attempt,
                 code: KILLED_EXIT_CODE,
@@ -294,16 +300,16 @@ impl ContainerView {
                 started_at: Some(started_at),
                 finished_at: now,
             }),
-            ContainerNow::Exited(exit) => Some(exit),
+            ContainerRunState::Exited(exit) => Some(exit),
         };
-        let is_over = |exit: &Exit| match member.role {
+        let is_final = |exit: &Exit| match member.role {
             Role::Main => !self.restarts(pod, member, exit),
             // Successful init containers run again in the new sandbox.
-            Role::Init => exit.code != 0 && !restarts(pod, member, exit.code),
+            Role::Init => exit.code != 0 && !should_restart(pod, member, exit.code),
             Role::Sidecar | Role::Ephemeral => false,
         };
         match exit {
-            Some(exit) if !self.replacing && is_over(&exit) => self.now = ContainerNow::Exited(exit),
+            Some(exit) if !self.replacing && is_final(&exit) => self.run_state = ContainerRunState::Exited(exit),
             Some(exit) => self.next_attempt(exit),
             None => {}
         }
@@ -312,8 +318,8 @@ impl ContainerView {
 
     /// Counts a running container as killed.
     fn assume_killed(&mut self, now: Timestamp) {
-        let ContainerNow::Running { id, started_at } = &self.now else { return };
-        self.now = ContainerNow::Exited(Exit {
+        let ContainerRunState::Running { id, started_at } = &self.run_state else { return };
+        self.run_state = ContainerRunState::Exited(Exit {
             id: id.clone(),
             attempt: self.attempt,
             code: KILLED_EXIT_CODE,
@@ -413,7 +419,7 @@ pub struct PodState {
     pub terminal: Option<Terminal>,
     /// The node is shutting down; the pod restarts with it.
     pub node_shutdown: bool,
-    /// The pod is known only from its checkpoint, and may have been deleted while the node was off: nothing of it starts.
+    /// The pod is known only from its checkpoint, and may have been deleted while the node was off, so nothing starts.
     pub unconfirmed: bool,
 }
 
@@ -426,7 +432,7 @@ impl PodState {
         self.containers.entry(name.to_owned()).or_default()
     }
 
-    pub fn anything_alive(&self) -> bool {
+    pub fn any_container_alive(&self) -> bool {
         self.containers.values().any(ContainerView::alive)
     }
 
@@ -454,30 +460,31 @@ impl PodState {
     }
 
     /// Shifts all deadlines after a wall clock step.
-    pub fn shift(&mut self, by: SignedDuration) {
+    pub fn shift(&mut self, offset: SignedDuration) {
         if let Desired::Stop { since, .. } = &mut self.desired {
-            *since += by;
+            *since += offset;
         }
         for step in [&mut self.volumes, &mut self.sandbox, &mut self.teardown, &mut self.resize] {
-            step.shift(by);
+            step.shift(offset);
         }
         [&mut self.refresh_at, &mut self.refreshed_at, &mut self.measure_at]
             .into_iter()
             .flatten()
-            .for_each(|at| *at += by);
+            .for_each(|at| *at += offset);
         for view in self.containers.values_mut() {
-            view.start.shift(by);
-            if let ImageStep::Failed(failure) | ImageStep::Pulling { before: Some(failure) } = &mut view.image {
-                failure.shift(by);
+            view.start.shift(offset);
+            if let ImageStep::Failed(failure) | ImageStep::Pulling { previous_failure: Some(failure) } = &mut view.image
+            {
+                failure.shift(offset);
             }
             if let Some(stopping) = &mut view.stopping {
-                stopping.deadline += by;
+                stopping.deadline += offset;
             }
             if let Some(updated) = &mut view.backoff.updated {
-                *updated += by;
+                *updated += offset;
                 // Back-off is measured from the exit time.
-                if let ContainerNow::Exited(exit) = &mut view.now {
-                    exit.finished_at += by;
+                if let ContainerRunState::Exited(exit) = &mut view.run_state {
+                    exit.finished_at += offset;
                 }
             }
         }
@@ -493,15 +500,16 @@ impl PodState {
         self.ips.clear();
         for member in pod_containers(pod).into_iter().filter(|_| self.terminal.is_none()) {
             if let Some(view) = self.containers.get_mut(member.name()) {
-                view.lose(pod, member, now);
+                view.apply_sandbox_loss(pod, member, now);
             }
         }
     }
 
     /// Whether a container's exit triggers `RestartAllContainers`.
     pub fn restarting_all(&self, pod: &Pod) -> bool {
-        let mut ruled = pod_containers(pod).into_iter().filter(|member| member.spec.restart_policy_rules.is_some());
-        !self.is_stopping() && ruled.any(|member| restarts_all(member, &self.view(member.name())))
+        let mut with_rules =
+            pod_containers(pod).into_iter().filter(|member| member.spec.restart_policy_rules.is_some());
+        !self.is_stopping() && with_rules.any(|member| restarts_all(member, &self.view(member.name())))
     }
 
     /// Resets all containers, keeping the sandbox and volumes.
@@ -509,10 +517,10 @@ impl PodState {
         for member in pod_containers(pod).into_iter().filter(|member| member.role != Role::Ephemeral) {
             let view = self.view_mut(member.name());
             let is_cause = restarts_all(member, view);
-            if let ContainerNow::Exited(exit) = std::mem::take(&mut view.now) {
+            if let ContainerRunState::Exited(exit) = std::mem::take(&mut view.run_state) {
                 // Only the container that caused the restart backs off.
                 if is_cause {
-                    view.backoff.count(exit.finished_at, now);
+                    view.backoff.record_restart(exit.finished_at, now);
                 }
                 view.next_attempt(exit);
             }
@@ -521,7 +529,7 @@ impl PodState {
     }
 
     /// Records that an action has begun, so that the next plan does not ask for it again.
-    pub fn mark(&mut self, pod: &Pod, action: &Action, now: Timestamp) {
+    pub fn mark_started(&mut self, pod: &Pod, action: &Action, now: Timestamp) {
         match action {
             Action::PrepareVolumes => self.volumes.begin(),
             Action::RefreshVolumes => (self.refresh_at, self.refreshing) = (None, true),
@@ -543,21 +551,22 @@ impl PodState {
                 if matches!(view.image, ImageStep::Present { .. }) && view.image_name == name {
                     return view.recheck.begin();
                 }
-                // Another image has not failed yet.
-                let before = view.image.failure().filter(|_| view.image_name == name).cloned();
-                (view.image, view.recheck) = (ImageStep::Pulling { before }, Step::Done);
+                // A different image does not inherit the failure.
+                let previous_failure = view.image.failure().filter(|_| view.image_name == name).cloned();
+                (view.image, view.recheck) = (ImageStep::Pulling { previous_failure }, Step::Done);
                 view.image_name = name;
             }
             Action::StartContainer { container, attempt } => {
                 let name = image_of(pod, container);
                 let member = pod_containers(pod).into_iter().find(|member| member.name() == container);
-                let applied = pod.spec.as_ref().zip(member).map(|(spec, member)| spec::effective(spec, member.spec));
+                let applied =
+                    pod.spec.as_ref().zip(member).map(|(spec, member)| spec::effective_resources(spec, member.spec));
                 let view = self.view_mut(container);
                 view.applied = applied;
-                let renewed = std::mem::take(&mut view.replacing);
-                if let ContainerNow::Exited(exit) = std::mem::take(&mut view.now) {
-                    if !renewed {
-                        view.backoff.count(exit.finished_at, now);
+                let was_replaced = std::mem::take(&mut view.replacing);
+                if let ContainerRunState::Exited(exit) = std::mem::take(&mut view.run_state) {
+                    if !was_replaced {
+                        view.backoff.record_restart(exit.finished_at, now);
                     }
                     view.last = Some(exit);
                     view.start = Step::Idle;
@@ -572,7 +581,7 @@ impl PodState {
             Action::PostStart { container } => self.view_mut(container).start.begin(),
             Action::PreStop { container, deadline } => self.stop(container, StopStage::PreStop, *deadline),
             Action::Terminate { container, deadline } => self.stop(container, StopStage::Terminating, *deadline),
-            Action::Kill { container } => self.stop(container, StopStage::Killed, now + super::plan::KILL_AGAIN),
+            Action::Kill { container } => self.stop(container, StopStage::Killed, now + super::plan::KILL_RETRY_DELAY),
         }
     }
 
@@ -586,7 +595,7 @@ impl PodState {
 
 /// Whether a container exited on its own with a `RestartAllContainers` rule matching.
 pub fn restarts_all(member: PodContainer<'_>, view: &ContainerView) -> bool {
-    let rule = view.exit().filter(|_| !view.replacing).and_then(|exit| rule(member, exit.code));
+    let rule = view.exit().filter(|_| !view.replacing).and_then(|exit| matching_restart_rule(member, exit.code));
     rule.is_some_and(|rule| rule.action == RESTART_ALL)
 }
 
@@ -628,8 +637,9 @@ mod tests {
         let wait = |failure: Failure| failure.retry_at.duration_since(failure.at).as_millis();
         for (tries, step, pull) in [(0, 500, 10_000), (3, 4000, 80_000), (6, 30_000, 300_000), (99, 30_000, 300_000)] {
             let now = Timestamp::UNIX_EPOCH;
-            let made = [Failure::new("x", String::new(), tries, now), Failure::pull("x", String::new(), tries, now)];
-            assert_eq!(made.map(wait), [step, pull], "{tries}");
+            let failures =
+                [Failure::new("x", String::new(), tries, now), Failure::pull("x", String::new(), tries, now)];
+            assert_eq!(failures.map(wait), [step, pull], "{tries}");
         }
     }
 
@@ -646,7 +656,7 @@ mod tests {
             ("Always", terminal, "Error", Some(9), 0),
         ] {
             let spec = serde_json::json!({"spec": {"restartPolicy": policy, "containers": [{"name": "c"}]}});
-            state.view_mut("c").now = ContainerNow::Running { id: "id".to_owned(), started_at: now };
+            state.view_mut("c").run_state = ContainerRunState::Running { id: "id".to_owned(), started_at: now };
             state.lose_sandbox(&serde_json::from_value(spec).expect("a pod"), now);
             let view = state.view("c");
             let exit = view.exit().or(view.last.as_ref()).expect("an exit");

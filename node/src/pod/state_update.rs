@@ -12,7 +12,7 @@ use super::{
     plan::disk_usage,
     resize::{self, PodResize},
     restore::exit_from_runtime,
-    state::{ContainerNow, Exit, Failure, ImageStep, KillRequest, PodState, Step, StopStage},
+    state::{ContainerRunState, Exit, Failure, ImageStep, KillRequest, PodState, Step, StopStage},
     status::ERR_IMAGE_PULL,
 };
 use crate::{
@@ -116,7 +116,7 @@ impl PodState {
             Err(StartFailure::Retry { reason, message }) => view.start.fail(reason, message, now),
             Err(StartFailure::StartError(message)) => {
                 view.start = Step::Done;
-                view.now = ContainerNow::Exited(Exit {
+                view.run_state = ContainerRunState::Exited(Exit {
                     id: id.hex(),
                     attempt: id.attempt,
                     code: START_ERROR_EXIT_CODE,
@@ -137,9 +137,9 @@ impl PodState {
             Err(StartFailure::NoImage) => (view.start, view.image) = (Step::Idle, ImageStep::Unknown),
             Err(StartFailure::NoSandbox) => view.start = Step::Idle,
         }
-        if view.now == ContainerNow::Absent && view.start == Step::Done {
+        if view.run_state == ContainerRunState::Absent && view.start == Step::Done {
             // Assume it runs; the next observation supplies the start time or an exit.
-            view.now = ContainerNow::Running { id: id.hex(), started_at: now };
+            view.run_state = ContainerRunState::Running { id: id.hex(), started_at: now };
         }
         true
     }
@@ -182,10 +182,10 @@ impl PodState {
             match &state.state {
                 RunState::Created => {}
                 RunState::Running { started_at } => {
-                    view.now = ContainerNow::Running { id: state.id.hex(), started_at: *started_at };
+                    view.run_state = ContainerRunState::Running { id: state.id.hex(), started_at: *started_at };
                 }
                 RunState::Exited(exit) => {
-                    view.now = ContainerNow::Exited(exit_from_runtime(&state, exit, message));
+                    view.run_state = ContainerRunState::Exited(exit_from_runtime(&state, exit, message));
                     view.stopping = None;
                     view.kill = None;
                     if !matches!(view.start, Step::InProgress { .. }) {
@@ -233,7 +233,7 @@ impl PodState {
         for view in self.containers.values_mut() {
             fail(&mut view.start);
             fail(&mut view.recheck);
-            if let ImageStep::Pulling { before } = &view.image {
+            if let ImageStep::Pulling { previous_failure: before } = &view.image {
                 let tries = before.as_ref().map_or(0, |failure| failure.tries);
                 let message = "the pull was aborted by an internal error".to_owned();
                 view.image = ImageStep::Failed(Failure::pull(ERR_IMAGE_PULL, message, tries, now));
@@ -309,12 +309,12 @@ mod tests {
             state.view_mut("c").start.begin();
             assert_eq!(state.apply_start(&id(attempt), result, NOW), attempt == 0);
             let view = state.view("c");
-            let actual = match &view.now {
-                ContainerNow::Running { .. } if view.kill.is_some() => "running, to be killed",
-                ContainerNow::Running { .. } => "running",
-                ContainerNow::Exited(exit) => &format!("{} {}", exit.reason, exit.code),
-                ContainerNow::Absent if matches!(view.start, Step::Failed(_)) => "backing off",
-                ContainerNow::Absent => "waiting",
+            let actual = match &view.run_state {
+                ContainerRunState::Running { .. } if view.kill.is_some() => "running, to be killed",
+                ContainerRunState::Running { .. } => "running",
+                ContainerRunState::Exited(exit) => &format!("{} {}", exit.reason, exit.code),
+                ContainerRunState::Absent if matches!(view.start, Step::Failed(_)) => "backing off",
+                ContainerRunState::Absent => "waiting",
             };
             assert_eq!(actual, expected);
         }
@@ -332,7 +332,7 @@ mod tests {
             (ProbeKind::Liveness, Verdict::Failing, 1, None),
         ] {
             let mut state = PodState::default();
-            state.view_mut("c").now = ContainerNow::Running { id: "id".to_owned(), started_at: NOW };
+            state.view_mut("c").run_state = ContainerRunState::Running { id: "id".to_owned(), started_at: NOW };
             let report = Report { container: "c".to_owned(), attempt, kind, verdict: Some(verdict), failure: None };
             state.apply_probe_report(&pod, &report);
             assert_eq!(state.view("c").kill.map(|kill| kill.grace_seconds), expected, "{report:?}");
@@ -343,7 +343,7 @@ mod tests {
     fn panic_fails_only_actions_in_progress() {
         let mut state = PodState { volumes: Step::Done, measuring: true, ..PodState::default() };
         state.sandbox.begin();
-        state.view_mut("c").image = ImageStep::Pulling { before: None };
+        state.view_mut("c").image = ImageStep::Pulling { previous_failure: None };
         state.apply_panic(NOW);
         assert_eq!((&state.volumes, state.sandbox.tries(), state.measuring), (&Step::Done, 1, false));
         assert!(matches!(state.view("c").image, ImageStep::Failed(_)));

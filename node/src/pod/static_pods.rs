@@ -43,11 +43,11 @@ pub struct StaticPods {
 }
 
 /// Modification time and size by file, to detect changes.
-type Stamps = BTreeMap<PathBuf, (Option<SystemTime>, u64)>;
+type FileStamps = BTreeMap<PathBuf, (Option<SystemTime>, u64)>;
 
 /// The parsed manifests.
 #[derive(Debug, Default, PartialEq)]
-struct Files {
+struct ManifestSet {
     pods: BTreeMap<Key, Pod>,
     /// The file of each pod.
     paths: BTreeMap<Key, PathBuf>,
@@ -78,20 +78,20 @@ impl StaticPods {
         }
         heartbeat.while_waiting(async { tokio::join!(self.nodes.synced(), self.pods.synced()) }).await;
         heartbeat.while_waiting(self.wait_for_node()).await;
-        let (mut seen, mut files, mut logged) = (None, Files::default(), Vec::new());
+        let (mut last_snapshot, mut files, mut logged) = (None, ManifestSet::default(), Vec::new());
         let mut skipped = SkippedFiles::default();
         loop {
             heartbeat.beat();
             if let Some(node) = self.nodes.get("", &self.node) {
                 let mut other_files = BTreeSet::new();
-                let found = stamps(&self.dir, &mut other_files).map_err(|error| error.to_string());
+                let found = file_stamps(&self.dir, &mut other_files).map_err(|error| error.to_string());
                 for file in skipped.update(other_files) {
                     tracing::warn!(file = %file.display(), "skipping static pod: its extension is not .yaml, .yml or .json");
                 }
-                let now = (found, object::uid(&*node).to_owned());
-                if seen.as_ref() != Some(&now) {
-                    files = read(&self.dir, &now.0, &node);
-                    seen = Some(now);
+                let snapshot = (found, object::uid(&*node).to_owned());
+                if last_snapshot.as_ref() != Some(&snapshot) {
+                    files = read(&self.dir, &snapshot.0, &node);
+                    last_snapshot = Some(snapshot);
                     files.warnings.iter().for_each(|warning| tracing::warn!("static pod {warning}"));
                 }
                 let mut errors = files.errors.clone();
@@ -123,10 +123,10 @@ impl StaticPods {
         let failed = |key: &Key, error: client::Error| format!("{key}: {}", with_causes(&error));
         match action {
             Action::Create(pod) => {
-                let made = self.client.create(&*pod).await.map_err(|error| failed(&Key::of(&*pod), error))?;
+                let created = self.client.create(&*pod).await.map_err(|error| failed(&Key::of(&*pod), error))?;
                 // Wait for the cache, so the pod is not created twice. Bounded, since a restore rewinds revisions.
                 let _ = heartbeat
-                    .while_waiting(tokio::time::timeout(POLL_INTERVAL, self.pods.wait_for(object::revision(&made))))
+                    .while_waiting(tokio::time::timeout(POLL_INTERVAL, self.pods.wait_for(object::revision(&created))))
                     .await;
             }
             Action::Delete { key, uid } => {
@@ -141,15 +141,17 @@ impl StaticPods {
 }
 
 /// Files with another extension are added to `other_files`.
-fn stamps(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<Stamps> {
-    let mut found = Stamps::new();
+fn file_stamps(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<FileStamps> {
+    let mut found = FileStamps::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let is_hidden = path.file_name().is_none_or(|name| name.as_encoded_bytes().starts_with(b"."));
         // The file may be deleted at this moment.
-        let Some(about) = fs::metadata(&path).ok().filter(|about| about.is_file() && !is_hidden) else { continue };
+        let Some(metadata) = fs::metadata(&path).ok().filter(|metadata| metadata.is_file() && !is_hidden) else {
+            continue;
+        };
         if input::has_extension(&path, MANIFEST_EXTENSIONS) {
-            found.insert(path, (about.modified().ok(), about.len()));
+            found.insert(path, (metadata.modified().ok(), metadata.len()));
         } else {
             other_files.insert(path);
         }
@@ -157,8 +159,8 @@ fn stamps(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<Stamps>
     Ok(found)
 }
 
-fn read(dir: &Path, stamps: &Result<Stamps, String>, node: &Node) -> Files {
-    let mut files = Files::default();
+fn read(dir: &Path, stamps: &Result<FileStamps, String>, node: &Node) -> ManifestSet {
+    let mut files = ManifestSet::default();
     let found = match stamps {
         Ok(found) => found,
         Err(error) => {
@@ -170,16 +172,16 @@ fn read(dir: &Path, stamps: &Result<Stamps, String>, node: &Node) -> Files {
         let text = input::read_at_most(path, MAX_MANIFEST_BYTES).map_err(|error| error.to_string());
         match text.and_then(|text| parse(&text, node)) {
             Ok(Manifest { pod, warnings }) => match files.pods.entry(Key::of(&pod)) {
-                Entry::Vacant(free) => {
+                Entry::Vacant(vacant) => {
                     files.warnings.extend(warnings.iter().map(|warning| format!("{}: {warning}", path.display())));
-                    files.paths.insert(free.key().clone(), path.clone());
-                    free.insert(pod);
+                    files.paths.insert(vacant.key().clone(), path.clone());
+                    vacant.insert(pod);
                 }
-                Entry::Occupied(other) => {
+                Entry::Occupied(occupied) => {
                     files.errors.push(format!(
                         "{}: pod {} is also defined in another file",
                         path.display(),
-                        other.key()
+                        occupied.key()
                     ));
                 }
             },
@@ -247,13 +249,13 @@ fn document(text: &str) -> Result<input::Node, String> {
 }
 
 /// Plans the creates and deletes that make the pods match the files. Pure.
-fn plan(files: &Files, found: &[Arc<Pod>]) -> Vec<Action> {
+fn plan(files: &ManifestSet, existing: &[Arc<Pod>]) -> Vec<Action> {
     let hash = |pod: &Pod| object::annotation(pod, MIRROR).map(str::to_owned);
     let mut actions = Vec::new();
-    for pod in found.iter().filter(|pod| hash(pod).is_some() && !object::is_deleting(&***pod)) {
+    for pod in existing.iter().filter(|pod| hash(pod).is_some() && !object::is_deleting(&***pod)) {
         let key = Key::of(&**pod);
         let is_stale = match files.pods.get(&key) {
-            Some(wanted) => hash(wanted) != hash(pod),
+            Some(desired) => hash(desired) != hash(pod),
             None => files.errors.is_empty(),
         };
         if is_stale {
@@ -261,14 +263,15 @@ fn plan(files: &Files, found: &[Arc<Pod>]) -> Vec<Action> {
         }
     }
     // A terminating pod keeps its name until it is gone.
-    let missing = files.pods.iter().filter(|(key, _)| found.iter().all(|pod| Key::of(&**pod) != **key));
+    let missing = files.pods.iter().filter(|(key, _)| existing.iter().all(|pod| Key::of(&**pod) != **key));
     actions.extend(missing.map(|(_, pod)| Action::Create(Box::new(pod.clone()))));
     actions
 }
 
-/// Names the pods that `plan` keeps although no file describes them: an unreadable file may be theirs.
-fn kept_without_file(files: &Files, found: &[Arc<Pod>]) -> Vec<String> {
-    let mirrors = found.iter().filter(|pod| object::annotation(&***pod, MIRROR).is_some() && !files.errors.is_empty());
+/// Names the pods that `plan` keeps although no file describes them: they may belong to an unreadable file.
+fn kept_without_file(files: &ManifestSet, existing: &[Arc<Pod>]) -> Vec<String> {
+    let mirrors =
+        existing.iter().filter(|pod| object::annotation(&***pod, MIRROR).is_some() && !files.errors.is_empty());
     let orphans = mirrors.map(|pod| Key::of(&**pod)).filter(|key| !files.pods.contains_key(key));
     orphans
         .map(|key| format!("{key} has no valid file, and runs until all invalid files are fixed or removed"))
@@ -295,34 +298,40 @@ mod tests {
         serde_json::from_value(json!({"metadata": {"name": "a", "uid": "n"}})).expect("a node")
     }
 
-    fn written(dir: &Path) -> Files {
-        read(dir, &stamps(dir, &mut BTreeSet::new()).map_err(|error| error.to_string()), &node())
+    fn read_manifests(dir: &Path) -> ManifestSet {
+        read(dir, &file_stamps(dir, &mut BTreeSet::new()).map_err(|error| error.to_string()), &node())
     }
 
     #[test]
     fn manifest_becomes_mirror_pod() {
         let text = "{apiVersion: v1, kind: Pod, metadata: {name: vip, uid: x, labels: {l: m}}, \
                     spec: {hostNetwork: true, containers: [{name: c, image: i}]}}";
-        let made = pod(text, &node()).expect("a pod");
-        assert_eq!((object::namespace(&made), object::name(&made), object::uid(&made)), ("default", "vip-a", ""));
-        let spec = made.spec.clone().expect("a spec");
-        assert_eq!((spec.node_name.as_deref(), spec.tolerations.map(|all| all.len())), (Some("a"), Some(1)));
-        let owner = &made.metadata.owner_references.clone().expect("an owner")[0];
+        let created = pod(text, &node()).expect("a pod");
+        assert_eq!(
+            (object::namespace(&created), object::name(&created), object::uid(&created)),
+            ("default", "vip-a", "")
+        );
+        let spec = created.spec.clone().expect("a spec");
+        assert_eq!(
+            (spec.node_name.as_deref(), spec.tolerations.map(|tolerations| tolerations.len())),
+            (Some("a"), Some(1))
+        );
+        let owner = &created.metadata.owner_references.clone().expect("an owner")[0];
         assert_eq!((&*owner.kind, &*owner.uid, owner.block_owner_deletion), ("Node", "n", None));
         let other = pod(&text.replace("image: i", "image: j"), &node()).expect("a pod");
-        assert_ne!(object::annotation(&made, MIRROR), object::annotation(&other, MIRROR));
-        let around = format!("---\n{text}\n---\n");
-        assert_eq!(pod(&around, &node()), Ok(made));
-        let named = "{apiVersion: v1, kind: Pod, metadata: {name: x}, spec: y}";
-        let typed = text.replace("image: i", "ports: {}");
-        let two = format!("{text}\n---\n{text}");
+        assert_ne!(object::annotation(&created, MIRROR), object::annotation(&other, MIRROR));
+        let with_separators = format!("---\n{text}\n---\n");
+        assert_eq!(pod(&with_separators, &node()), Ok(created));
+        let invalid_spec = "{apiVersion: v1, kind: Pod, metadata: {name: x}, spec: y}";
+        let wrong_type = text.replace("image: i", "ports: {}");
+        let two_documents = format!("{text}\n---\n{text}");
         for (text, expected) in [
             ("{kind: Pod", ""),
             ("{apiVersion: v1, kind: Service}", r#"line 1: kind: expected "Pod", got "Service""#),
             ("", "the file is empty"),
-            (named, "spec: expected"),
-            (typed.as_str(), "spec.containers[0].ports: expected"),
-            (two.as_str(), "several objects"),
+            (invalid_spec, "spec: expected"),
+            (wrong_type.as_str(), "spec.containers[0].ports: expected"),
+            (two_documents.as_str(), "several objects"),
         ] {
             let message = pod(text, &node()).expect_err(text);
             assert!(message.contains(expected), "{message}");
@@ -334,7 +343,7 @@ mod tests {
         let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: x, labels: {l: null}, annotations: {a: null}}\nspec:\n  \
                     tolerations:\n  containers: [{name: c, image: i, args: [null], resources: {limits: {cpu: 1.0}}}]\n  \
                     volumes: [{name: v, emptyDir: null}, {name: w, downwardAPI: {defaultMode: 0400}}]\n";
-        let made = serde_json::to_value(pod(text, &node()).expect("a pod")).expect("JSON");
+        let created = serde_json::to_value(pod(text, &node()).expect("a pod")).expect("JSON");
         for (pointer, expected) in [
             ("/metadata/labels/l", json!("")),
             ("/metadata/annotations/a", json!("")),
@@ -343,7 +352,7 @@ mod tests {
             ("/spec/tolerations/0/operator", json!("Exists")),
             ("/spec/volumes/1/downwardAPI/defaultMode", json!(256)),
         ] {
-            assert_eq!(made.pointer(pointer), Some(&expected), "{pointer}");
+            assert_eq!(created.pointer(pointer), Some(&expected), "{pointer}");
         }
     }
 
@@ -359,28 +368,38 @@ mod tests {
         write("one", "i");
         write("two", "i");
         fs::write(tmp.path().join(".one.yaml.swp"), "{").expect("written");
-        let shown = |files: &Files, found: &[Arc<Pod>]| -> Vec<String> {
+        let planned_actions = |files: &ManifestSet, found: &[Arc<Pod>]| -> Vec<String> {
             let name = |action| match action {
                 Action::Create(pod) => format!("create {}", object::name(&*pod)),
                 Action::Delete { key, .. } => format!("delete {}", key.name),
             };
             plan(files, found).into_iter().map(name).collect()
         };
-        let files = written(tmp.path());
-        assert_eq!(shown(&files, &[]), ["create one-a", "create two-a"]);
+        let files = read_manifests(tmp.path());
+        assert_eq!(planned_actions(&files, &[]), ["create one-a", "create two-a"]);
         let mut found: Vec<Arc<Pod>> = files.pods.values().cloned().map(Arc::new).collect();
         // Other pods are ignored.
         found.push(Arc::new(serde_json::from_value(json!({"metadata": {"name": "web"}})).expect("a pod")));
-        assert_eq!(shown(&files, &found), [""; 0]);
+        assert_eq!(planned_actions(&files, &found), [""; 0]);
         write("one", "j");
         fs::remove_file(tmp.path().join("two.yaml")).expect("removed");
-        assert_eq!(shown(&written(tmp.path()), &found), ["delete one-a", "delete two-a"]);
+        assert_eq!(planned_actions(&read_manifests(tmp.path()), &found), ["delete one-a", "delete two-a"]);
         fs::write(tmp.path().join("three.yaml"), "{").expect("written");
-        assert_eq!(shown(&written(tmp.path()), &found), ["delete one-a"], "the broken one may be that of two");
-        assert!(kept_without_file(&written(tmp.path()), &found)[0].starts_with("default/two-a has no valid file"));
+        assert_eq!(
+            planned_actions(&read_manifests(tmp.path()), &found),
+            ["delete one-a"],
+            "two-a is kept, since the invalid file may define it"
+        );
+        assert!(
+            kept_without_file(&read_manifests(tmp.path()), &found)[0].starts_with("default/two-a has no valid file")
+        );
         let now = serde_json::from_value(json!("2030-01-01T00:00:00Z")).expect("a time");
         Arc::make_mut(&mut found[0]).metadata.deletion_timestamp = Some(now);
-        assert_eq!(shown(&written(tmp.path()), &found), [""; 0], "it has its name until it is gone");
-        assert_eq!(written(&tmp.path().join("none")).errors.len(), 1);
+        assert_eq!(
+            planned_actions(&read_manifests(tmp.path()), &found),
+            [""; 0],
+            "a terminating pod is not re-created until it is gone"
+        );
+        assert_eq!(read_manifests(&tmp.path().join("none")).errors.len(), 1);
     }
 }

@@ -12,11 +12,11 @@ use k8s_openapi::{
 use super::{
     allocation::{DEFERRED, PENDING, pending},
     containers::{PodContainer, Role, pod_containers},
-    plan::{SHOW_PULL_ERROR, title},
-    resize::{FAILED, RESIZING, allocated, in_force, is_in_progress},
+    plan::{PULL_ERROR_DISPLAY_TIME, format_pod},
+    resize::{FAILED, RESIZING, allocated, is_in_progress, reported_resources},
     state::{
-        ContainerNow, ContainerView, Desired, Exit, ImageStep, Phase, PodState, RESTART_ALL, Step, init_done, ready,
-        started,
+        ContainerRunState, ContainerView, Desired, Exit, ImageStep, Phase, PodState, RESTART_ALL, Step, init_done,
+        ready, started,
     },
 };
 use crate::{events::truncated, image::Reference, util::pod_object::is_terminal};
@@ -28,8 +28,8 @@ pub const ERR_IMAGE_PULL: &str = "ErrImagePull";
 /// The waiting reason of a container in back-off.
 pub const CRASH_LOOP_BACK_OFF: &str = "CrashLoopBackOff";
 
-/// The kubelet's limit on termination messages, shared equally by a pod's containers. It keeps the status small enough to
-/// be written.
+/// The kubelet's limit on termination messages, shared equally by a pod's containers. It keeps the status small enough
+/// to be written.
 const MAX_POD_MESSAGE_BYTES: usize = 12 << 10;
 
 /// Computes the kubelet-owned status. `host_ips` are the node's addresses.
@@ -52,16 +52,16 @@ pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &P
     };
     let ips = if ips.is_empty() && !host_network { kept_ips(pod_state, previous) } else { ips };
     // A rejected pod has no container statuses.
-    let refused = pod_state.terminal.is_some() && members.iter().all(|m| never_started(&pod_state.view(m.name())));
+    let is_rejected = pod_state.terminal.is_some() && members.iter().all(|m| never_started(&pod_state.view(m.name())));
     let terminal = pod_state.terminal.as_ref().filter(|_| matches!(phase, Phase::Failed | Phase::Succeeded));
     let allocated = pod.spec.as_ref().map(allocated).unwrap_or_default();
     let resources = if is_in_progress(pod, pod_state) { previous.resources.clone() } else { Some(allocated.clone()) };
     PodStatus {
         phase: Some(phase.name().to_owned()),
         conditions: Some(conditions(pod, pod_state, &members, phase, previous, now)),
-        container_statuses: (!refused).then(|| of_role(|role| role == Role::Main)),
-        init_container_statuses: (!refused && !inits.is_empty()).then_some(inits),
-        ephemeral_container_statuses: (!refused && !ephemeral.is_empty()).then_some(ephemeral),
+        container_statuses: (!is_rejected).then(|| of_role(|role| role == Role::Main)),
+        init_container_statuses: (!is_rejected && !inits.is_empty()).then_some(inits),
+        ephemeral_container_statuses: (!is_rejected && !ephemeral.is_empty()).then_some(ephemeral),
         host_ip: host_ips.first().cloned(),
         host_ips: Some(host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
         pod_ip: ips.first().cloned(),
@@ -80,8 +80,10 @@ pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &P
 /// Returns the status during node shutdown: unchanged, since the pod restarts with the node, but not ready.
 fn shutdown_status(previous: &PodStatus, now: Timestamp) -> PodStatus {
     let mut status = previous.clone();
-    let all = status.conditions.iter_mut().flatten();
-    for condition in all.filter(|c| matches!(c.type_.as_str(), "Ready" | "ContainersReady") && c.status == "True") {
+    let conditions = status.conditions.iter_mut().flatten();
+    for condition in
+        conditions.filter(|c| matches!(c.type_.as_str(), "Ready" | "ContainersReady") && c.status == "True")
+    {
         condition.status = "False".to_owned();
         condition.reason = Some("NodeShutdown".to_owned());
         condition.message = Some("the node is shutting down".to_owned());
@@ -91,7 +93,7 @@ fn shutdown_status(previous: &PodStatus, now: Timestamp) -> PodStatus {
 }
 
 fn never_started(view: &ContainerView) -> bool {
-    matches!(view.now, ContainerNow::Absent) && view.last.is_none()
+    matches!(view.run_state, ContainerRunState::Absent) && view.last.is_none()
 }
 
 /// A pod that has ended keeps showing the address it had.
@@ -104,23 +106,23 @@ fn kept_ips(pod_state: &PodState, previous: &PodStatus) -> Vec<String> {
 
 fn phase(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], previous: &PodStatus) -> Phase {
     // A terminal phase stays terminal while a restarted agent cleans up.
-    let was_over = is_terminal(previous);
-    let exits = || members.iter().filter(|m| m.role == Role::Main).map(|m| pod_state.view(m.name()));
-    if !pod_state.anything_alive() && (was_over || pod_state.is_released(pod)) {
+    let was_terminal = is_terminal(previous);
+    let main_views = || members.iter().filter(|m| m.role == Role::Main).map(|m| pod_state.view(m.name()));
+    if !pod_state.any_container_alive() && (was_terminal || pod_state.is_released(pod)) {
         if let Some(terminal) = &pod_state.terminal {
             return terminal.phase;
         }
         if pod_state.desired != Desired::Run {
-            let good = exits().all(|view| view.exit().is_some_and(|exit| exit.code == 0));
-            return if good { Phase::Succeeded } else { Phase::Failed };
+            let all_succeeded = main_views().all(|view| view.exit().is_some_and(|exit| exit.code == 0));
+            return if all_succeeded { Phase::Succeeded } else { Phase::Failed };
         }
     }
     let never_ran = |view: &ContainerView| never_started(view) || starting(view);
     let init_pending = members.iter().filter(|m| m.role.is_init()).any(|m| {
         !init_done(*m, &pod_state.view(m.name())) && (m.role == Role::Init || pod_state.view(m.name()).last.is_none())
     });
-    let mains_ran = exits().any(|view| !never_ran(&view));
-    if (init_pending && !mains_ran) || exits().any(|view| never_ran(&view)) {
+    let mains_ran = main_views().any(|view| !never_ran(&view));
+    if (init_pending && !mains_ran) || main_views().any(|view| never_ran(&view)) {
         return Phase::Pending;
     }
     Phase::Running
@@ -143,7 +145,7 @@ fn container(
         && let Some(exit) = view.last.take()
     {
         // Ephemeral containers never restart, even in a new sandbox.
-        (view.now, view.attempt) = (ContainerNow::Exited(exit), 0);
+        (view.run_state, view.attempt) = (ContainerRunState::Exited(exit), 0);
     }
     let name = member.spec.image.clone().unwrap_or_default();
     let (image, image_id) = match &view.image {
@@ -155,40 +157,43 @@ fn container(
     };
     let terminated = |exit: &Exit| terminated(exit, MAX_POD_MESSAGE_BYTES / members.len().max(1));
     let mut last = view.last.clone();
-    let state = match &view.now {
-        ContainerNow::Running { .. } if starting(&view) => waiting(pod_state, members, &view),
-        ContainerNow::Running { started_at, .. } => ContainerState {
+    let state = match &view.run_state {
+        ContainerRunState::Running { .. } if starting(&view) => waiting(pod_state, members, &view),
+        ContainerRunState::Running { started_at, .. } => ContainerState {
             running: Some(ContainerStateRunning { started_at: Some(Time(*started_at)) }),
             ..ContainerState::default()
         },
-        ContainerNow::Absent => match view.image.failure() {
+        ContainerRunState::Absent => match view.image.failure() {
             Some(failure) => pull_failure(member, failure, now),
             None => waiting(pod_state, members, &view),
         },
-        ContainerNow::Exited(exit) => {
-            let again =
+        ContainerRunState::Exited(exit) => {
+            let will_restart =
                 view.restarts(pod, member, exit) && pod_state.desired == Desired::Run && pod_state.terminal.is_none();
-            match view.backoff.until(exit.finished_at).filter(|until| again && *until > now) {
+            match view.backoff.until(exit.finished_at).filter(|until| will_restart && *until > now) {
                 Some(_) => {
                     last = Some(exit.clone());
                     let delay = view.backoff.delay.as_secs();
                     let text = if delay < 60 { format!("{delay}s") } else { format!("{}m{}s", delay / 60, delay % 60) };
-                    let message =
-                        format!("back-off {text} restarting failed container={} pod={}", member.name(), title(pod));
-                    wait(CRASH_LOOP_BACK_OFF, Some(message))
+                    let message = format!(
+                        "back-off {text} restarting failed container={} pod={}",
+                        member.name(),
+                        format_pod(pod)
+                    );
+                    waiting_state(CRASH_LOOP_BACK_OFF, Some(message))
                 }
                 None => terminated(exit),
             }
         }
     };
-    let id = match &view.now {
-        ContainerNow::Running { id, .. } => Some(id),
-        ContainerNow::Exited(exit) => Some(&exit.id),
-        ContainerNow::Absent => view.last.as_ref().map(|exit| &exit.id),
+    let id = match &view.run_state {
+        ContainerRunState::Running { id, .. } => Some(id),
+        ContainerRunState::Exited(exit) => Some(&exit.id),
+        ContainerRunState::Absent => view.last.as_ref().map(|exit| &exit.id),
     };
-    let (allocated, has_begun) = (member.spec.resources.clone().unwrap_or_default(), !never_started(&view));
+    let (allocated, has_started) = (member.spec.resources.clone().unwrap_or_default(), !never_started(&view));
     let applied = match &view.applied {
-        Some(applied) if view.running() => in_force(applied, &allocated),
+        Some(applied) if view.running() => reported_resources(applied, &allocated),
         _ => allocated.clone(),
     };
     ContainerStatus {
@@ -201,32 +206,32 @@ fn container(
         image,
         image_id,
         container_id: id.map(|id| format!("{ID_SCHEME}{id}")),
-        allocated_resources: allocated.requests.filter(|_| has_begun),
-        resources: has_begun.then_some(applied),
+        allocated_resources: allocated.requests.filter(|_| has_started),
+        resources: has_started.then_some(applied),
         ..ContainerStatus::default()
     }
 }
 
-fn wait(reason: &str, message: Option<String>) -> ContainerState {
+fn waiting_state(reason: &str, message: Option<String>) -> ContainerState {
     let waiting = ContainerStateWaiting { reason: Some(reason.to_owned()), message };
     ContainerState { waiting: Some(waiting), ..ContainerState::default() }
 }
 
 fn waiting(pod_state: &PodState, members: &[PodContainer<'_>], view: &ContainerView) -> ContainerState {
     if let Step::Failed(failure) = &view.start {
-        return wait(&failure.reason, Some(failure.message.clone()));
+        return waiting_state(&failure.reason, Some(failure.message.clone()));
     }
     let initializing = members.iter().any(|m| m.role.is_init() && !init_done(*m, &pod_state.view(m.name())));
-    wait(if initializing { "PodInitializing" } else { "ContainerCreating" }, None)
+    waiting_state(if initializing { "PodInitializing" } else { "ContainerCreating" }, None)
 }
 
 fn pull_failure(member: PodContainer<'_>, failure: &super::state::Failure, now: Timestamp) -> ContainerState {
     let image = member.spec.image.as_deref().unwrap_or_default();
-    if failure.reason == ERR_IMAGE_PULL && now >= failure.at + SHOW_PULL_ERROR {
+    if failure.reason == ERR_IMAGE_PULL && now >= failure.at + PULL_ERROR_DISPLAY_TIME {
         let message = format!("Back-off pulling image {image:?}: ErrImagePull: {}", failure.message);
-        return wait("ImagePullBackOff", Some(message));
+        return waiting_state("ImagePullBackOff", Some(message));
     }
-    wait(&failure.reason, Some(failure.message.clone()))
+    waiting_state(&failure.reason, Some(failure.message.clone()))
 }
 
 fn terminated(exit: &Exit, max_message_bytes: usize) -> ContainerState {
@@ -267,8 +272,8 @@ fn conditions(
         .map(|draft| {
             let status = if draft.is_true { "True" } else { "False" };
             let old = before.iter().find(|c| c.type_ == draft.kind && c.status == status);
-            let is_again = draft.kind == RESIZING && matches!(pod_state.resize, Step::InProgress { tries: 1.. });
-            if let Some(old) = old.filter(|_| is_again) {
+            let is_retry = draft.kind == RESIZING && matches!(pod_state.resize, Step::InProgress { tries: 1.. });
+            if let Some(old) = old.filter(|_| is_retry) {
                 // Keep the last error during a retry.
                 return old.clone();
             }
@@ -290,36 +295,38 @@ fn conditions(
 }
 
 fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: Phase) -> Vec<DraftCondition> {
-    let names = |wanted: &dyn Fn(&PodContainer<'_>) -> bool| -> Vec<&str> {
-        members.iter().filter(|m| wanted(m)).map(PodContainer::name).collect()
+    let names = |predicate: &dyn Fn(&PodContainer<'_>) -> bool| -> Vec<&str> {
+        members.iter().filter(|m| predicate(m)).map(PodContainer::name).collect()
     };
-    let ended = match phase {
+    let terminal_reason = match phase {
         Phase::Succeeded => Some("PodCompleted"),
         Phase::Failed => Some("PodFailed"),
         Phase::Pending | Phase::Running => None,
     };
-    let uninitialized =
-        names(&|m| m.role.is_init() && !init_done(*m, &pod_state.view(m.name())) && ended != Some("PodCompleted"));
+    let uninitialized = names(&|m| {
+        m.role.is_init() && !init_done(*m, &pod_state.view(m.name())) && terminal_reason != Some("PodCompleted")
+    });
     // Once main containers run, a sidecar that restarts does not undo the pod's initialization.
     let mains_ran = members.iter().filter(|m| m.role == Role::Main).any(|m| {
-        !matches!(pod_state.view(m.name()).now, ContainerNow::Absent) || pod_state.view(m.name()).last.is_some()
+        !matches!(pod_state.view(m.name()).run_state, ContainerRunState::Absent)
+            || pod_state.view(m.name()).last.is_some()
     });
     let initialized = uninitialized.is_empty() || mains_ran;
     let unready = names(&|m| matches!(m.role, Role::Main | Role::Sidecar) && !ready(*m, &pod_state.view(m.name())));
-    let containers_ready = ended.is_none() && unready.is_empty();
-    let (unready_reason, unready_message) = match ended {
+    let containers_ready = terminal_reason.is_none() && unready.is_empty();
+    let (unready_reason, unready_message) = match terminal_reason {
         Some(reason) => (Some(reason), None),
         None => (Some("ContainersNotReady"), Some(format!("containers with unready status: [{}]", unready.join(" ")))),
     };
     let gates = pod.spec.as_ref().and_then(|s| s.readiness_gates.as_deref()).unwrap_or_default();
     // Other controllers set readiness gates, so read them from the object.
     let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
-    let open = |kind: &str| conditions.iter().any(|c| c.type_ == kind && c.status == "True");
-    let shut = gates.iter().filter(|gate| !open(&gate.condition_type)).count();
-    let ready = match (containers_ready, shut) {
+    let is_true_condition = |kind: &str| conditions.iter().any(|c| c.type_ == kind && c.status == "True");
+    let unmet_gates = gates.iter().filter(|gate| !is_true_condition(&gate.condition_type)).count();
+    let ready = match (containers_ready, unmet_gates) {
         (true, 0) => DraftCondition { kind: "Ready", is_true: true, reason: None, message: None },
         (true, _) => {
-            let message = format!("the status of {shut} pod readiness gate(s) is not \"True\"");
+            let message = format!("the status of {unmet_gates} pod readiness gate(s) is not \"True\"");
             DraftCondition {
                 kind: "Ready",
                 is_true: false,
@@ -331,11 +338,11 @@ fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: 
             DraftCondition { kind: "Ready", is_true: false, reason: unready_reason, message: unready_message.clone() }
         }
     };
-    let waits = pending(pod).map(|waits| DraftCondition {
+    let resize_pending = pending(pod).map(|resize_pending| DraftCondition {
         kind: PENDING,
         is_true: true,
         reason: Some(DEFERRED),
-        message: waits.message.clone(),
+        message: resize_pending.message.clone(),
     });
     let resizing = is_in_progress(pod, pod_state).then(|| {
         let message = match &pod_state.resize {
@@ -345,15 +352,15 @@ fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: 
         DraftCondition { kind: RESIZING, is_true: true, reason: message.as_ref().map(|_| FAILED), message }
     });
     let mut rules = members.iter().flat_map(|member| member.spec.restart_policy_rules.iter().flatten());
-    let again = rules.any(|rule| rule.action == RESTART_ALL).then(|| {
+    let restarting_all = rules.any(|rule| rule.action == RESTART_ALL).then(|| {
         let is_true = pod_state.restarting_all(pod);
-        let reason = if is_true { Some("RestartAllContainersStarted") } else { ended };
+        let reason = if is_true { Some("RestartAllContainersStarted") } else { terminal_reason };
         let message =
             is_true.then(|| "a container exited with a code that matches a RestartAllContainers rule".to_owned());
         DraftCondition { kind: "AllContainersRestarting", is_true, reason, message }
     });
     let init_message = format!("containers with incomplete status: [{}]", uninitialized.join(" "));
-    let always = vec![
+    let standard_conditions = vec![
         DraftCondition {
             kind: "PodReadyToStartContainers",
             is_true: pod_state.sandbox == Step::Done && pod_state.teardown != Step::Done,
@@ -363,7 +370,11 @@ fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: 
         DraftCondition {
             kind: "Initialized",
             is_true: initialized,
-            reason: if initialized { ended.filter(|r| *r == "PodCompleted") } else { Some("ContainersNotInitialized") },
+            reason: if initialized {
+                terminal_reason.filter(|r| *r == "PodCompleted")
+            } else {
+                Some("ContainersNotInitialized")
+            },
             message: (!initialized).then_some(init_message),
         },
         ready,
@@ -376,7 +387,11 @@ fn drafts(pod: &Pod, pod_state: &PodState, members: &[PodContainer<'_>], phase: 
         DraftCondition { kind: "PodScheduled", is_true: true, reason: None, message: None },
     ];
     // A terminal pod has no resize conditions.
-    always.into_iter().chain(again).chain(waits.into_iter().chain(resizing).filter(|_| ended.is_none())).collect()
+    standard_conditions
+        .into_iter()
+        .chain(restarting_all)
+        .chain(resize_pending.into_iter().chain(resizing).filter(|_| terminal_reason.is_none()))
+        .collect()
 }
 
 #[cfg(test)]

@@ -89,12 +89,13 @@ mod tests {
     #[test]
     fn patch_removes_stale_resize_conditions() {
         let condition = |kind: &str| json!({"type": kind, "status": "True"});
-        let shown = |kinds: &[&str]| json!({"status": {"conditions": kinds.iter().map(|kind| condition(kind)).collect::<Vec<_>>()}});
+        let pod_with_conditions = |kinds: &[&str]| json!({"status": {"conditions": kinds.iter().map(|kind| condition(kind)).collect::<Vec<_>>()}});
         let ready = PodCondition { type_: "Ready".to_owned(), status: "True".to_owned(), ..PodCondition::default() };
         let status = PodStatus { conditions: Some(vec![ready]), ..PodStatus::default() };
         let Ok(Patch::Strategic(patch)) = status_patch(&Pod::default(), &status) else { panic!("a strategic patch") };
         for before in [&["a.example.org/b", RESIZING, PENDING][..], &["a.example.org/b"]] {
-            let after = patch::apply(PatchKind::Strategic, &core("pods").schema, shown(before), &patch).unwrap();
+            let after =
+                patch::apply(PatchKind::Strategic, &core("pods").schema, pod_with_conditions(before), &patch).unwrap();
             let conditions = after["status"]["conditions"].as_array().unwrap();
             let mut kinds: Vec<&str> = conditions.iter().filter_map(|condition| condition["type"].as_str()).collect();
             kinds.sort_unstable();
@@ -110,11 +111,11 @@ mod tests {
             let status = json!({"conditions": [ready], "podIPs": addresses, "hostIPs": addresses});
             serde_json::from_value(status).expect("a status")
         };
-        let (before, now) = (status("False", "10.0.0.1", Some("NodeNotReady")), status("True", "10.0.0.2", None));
-        let Ok(Patch::Strategic(patch)) = status_patch(&Pod::default(), &now) else { panic!("a strategic patch") };
-        for shown in [json!({}), json!({"status": before})] {
-            let mut after = patch::apply(PatchKind::Strategic, &core("pods").schema, shown, &patch).unwrap();
-            assert_eq!(after["status"].take(), object::to_value(&now).unwrap());
+        let (before, desired) = (status("False", "10.0.0.1", Some("NodeNotReady")), status("True", "10.0.0.2", None));
+        let Ok(Patch::Strategic(patch)) = status_patch(&Pod::default(), &desired) else { panic!("a strategic patch") };
+        for stored in [json!({}), json!({"status": before})] {
+            let mut after = patch::apply(PatchKind::Strategic, &core("pods").schema, stored, &patch).unwrap();
+            assert_eq!(after["status"].take(), object::to_value(&desired).unwrap());
         }
     }
 }

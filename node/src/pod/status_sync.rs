@@ -113,7 +113,7 @@ impl StatusSync {
         if current == self.current {
             return Vec::new();
         }
-        let events = resize::notes(pod, &self.current, &current);
+        let events = resize::resize_events(pod, &self.current, &current);
         self.current = current;
         if self.checkpoint == Checkpoint::Current {
             self.checkpoint = Checkpoint::Stale;
@@ -199,10 +199,10 @@ impl StatusSync {
     }
 
     /// Shifts deadlines after a wall clock step.
-    pub fn shift(&mut self, by: SignedDuration) {
-        [&mut self.changed_at, &mut self.retry_at].into_iter().flatten().for_each(|at| *at += by);
+    pub fn shift(&mut self, offset: SignedDuration) {
+        [&mut self.changed_at, &mut self.retry_at].into_iter().flatten().for_each(|at| *at += offset);
         if let Some(stored) = &mut self.stored {
-            stored.at += by;
+            stored.at += offset;
         }
     }
 
@@ -226,26 +226,27 @@ impl StatusSync {
             return None;
         }
         let until = *changed_at.get_or_insert(now) + STATUS_DEBOUNCE;
-        let is_intermediate =
-            || is_quiet(current, sent) || is_starting(state, current, sent) || is_restarting(pod, state, now);
+        let is_intermediate = || {
+            is_startup_progress(current, sent) || is_starting(state, current, sent) || is_restarting(pod, state, now)
+        };
         (now < until && is_intermediate()).then_some(until)
     }
 }
 
 /// Whether the status only reports startup progress.
-fn is_quiet(current: &PodStatus, sent: &PodStatus) -> bool {
+fn is_startup_progress(current: &PodStatus, sent: &PodStatus) -> bool {
     let pending = |status: &PodStatus| status.phase.as_deref().is_none_or(|phase| phase == Phase::Pending.name());
     let errors = |status: &PodStatus| {
-        let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-        all.filter_map(|c| c.state.as_ref()?.waiting.as_ref()?.message.as_ref()).count()
+        let statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+        statuses.filter_map(|c| c.state.as_ref()?.waiting.as_ref()?.message.as_ref()).count()
     };
     pending(current) && pending(sent) && errors(current) == errors(sent)
 }
 
 /// Running already, and about to be ready.
 fn is_starting(state: &PodState, current: &PodStatus, sent: &PodStatus) -> bool {
-    let young = state.containers.values().all(|view| view.attempt == 0 && view.exit().is_none());
-    young
+    let is_first_attempt = state.containers.values().all(|view| view.attempt == 0 && view.exit().is_none());
+    is_first_attempt
         && state.desired == Desired::Run
         && current.phase.as_deref() == Some(Phase::Running.name())
         && !is_ready(current)
@@ -254,8 +255,9 @@ fn is_starting(state: &PodState, current: &PodStatus, sent: &PodStatus) -> bool 
 
 /// Whether every stopped container is about to restart without back-off.
 fn is_restarting(pod: &Pod, state: &PodState, now: Timestamp) -> bool {
-    let lasting = || pod_containers(pod).into_iter().filter(|member| matches!(member.role, Role::Main | Role::Sidecar));
-    let begins = |member: PodContainer<'_>| {
+    let long_running =
+        || pod_containers(pod).into_iter().filter(|member| matches!(member.role, Role::Main | Role::Sidecar));
+    let restarts_now = |member: PodContainer<'_>| {
         let view = state.view(member.name());
         // A container with only a previous exit is being re-created.
         view.exit().map_or(view.last.is_some(), |exit| {
@@ -263,13 +265,13 @@ fn is_restarting(pod: &Pod, state: &PodState, now: Timestamp) -> bool {
             view.replacing || view.restarts(pod, member, exit) && until.is_none_or(|until| until <= now)
         })
     };
-    let mut still = lasting().filter(|member| !state.view(member.name()).running()).peekable();
+    let mut stopped = long_running().filter(|member| !state.view(member.name()).running()).peekable();
     // `RestartAllContainers` is reported without delay.
-    state.desired == Desired::Run && !state.restarting_all(pod) && still.peek().is_some() && still.all(begins)
+    state.desired == Desired::Run && !state.restarting_all(pod) && stopped.peek().is_some() && stopped.all(restarts_now)
 }
 
-/// Whether `shown` differs from `stored` in a field that this node owns. The node's conditions are those in `sent`.
-fn differs(shown: &PodStatus, stored: &PodStatus, sent: &PodStatus) -> bool {
+/// Whether `cached` differs from `stored` in a field that this node owns. The node's conditions are those in `sent`.
+fn differs(cached: &PodStatus, stored: &PodStatus, sent: &PodStatus) -> bool {
     fn condition<'a>(status: &'a PodStatus, kind: &str) -> Option<&'a PodCondition> {
         status.conditions.iter().flatten().find(|condition| condition.type_ == kind)
     }
@@ -285,13 +287,13 @@ fn differs(shown: &PodStatus, stored: &PodStatus, sent: &PodStatus) -> bool {
     // A worker's pod has the manager's version of the condition PENDING, not the server's.
     let kinds = sent.conditions.iter().flatten().map(|condition| condition.type_.as_str());
     let kinds = kinds.filter(|kind| *kind != PENDING).chain([RESIZING]);
-    let mut conditions = kinds.map(|kind| (condition(shown, kind), condition(stored, kind)));
-    if is_terminal(shown) && !is_terminal(stored) {
+    let mut conditions = kinds.map(|kind| (condition(cached, kind), condition(stored, kind)));
+    if is_terminal(cached) && !is_terminal(stored) {
         // A client has marked the pod as ended, and its controller is about to replace it: the phase alone is not
         // undone.
-        return conditions.any(|(shown, stored)| shown.map(|it| &it.status) != stored.map(|it| &it.status));
+        return conditions.any(|(cached, stored)| cached.map(|it| &it.status) != stored.map(|it| &it.status));
     }
-    fields(shown) != fields(stored) || conditions.any(|(shown, stored)| shown != stored)
+    fields(cached) != fields(stored) || conditions.any(|(cached, stored)| cached != stored)
 }
 
 #[cfg(test)]
@@ -299,7 +301,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod::state::{Backoff, ContainerNow, ContainerView, Exit};
+    use crate::pod::state::{Backoff, ContainerRunState, ContainerView, Exit};
 
     fn at(millis: i64) -> Timestamp {
         Timestamp::from_millisecond(millis).expect("a time")
@@ -353,7 +355,7 @@ mod tests {
     #[test]
     fn debounces_immediate_restart() {
         let now = Timestamp::UNIX_EPOCH;
-        let begins = |policy: &str, delay: i64| {
+        let is_debounced = |policy: &str, delay: i64| {
             let spec = json!({"restartPolicy": policy, "containers": [{"name": "a"}, {"name": "b"}]});
             let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
             let exit = Exit {
@@ -368,16 +370,20 @@ mod tests {
             };
             let backoff = Backoff { delay: SignedDuration::from_secs(delay), updated: Some(now), ..Backoff::default() };
             let next = ContainerView { last: Some(exit.clone()), ..ContainerView::default() };
-            let ended = ContainerView { now: ContainerNow::Exited(exit), backoff, ..ContainerView::default() };
-            let running = ContainerNow::Running { id: "j".to_owned(), started_at: now };
+            let exited =
+                ContainerView { run_state: ContainerRunState::Exited(exit), backoff, ..ContainerView::default() };
+            let running = ContainerRunState::Running { id: "j".to_owned(), started_at: now };
             let mut state = PodState::default();
-            *state.view_mut("a") = ContainerView { now: running, ..ContainerView::default() };
+            *state.view_mut("a") = ContainerView { run_state: running, ..ContainerView::default() };
             *state.view_mut("b") = next;
-            assert!(is_restarting(&pod, &state, now), "it is being made");
-            *state.view_mut("b") = ended;
+            assert!(is_restarting(&pod, &state, now), "the next attempt is being created");
+            *state.view_mut("b") = exited;
             is_restarting(&pod, &state, now)
         };
-        assert_eq!([begins("Always", 0), begins("Always", 10), begins("OnFailure", 0)], [true, false, false]);
+        assert_eq!(
+            [is_debounced("Always", 0), is_debounced("Always", 10), is_debounced("OnFailure", 0)],
+            [true, false, false]
+        );
     }
 
     #[test]
@@ -395,10 +401,10 @@ mod tests {
             ("resourceClaimStatuses", json!([{"name": "c"}]), false),
             ("phase", json!("Failed"), false),
         ] {
-            let mut shown = stored.clone();
-            shown[field] = value;
-            let [shown, stored] = [&shown, &stored].map(|it| object::from_value::<PodStatus>(it).expect("a status"));
-            assert_eq!(differs(&shown, &stored, &stored), expected, "{shown:?}");
+            let mut cached = stored.clone();
+            cached[field] = value;
+            let [cached, stored] = [&cached, &stored].map(|it| object::from_value::<PodStatus>(it).expect("a status"));
+            assert_eq!(differs(&cached, &stored, &stored), expected, "{cached:?}");
         }
     }
 }

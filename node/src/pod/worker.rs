@@ -24,7 +24,7 @@ use tokio::{
 use super::{
     actions::{self, Leftovers, Outcome, ReadyVolumes, Start, Stop, uid, until},
     admission::PodRejection,
-    allocation::is_same,
+    allocation::has_same_resources,
     checkpoint,
     clock::WallClock,
     containers::{PodContainer, pod_containers},
@@ -35,7 +35,7 @@ use super::{
     restore::{RuntimePod, restore_state},
     sandbox_check,
     spec::stop_signal,
-    state::{ContainerNow, Desired, ImageStep, PodState, Step},
+    state::{ContainerRunState, Desired, ImageStep, PodState, Step},
     state_update::StartFailure,
     status_manager,
     status_sync::StatusSync,
@@ -86,11 +86,11 @@ impl Handle {
 #[derive(Default)]
 pub struct Signals {
     pub wake: Notify,
-    pub lost: AtomicBool,
+    pub check_sandbox: AtomicBool,
     /// True until an API server has listed a pod that was loaded from its checkpoint.
     pub unconfirmed: AtomicBool,
     /// True once the pod is terminating; cancels waits that only startup needs.
-    pub stops: watch::Sender<bool>,
+    pub terminating: watch::Sender<bool>,
     /// The node has disk pressure, so the pod is measured even without limits.
     pub disk_pressure: AtomicBool,
     /// The last measured disk usage in bytes; zero after teardown.
@@ -105,7 +105,7 @@ pub struct Signals {
 pub struct WorkerSeed {
     pub pod: Arc<Pod>,
     /// The spec that was last acted upon.
-    pub ran: Option<Pod>,
+    pub started_from: Option<Pod>,
     /// The runtime's state. `None` after a worker crash: the new worker waits and queries it.
     pub found: Option<RuntimePod>,
 }
@@ -145,7 +145,7 @@ pub async fn run(
         Some(found) => found,
         None => {
             tokio::time::sleep(CRASH_RESTART_DELAY).await;
-            find(&context, &seed.pod).await
+            query_runtime(&context, &seed.pod).await
         }
     };
     let mut worker = Worker::new(Arc::clone(&context), seed, &found, signals, probers);
@@ -154,7 +154,7 @@ pub async fn run(
     worker.state.unconfirmed = worker.state.sandbox != Step::Done && !is_static(&worker.pod);
     worker.remove_unstarted().await;
     if worker.state.sandbox == Step::Done {
-        worker.task(sandbox_check::network(Arc::clone(&worker.context), Arc::clone(&worker.pod)));
+        worker.spawn(sandbox_check::network(Arc::clone(&worker.context), Arc::clone(&worker.pod)));
     }
     let mut shutdown = worker.context.shutdown.subscribe(&worker.pod);
     // Blocking here is safe: nothing of the pod runs yet, and permits are held briefly.
@@ -174,7 +174,7 @@ pub async fn run(
         let latest = desired.borrow_and_update().clone();
         worker.state.node_shutdown |= *shutdown.borrow_and_update();
         worker.apply_desired(latest, now);
-        let plan = worker.settle();
+        let plan = worker.plan_and_act();
         worker.reconcile_probers();
         permit.take_if(|_| plan.clean || !worker.is_starting_up());
         if plan.clean && worker.state.is_gone {
@@ -205,7 +205,7 @@ pub async fn run(
 }
 
 /// Queries the runtime for a pod.
-async fn find(context: &Context, pod: &Pod) -> RuntimePod {
+async fn query_runtime(context: &Context, pod: &Pod) -> RuntimePod {
     let sandboxes = context.runtime.sandboxes().await.unwrap_or_default();
     let sandbox = sandboxes.iter().any(|s| s.uid == uid(pod) && s.state == SandboxState::Ready);
     RuntimePod { sandbox, containers: context.runtime.status(uid(pod)).await.unwrap_or_default() }
@@ -228,13 +228,14 @@ impl Worker {
         probers: Probers,
     ) -> Worker {
         let now = Timestamp::now();
-        let mut state = restore_state(&seed.pod, seed.ran.as_ref(), found, now);
+        let mut state = restore_state(&seed.pod, seed.started_from.as_ref(), found, now);
         state.started_at.get_or_insert(now);
         state.rejection = signals.rejection.get().cloned();
         state.sysctls.clone_from(&context.sysctls);
-        let has_leftovers = seed.found.is_none() || found.sandbox || !found.containers.is_empty() || seed.ran.is_some();
+        let has_leftovers =
+            seed.found.is_none() || found.sandbox || !found.containers.is_empty() || seed.started_from.is_some();
         let status = seed.pod.status.clone().unwrap_or_default();
-        let status_sync = match seed.ran {
+        let status_sync = match seed.started_from {
             Some(_) => StatusSync::from_checkpoint(status),
             None => StatusSync::from_api(status, now),
         };
@@ -255,7 +256,7 @@ impl Worker {
 
     /// Whether actions are running and no container has started yet.
     fn is_starting_up(&self) -> bool {
-        !self.tasks.is_empty() && self.state.containers.values().all(|view| view.now == ContainerNow::Absent)
+        !self.tasks.is_empty() && self.state.containers.values().all(|view| view.run_state == ContainerRunState::Absent)
     }
 
     /// Removes created but unstarted containers, which would block their own attempt.
@@ -276,7 +277,7 @@ impl Worker {
     fn apply_desired(&mut self, DesiredPod { pod, is_gone }: DesiredPod, now: Timestamp) {
         if !is_gone && !Arc::ptr_eq(&pod, &self.pod) {
             self.state.apply_object(&self.pod, &pod, now);
-            if !is_same(&pod, &self.pod) {
+            if !has_same_resources(&pod, &self.pod) {
                 self.state.apply_reallocation();
                 // The next agent must find the newly allocated resources.
                 self.status_sync.invalidate_checkpoint();
@@ -285,15 +286,19 @@ impl Worker {
         (self.pod, self.state.is_gone) = (pod, is_gone);
         self.state.desired = termination::desired(&self.pod, &self.state, now);
         if self.state.desired != Desired::Run {
-            self.signals.stops.send_replace(true);
+            self.signals.terminating.send_replace(true);
         }
     }
 
     /// Reads the manager's signals into the state.
     fn apply_signals(&mut self) {
         // Losing the shim during teardown is expected; otherwise check with the runtime.
-        if self.signals.lost.swap(false, Ordering::AcqRel) && self.state.has_sandbox() {
-            self.task(sandbox_check::sandbox(Arc::clone(&self.context), Arc::clone(&self.pod), self.state.ips.clone()));
+        if self.signals.check_sandbox.swap(false, Ordering::AcqRel) && self.state.has_sandbox() {
+            self.spawn(sandbox_check::sandbox(
+                Arc::clone(&self.context),
+                Arc::clone(&self.pod),
+                self.state.ips.clone(),
+            ));
         }
         if let Some(message) = self.signals.evicted.get() {
             self.state.eviction = Some(message.clone());
@@ -324,7 +329,7 @@ impl Worker {
             Outcome::Started { container, attempt, result } => {
                 let is_sandbox_lost = result == Err(StartFailure::NoSandbox);
                 if self.state.apply_start(&ContainerId { attempt, ..self.id(&container) }, result, now) {
-                    self.signals.lost.fetch_or(is_sandbox_lost, Ordering::AcqRel);
+                    self.signals.check_sandbox.fetch_or(is_sandbox_lost, Ordering::AcqRel);
                     self.observe();
                 }
             }
@@ -376,7 +381,7 @@ impl Worker {
     }
 
     /// Plans and begins actions until there is nothing to begin.
-    fn settle(&mut self) -> Plan {
+    fn plan_and_act(&mut self) -> Plan {
         for _ in 0..MAX_CONSECUTIVE_PLANS {
             let now = Timestamp::now();
             self.apply_signals();
@@ -388,8 +393,8 @@ impl Worker {
                 return plan;
             }
             for action in plan.actions {
-                self.state.mark(&self.pod, &action, now);
-                self.begin(action, now);
+                self.state.mark_started(&self.pod, &action, now);
+                self.start_action(action, now);
             }
         }
         tracing::error!(pod = uid(&self.pod), "the pod's plan does not converge");
@@ -406,12 +411,12 @@ impl Worker {
             self.save_checkpoint();
         }
         if let Some(write) = next.write {
-            self.task(status_manager::send(Arc::clone(&self.context), Arc::clone(&self.pod), write));
+            self.spawn(status_manager::send(Arc::clone(&self.context), Arc::clone(&self.pod), write));
         }
         next.wake
     }
 
-    fn member(&self, name: &str) -> Option<PodContainer<'_>> {
+    fn container(&self, name: &str) -> Option<PodContainer<'_>> {
         pod_containers(&self.pod).into_iter().find(|m| m.name() == name)
     }
 
@@ -421,39 +426,46 @@ impl Worker {
     }
 
     /// Spawns an action whose outcome the worker awaits.
-    fn task(&mut self, task: impl Future<Output = Outcome> + Send + 'static) {
+    fn spawn(&mut self, task: impl Future<Output = Outcome> + Send + 'static) {
         self.tasks.spawn(task.boxed());
     }
 
-    fn begin(&mut self, action: Action, now: Timestamp) {
+    fn start_action(&mut self, action: Action, now: Timestamp) {
         let (context, pod) = (Arc::clone(&self.context), Arc::clone(&self.pod));
         tracing::debug!(pod = uid(&pod), ?action, "begin");
         match action {
             Action::PrepareVolumes | Action::RefreshVolumes => {
-                let (credentials, known) = (self.volumes.credentials.clone(), Arc::clone(&self.volumes.sources));
-                self.task(actions::volumes(context, pod, credentials, known, self.signals.stops.subscribe()));
+                let (credentials, cached_sources) =
+                    (self.volumes.credentials.clone(), Arc::clone(&self.volumes.sources));
+                self.spawn(actions::volumes(
+                    context,
+                    pod,
+                    credentials,
+                    cached_sources,
+                    self.signals.terminating.subscribe(),
+                ));
             }
             Action::CreateSandbox => {
                 let leftovers = std::mem::replace(&mut self.leftovers, Leftovers::Possible);
-                self.task(actions::sandbox(context, pod, leftovers));
+                self.spawn(actions::sandbox(context, pod, leftovers));
             }
-            Action::Suspend => self.task(actions::suspend(context, pod)),
-            Action::Teardown => self.task(actions::teardown(context, pod)),
+            Action::Suspend => self.spawn(actions::suspend(context, pod)),
+            Action::Teardown => self.spawn(actions::teardown(context, pod)),
             Action::PullImage { container } => {
-                if let Some(member) = self.member(&container) {
+                if let Some(member) = self.container(&container) {
                     let spec = member.spec.clone();
-                    self.task(actions::pull(context, pod, spec));
+                    self.spawn(actions::pull(context, pod, spec));
                 }
             }
-            Action::StartContainer { container, attempt } => self.begin_start(&container, attempt),
+            Action::StartContainer { container, attempt } => self.start_container(&container, attempt),
             Action::PostStart { container } => {
-                if let Some(member) = self.member(&container) {
+                if let Some(member) = self.container(&container) {
                     let (spec, ip) = (member.spec.clone(), self.state.ips.first().copied());
-                    self.task(actions::post_start(context, pod, spec, self.id(&container), ip));
+                    self.spawn(actions::post_start(context, pod, spec, self.id(&container), ip));
                 }
             }
             Action::PreStop { container, deadline } => {
-                if let Some(member) = self.member(&container) {
+                if let Some(member) = self.container(&container) {
                     let stop = Stop {
                         container: member.spec.clone(),
                         id: self.id(&container),
@@ -461,36 +473,36 @@ impl Worker {
                         timeout: until(deadline, now),
                         pod,
                     };
-                    self.task(actions::pre_stop(context, stop));
+                    self.spawn(actions::pre_stop(context, stop));
                 }
             }
             Action::Terminate { container, .. } => {
-                let of_image = match self.state.view(&container).image {
+                let image_signal = match self.state.view(&container).image {
                     ImageStep::Present { id, .. } => context.runtime.image(&id).map(|image| image.config.stop_signal),
                     ImageStep::Unknown | ImageStep::Pulling { .. } | ImageStep::Failed(_) => None,
                 };
-                let of_image = of_image.as_deref().filter(|s| !s.is_empty());
+                let image_signal = image_signal.as_deref().filter(|s| !s.is_empty());
                 let number =
-                    self.member(&container).map_or(Signal::SIGTERM as i32, |it| stop_signal(it.spec, of_image));
-                self.task(actions::signal(context, self.id(&container), number));
+                    self.container(&container).map_or(Signal::SIGTERM as i32, |it| stop_signal(it.spec, image_signal));
+                self.spawn(actions::signal(context, self.id(&container), number));
             }
-            Action::Resize(change) => self.task(actions::resize(context, pod, change)),
+            Action::Resize(change) => self.spawn(actions::resize(context, pod, change)),
             Action::Kill { container } => {
-                self.task(actions::signal(context, self.id(&container), Signal::SIGKILL as i32))
+                self.spawn(actions::signal(context, self.id(&container), Signal::SIGKILL as i32))
             }
             Action::MeasureDiskUsage => {
-                self.task(actions::measure(Arc::clone(&context.permits.disk_scans), self.storage_paths()));
+                self.spawn(actions::measure(Arc::clone(&context.permits.disk_scans), self.storage_paths()));
             }
             Action::Record { container, note } => context.events.pod(&pod, container.as_deref(), note),
             // Cancel pending volume mounts.
-            Action::Finish(_) => drop(self.signals.stops.send_replace(true)),
+            Action::Finish(_) => drop(self.signals.terminating.send_replace(true)),
             // These only change the state. Exited containers are removed when their next attempts start.
             Action::RestartAll | Action::AnnounceBackoff { .. } | Action::ScheduleMeasurement(_) => {}
         }
     }
 
-    fn begin_start(&mut self, container: &str, attempt: u32) {
-        let Some(member) = self.member(container) else { return };
+    fn start_container(&mut self, container: &str, attempt: u32) {
+        let Some(member) = self.container(container) else { return };
         let view = self.state.view(container);
         let ImageStep::Present { id, .. } = view.image else { return };
         let start = Start {
@@ -499,17 +511,17 @@ impl Worker {
             attempt,
             image: id,
             prepared: self.volumes.prepared.clone(),
-            known: Arc::clone(&self.volumes.sources),
+            cached_sources: Arc::clone(&self.volumes.sources),
             ips: self.state.ips.clone(),
             previous: view.last.map(|exit| exit.attempt),
         };
         let signals = Arc::clone(&self.signals);
-        self.task(actions::start(Arc::clone(&self.context), start, move || signals.wake.notify_one()));
+        self.spawn(actions::start(Arc::clone(&self.context), start, move || signals.wake.notify_one()));
     }
 
     /// Returns the paths that count as the pod's ephemeral storage.
     fn storage_paths(&self) -> StoragePaths {
-        let volumes = ephemeral_storage::counted(&self.pod).filter_map(|name| {
+        let volumes = ephemeral_storage::counted_volumes(&self.pod).filter_map(|name| {
             let prepared = self.volumes.prepared.get(name)?;
             Some((name.to_owned(), prepared.path.clone()))
         });
@@ -534,11 +546,11 @@ impl Worker {
             return;
         }
         self.observing = Observing::Once;
-        self.task(actions::observe(Arc::clone(&self.context), Arc::clone(&self.pod)));
+        self.spawn(actions::observe(Arc::clone(&self.context), Arc::clone(&self.pod)));
     }
 
     fn reconcile_probers(&mut self) {
-        let spec = |ActiveProbe { of, kind, probe, attempt, started_at }| ProbeSpec {
+        let spec = |ActiveProbe { container: of, kind, probe, attempt, started_at }| ProbeSpec {
             kind,
             probe: probe.clone(),
             container: of.spec.clone(),

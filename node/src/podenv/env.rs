@@ -69,7 +69,7 @@ pub struct IssuedCertificate {
     pub key: String,
     pub chain: String,
     /// When to refresh it.
-    pub renew: Timestamp,
+    pub refresh_at: Timestamp,
 }
 
 /// Node information that pods can see.
@@ -104,11 +104,13 @@ impl Environment {
     pub fn set(&mut self, name: String, value: String) {
         self.size += value.len();
         match self.positions.entry(name) {
-            Entry::Occupied(known) => self.size -= std::mem::replace(&mut self.variables[*known.get()].1, value).len(),
-            Entry::Vacant(new) => {
-                self.size += exec_size(new.key().len() + "=".len());
-                self.variables.push((new.key().clone(), value));
-                new.insert(self.variables.len() - 1);
+            Entry::Occupied(occupied) => {
+                self.size -= std::mem::replace(&mut self.variables[*occupied.get()].1, value).len()
+            }
+            Entry::Vacant(vacant) => {
+                self.size += exec_size(vacant.key().len() + "=".len());
+                self.variables.push((vacant.key().clone(), value));
+                vacant.insert(self.variables.len() - 1);
             }
         }
     }
@@ -182,19 +184,19 @@ pub fn environment(
     let limits = sources.node.exec_limits;
     let mut builder = Builder { env: Environment { limits, ..Environment::default() }, copied: 0 };
     for (name, value) in sources.services.iter().flat_map(|service| service_variables(pod, service)) {
-        let advise = |error| ConfigError(format!("too many service links: {error}; set enableServiceLinks: false"));
-        builder.set(name, value).map_err(advise)?;
+        let with_hint = |error| ConfigError(format!("too many service links: {error}; set enableServiceLinks: false"));
+        builder.set(name, value).map_err(with_hint)?;
     }
-    for source in without_repeats(container.env_from.as_deref().unwrap_or_default()) {
+    for source in dedup_env_from(container.env_from.as_deref().unwrap_or_default()) {
         let prefix = source.prefix.as_deref().unwrap_or_default();
-        if let Some(wanted) = &source.config_map_ref {
-            let map = config_map(sources, &wanted.name, wanted.optional)?;
+        if let Some(selector) = &source.config_map_ref {
+            let map = config_map(sources, &selector.name, selector.optional)?;
             for (key, value) in map.iter().flat_map(|m| m.data.iter().flatten()) {
                 builder.set(format!("{prefix}{key}"), value.clone())?;
             }
         }
-        if let Some(wanted) = &source.secret_ref {
-            let secret = secret(sources, &wanted.name, wanted.optional)?;
+        if let Some(selector) = &source.secret_ref {
+            let secret = secret(sources, &selector.name, selector.optional)?;
             for (key, value) in secret.iter().flat_map(|s| s.data.iter().flatten()) {
                 builder.set(format!("{prefix}{key}"), as_text(&value.0))?;
             }
@@ -210,9 +212,9 @@ pub fn environment(
             }
             Some(from) => {
                 // Each reference to a file parses all of it.
-                let file = from.file_key_ref.as_ref().and_then(|wanted| file_text(sources, wanted).ok().flatten());
+                let file = from.file_key_ref.as_ref().and_then(|selector| file_text(sources, selector).ok().flatten());
                 builder.count(file.map_or(0, str::len))?;
-                referenced(pod, container, from, sources, pod_ips)?
+                resolve_value_from(pod, container, from, sources, pod_ips)?
             }
         };
         if let Some(value) = value {
@@ -223,22 +225,22 @@ pub fn environment(
 }
 
 /// Removes duplicate `envFrom` entries. Only the last one has an effect.
-fn without_repeats(sources: &[EnvFromSource]) -> Vec<&EnvFromSource> {
-    let (mut seen, mut kept) = (HashSet::new(), Vec::new());
+fn dedup_env_from(sources: &[EnvFromSource]) -> Vec<&EnvFromSource> {
+    let (mut seen, mut unique) = (HashSet::new(), Vec::new());
     for source in sources.iter().rev() {
         let map = source.config_map_ref.as_ref().map(|map| (&map.name, map.optional));
         let secret = source.secret_ref.as_ref().map(|secret| (&secret.name, secret.optional));
         if seen.insert((&source.prefix, map, secret)) {
-            kept.push(source);
+            unique.push(source);
         }
     }
-    kept.reverse();
-    kept
+    unique.reverse();
+    unique
 }
 
 /// The content of an env file if it exists, or why it cannot be read.
-fn file_text<'a>(sources: &'a Sources, wanted: &FileKeySelector) -> Result<Option<&'a str>, &'a str> {
-    match sources.files.get(&(wanted.volume_name.clone(), wanted.path.clone())) {
+fn file_text<'a>(sources: &'a Sources, selector: &FileKeySelector) -> Result<Option<&'a str>, &'a str> {
+    match sources.files.get(&(selector.volume_name.clone(), selector.path.clone())) {
         Some(Ok(text)) => Ok(text.as_deref()),
         Some(Err(reason)) => Err(reason),
         None => Ok(None),
@@ -271,7 +273,7 @@ fn as_text(bytes: &[u8]) -> String {
     chunks.collect()
 }
 
-fn referenced(
+fn resolve_value_from(
     pod: &Pod,
     container: &Container,
     from: &EnvVarSource,
@@ -303,15 +305,15 @@ fn referenced(
         }
         return Ok(value.map(|v| as_text(&v.0)));
     }
-    if let Some(wanted) = &from.file_key_ref {
-        let (volume, path, key) = (&wanted.volume_name, &wanted.path, &wanted.key);
-        let fault = |reason: &str| ConfigError(format!("file {path:?} of volume {volume:?}: {reason}"));
-        let value = match file_text(sources, wanted).map_err(fault)? {
-            Some(text) => env_file::find(text, key).map_err(|reason| fault(&reason))?,
+    if let Some(selector) = &from.file_key_ref {
+        let (volume, path, key) = (&selector.volume_name, &selector.path, &selector.key);
+        let file_error = |reason: &str| ConfigError(format!("file {path:?} of volume {volume:?}: {reason}"));
+        let value = match file_text(sources, selector).map_err(file_error)? {
+            Some(text) => env_file::find(text, key).map_err(|reason| file_error(&reason))?,
             None => None,
         };
-        if value.is_none() && wanted.optional != Some(true) {
-            return Err(fault(&format!("couldn't find key {key}")));
+        if value.is_none() && selector.optional != Some(true) {
+            return Err(file_error(&format!("couldn't find key {key}")));
         }
         return Ok(value);
     }
@@ -342,9 +344,9 @@ pub fn field_value(
         "status.podIP" => text(pod_ips.first()),
         "status.podIPs" => Ok(pod_ips.join(",")),
         _ => {
-            let of = |prefix: &str| path.strip_prefix(prefix)?.strip_suffix("']");
+            let subscript = |prefix: &str| path.strip_prefix(prefix)?.strip_suffix("']");
             let pick = |map: Option<&BTreeMap<String, String>>, key: &str| text(map.and_then(|m| m.get(key)));
-            match (of("metadata.labels['"), of("metadata.annotations['")) {
+            match (subscript("metadata.labels['"), subscript("metadata.annotations['")) {
                 (Some(key), _) => pick(meta.labels.as_ref(), key),
                 (None, Some(key)) => pick(meta.annotations.as_ref(), key),
                 (None, None) => Err(ConfigError(format!("field {path:?} of a pod cannot be referred to"))),
@@ -379,17 +381,17 @@ fn quoted(text: &str) -> String {
 /// A container's request or limit, divided and rounded up.
 pub fn resource_value(
     pod: &Pod,
-    own: &Container,
+    current_container: &Container,
     field: &ResourceFieldSelector,
     node: &NodeView,
 ) -> Result<String, ConfigError> {
     let spec = pod.spec.as_ref();
     let container = match &field.container_name {
-        Some(name) if *name != own.name => {
+        Some(name) if *name != current_container.name => {
             let found = spec.into_iter().flat_map(containers).find(|c| c.name == *name);
             found.ok_or_else(|| ConfigError(format!("container {name} not found")))?
         }
-        Some(_) | None => own,
+        Some(_) | None => current_container,
     };
     let Some((kind, resource)) = field.resource.split_once('.') else {
         return Err(ConfigError(format!("resource {:?} cannot be referred to", field.resource)));
@@ -404,8 +406,8 @@ pub fn resource_value(
         "requests" => resources.and_then(|r| r.requests.as_ref()).and_then(|l| l.get(resource)),
         _ => return Err(ConfigError(format!("resource {:?} cannot be referred to", field.resource))),
     };
-    let one = Quantity("1".to_owned());
-    let divisor = field.divisor.as_ref().unwrap_or(&one);
+    let default_divisor = Quantity("1".to_owned());
+    let divisor = field.divisor.as_ref().unwrap_or(&default_divisor);
     let value = amount.map_or(0, |amount| quantity::divided(amount, divisor));
     Ok(value.to_string())
 }
@@ -413,11 +415,11 @@ pub fn resource_value(
 /// Returns the service link variables (`X_SERVICE_HOST` etc.) of a Service in the pod's namespace, or of `kubernetes`.
 fn service_variables(pod: &Pod, service: &Service) -> Vec<(String, String)> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let links = pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
+    let service_links = pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
     let mut out = Vec::new();
-    let Key { namespace: service_namespace, name } = &service.head.key;
-    let api = name == "kubernetes" && service_namespace == "default";
-    if !(api || (links && service_namespace == namespace)) {
+    let Key { namespace: service_namespace, name } = &service.identity.key;
+    let is_api_service = name == "kubernetes" && service_namespace == "default";
+    if !(is_api_service || (service_links && service_namespace == namespace)) {
         return out;
     }
     let ports = &service.ports;

@@ -3,23 +3,24 @@
 
 /// Returns a variable's last value in the file. Fails on a malformed line.
 pub fn find(text: &str, key: &str) -> Result<Option<String>, String> {
-    let (mut found, mut rest, mut number) = (None, text, 0);
+    let (mut found, mut rest, mut line_number) = (None, text, 0);
     while !rest.is_empty() {
-        number += 1;
+        line_number += 1;
         let (line, next) = rest.split_once('\n').unwrap_or((rest, ""));
-        let from_here = std::mem::replace(&mut rest, next);
+        let from_line_start = std::mem::replace(&mut rest, next);
         if line.trim().is_empty() || line.trim().starts_with('#') {
             continue;
         }
         let (name, value) =
-            line.split_once('=').ok_or_else(|| format!("line {number} is not of the form NAME=value"))?;
+            line.split_once('=').ok_or_else(|| format!("line {line_number} is not of the form NAME=value"))?;
         let mut value = value.trim_start();
         if let Some(quote) = value.chars().next().filter(|c| ['\'', '"'].contains(c)) {
             // Quoted values may span lines.
-            let quoted = from_here[line.len() - value.len() + 1..].split_once(quote);
-            let (whole, after) = quoted.ok_or_else(|| format!("line {number} has an unterminated {quote} quote"))?;
-            number += whole.matches('\n').count();
-            (value, rest) = (whole, after.split_once('\n').map_or("", |(_, next)| next));
+            let quoted = from_line_start[line.len() - value.len() + 1..].split_once(quote);
+            let (content, after) =
+                quoted.ok_or_else(|| format!("line {line_number} has an unterminated {quote} quote"))?;
+            line_number += content.matches('\n').count();
+            (value, rest) = (content, after.split_once('\n').map_or("", |(_, next)| next));
         } else {
             value = value.split(" #").next().unwrap_or_default().trim_end();
         }

@@ -20,25 +20,25 @@ pub fn merged(pod: Arc<Pod>) -> Arc<Pod> {
 }
 
 /// Converts an ephemeral container, which has no ports, probes or resources.
-fn container(of: &EphemeralContainer) -> Container {
-    let of = of.clone();
+fn container(ephemeral: &EphemeralContainer) -> Container {
+    let ephemeral = ephemeral.clone();
     Container {
-        name: of.name,
-        image: of.image,
-        image_pull_policy: of.image_pull_policy,
-        command: of.command,
-        args: of.args,
-        working_dir: of.working_dir,
-        env: of.env,
-        env_from: of.env_from,
-        volume_mounts: of.volume_mounts,
-        volume_devices: of.volume_devices,
-        security_context: of.security_context,
-        stdin: of.stdin,
-        stdin_once: of.stdin_once,
-        tty: of.tty,
-        termination_message_path: of.termination_message_path,
-        termination_message_policy: of.termination_message_policy,
+        name: ephemeral.name,
+        image: ephemeral.image,
+        image_pull_policy: ephemeral.image_pull_policy,
+        command: ephemeral.command,
+        args: ephemeral.args,
+        working_dir: ephemeral.working_dir,
+        env: ephemeral.env,
+        env_from: ephemeral.env_from,
+        volume_mounts: ephemeral.volume_mounts,
+        volume_devices: ephemeral.volume_devices,
+        security_context: ephemeral.security_context,
+        stdin: ephemeral.stdin,
+        stdin_once: ephemeral.stdin_once,
+        tty: ephemeral.tty,
+        termination_message_path: ephemeral.termination_message_path,
+        termination_message_policy: ephemeral.termination_message_policy,
         ..Container::default()
     }
 }

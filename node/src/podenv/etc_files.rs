@@ -60,8 +60,8 @@ pub struct ClusterDns {
 pub fn hostname(pod: &Pod) -> String {
     let spec = pod.spec.as_ref();
     let names = [spec.and_then(|s| s.hostname_override.as_ref().or(s.hostname.as_ref())), pod.metadata.name.as_ref()];
-    let wanted = names.into_iter().flatten().find_map(|name| word(name)).unwrap_or_default();
-    let mut short: String = wanted.chars().take(HOSTNAME_MAX).collect();
+    let requested = names.into_iter().flatten().find_map(|name| word(name)).unwrap_or_default();
+    let mut short: String = requested.chars().take(HOSTNAME_MAX).collect();
     while short.ends_with(['-', '.']) {
         short.pop();
     }
@@ -73,8 +73,8 @@ pub const FQDN_MAX: usize = 64;
 
 /// Returns the hostname, as an FQDN if `setHostnameAsFQDN` is set.
 pub fn kernel_hostname(pod: &Pod, domain: &str) -> String {
-    let wants_all = pod.spec.as_ref().and_then(|spec| spec.set_hostname_as_fqdn) == Some(true);
-    fqdn(pod, domain).filter(|_| wants_all).unwrap_or_else(|| hostname(pod))
+    let use_fqdn = pod.spec.as_ref().and_then(|spec| spec.set_hostname_as_fqdn) == Some(true);
+    fqdn(pod, domain).filter(|_| use_fqdn).unwrap_or_else(|| hostname(pod))
 }
 
 /// `name.subdomain.namespace.svc.domain`, when the pod has a subdomain.
@@ -102,7 +102,7 @@ pub fn hosts(pod: &Pod, ips: &[String], domain: &str) -> String {
 }
 
 /// `/etc/hosts` of a pod on its node's network: the node's own file and the pod's aliases.
-pub fn hosts_of_node(pod: &Pod, node_file: &str) -> String {
+pub fn host_network_hosts(pod: &Pod, node_file: &str) -> String {
     let mut out = String::from("# Kubernetes-managed hosts file (host network).\n");
     out.push_str(node_file);
     if !out.ends_with('\n') {
@@ -152,9 +152,9 @@ impl Resolv {
     /// Adapts the node's file for a pod network namespace. Loopback resolvers (systemd-resolved, dnsmasq) are
     /// unreachable there, so cluster DNS forwards to them instead.
     fn for_pod(mut self, dns: &ClusterDns) -> Resolv {
-        let near = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
+        let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
         // Also drops addresses with a zone, which belong to a host interface.
-        self.servers.retain(|server| server.parse().is_ok_and(|ip| !near(ip)));
+        self.servers.retain(|server| server.parse().is_ok_and(|ip| !is_local(ip)));
         if self.servers.is_empty() {
             self.servers.push(dns.server.to_string());
         }
@@ -163,15 +163,15 @@ impl Resolv {
 
     /// Merges in `dnsConfig`; an option replaces one of the same name.
     fn merge(&mut self, config: &PodDNSConfig) {
-        add(&mut self.servers, words(config.nameservers.as_deref()));
-        add(&mut self.searches, words(config.searches.as_deref()));
+        append_unique(&mut self.servers, words(config.nameservers.as_deref()));
+        append_unique(&mut self.searches, words(config.searches.as_deref()));
         // From the last to the first, as the last of each name counts.
         let (mut names, mut added) = (HashSet::new(), Vec::new());
         for option in config.options.iter().flatten().rev() {
             let name = option.name.as_deref().unwrap_or_default().trim();
             added.extend(option_word(option).filter(|_| names.insert(name)));
         }
-        self.options.retain(|known| !names.contains(known.split(':').next().unwrap_or_default()));
+        self.options.retain(|existing| !names.contains(existing.split(':').next().unwrap_or_default()));
         self.options.extend(added.into_iter().rev());
     }
 
@@ -196,9 +196,9 @@ impl Resolv {
 }
 
 /// Appends without duplicates: the node may already search the cluster domains, and many resolvers read only six.
-fn add<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a str>) {
-    let mut known: HashSet<String> = list.iter().cloned().collect();
-    list.extend(more.map(str::to_owned).filter(|item| known.insert(item.clone())));
+fn append_unique<'a>(list: &mut Vec<String>, items: impl Iterator<Item = &'a str>) {
+    let mut seen: HashSet<String> = list.iter().cloned().collect();
+    list.extend(items.map(str::to_owned).filter(|item| seen.insert(item.clone())));
 }
 
 /// `/etc/resolv.conf` by the pod's `dnsPolicy`. `node_file` is the node's own.
@@ -206,19 +206,19 @@ pub fn resolv_conf(pod: &Pod, dns: &ClusterDns, node_file: &str) -> String {
     let spec = pod.spec.as_ref();
     let policy = spec.and_then(|s| s.dns_policy.as_deref()).unwrap_or("ClusterFirst");
     let host_network = spec.and_then(|s| s.host_network).unwrap_or(false);
-    let of_node = Resolv::parse(node_file);
+    let node_resolv = Resolv::parse(node_file);
     let mut resolv = match policy {
         "None" => Resolv::default(),
         // Host network pods use cluster DNS only with `ClusterFirstWithHostNet`.
-        "Default" | "ClusterFirst" if host_network => of_node,
-        "Default" => of_node.for_pod(dns),
+        "Default" | "ClusterFirst" if host_network => node_resolv,
+        "Default" => node_resolv.for_pod(dns),
         _ => {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let domain = &dns.domain;
             let searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
             let servers = vec![dns.server.to_string()];
             let mut resolv = Resolv { servers, searches, options: vec!["ndots:5".to_owned()] };
-            add(&mut resolv.searches, of_node.searches.iter().map(String::as_str));
+            append_unique(&mut resolv.searches, node_resolv.searches.iter().map(String::as_str));
             resolv
         }
     };
@@ -265,13 +265,17 @@ mod tests {
         for (spec, expected) in table {
             assert_eq!(resolv_conf(&pod(spec.clone()), &dns(), NODE), expected, "{spec}");
         }
-        let known = "search svc.cluster.local lan.example.org\nnameserver 10.96.0.10\n";
-        assert_eq!(resolv_conf(&pod(json!({"containers": []})), &dns(), known), cluster, "each domain once");
+        let with_cluster_domains = "search svc.cluster.local lan.example.org\nnameserver 10.96.0.10\n";
+        assert_eq!(
+            resolv_conf(&pod(json!({"containers": []})), &dns(), with_cluster_domains),
+            cluster,
+            "each domain once"
+        );
     }
 
     #[test]
     fn replaces_loopback_nameservers_with_cluster_dns() {
-        let own = |spec: serde_json::Value, servers: &[&str]| {
+        let nameservers_for = |spec: serde_json::Value, servers: &[&str]| {
             let lines: String = servers.iter().map(|server| format!("nameserver {server}\n")).collect();
             let found = Resolv::parse(&resolv_conf(&pod(spec), &dns(), &format!("search lan\n{lines}options edns0\n")));
             assert_eq!((found.searches, found.options), (vec!["lan".to_owned()], vec!["edns0".to_owned()]));
@@ -279,14 +283,14 @@ mod tests {
         };
         let default = json!({"containers": [], "dnsPolicy": "Default"});
         let on_node = json!({"containers": [], "dnsPolicy": "Default", "hostNetwork": true});
-        for (spec, servers, seen) in [
+        for (spec, servers, expected) in [
             (&default, &["127.0.0.53"][..], &["10.96.0.10"][..]),
             (&default, &["127.0.0.1", "192.0.2.53", "::1"], &["192.0.2.53"]),
             (&default, &["fe80::1%eth0"], &["10.96.0.10"]),
             (&default, &[], &["10.96.0.10"]),
             (&on_node, &["127.0.0.53"], &["127.0.0.53"]),
         ] {
-            assert_eq!(own(spec.clone(), servers), seen, "{spec} {servers:?}");
+            assert_eq!(nameservers_for(spec.clone(), servers), expected, "{spec} {servers:?}");
         }
     }
 
@@ -301,7 +305,7 @@ mod tests {
         let end = "10.244.0.2\tweb-0.web.shop.svc.cluster.local\tweb-0\n\n\
                    # Entries added by HostAliases.\n192.0.2.7\ta\tb\n";
         assert!(text.ends_with(end), "{text}");
-        assert!(hosts_of_node(&full, "127.0.0.1 localhost").contains("127.0.0.1 localhost\n\n# Entries"));
+        assert!(host_network_hosts(&full, "127.0.0.1 localhost").contains("127.0.0.1 localhost\n\n# Entries"));
     }
 
     #[test]

@@ -29,7 +29,7 @@ use crate::{
 const MAX_OUTPUT_BYTES: usize = 512;
 
 /// A health check response is seven bytes.
-const GRPC_MAX: usize = 4 << 10;
+const MAX_GRPC_RESPONSE_BYTES: usize = 4 << 10;
 
 const MAX_REDIRECTS: usize = 10;
 
@@ -71,7 +71,7 @@ pub enum ProbeError {
 pub async fn attempt(spec: &ProbeSpec, runtime: &dyn ContainerRuntime, timeout: Duration) -> Result<(), ProbeError> {
     let probe = &spec.probe;
     if let Some(exec) = &probe.exec {
-        let command = expanded(exec.command.as_deref().unwrap_or_default(), &spec.container);
+        let command = expand_command(exec.command.as_deref().unwrap_or_default(), &spec.container);
         let command = command.map_err(|error| ProbeError::Errored(error.0))?;
         return exec_check(runtime, &spec.id, &command, timeout).await;
     }
@@ -126,8 +126,8 @@ async fn exec_check(
     if output.status.code == 0 {
         return Ok(());
     }
-    let all: Vec<u8> = output.stdout.into_iter().chain(output.stderr).take(MAX_OUTPUT_BYTES).collect();
-    let text = String::from_utf8_lossy(&all).trim().to_owned();
+    let combined: Vec<u8> = output.stdout.into_iter().chain(output.stderr).take(MAX_OUTPUT_BYTES).collect();
+    let text = String::from_utf8_lossy(&combined).trim().to_owned();
     Err(ProbeError::Failed(if text.is_empty() { format!("command exited with {}", output.status.code) } else { text }))
 }
 
@@ -166,17 +166,17 @@ struct Address {
 impl Address {
     /// `host` is the check's own field, and defaults to the pod's IP.
     fn new(host: Option<&str>, pod_ip: Option<IpAddr>, port: u16) -> Result<Address, ProbeError> {
-        let Some(given) = host.filter(|host| !host.is_empty()) else {
+        let Some(raw_host) = host.filter(|host| !host.is_empty()) else {
             let ip = pod_ip.ok_or_else(|| ProbeError::Errored("the pod has no address yet".to_owned()))?;
             return Ok(Address { host: ip.to_string(), port });
         };
-        let host = given.trim().trim_matches(['[', ']']);
+        let host = raw_host.trim().trim_matches(['[', ']']);
         // Other characters would become part of the URL's user, port or path.
         let is_name = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
         let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
         let has_zone = host.split_once('%').is_some_and(|(ip, zone)| is_ipv6(ip) && is_name(zone));
         if !(is_name(host) || is_ipv6(host) || has_zone) {
-            return Err(ProbeError::Errored(format!("host {given:?} is neither a host name nor an IP address")));
+            return Err(ProbeError::Errored(format!("host {raw_host:?} is neither a host name nor an IP address")));
         }
         Ok(Address { host: host.to_owned(), port })
     }
@@ -229,7 +229,7 @@ async fn grpc_check(grpc: &GRPCAction, ip: Option<IpAddr>) -> Result<(), ProbeEr
     let address = Address::new(None, ip, port)?;
     let (host, stream) = (address.to_string(), address.connect().await?);
     let work = async {
-        let mut client = GrpcClient::over(stream, &host, GRPC_MAX).await?;
+        let mut client = GrpcClient::from_stream(stream, &host, MAX_GRPC_RESPONSE_BYTES).await?;
         let service = grpc.service.clone().unwrap_or_default();
         client.call::<HealthCheckResponse>("/grpc.health.v1.Health/Check", &HealthCheckRequest { service }).await
     };
@@ -239,9 +239,9 @@ async fn grpc_check(grpc: &GRPCAction, ip: Option<IpAddr>) -> Result<(), ProbeEr
     }
 }
 
-/// A probe's command with the values that the container's `env` spells out. As with the kubelet, a variable with `valueFrom`
-/// is empty.
-fn expanded(command: &[String], container: &Container) -> Result<Vec<String>, ConfigError> {
+/// A probe's command with the values that the container's `env` spells out. As with the kubelet, a variable with
+/// `valueFrom` is empty.
+fn expand_command(command: &[String], container: &Container) -> Result<Vec<String>, ConfigError> {
     let variables = container.env.iter().flatten();
     let values: HashMap<&str, &str> =
         variables.map(|variable| (variable.name.as_str(), variable.value.as_deref().unwrap_or_default())).collect();
@@ -271,7 +271,7 @@ mod tests {
         let env = serde_json::json!([{"name": "F", "value": "old"}, {"name": "F", "value": "/f"}, {"name": "IP", "valueFrom": {}}]);
         let container = serde_json::from_value(serde_json::json!({"name": "c", "env": env})).expect("a container");
         let command = ["$(F)/x", "$$(F)", "$(date)", "[$(IP)]"].map(str::to_owned);
-        assert_eq!(expanded(&command, &container).expect("a command"), ["/f/x", "$(F)", "$(date)", "[]"]);
+        assert_eq!(expand_command(&command, &container).expect("a command"), ["/f/x", "$(F)", "$(date)", "[]"]);
     }
 
     #[test]
@@ -294,7 +294,7 @@ mod tests {
                 let mut buffer = [0u8; 1024];
                 assert!(stream.read(&mut buffer).await.expect("a request") > 0);
                 let text = format!("HTTP/1.1 {line}\r\ncontent-length: 0\r\nlocation: {location}\r\n\r\n");
-                stream.write_all(text.as_bytes()).await.expect("an answer");
+                stream.write_all(text.as_bytes()).await.expect("a response");
             }
         });
         port
@@ -315,14 +315,14 @@ mod tests {
         .await;
         let get = HTTPGetAction { port: IntOrString::Int(port.into()), ..HTTPGetAction::default() };
         let ip = Some(IpAddr::from([127, 0, 0, 1]));
-        let refused = |code: u16| Err(ProbeError::Failed(format!("HTTP probe failed with statuscode: {code}")));
-        for expected in [Ok(()), Ok(()), refused(404), Ok(()), refused(503)] {
+        let failure = |code: u16| Err(ProbeError::Failed(format!("HTTP probe failed with statuscode: {code}")));
+        for expected in [Ok(()), Ok(()), failure(404), Ok(()), failure(503)] {
             assert_eq!(http_check(&get, &Container::default(), ip, Duration::from_secs(5)).await, expected);
         }
     }
 
     /// Serves health checks with an endless response, and counts the bytes sent.
-    async fn endless_health() -> (u16, std::sync::Arc<std::sync::atomic::AtomicUsize>) {
+    async fn serve_endless_response() -> (u16, std::sync::Arc<std::sync::atomic::AtomicUsize>) {
         use std::sync::{Arc, atomic::AtomicUsize, atomic::Ordering};
 
         use http_body_util::StreamBody;
@@ -350,15 +350,15 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn aborts_endless_grpc_response() {
-        let (port, sent) = endless_health().await;
+        let (port, sent) = serve_endless_response().await;
         let grpc = GRPCAction { port: port.into(), ..GRPCAction::default() };
         let response =
             tokio::time::timeout(Duration::from_secs(20), grpc_check(&grpc, Some(IpAddr::from([127, 0, 0, 1]))));
-        let error = response.await.expect("it is given up long before").expect_err("that is no health");
+        let error = response.await.expect("the probe aborts before the timeout").expect_err("the probe fails");
         assert_eq!(error, ProbeError::Failed("gRPC: more than one response to a unary call".to_owned()));
         let sent = sent.load(std::sync::atomic::Ordering::Relaxed);
         // Only the connection's window is sent without being read.
-        assert!(sent < 16 << 20, "{sent} bytes were taken");
+        assert!(sent < 16 << 20, "{sent} bytes were sent");
     }
 
     #[tokio::test]
@@ -370,7 +370,7 @@ mod tests {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             let mut buffer = [0u8; 1024];
             assert!(stream.read(&mut buffer).await.expect("a request") > 0);
-            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.expect("an answer");
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.expect("a response");
             let mut sent = 0usize;
             while stream.write_all(&[b'a'; 4096]).await.is_ok() {
                 sent += 4096;
@@ -381,7 +381,7 @@ mod tests {
         let ip = Some(IpAddr::from([127, 0, 0, 1]));
         assert_eq!(http_check(&get, &Container::default(), ip, Duration::from_secs(5)).await, Ok(()));
         let sent = tokio::time::timeout(Duration::from_secs(20), server).await.expect("hung up").expect("served");
-        assert!(sent < 16 << 20, "{sent} bytes were taken");
+        assert!(sent < 16 << 20, "{sent} bytes were sent");
     }
 
     /// Sends an `httpGet` to a server at `address`. Returns the request line if the probe succeeds.

@@ -12,7 +12,7 @@ pub enum Verdict {
 
 /// Results of one probe of one running container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tally {
+pub struct ThresholdCounter {
     successes: i32,
     failures: i32,
     success_threshold: i32,
@@ -21,9 +21,9 @@ pub struct Tally {
     verdict: Option<Verdict>,
 }
 
-impl Tally {
-    pub fn new(kind: ProbeKind, probe: &Probe) -> Tally {
-        Tally {
+impl ThresholdCounter {
+    pub fn new(kind: ProbeKind, probe: &Probe) -> ThresholdCounter {
+        ThresholdCounter {
             successes: 0,
             failures: 0,
             success_threshold: probe.success_threshold.unwrap_or(1).max(1),
@@ -34,7 +34,7 @@ impl Tally {
     }
 
     /// Records a result. Returns the verdict if it changed.
-    pub fn count(&mut self, success: bool) -> Option<Verdict> {
+    pub fn record(&mut self, success: bool) -> Option<Verdict> {
         let (reached, verdict) = if success {
             self.successes = self.successes.saturating_add(1);
             self.failures = 0;
@@ -70,16 +70,16 @@ mod tests {
         for (kind, success, failure, results, expected) in table {
             let probe =
                 Probe { success_threshold: Some(success), failure_threshold: Some(failure), ..Probe::default() };
-            let mut tally = Tally::new(kind, &probe);
-            let shown: String = results
+            let mut tally = ThresholdCounter::new(kind, &probe);
+            let transitions: String = results
                 .chars()
-                .map(|c| match tally.count(c == '+') {
+                .map(|c| match tally.record(c == '+') {
                     None => '.',
                     Some(Verdict::Passing) => 'P',
                     Some(Verdict::Failing) => 'F',
                 })
                 .collect();
-            assert_eq!(shown, expected, "{kind:?} {results}");
+            assert_eq!(transitions, expected, "{kind:?} {results}");
         }
     }
 }

@@ -47,10 +47,10 @@ impl FrameReader {
     /// Reads available data. Returns `Ok(false)` at EOF, and `WouldBlock` if there is none.
     pub fn fill(&mut self, socket: BorrowedFd) -> io::Result<bool> {
         let mut chunk = [0u8; CHUNK];
-        let mut space = nix::cmsg_space!([RawFd; MAX_FDS]);
+        let mut control_buffer = nix::cmsg_space!([RawFd; MAX_FDS]);
         let mut iov = [IoSliceMut::new(&mut chunk)];
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_CMSG_CLOEXEC;
-        let message = recvmsg::<()>(socket.as_raw_fd(), &mut iov, Some(&mut space), flags)?;
+        let message = recvmsg::<()>(socket.as_raw_fd(), &mut iov, Some(&mut control_buffer), flags)?;
         for control in message.cmsgs()? {
             if let ControlMessageOwned::ScmRights(received) = control {
                 // SAFETY: the kernel has just installed these descriptors, so they have no other owner.
@@ -100,19 +100,19 @@ mod tests {
         send(a.as_fd(), &Request::Start { container: "c-0".into() }, &[]).unwrap();
         send(a.as_fd(), &Request::Status, &[writer.as_raw_fd()]).unwrap();
         drop(writer);
-        let mut inbox = FrameReader::default();
-        let mut got = Vec::new();
-        while got.len() < 2 {
-            assert!(inbox.fill(b.as_fd()).unwrap());
-            while let Some(request) = inbox.next::<Request>().unwrap() {
-                got.push(request);
+        let mut frames = FrameReader::default();
+        let mut requests = Vec::new();
+        while requests.len() < 2 {
+            assert!(frames.fill(b.as_fd()).unwrap());
+            while let Some(request) = frames.next::<Request>().unwrap() {
+                requests.push(request);
             }
         }
-        assert!(matches!(&got[0], Request::Start { container } if container == "c-0"));
-        assert!(matches!(got[1], Request::Status));
-        let mut through = std::fs::File::from(inbox.fds.pop().unwrap());
-        through.write_all(b"hello").unwrap();
-        drop(through);
+        assert!(matches!(&requests[0], Request::Start { container } if container == "c-0"));
+        assert!(matches!(requests[1], Request::Status));
+        let mut received_pipe = std::fs::File::from(frames.fds.pop().unwrap());
+        received_pipe.write_all(b"hello").unwrap();
+        drop(received_pipe);
         let mut text = String::new();
         reader.read_to_string(&mut text).unwrap();
         assert_eq!(text, "hello");
@@ -122,8 +122,8 @@ mod tests {
     fn rejects_oversized_frame() {
         let (mut a, b) = UnixStream::pair().unwrap();
         a.write_all(&u32::MAX.to_be_bytes()).unwrap();
-        let mut inbox = FrameReader::default();
-        assert!(inbox.fill(b.as_fd()).unwrap());
-        assert!(inbox.next::<Request>().is_err());
+        let mut frames = FrameReader::default();
+        assert!(frames.fill(b.as_fd()).unwrap());
+        assert!(frames.next::<Request>().is_err());
     }
 }

@@ -61,7 +61,7 @@ pub struct Resources {
 }
 
 /// Returns the pod's private namespaces, with their file names.
-pub fn own_namespaces(spec: &SandboxSpec) -> Vec<(&'static str, CloneFlags)> {
+pub fn private_namespaces(spec: &SandboxSpec) -> Vec<(&'static str, CloneFlags)> {
     let mut out = vec![];
     if !spec.host_network {
         out.push(("net", CloneFlags::CLONE_NEWNET));
@@ -79,8 +79,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn host_namespaces_are_not_made() {
-        let names = |spec: &SandboxSpec| own_namespaces(spec).into_iter().map(|(n, _)| n).collect::<Vec<_>>();
+    fn host_namespaces_are_not_created() {
+        let names = |spec: &SandboxSpec| private_namespaces(spec).into_iter().map(|(n, _)| n).collect::<Vec<_>>();
         assert_eq!(names(&SandboxSpec::default()), ["net", "uts", "ipc"]);
         assert_eq!(names(&SandboxSpec { host_network: true, ..Default::default() }), ["ipc"]);
         assert_eq!(names(&SandboxSpec { host_ipc: true, ..Default::default() }), ["net", "uts"]);

@@ -34,12 +34,12 @@ use crate::{
 /// Backoff bounds for retrying the servers.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-const JOIN: &str = "/minik8s/v1/join";
+const JOIN_PATH: &str = "/minik8s/v1/join";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Short, so that a dead server does not delay the next one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a response.
-const BODY_MAX: usize = 1 << 20;
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// `m8s1.<sha256 of the CA certificate>.<secret>`
 pub struct Token {
@@ -67,11 +67,11 @@ impl Token {
 
 impl Token {
     /// Builds a secretless token from an unexpired identity. It only pins the cluster's CA.
-    fn for_identity(kept: &Identity, now: Timestamp) -> Option<Token> {
-        let (der, ca) = (first_der(&kept.certificate)?, first_der(&kept.ca)?);
+    fn for_identity(stored: &Identity, now: Timestamp) -> Option<Token> {
+        let (der, ca) = (first_der(&stored.certificate)?, first_der(&stored.ca)?);
         let (_, certificate) = X509Certificate::from_der(&der).ok()?;
-        let good = now.as_second() < lifetime(&certificate).end;
-        good.then(|| Token { text: String::new(), ca_hash: hex(&Sha256::digest(&ca)) })
+        let is_unexpired = now.as_second() < lifetime(&certificate).end;
+        is_unexpired.then(|| Token { text: String::new(), ca_hash: hex(&Sha256::digest(&ca)) })
     }
 
     /// Whether the token pins this PEM CA.
@@ -157,13 +157,13 @@ pub enum JoinFailure {
 
 /// Returns the stored identity and its node name.
 pub fn stored_identity(dir: &Path) -> Result<Option<(Identity, String)>, Error> {
-    let Some(kept) = load(dir)? else { return Ok(None) };
-    let name = first_der(&kept.certificate).and_then(|der| {
+    let Some(stored) = load(dir)? else { return Ok(None) };
+    let name = first_der(&stored.certificate).and_then(|der| {
         let (_, certificate) = X509Certificate::from_der(&der).ok()?;
         let mut names = certificate.subject().iter_common_name();
         names.find_map(|cn| Some(cn.as_str().ok()?.strip_prefix("system:node:")?.to_owned()))
     });
-    Ok(name.map(|name| (kept, name)))
+    Ok(name.map(|name| (stored, name)))
 }
 
 /// Returns the name that this data directory joined under, if any. The hostname may have changed since.
@@ -183,13 +183,13 @@ fn agent_of(node: &str) -> &str {
 /// Returns the servers to join through. Stored ones are included unless the token is for another cluster.
 pub fn servers(config: &Config, dir: &Path) -> Result<Vec<String>, Error> {
     let token = config.token.as_deref().map(Token::parse).transpose()?;
-    let known = match load(dir)? {
-        Some(kept) if token.as_ref().is_none_or(|token| token.matches_ca(&kept.ca)) => server_list::load(dir)?,
+    let stored_servers = match load(dir)? {
+        Some(stored) if token.as_ref().is_none_or(|token| token.matches_ca(&stored.ca)) => server_list::load(dir)?,
         Some(_) | None => Vec::new(),
     };
     // The local server first: stored ones may be unreachable after a move.
-    let beside: Vec<String> = config.local_server.iter().cloned().collect();
-    let servers = server_list::merged(&beside, &server_list::merged(&known, &config.servers()));
+    let local: Vec<String> = config.local_server.iter().cloned().collect();
+    let servers = server_list::merged(&local, &server_list::merged(&stored_servers, &config.servers()));
     if servers.is_empty() {
         let reason = "no server to join: give --join https://HOST:6443, as the server printed it";
         return Err(Error::Refused(reason.to_owned()));
@@ -200,14 +200,14 @@ pub fn servers(config: &Config, dir: &Path) -> Result<Vec<String>, Error> {
 /// Returns the stored identity if it is usable, or else joins for a new one.
 pub async fn identity(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
     let token = join_params.token.map(Token::parse).transpose()?;
-    let ours = load(&join_params.dir)?.filter(|kept| is_for_node(kept, join_params.node_name));
-    if let Some(kept) = &ours
-        && is_usable(kept, join_params, token.as_ref(), Timestamp::now())
+    let current_identity = load(&join_params.dir)?.filter(|stored| is_for_node(stored, join_params.node_name));
+    if let Some(stored) = &current_identity
+        && is_usable(stored, join_params, token.as_ref(), Timestamp::now())
     {
-        return Ok(kept.clone());
+        return Ok(stored.clone());
     }
     // A node whose IP changed needs no token; it authenticates with its certificate.
-    let Some(token) = token.or_else(|| Token::for_identity(ours.as_ref()?, Timestamp::now())) else {
+    let Some(token) = token.or_else(|| Token::for_identity(current_identity.as_ref()?, Timestamp::now())) else {
         return Err(Error::Refused(match stored_identity(&join_params.dir)? {
             Some((_, before)) if before != join_params.node_name => {
                 let (before, name) = (agent_of(&before), agent_of(join_params.node_name));
@@ -223,8 +223,8 @@ pub async fn identity(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
         }));
     };
     let secret = secret(&join_params.dir)?;
-    let (identity, servers) = join(join_params, &token, ours.as_ref(), &secret).await?;
-    let identity = keep_cluster_settings(ours, identity);
+    let (identity, servers) = join(join_params, &token, current_identity.as_ref(), &secret).await?;
+    let identity = keep_cluster_settings(current_identity, identity);
     save(&join_params.dir, &identity)?;
     server_list::save(&join_params.dir, &servers)?;
     Ok(identity)
@@ -233,37 +233,38 @@ pub async fn identity(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
 /// Keeps the stored network settings when rejoining the same cluster, since the node has no pod CIDR for a family added
 /// later. Pure.
 fn keep_cluster_settings(before: Option<Identity>, identity: Identity) -> Identity {
-    let same = before.filter(|before| first_der(&before.ca).is_some_and(|ca| first_der(&identity.ca) == Some(ca)));
-    match same {
+    let same_cluster =
+        before.filter(|before| first_der(&before.ca).is_some_and(|ca| first_der(&identity.ca) == Some(ca)));
+    match same_cluster {
         Some(Identity { cluster, .. }) => Identity { cluster, ..identity },
         None => identity,
     }
 }
 
 /// Whether a stored identity matches the node IP and the token's CA, and is not due for renewal.
-fn is_usable(kept: &Identity, join_params: &JoinParams<'_>, token: Option<&Token>, now: Timestamp) -> bool {
-    let Some(ca) = first_der(&kept.ca) else { return false };
+fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Token>, now: Timestamp) -> bool {
+    let Some(ca) = first_der(&stored.ca) else { return false };
     if token.is_some_and(|token| token.ca_hash != hex(&Sha256::digest(&ca))) {
         return false;
     }
-    let Some(der) = first_der(&kept.certificate) else { return false };
+    let Some(der) = first_der(&stored.certificate) else { return false };
     let Ok((_, certificate)) = X509Certificate::from_der(&der) else { return false };
     let bytes = match join_params.node_ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
-    let Some(serving) = first_der(kept.serving()) else { return false };
-    let addressed = X509Certificate::from_der(&serving).is_ok_and(|(_, serving)| {
-        let own = x509_parser::extensions::GeneralName::IPAddress(&bytes);
+    let Some(serving) = first_der(stored.serving()) else { return false };
+    let has_node_ip = X509Certificate::from_der(&serving).is_ok_and(|(_, serving)| {
+        let node_ip_san = x509_parser::extensions::GeneralName::IPAddress(&bytes);
         let alternatives = serving.subject_alternative_name().ok().flatten();
-        alternatives.is_some_and(|names| names.value.general_names.contains(&own))
+        alternatives.is_some_and(|names| names.value.general_names.contains(&node_ip_san))
     });
-    let Lifetime { from, renew_at: aging, end } = lifetime(&certificate);
+    let Lifetime { from, renew_at: renew_at, end } = lifetime(&certificate);
     // Without a token, an aging certificate is kept and rotated. One that is not yet valid came from a fast clock, and
     // servers reject it.
     let now = now.as_second();
-    let fresh = if token.is_some() { (from..aging).contains(&now) } else { now < end };
-    addressed && fresh
+    let fresh = if token.is_some() { (from..renew_at).contains(&now) } else { now < end };
+    has_node_ip && fresh
 }
 
 /// Seconds since the epoch.
@@ -311,7 +312,8 @@ fn join_request(node_name: &str, node_ip: IpAddr, secret: &str) -> Result<JoinRe
 pub async fn renew(client: &client::Client, node_name: &str, node_ip: IpAddr, dir: &Path) -> Result<Identity, Error> {
     let JoinRequest { key, body } = join_request(node_name, node_ip, &secret(dir)?)?;
     let content = client::RequestContent::json(&body).map_err(Error::Client)?;
-    let response = client.call(http::Method::POST, JOIN.to_owned(), Some(content)).await.map_err(Error::Renewal)?;
+    let response =
+        client.call(http::Method::POST, JOIN_PATH.to_owned(), Some(content)).await.map_err(Error::Renewal)?;
     Ok(split_response(response, &key).0)
 }
 
@@ -321,41 +323,43 @@ fn split_response(response: JoinResponse, key: &KeyPair) -> (Identity, Vec<Strin
 }
 
 /// Whether a stored certificate is for this node name.
-fn is_for_node(kept: &Identity, node: &str) -> bool {
-    let Some(der) = first_der(&kept.certificate) else { return false };
+fn is_for_node(stored: &Identity, node: &str) -> bool {
+    let Some(der) = first_der(&stored.certificate) else { return false };
     let Ok((_, certificate)) = X509Certificate::from_der(&der) else { return false };
-    let wanted = format!("system:node:{node}");
-    certificate.subject().iter_common_name().any(|cn| cn.as_str() == Ok(&wanted))
+    let common_name = format!("system:node:{node}");
+    certificate.subject().iter_common_name().any(|cn| cn.as_str() == Ok(&common_name))
 }
 
 /// Tries the servers in turn until one accepts. A server of another cluster at a stale address is skipped.
 async fn join(
     join_params: &JoinParams<'_>,
     token: &Token,
-    ours: Option<&Identity>,
+    current_identity: Option<&Identity>,
     secret: &str,
 ) -> Result<(Identity, Vec<String>), Error> {
     let JoinRequest { key, body } = join_request(join_params.node_name, join_params.node_ip, secret)?;
-    let mut pause = BACKOFF_MIN;
+    let mut backoff = BACKOFF_MIN;
     let mut logged = String::new();
     loop {
-        let (mut errors, mut foreign) = (Vec::new(), 0);
+        let (mut errors, mut wrong_cluster_count) = (Vec::new(), 0);
         for server in join_params.servers {
-            match certificate(server.trim_end_matches('/'), token, ours, &body).await {
+            match request_certificate(server.trim_end_matches('/'), token, current_identity, &body).await {
                 Ok(response) => return Ok(split_response(response, &key)),
                 Err(JoinFailure::Fatal(error)) => return Err(error),
-                Err(JoinFailure::NameInUse(reason)) if ours.is_none() => return Err(Error::Refused(reason)),
+                Err(JoinFailure::NameInUse(reason)) if current_identity.is_none() => {
+                    return Err(Error::Refused(reason));
+                }
                 Err(JoinFailure::WrongCluster(reason)) => {
                     errors.push(reason);
-                    foreign += 1;
+                    wrong_cluster_count += 1;
                 }
                 // The live node with this name is this one at its old IP; its lease will expire.
                 Err(JoinFailure::Retryable(reason) | JoinFailure::NameInUse(reason)) => errors.push(reason),
             }
         }
-        let all_foreign = foreign == errors.len();
+        let all_wrong_cluster = wrong_cluster_count == errors.len();
         let errors = errors.join("; ");
-        if all_foreign {
+        if all_wrong_cluster {
             return Err(Error::Refused(errors));
         }
         // Log only when the errors change.
@@ -363,24 +367,24 @@ async fn join(
             tracing::warn!("failed to join the cluster, retrying: {errors}");
             logged = errors;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(BACKOFF_MAX);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 
-async fn certificate(
+async fn request_certificate(
     server: &str,
     token: &Token,
-    ours: Option<&Identity>,
+    current_identity: Option<&Identity>,
     request: &serde_json::Value,
 ) -> Result<JoinResponse, JoinFailure> {
-    let mut response = post_verified(None, server, token, JOIN, request).await;
+    let mut response = post_verified(None, server, token, JOIN_PATH, request).await;
     // A node that joined before machine secrets existed authenticates with its certificate. That is only a fallback,
     // since an expired one fails the handshake.
-    if let (Err(JoinFailure::Fatal(_)), Some(ours)) = (&response, ours) {
-        match post_verified(Some(ours), server, token, JOIN, request).await {
+    if let (Err(JoinFailure::Fatal(_)), Some(current_identity)) = (&response, current_identity) {
+        match post_verified(Some(current_identity), server, token, JOIN_PATH, request).await {
             Err(JoinFailure::Retryable(_)) => {}
-            better => response = better,
+            with_certificate => response = with_certificate,
         }
     }
     let text = response?;
@@ -407,13 +411,13 @@ async fn post_verified(
     path: &str,
     request: &serde_json::Value,
 ) -> Result<String, JoinFailure> {
-    let later = |error: reqwest::Error| {
+    let retryable = |error: reqwest::Error| {
         JoinFailure::Retryable(format!("{server} ({}{})", default_port_hint(server), client::failover::reason(&error)))
     };
     // Nothing secret is sent and nothing is trusted before the CA hash is verified.
-    let insecure = builder().tls_danger_accept_invalid_certs(true).build().map_err(later)?;
+    let insecure = builder().tls_danger_accept_invalid_certs(true).build().map_err(retryable)?;
     let response = insecure.get(format!("{server}/cacerts")).send().await.and_then(reqwest::Response::error_for_status);
-    let ca = body(response.map_err(later)?).await.map_err(later)?;
+    let ca = body(response.map_err(retryable)?).await.map_err(retryable)?;
     let der = first_der(&ca)
         .ok_or_else(|| JoinFailure::Retryable(format!("{server} returned no CA certificate: is it minik8s?")))?;
     let hash = hex(&Sha256::digest(&der));
@@ -424,19 +428,19 @@ async fn post_verified(
             token.ca_hash
         )));
     }
-    let root = reqwest::Certificate::from_pem(ca.as_bytes()).map_err(later)?;
+    let root = reqwest::Certificate::from_pem(ca.as_bytes()).map_err(retryable)?;
     let mut verified = builder().tls_certs_only([root]);
     if let Some(client_identity) = client_identity {
-        verified = verified.identity(reqwest::Identity::from_pem(&client_identity.pem()).map_err(later)?);
+        verified = verified.identity(reqwest::Identity::from_pem(&client_identity.pem()).map_err(retryable)?);
     }
-    let verified = verified.build().map_err(later)?;
+    let verified = verified.build().map_err(retryable)?;
     let mut post = verified.post(format!("{server}{path}")).json(request);
     if !token.text.is_empty() {
         post = post.bearer_auth(&token.text);
     }
-    let response = post.send().await.map_err(later)?;
+    let response = post.send().await.map_err(retryable)?;
     let code = response.status();
-    let text = body(response).await.map_err(later)?;
+    let text = body(response).await.map_err(retryable)?;
     if code.is_success() {
         return Ok(text);
     }
@@ -455,8 +459,8 @@ async fn post_verified(
 
 /// Returns a hint for a URL without a port, where 443 is rarely intended.
 fn default_port_hint(server: &str) -> &'static str {
-    let names_none = reqwest::Url::parse(server).is_ok_and(|url| url.port().is_none());
-    if names_none { "on port 443, as the URL has no port: " } else { "" }
+    let has_no_port = reqwest::Url::parse(server).is_ok_and(|url| url.port().is_none());
+    if has_no_port { "on port 443, as the URL has no port: " } else { "" }
 }
 
 fn builder() -> reqwest::ClientBuilder {
@@ -465,14 +469,14 @@ fn builder() -> reqwest::ClientBuilder {
 }
 
 async fn body(mut response: reqwest::Response) -> Result<String, reqwest::Error> {
-    let mut whole = Vec::new();
+    let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await? {
-        whole.extend_from_slice(&chunk);
-        if whole.len() > BODY_MAX {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() > MAX_BODY_BYTES {
             break;
         }
     }
-    Ok(String::from_utf8_lossy(&whole).into_owned())
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// The first certificate of a PEM text, as DER.
@@ -490,9 +494,9 @@ const SECRET: &str = "secret";
 
 /// Returns this machine's secret, generating it if needed.
 fn secret(dir: &Path) -> Result<String, Error> {
-    let kept = state_files::read(dir, SECRET)?.map(|text| text.trim().to_owned());
-    if let Some(kept) = kept.filter(|text| !text.is_empty()) {
-        return Ok(kept);
+    let stored = state_files::read(dir, SECRET)?.map(|text| text.trim().to_owned());
+    if let Some(stored) = stored.filter(|text| !text.is_empty()) {
+        return Ok(stored);
     }
     // A throwaway key is a good source of randomness.
     let key = KeyPair::generate().map_err(|error| Error::Internal(format!("make a secret: {error}")))?;
@@ -547,9 +551,9 @@ pub async fn source_address(servers: &[String]) -> Result<IpAddr, Error> {
                 continue;
             }
         };
-        match route(address) {
+        match source_for(address) {
             // With a server on this host, prefer the address that other hosts would use.
-            Ok(ip) if ip.is_loopback() => return Ok(outgoing(Family::of(ip)).unwrap_or(ip)),
+            Ok(ip) if ip.is_loopback() => return Ok(default_route_source(Family::of(ip)).unwrap_or(ip)),
             Ok(ip) => return Ok(ip),
             Err(error) => {
                 reason = format!("this machine has no address towards the server {target} ({error}): give --node-ip");
@@ -560,35 +564,37 @@ pub async fn source_address(servers: &[String]) -> Result<IpAddr, Error> {
 }
 
 /// Returns the source address of a family's default route.
-fn outgoing(family: Family) -> io::Result<IpAddr> {
-    route((family.documentation_address(), 9).into())
+fn default_route_source(family: Family) -> io::Result<IpAddr> {
+    source_for((family.documentation_address(), 9).into())
 }
 
 /// Returns the host's address in the other family: that of its default route, or else one on the same interface.
-pub fn other_family_address(known: IpAddr) -> Option<IpAddr> {
-    let family = Family::of(known).other();
-    let lasts = |ip: &IpAddr| match ip {
+pub fn other_family_address(primary_ip: IpAddr) -> Option<IpAddr> {
+    let family = Family::of(primary_ip).other();
+    let is_routable = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_link_local(),
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     };
-    if let Ok(ip) = outgoing(family)
-        && lasts(&ip)
+    if let Ok(ip) = default_route_source(family)
+        && is_routable(&ip)
         && !ip.is_loopback()
     {
         return Some(ip);
     }
-    let all = nix::ifaddrs::getifaddrs().ok()?;
+    let interfaces = nix::ifaddrs::getifaddrs().ok()?;
     let ip = |address: SockaddrStorage| -> Option<IpAddr> {
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
         v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
     };
-    let all: Vec<(String, IpAddr)> = all.filter_map(|one| Some((one.interface_name, ip(one.address?)?))).collect();
-    let link = &all.iter().find(|(_, ip)| *ip == known)?.0;
-    let mut others = all.iter().filter(|(name, ip)| name == link && Family::of(*ip) == family && lasts(ip));
+    let interfaces: Vec<(String, IpAddr)> =
+        interfaces.filter_map(|interface| Some((interface.interface_name, ip(interface.address?)?))).collect();
+    let link = &interfaces.iter().find(|(_, ip)| *ip == primary_ip)?.0;
+    let mut others =
+        interfaces.iter().filter(|(name, ip)| name == link && Family::of(*ip) == family && is_routable(ip));
     others.next().map(|(_, ip)| *ip)
 }
 
-fn route(target: SocketAddr) -> io::Result<IpAddr> {
+fn source_for(target: SocketAddr) -> io::Result<IpAddr> {
     let family = Family::of(target.ip());
     let socket = UdpSocket::bind((family.unspecified(), 0))?;
     if family == Family::V6 {

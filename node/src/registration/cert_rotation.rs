@@ -34,14 +34,14 @@ impl Renewal {
     /// Runs until dropped.
     pub async fn run(mut self) {
         // A node that joined before serving certificates existed requests one at once.
-        let mut pause = match &self.identity.serving {
-            Some(_) => wait(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now()),
-            None => self.complete().await,
+        let mut delay = match &self.identity.serving {
+            Some(_) => renewal_delay(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now()),
+            None => self.obtain_serving_certificate().await,
         };
         loop {
-            tokio::time::sleep(pause).await;
-            pause = wait(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now());
-            if !pause.is_zero() {
+            tokio::time::sleep(delay).await;
+            delay = renewal_delay(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now());
+            if !delay.is_zero() {
                 continue;
             }
             match self.renew().await {
@@ -51,12 +51,12 @@ impl Renewal {
                     "failed to renew the node's certificate; retrying (restarting with --token also helps)"
                 ),
             }
-            pause = RETRY_DELAY;
+            delay = RETRY_DELAY;
         }
     }
 
     /// Retries until a renewal succeeds. An older server still issues no serving certificate.
-    async fn complete(&mut self) -> Duration {
+    async fn obtain_serving_certificate(&mut self) -> Duration {
         while let Err(error) = self.renew().await {
             tracing::debug!(error = with_causes(&error), "failed to get a serving certificate; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
@@ -78,9 +78,9 @@ impl Renewal {
 }
 
 /// Returns how long to sleep before renewal; zero if it is due. Pure.
-fn wait(renew_at: Option<Timestamp>, now: Timestamp) -> Duration {
-    let left = renew_at.map_or(jiff::SignedDuration::ZERO, |renew_at| renew_at.duration_since(now));
-    Duration::try_from(left).unwrap_or(Duration::ZERO).min(MAX_SLEEP)
+fn renewal_delay(renew_at: Option<Timestamp>, now: Timestamp) -> Duration {
+    let remaining = renew_at.map_or(jiff::SignedDuration::ZERO, |renew_at| renew_at.duration_since(now));
+    Duration::try_from(remaining).unwrap_or(Duration::ZERO).min(MAX_SLEEP)
 }
 
 #[cfg(test)]
@@ -109,13 +109,13 @@ pub(crate) mod tests {
         let at = |second| Timestamp::from_second(second).expect("a time");
         let table = [(None, 0), (Some(99), 0), (Some(100), 0), (Some(130), 30), (Some(100_000), MAX_SLEEP.as_secs())];
         for (renew_at, expected) in table {
-            assert_eq!(wait(renew_at.map(at), at(100)), Duration::from_secs(expected), "{renew_at:?}");
+            assert_eq!(renewal_delay(renew_at.map(at), at(100)), Duration::from_secs(expected), "{renew_at:?}");
         }
     }
 
     pub(crate) type Issuer = CertifiedIssuer<'static, KeyPair>;
     /// Each request with the certificate that it was made with.
-    type Seen = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
+    type RequestLog = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 
     pub(crate) fn issuer() -> Issuer {
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
@@ -140,10 +140,13 @@ pub(crate) mod tests {
         json!({"clusterCIDR": "10.244.0.0/16", "serviceCIDR": "10.96.0.0/16", "clusterDNS": "10.96.0.10"})
     }
 
-    /// A server that signs what it is asked to, and lists no nodes.
-    async fn serve(listener: TcpListener, ca: Arc<Issuer>, seen: Seen) {
-        let own = leaf(&ca, "server");
-        let config = Arc::new(tls::config(&own.certificate, &own.key, &own.ca).expect("a configuration"));
+    /// A server that signs every CSR, and lists no nodes.
+    async fn serve(listener: TcpListener, ca: Arc<Issuer>, requests: RequestLog) {
+        let server_identity = leaf(&ca, "server");
+        let config = Arc::new(
+            tls::config(&server_identity.certificate, &server_identity.key, &server_identity.ca)
+                .expect("a configuration"),
+        );
         let sign = move |body: String| async move {
             let body: Value = serde_json::from_str(&body).expect("JSON");
             let csr = body["csr"].as_str().unwrap_or_default();
@@ -155,25 +158,25 @@ pub(crate) mod tests {
             response["serviceCIDR"] = "10.96.0.0/16,fd00:10:96::/112".into();
             response.to_string()
         };
-        let note = move |Extension(shown): Extension<Vec<u8>>,
-                         request: axum::extract::Request,
-                         next: axum::middleware::Next| {
-            seen.lock().expect("unpoisoned").push((request.uri().path().to_owned(), shown));
+        let record_request = move |Extension(client_cert): Extension<Vec<u8>>,
+                                   request: axum::extract::Request,
+                                   next: axum::middleware::Next| {
+            requests.lock().expect("unpoisoned").push((request.uri().path().to_owned(), client_cert));
             next.run(request)
         };
         let list = || async { json!({"metadata": {"resourceVersion": "1"}, "items": []}).to_string() };
         let router = Router::new()
             .route("/minik8s/v1/join", post(sign))
             .route("/api/v1/nodes", axum::routing::get(list))
-            .layer(axum::middleware::from_fn(note));
+            .layer(axum::middleware::from_fn(record_request));
         while let Ok((stream, _)) = listener.accept().await {
             let router = router.clone();
             let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&config));
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(stream).await else { return };
                 let certificates = stream.get_ref().1.peer_certificates().expect("a client certificate");
-                let shown = certificates[0].to_vec();
-                let service = TowerToHyperService::new(router.layer(Extension(shown)));
+                let client_cert = certificates[0].to_vec();
+                let service = TowerToHyperService::new(router.layer(Extension(client_cert)));
                 let _ = Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
             });
         }
@@ -186,8 +189,8 @@ pub(crate) mod tests {
         let old = leaf(&ca, "system:node:n1");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let seen = Seen::default();
-        tokio::spawn(serve(listener, Arc::new(ca), Arc::clone(&seen)));
+        let requests = RequestLog::default();
+        tokio::spawn(serve(listener, Arc::new(ca), Arc::clone(&requests)));
 
         let servers = vec![format!("https://{address}")];
         let https = HttpsConfig { servers, preferred: None, ca: old.ca.clone().into_bytes(), identity: old.pem() };
@@ -199,10 +202,10 @@ pub(crate) mod tests {
         let node_ip = IpAddr::from([127, 0, 0, 1]);
         let (node_name, identity) = ("n1".to_owned(), old.clone());
         let mut renewal = Renewal { client: client.clone(), credentials, server, identity, node_name, node_ip, dir };
-        assert!(renewal.credentials.replace(b"nonsense").is_err(), "what is no certificate replaces none");
+        assert!(renewal.credentials.replace(b"nonsense").is_err(), "an invalid PEM is rejected");
         renewal.renew().await.expect("a renewal");
         let new = renewal.identity.clone();
-        assert!(served.has_changed().expect("a sender"), "the node's own server has it too");
+        assert!(served.has_changed().expect("a sender"), "the kubelet server gets the new certificate");
         assert_eq!((new.ca.as_str(), new.cluster.clone()), (old.ca.as_str(), old.cluster.clone()));
         client.list::<Node>("", &ListParams::default()).await.expect("a list");
         let der = |identity: &Identity| {
@@ -210,11 +213,11 @@ pub(crate) mod tests {
             CertificateDer::from_pem_slice(identity.certificate.as_bytes()).expect("a certificate").to_vec()
         };
         let expected = [("/minik8s/v1/join".to_owned(), der(&old)), ("/api/v1/nodes".to_owned(), der(&new))];
-        let mut seen = seen.lock().expect("unpoisoned").clone();
-        seen.retain(|(path, _)| !path.starts_with("/readyz"));
-        assert_eq!(seen, expected);
+        let mut requests = requests.lock().expect("unpoisoned").clone();
+        requests.retain(|(path, _)| !path.starts_with("/readyz"));
+        assert_eq!(requests, expected);
         assert_ne!(der(&old), der(&new));
-        let kept = bootstrap::stored_identity(tmp.path()).expect("readable").expect("an identity");
-        assert_eq!((kept.0.certificate, kept.1.as_str()), (new.certificate, "n1"));
+        let stored = bootstrap::stored_identity(tmp.path()).expect("readable").expect("an identity");
+        assert_eq!((stored.0.certificate, stored.1.as_str()), (new.certificate, "n1"));
     }
 }

@@ -19,7 +19,7 @@ pub struct JoinedNode {
     /// Servers from the command line.
     configured: Vec<String>,
     /// Servers stored on disk.
-    known: Vec<String>,
+    stored: Vec<String>,
 }
 
 impl JoinedNode {
@@ -31,7 +31,7 @@ impl JoinedNode {
         node_ip: IpAddr,
         dir: PathBuf,
     ) -> Result<JoinedNode, Error> {
-        let application = bootstrap::JoinParams {
+        let join_params = bootstrap::JoinParams {
             // Only the local server knows the token that it issued to its node.
             servers: config.local_server.as_ref().map_or(servers, slice::from_ref),
             token: config.token.as_deref(),
@@ -39,24 +39,24 @@ impl JoinedNode {
             node_ip,
             dir: dir.clone(),
         };
-        let identity = bootstrap::identity(&application).await?;
+        let identity = bootstrap::identity(&join_params).await?;
         // Includes the servers learned while joining.
-        let (known, configured) = (server_list::load(&dir)?, config.servers());
-        let servers = server_list::merged(&known, &configured);
+        let (stored, configured) = (server_list::load(&dir)?, config.servers());
+        let servers = server_list::merged(&stored, &configured);
         let preferred = config.local_server.clone().or_else(|| server_list::preferred(&servers, &config.node_name));
         let https = HttpsConfig { preferred, servers, ca: identity.ca.clone().into_bytes(), identity: identity.pem() };
         let HttpsClient { client, credentials, servers } = Client::https(&https).map_err(Error::Client)?;
         let server = watch::Sender::new(Arc::new(identity.tls()?));
         let node_name = node_name.to_owned();
         let renewal = Renewal { client, credentials, server, identity, node_name, node_ip, dir };
-        Ok(JoinedNode { renewal, servers, configured, known })
+        Ok(JoinedNode { renewal, servers, configured, stored })
     }
 
     /// Spawns certificate rotation, and server discovery from `slices`.
     pub fn spawn_loops(self, slices: Arc<Cache<EndpointSlice>>, tasks: &mut JoinSet<()>) {
-        let JoinedNode { renewal, servers, configured, known } = self;
-        let follow = server_list::ServerDiscovery { slices, servers, configured, known, dir: renewal.dir.clone() };
+        let JoinedNode { renewal, servers, configured, stored } = self;
+        let discovery = server_list::ServerDiscovery { slices, servers, configured, stored, dir: renewal.dir.clone() };
         tasks.spawn(renewal.run().boxed());
-        tasks.spawn(server_list::run(follow).boxed());
+        tasks.spawn(server_list::run(discovery).boxed());
     }
 }

@@ -25,22 +25,24 @@ pub struct NodeFlags {
 /// The flags of the previous start, if any, and of this one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FlagChange {
-    pub before: Option<NodeFlags>,
-    pub now: NodeFlags,
+    pub previous: Option<NodeFlags>,
+    pub current: NodeFlags,
 }
 
 impl FlagChange {
     /// Returns the labels whose flags were removed.
     pub fn stale_labels(&self) -> impl Iterator<Item = &String> {
-        self.before.iter().flat_map(|before| before.labels.difference(&self.now.labels))
+        self.previous.iter().flat_map(|previous| previous.labels.difference(&self.current.labels))
     }
 
     /// Returns warnings for taint flags that changed after registration.
-    pub fn advice(&self, node: &str) -> Vec<String> {
-        let Some(before) = &self.before else { return Vec::new() };
-        let new = self.now.taints.difference(&before.taints).cloned();
-        let gone = before.taints.difference(&self.now.taints).map(|taint| format!("{}-", without_value(taint)));
-        new.chain(gone)
+    pub fn taint_warnings(&self, node: &str) -> Vec<String> {
+        let Some(previous) = &self.previous else { return Vec::new() };
+        let added = self.current.taints.difference(&previous.taints).cloned();
+        let removed =
+            previous.taints.difference(&self.current.taints).map(|taint| format!("{}-", without_value(taint)));
+        added
+            .chain(removed)
             .map(|taint| {
                 format!(
                     "changing --node-taint has no effect on a registered node; to apply it, run: \
@@ -87,9 +89,9 @@ pub fn taint(text: &str) -> Result<Taint, Error> {
     };
     let (rest, effect) = text.rsplit_once(':').ok_or_else(invalid)?;
     let (key, value) = rest.split_once('=').map_or((rest, None), |(key, value)| (key, Some(value.to_owned())));
-    let is_good = api::validation::names::qualified_name(key).is_empty()
+    let is_valid = api::validation::names::qualified_name(key).is_empty()
         && value.as_deref().is_none_or(|value| api::validation::names::label_value(value).is_empty());
-    if !is_good || !matches!(effect, "NoSchedule" | "PreferNoSchedule" | "NoExecute") {
+    if !is_valid || !matches!(effect, "NoSchedule" | "PreferNoSchedule" | "NoExecute") {
         return Err(invalid());
     }
     Ok(Taint { key: key.to_owned(), value, effect: effect.to_owned(), time_added: None })
@@ -101,15 +103,15 @@ pub fn load(dir: &Path) -> Result<Option<NodeFlags>, Error> {
     Ok(state_files::read(dir, FILE)?.and_then(|text| serde_json::from_str(&text).ok()))
 }
 
-pub fn save(dir: &Path, flagged: &NodeFlags) -> Result<(), Error> {
-    state_files::write(dir, FILE, &serde_json::to_string(flagged).unwrap_or_default())
+pub fn save(dir: &Path, flags: &NodeFlags) -> Result<(), Error> {
+    state_files::write(dir, FILE, &serde_json::to_string(flags).unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn flagged(labels: &[&str], taints: &[&str]) -> NodeFlags {
+    fn flags(labels: &[&str], taints: &[&str]) -> NodeFlags {
         let set = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
         NodeFlags { labels: set(labels), taints: set(taints) }
     }
@@ -119,8 +121,8 @@ mod tests {
         let found = labels(&["disk=ssd".to_owned(), "empty=".to_owned()]).expect("labels");
         assert_eq!(found, [("disk".to_owned(), "ssd".to_owned()), ("empty".to_owned(), String::new())].into());
         for invalid in ["disk", "=x", "a/b/c=d", "a=b c", "node-role.kubernetes.io/worker="] {
-            let refused = labels(&[invalid.to_owned()]);
-            assert!(refused.is_err_and(|e| e.to_string().starts_with("--node-label")), "{invalid}");
+            let result = labels(&[invalid.to_owned()]);
+            assert!(result.is_err_and(|e| e.to_string().starts_with("--node-label")), "{invalid}");
         }
         let found = taint("dedicated=gpu:NoSchedule").expect("a taint");
         assert_eq!(
@@ -135,24 +137,25 @@ mod tests {
 
     #[test]
     fn changed_flags_yield_stale_labels_and_advice() {
-        let now = flagged(&["disk"], &["a=b:NoSchedule", "c:NoExecute"]);
-        let first = FlagChange { before: None, now: now.clone() };
-        assert_eq!((first.stale_labels().count(), first.advice("n")), (0, Vec::new()));
-        let same = FlagChange { before: Some(now.clone()), now: now.clone() };
-        assert_eq!((same.stale_labels().count(), same.advice("n")), (0, Vec::new()));
-        let changed = FlagChange { before: Some(flagged(&["disk", "zone"], &["c:NoExecute", "x=y:NoSchedule"])), now };
+        let current = flags(&["disk"], &["a=b:NoSchedule", "c:NoExecute"]);
+        let first = FlagChange { previous: None, current: current.clone() };
+        assert_eq!((first.stale_labels().count(), first.taint_warnings("n")), (0, Vec::new()));
+        let same = FlagChange { previous: Some(current.clone()), current: current.clone() };
+        assert_eq!((same.stale_labels().count(), same.taint_warnings("n")), (0, Vec::new()));
+        let changed =
+            FlagChange { previous: Some(flags(&["disk", "zone"], &["c:NoExecute", "x=y:NoSchedule"])), current };
         assert_eq!(changed.stale_labels().collect::<Vec<_>>(), ["zone"]);
-        let advice = changed.advice("n");
-        assert!(advice[0].ends_with("kubectl taint node n a=b:NoSchedule"), "{advice:?}");
-        assert!(advice[1].ends_with("kubectl taint node n x:NoSchedule-"), "{advice:?}");
-        assert_eq!(advice.len(), 2);
+        let taint_warnings = changed.taint_warnings("n");
+        assert!(taint_warnings[0].ends_with("kubectl taint node n a=b:NoSchedule"), "{taint_warnings:?}");
+        assert!(taint_warnings[1].ends_with("kubectl taint node n x:NoSchedule-"), "{taint_warnings:?}");
+        assert_eq!(taint_warnings.len(), 2);
     }
 
     #[test]
-    fn flags_are_kept() {
+    fn flags_are_persisted() {
         let tmp = tempfile::tempdir().expect("a directory");
         assert_eq!(load(tmp.path()).expect("readable"), None);
-        let flags = flagged(&["disk"], &["a=b:NoSchedule"]);
+        let flags = flags(&["disk"], &["a=b:NoSchedule"]);
         save(tmp.path(), &flags).expect("saved");
         assert_eq!(load(tmp.path()).expect("readable"), Some(flags));
     }

@@ -27,25 +27,25 @@ pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct LeaseTerms<'a> {
     pub node: &'a str,
     /// How often it is renewed.
-    pub renew: Duration,
+    pub renew_interval: Duration,
 }
 
 impl LeaseTerms<'_> {
     fn seconds(&self) -> i32 {
-        i32::try_from((self.renew * DURATION_FACTOR).as_secs()).unwrap_or(i32::MAX)
+        i32::try_from((self.renew_interval * DURATION_FACTOR).as_secs()).unwrap_or(i32::MAX)
     }
 }
 
 /// Renews until dropped. Each renewal is a heartbeat for API server connectivity.
 pub async fn run(client: Client, node: String, nodes: Arc<Cache<Node>>, heartbeat: Arc<Heartbeat>) {
     let mut exists = false;
-    let mut pause = BACKOFF_MIN;
+    let mut backoff = BACKOFF_MIN;
     let mut changes = nodes.subscribe();
     loop {
-        match renew(&client, &LeaseTerms { node: &node, renew: RENEW_INTERVAL }, &nodes, exists).await {
+        match renew(&client, &LeaseTerms { node: &node, renew_interval: RENEW_INTERVAL }, &nodes, exists).await {
             Ok(()) => {
                 heartbeat.beat();
-                (exists, pause) = (true, BACKOFF_MIN);
+                (exists, backoff) = (true, BACKOFF_MIN);
                 tokio::select! {
                     () = tokio::time::sleep(RENEW_INTERVAL) => {}
                     // The Lease is deleted with the old Node, and a node without a Lease gets no pod CIDR.
@@ -57,8 +57,8 @@ pub async fn run(client: Client, node: String, nodes: Arc<Cache<Node>>, heartbea
                     exists = false;
                 }
                 tracing::debug!(%error, "failed to renew the node lease");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(BACKOFF_MAX);
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(BACKOFF_MAX);
             }
         }
     }
@@ -83,32 +83,32 @@ async fn node_recreated(changes: &mut Subscription<Node>, node: &str) {
 /// Renews a Lease once, creating it unless it is known to exist.
 pub async fn renew(
     client: &Client,
-    term: &LeaseTerms<'_>,
+    terms: &LeaseTerms<'_>,
     nodes: &Cache<Node>,
     exists: bool,
 ) -> Result<(), client::Error> {
-    let lease = lease(term, nodes);
+    let lease = lease(terms, nodes);
     if !exists {
         match client.create(&lease).await {
             Err(error) if error.is_already_exists() => {}
-            made => return made.map(drop),
+            result => return result.map(drop),
         }
     }
-    client.patch::<Lease>(NAMESPACE, term.node, &Patch::Merge(serde_json::json!(lease))).await.map(drop)
+    client.patch::<Lease>(NAMESPACE, terms.node, &Patch::Merge(serde_json::json!(lease))).await.map(drop)
 }
 
 /// Builds a freshly renewed Lease owned by the Node.
-fn lease(term: &LeaseTerms<'_>, nodes: &Cache<Node>) -> Lease {
+fn lease(terms: &LeaseTerms<'_>, nodes: &Cache<Node>) -> Lease {
     Lease {
         metadata: ObjectMeta {
-            name: Some(term.node.to_owned()),
+            name: Some(terms.node.to_owned()),
             namespace: Some(NAMESPACE.to_owned()),
-            owner_references: nodes.get("", term.node).map(|node| vec![object::owner_reference(&*node)]),
+            owner_references: nodes.get("", terms.node).map(|node| vec![object::owner_reference(&*node)]),
             ..ObjectMeta::default()
         },
         spec: Some(LeaseSpec {
-            holder_identity: Some(term.node.to_owned()),
-            lease_duration_seconds: Some(term.seconds()),
+            holder_identity: Some(terms.node.to_owned()),
+            lease_duration_seconds: Some(terms.seconds()),
             renew_time: Some(MicroTime(Timestamp::now())),
             ..LeaseSpec::default()
         }),

@@ -35,19 +35,19 @@ pub struct IdInputs<'a> {
 
 /// Returns the ID stored in `dir`, creating it if needed.
 pub fn load_or_create(dir: &Path, inputs: &IdInputs<'_>) -> Result<NodeId, Error> {
-    if let Some(own) = state_files::read(dir, FILE)?.and_then(|text| parse(text.trim())) {
-        return Ok(own);
+    if let Some(node_id) = state_files::read(dir, FILE)?.and_then(|text| parse(text.trim())) {
+        return Ok(node_id);
     }
-    let own = derive(inputs);
+    let node_id = derive(inputs);
     // On a full disk, the next start derives the same ID.
-    if let Err(error) = state_files::write(dir, FILE, &format!("{}\n", own.cgroup)) {
+    if let Err(error) = state_files::write(dir, FILE, &format!("{}\n", node_id.cgroup)) {
         tracing::warn!(error = with_causes(&error), "failed to persist the node ID");
     }
-    Ok(own)
+    Ok(node_id)
 }
 
 /// Returns the ID stored in `dir`, if any.
-pub fn known(dir: &Path) -> Option<NodeId> {
+pub fn load(dir: &Path) -> Option<NodeId> {
     parse(state_files::read(dir, FILE).ok()??.trim())
 }
 

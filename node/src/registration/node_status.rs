@@ -28,7 +28,7 @@ use crate::{
     paths::Paths,
     plugins::{
         csi,
-        devices::{Amounts, Devices},
+        devices::{Devices, ResourceCounts},
     },
     registration::labels,
     runtime::Runtime,
@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// Status is sent again after so long even if nothing changed.
-const HEARTBEAT: Duration = Duration::from_secs(300);
+const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// The minimum time before undoing another writer's change, so that two nodes with the same name do not fight in a hot
 /// loop.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ const MEMORY_LOW: u64 = 100 << 20;
 
 /// Node properties that are fixed while the agent runs.
 #[derive(Clone, Debug)]
-pub struct NodeFacts {
+pub struct NodeProperties {
     pub name: String,
     pub ips: Dual<IpAddr>,
     pub port: u16,
@@ -67,7 +67,7 @@ pub struct NodeFacts {
     pub info: NodeSystemInfo,
     /// The label and taint flags.
     pub flags: labels::FlagChange,
-    /// The UID of the Node that this agent saw last. If that Node is deleted, the next one continues it.
+    /// The UID of the Node that this agent saw last. If that Node is deleted, its replacement is annotated with it.
     pub previous_uid: Option<String>,
 }
 
@@ -75,7 +75,7 @@ pub struct NodeFacts {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
     #[error("the node has no pod addresses yet (podCIDR)")]
-    NoAddresses,
+    NoPodCidr,
     #[error("the node's network does not work: {0}")]
     Network(String),
 }
@@ -83,7 +83,7 @@ pub enum NotReady {
 impl NotReady {
     fn reason(&self) -> &'static str {
         match self {
-            NotReady::NoAddresses => "KubeletNotReady",
+            NotReady::NoPodCidr => "KubeletNotReady",
             NotReady::Network(_) => "NetworkNotReady",
         }
     }
@@ -106,7 +106,7 @@ struct PressureHistory {
 impl PressureHistory {
     /// Returns the conditions to report, applying the transition period.
     fn reported(&mut self, pressure: Pressure, now: Instant) -> Pressure {
-        let lasts = |last: &mut Option<Instant>, is_true: bool| {
+        let persists = |last: &mut Option<Instant>, is_true: bool| {
             *last = if is_true {
                 Some(now)
             } else {
@@ -114,7 +114,7 @@ impl PressureHistory {
             };
             last.is_some()
         };
-        Pressure { memory: lasts(&mut self.memory, pressure.memory), disk: lasts(&mut self.disk, pressure.disk) }
+        Pressure { memory: persists(&mut self.memory, pressure.memory), disk: persists(&mut self.disk, pressure.disk) }
     }
 }
 
@@ -127,14 +127,14 @@ pub enum RegistrationState {
     Ready,
 }
 
-impl NodeFacts {
+impl NodeProperties {
     pub fn gather(
         name: &str,
         ips: Dual<IpAddr>,
         extra_labels: &BTreeMap<String, String>,
         taints: Vec<Taint>,
         data_dir: PathBuf,
-    ) -> NodeFacts {
+    ) -> NodeProperties {
         let arch = match std::env::consts::ARCH {
             "x86_64" => "amd64",
             "aarch64" => "arm64",
@@ -161,7 +161,7 @@ impl NodeFacts {
         };
         let release = read("/etc/os-release");
         let pretty = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-        NodeFacts {
+        NodeProperties {
             name: name.to_owned(),
             ips,
             port: server::PORT,
@@ -200,7 +200,7 @@ impl NodeFacts {
 
 /// The status as of now. `previous` gives the times of conditions that have not changed. Pure.
 pub fn status(
-    facts: &NodeFacts,
+    properties: &NodeProperties,
     ready: &Result<(), NotReady>,
     pressure: Pressure,
     previous: &NodeStatus,
@@ -218,11 +218,11 @@ pub fn status(
             last_transition_time: old.and_then(|c| c.last_transition_time.clone()).or(Some(Time(now))),
         }
     };
-    let pressed = |is_true: bool, what: &str, kind: &str, good: &str, bad: &str| {
+    let pressure_condition = |is_true: bool, resource: &str, kind: &str, ok_reason: &str, pressure_reason: &str| {
         let (reason, message) = if is_true {
-            (bad, format!("the node has {what} pressure"))
+            (pressure_reason, format!("the node has {resource} pressure"))
         } else {
-            (good, format!("the node has no {what} pressure"))
+            (ok_reason, format!("the node has no {resource} pressure"))
         };
         condition(kind, is_true, reason, message)
     };
@@ -235,34 +235,40 @@ pub fn status(
         Err(_) => (true, "NetworkNotReady", message.clone()),
     };
     let address = |kind: &str, address: String| NodeAddress { type_: kind.to_owned(), address };
-    let internal = facts.ips.iter().map(|ip| address("InternalIP", ip.to_string()));
+    let internal = properties.ips.iter().map(|ip| address("InternalIP", ip.to_string()));
     NodeStatus {
-        addresses: Some(internal.chain([address("Hostname", facts.name.clone())]).collect()),
-        capacity: Some(facts.capacity.clone()),
-        allocatable: Some(facts.allocatable.clone()),
+        addresses: Some(internal.chain([address("Hostname", properties.name.clone())]).collect()),
+        capacity: Some(properties.capacity.clone()),
+        allocatable: Some(properties.allocatable.clone()),
         conditions: Some(vec![
-            pressed(
+            pressure_condition(
                 pressure.memory,
                 "memory",
                 "MemoryPressure",
                 "KubeletHasSufficientMemory",
                 "KubeletHasInsufficientMemory",
             ),
-            pressed(pressure.disk, "disk", "DiskPressure", "KubeletHasNoDiskPressure", "KubeletHasDiskPressure"),
-            pressed(false, "PID", "PIDPressure", "KubeletHasSufficientPID", "KubeletHasInsufficientPID"),
+            pressure_condition(
+                pressure.disk,
+                "disk",
+                "DiskPressure",
+                "KubeletHasNoDiskPressure",
+                "KubeletHasDiskPressure",
+            ),
+            pressure_condition(false, "PID", "PIDPressure", "KubeletHasSufficientPID", "KubeletHasInsufficientPID"),
             condition("NetworkUnavailable", unavailable, network_reason, network_message),
             condition("Ready", ready.is_ok(), reason, message),
         ]),
         daemon_endpoints: Some(NodeDaemonEndpoints {
-            kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(facts.port) }),
+            kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(properties.port) }),
         }),
-        node_info: Some(facts.info.clone()),
+        node_info: Some(properties.info.clone()),
         ..NodeStatus::default()
     }
 }
 
 /// Whether two statuses are equal, ignoring heartbeat times.
-fn same(a: &NodeStatus, b: &NodeStatus) -> bool {
+fn is_equivalent(a: &NodeStatus, b: &NodeStatus) -> bool {
     let strip = |status: &NodeStatus| {
         let mut status = status.clone();
         for condition in status.conditions.iter_mut().flatten() {
@@ -274,45 +280,45 @@ fn same(a: &NodeStatus, b: &NodeStatus) -> bool {
 }
 
 /// Whether the server's conditions differ from ours, as when the node lifecycle controller set them to Unknown.
-fn contradicted(shown: &NodeStatus, own: &NodeStatus) -> bool {
-    own.conditions.iter().flatten().any(|condition| {
-        let other = shown.conditions.iter().flatten().find(|c| c.type_ == condition.type_);
+fn contradicted(observed: &NodeStatus, desired: &NodeStatus) -> bool {
+    desired.conditions.iter().flatten().any(|condition| {
+        let other = observed.conditions.iter().flatten().find(|c| c.type_ == condition.type_);
         other.is_none_or(|c| c.status != condition.status)
     })
 }
 
 /// Whether another client or a restore has changed a field that this node owns.
-fn overwritten(shown: &NodeStatus, own: &NodeStatus) -> bool {
-    let lacks = |shown: &Option<BTreeMap<String, Quantity>>, own: &Option<BTreeMap<String, Quantity>>| {
+fn overwritten(observed: &NodeStatus, desired: &NodeStatus) -> bool {
+    let differs = |observed: &Option<BTreeMap<String, Quantity>>, desired: &Option<BTreeMap<String, Quantity>>| {
         // The server normalizes quantities, so they are compared by value.
-        let shown = |name: &String| shown.as_ref()?.get(name).map(quantity::milli);
-        own.iter().flatten().any(|(name, amount)| shown(name) != Some(quantity::milli(amount)))
+        let observed = |name: &String| observed.as_ref()?.get(name).map(quantity::milli);
+        desired.iter().flatten().any(|(name, amount)| observed(name) != Some(quantity::milli(amount)))
     };
     let images = |status: &NodeStatus| -> Vec<Option<Vec<String>>> {
         status.images.iter().flatten().map(|image| image.names.clone()).collect()
     };
-    let addresses = shown.addresses.as_deref().unwrap_or_default();
-    own.addresses.iter().flatten().any(|address| !addresses.contains(address))
-        || lacks(&shown.capacity, &own.capacity)
-        || lacks(&shown.allocatable, &own.allocatable)
-        || shown.node_info != own.node_info
-        || shown.daemon_endpoints != own.daemon_endpoints
-        || shown.volumes_in_use.iter().flatten().ne(own.volumes_in_use.iter().flatten())
-        || own.images.is_some() && images(shown) != images(own)
+    let addresses = observed.addresses.as_deref().unwrap_or_default();
+    desired.addresses.iter().flatten().any(|address| !addresses.contains(address))
+        || differs(&observed.capacity, &desired.capacity)
+        || differs(&observed.allocatable, &desired.allocatable)
+        || observed.node_info != desired.node_info
+        || observed.daemon_endpoints != desired.daemon_endpoints
+        || observed.volumes_in_use.iter().flatten().ne(desired.volumes_in_use.iter().flatten())
+        || desired.images.is_some() && images(observed) != images(desired)
 }
 
 /// Creates the Node, or syncs an existing one's labels with the flags. Taints are set only on creation; afterwards they
 /// belong to the administrator.
-pub async fn register(client: &Client, facts: &NodeFacts, status: &NodeStatus) -> Result<(), client::Error> {
+pub async fn register(client: &Client, properties: &NodeProperties, status: &NodeStatus) -> Result<(), client::Error> {
     let node = Node {
         metadata: ObjectMeta {
-            name: Some(facts.name.clone()),
-            labels: Some(facts.labels.clone()),
-            annotations: facts.previous_uid.clone().map(|uid| [(PREVIOUS_UID.to_owned(), uid)].into()),
+            name: Some(properties.name.clone()),
+            labels: Some(properties.labels.clone()),
+            annotations: properties.previous_uid.clone().map(|uid| [(PREVIOUS_UID.to_owned(), uid)].into()),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
-            taints: (!facts.taints.is_empty()).then(|| facts.taints.clone()),
+            taints: (!properties.taints.is_empty()).then(|| properties.taints.clone()),
             ..NodeSpec::default()
         }),
         status: Some(status.clone()),
@@ -320,28 +326,28 @@ pub async fn register(client: &Client, facts: &NodeFacts, status: &NodeStatus) -
     match client.create(&node).await {
         Ok(_) => Ok(()),
         Err(error) if error.is_already_exists() => {
-            facts.flags.advice(&facts.name).iter().for_each(|advice| tracing::warn!("{advice}"));
-            let mut labels = serde_json::json!(facts.labels);
-            for stale in facts.flags.stale_labels() {
+            properties.flags.taint_warnings(&properties.name).iter().for_each(|advice| tracing::warn!("{advice}"));
+            let mut labels = serde_json::json!(properties.labels);
+            for stale in properties.flags.stale_labels() {
                 labels[stale] = serde_json::Value::Null;
             }
             let patch = Patch::Merge(serde_json::json!({"metadata": {"labels": labels}}));
-            client.patch::<Node>("", &facts.name, &patch).await.map(drop)
+            client.patch::<Node>("", &properties.name, &patch).await.map(drop)
         }
         Err(error) => Err(error),
     }
 }
 
 /// Persists the flags once they are applied to the Node.
-fn save_flags(facts: &mut NodeFacts) {
-    let flags = &mut facts.flags;
-    if flags.before.as_ref() == Some(&flags.now) {
+fn save_flags(properties: &mut NodeProperties) {
+    let flags = &mut properties.flags;
+    if flags.previous.as_ref() == Some(&flags.current) {
         return;
     }
-    if let Err(error) = labels::save(&Paths::new(&facts.data_dir).identity(), &flags.now) {
+    if let Err(error) = labels::save(&Paths::new(&properties.data_dir).identity(), &flags.current) {
         tracing::warn!(%error, "failed to persist the node's label flags");
     }
-    flags.before = Some(flags.now.clone());
+    flags.previous = Some(flags.current.clone());
 }
 
 /// An iteration inspects the host and makes up to three requests, each with its own deadline.
@@ -351,7 +357,7 @@ pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(180);
 #[derive(Clone)]
 pub struct StatusLoop {
     pub client: Client,
-    pub facts: NodeFacts,
+    pub properties: NodeProperties,
     pub nodes: Arc<Cache<Node>>,
     /// Whether pods can be connected.
     pub network: watch::Receiver<NetworkState>,
@@ -364,19 +370,19 @@ pub struct StatusLoop {
 }
 
 /// Adds device plugin resources to capacity and allocatable.
-fn add_devices(devices: &Amounts, status: &mut NodeStatus) {
-    for (name, (all, healthy)) in devices {
-        for (amounts, amount) in [(&mut status.capacity, all), (&mut status.allocatable, healthy)] {
+fn add_devices(devices: &ResourceCounts, status: &mut NodeStatus) {
+    for (name, (total, healthy)) in devices {
+        for (amounts, amount) in [(&mut status.capacity, total), (&mut status.allocatable, healthy)] {
             amounts.get_or_insert_default().insert(name.clone(), Quantity(amount.to_string()));
         }
     }
 }
 
 /// The images that a node has, the largest first.
-fn images(mut all: Vec<Image>) -> Vec<ContainerImage> {
-    all.retain(|image| !image.reference.is_empty());
-    all.sort_by(|one, other| other.size.cmp(&one.size).then_with(|| one.reference.cmp(&other.reference)));
-    let reported = all.into_iter().take(MAX_IMAGES).map(|image| ContainerImage {
+fn images(mut node_images: Vec<Image>) -> Vec<ContainerImage> {
+    node_images.retain(|image| !image.reference.is_empty());
+    node_images.sort_by(|left, right| right.size.cmp(&left.size).then_with(|| left.reference.cmp(&right.reference)));
+    let reported = node_images.into_iter().take(MAX_IMAGES).map(|image| ContainerImage {
         names: Some(vec![image.repo_digest(), image.reference]),
         size_bytes: i64::try_from(image.size).ok(),
     });
@@ -384,63 +390,64 @@ fn images(mut all: Vec<Image>) -> Vec<ContainerImage> {
 }
 
 /// Syncs the Node until dropped.
-pub async fn run(follow: StatusLoop, heartbeat: Arc<Heartbeat>) {
-    let StatusLoop { client, mut facts, nodes, mut network, devices, runtime, mut in_use, registration } = follow;
+pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
+    let StatusLoop { client, mut properties, nodes, mut network, devices, runtime, mut in_use, registration } =
+        status_loop;
     let mut device_changes = devices.changes();
     let mut changes = nodes.subscribe();
-    let mut pause = BACKOFF_MIN;
+    let mut backoff = BACKOFF_MIN;
     let mut sent: Option<(NodeStatus, Instant)> = None;
     let (mut registered, mut history) = (false, PressureHistory::default());
     let mut pressure = tokio::time::interval(PRESSURE_INTERVAL);
     loop {
         heartbeat.beat();
-        let shown = nodes.get("", &facts.name);
-        if let Some(node) = &shown {
-            facts.previous_uid.clone_from(&node.metadata.uid);
+        let observed = nodes.get("", &properties.name);
+        if let Some(node) = &observed {
+            properties.previous_uid.clone_from(&node.metadata.uid);
         }
-        let cidr = shown.as_ref().is_some_and(|n| n.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some()));
-        let ready = match (cidr, network.borrow_and_update().clone()) {
+        let has_pod_cidr = observed.as_ref().is_some_and(|n| n.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some()));
+        let ready = match (has_pod_cidr, network.borrow_and_update().clone()) {
             (_, Err(cause)) => Err(NotReady::Network(cause)),
-            (false, Ok(())) => Err(NotReady::NoAddresses),
+            (false, Ok(())) => Err(NotReady::NoPodCidr),
             (true, Ok(())) => Ok(()),
         };
-        let shown_status = shown.as_ref().and_then(|n| n.status.clone()).unwrap_or_default();
+        let observed_status = observed.as_ref().and_then(|n| n.status.clone()).unwrap_or_default();
         // Compute transitions from the server's conditions if another writer changed them.
         let before = match &sent {
-            Some((status, _)) if shown.is_none() || !contradicted(&shown_status, status) => status,
-            Some(_) | None => &shown_status,
+            Some((status, _)) if observed.is_none() || !contradicted(&observed_status, status) => status,
+            Some(_) | None => &observed_status,
         };
-        let reported = history.reported(facts.pressure(), Instant::now());
-        let mut current = status(&facts, &ready, reported, before, Timestamp::now());
-        add_devices(&devices.amounts(), &mut current);
-        let held = runtime.clone();
-        let listed = tokio::task::spawn_blocking(move || held.images().list().map(images).ok()).await;
+        let reported = history.reported(properties.pressure(), Instant::now());
+        let mut current = status(&properties, &ready, reported, before, Timestamp::now());
+        add_devices(&devices.resource_counts(), &mut current);
+        let task_runtime = runtime.clone();
+        let listed = tokio::task::spawn_blocking(move || task_runtime.images().list().map(images).ok()).await;
         current.images = listed.ok().flatten();
-        current.volumes_in_use = Some(csi::in_use(&Paths::new(&facts.data_dir).kubelet()));
+        current.volumes_in_use = Some(csi::in_use(&Paths::new(&properties.data_dir).kubelet()));
         // Deleted under a running agent: the node is created again.
-        registered &= sent.is_none() || shown.is_some();
+        registered &= sent.is_none() || observed.is_some();
         let stale = match &sent {
             None => true,
             Some((status, at)) => {
-                let after = at.elapsed();
-                !same(status, &current)
-                    || after >= HEARTBEAT
-                    || contradicted(&shown_status, &current)
-                    || after >= REPAIR_DELAY && overwritten(&shown_status, &current)
+                let elapsed = at.elapsed();
+                !is_equivalent(status, &current)
+                    || elapsed >= STATUS_REPORT_INTERVAL
+                    || contradicted(&observed_status, &current)
+                    || elapsed >= REPAIR_DELAY && overwritten(&observed_status, &current)
             }
         };
         if stale || !registered {
             let work = async {
                 if !registered {
-                    register(&client, &facts, &current).await?;
-                    save_flags(&mut facts);
+                    register(&client, &properties, &current).await?;
+                    save_flags(&mut properties);
                 }
-                push(&client, &facts.name, &current, &shown_status).await
+                patch_status(&client, &properties.name, &current, &observed_status).await
             };
             match work.await {
                 Ok(revision) => {
                     registered = true;
-                    pause = BACKOFF_MIN;
+                    backoff = BACKOFF_MIN;
                     registration.send_replace(match ready {
                         Ok(()) => RegistrationState::Ready,
                         Err(cause) => RegistrationState::NotReady(cause.to_string()),
@@ -458,8 +465,8 @@ pub async fn run(follow: StatusLoop, heartbeat: Arc<Heartbeat>) {
                         registered = false;
                     }
                     tracing::debug!(%error, "failed to update node status");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(BACKOFF_MAX);
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(BACKOFF_MAX);
                     continue;
                 }
             }
@@ -475,21 +482,27 @@ pub async fn run(follow: StatusLoop, heartbeat: Arc<Heartbeat>) {
 }
 
 /// Patches the status and returns the new revision.
-pub async fn push(client: &Client, name: &str, status: &NodeStatus, shown: &NodeStatus) -> Result<u64, client::Error> {
-    let patch = Patch::Strategic(serde_json::json!({"status": change(status, shown)}));
+pub async fn patch_status(
+    client: &Client,
+    name: &str,
+    status: &NodeStatus,
+    observed: &NodeStatus,
+) -> Result<u64, client::Error> {
+    let patch = Patch::Strategic(serde_json::json!({"status": status_patch(status, observed)}));
     let written = client.patch_status::<Node>("", name, &patch).await?;
     Ok(client::object::revision(&written))
 }
 
 /// Builds the status patch, preserving what others added, such as an ExternalIP. Pure.
-fn change(status: &NodeStatus, shown: &NodeStatus) -> serde_json::Value {
+fn status_patch(status: &NodeStatus, observed: &NodeStatus) -> serde_json::Value {
     let mut change = serde_json::json!(status);
-    let [own, shown] = [status, shown].map(|status| status.addresses.as_deref().unwrap_or_default());
+    let [desired, observed] = [status, observed].map(|status| status.addresses.as_deref().unwrap_or_default());
     // Addresses merge by type, so several of one type require replacing the whole list.
-    let several = |all: &[NodeAddress]| all.iter().filter(|address| address.type_ == "InternalIP").count() > 1;
-    if several(own) || several(shown) {
-        let others = shown.iter().filter(|other| own.iter().all(|address| address.type_ != other.type_));
-        let all = own.iter().chain(others).map(|address| serde_json::json!(address));
+    let has_multiple_internal_ips =
+        |all: &[NodeAddress]| all.iter().filter(|address| address.type_ == "InternalIP").count() > 1;
+    if has_multiple_internal_ips(desired) || has_multiple_internal_ips(observed) {
+        let others = observed.iter().filter(|other| desired.iter().all(|address| address.type_ != other.type_));
+        let all = desired.iter().chain(others).map(|address| serde_json::json!(address));
         change["addresses"] = all.chain([serde_json::json!({"$patch": "replace"})]).collect();
     }
     change
@@ -499,9 +512,9 @@ fn change(status: &NodeStatus, shown: &NodeStatus) -> serde_json::Value {
 mod tests {
     use super::*;
 
-    fn facts() -> NodeFacts {
+    fn properties() -> NodeProperties {
         let extra_labels = [("disk".to_owned(), "ssd".to_owned())].into();
-        NodeFacts::gather("n1", IpAddr::from([192, 0, 2, 1]).into(), &extra_labels, Vec::new(), "/".into())
+        NodeProperties::gather("n1", IpAddr::from([192, 0, 2, 1]).into(), &extra_labels, Vec::new(), "/".into())
     }
 
     fn at(second: i64) -> Timestamp {
@@ -510,16 +523,16 @@ mod tests {
 
     #[test]
     fn reports_readiness_with_reason() {
-        let facts = facts();
+        let properties = properties();
         let first = status(
-            &facts,
+            &properties,
             &Err(NotReady::Network("no nft".to_owned())),
             Pressure::default(),
             &NodeStatus::default(),
             at(1),
         );
-        let second = status(&facts, &Ok(()), Pressure { memory: true, disk: false }, &first, at(2));
-        let third = status(&facts, &Ok(()), Pressure { memory: true, disk: false }, &second, at(3));
+        let second = status(&properties, &Ok(()), Pressure { memory: true, disk: false }, &first, at(2));
+        let third = status(&properties, &Ok(()), Pressure { memory: true, disk: false }, &second, at(3));
         let show = |status: &NodeStatus| -> Vec<(String, String, i64)> {
             let second = |c: &NodeCondition| c.last_transition_time.as_ref().map_or(0, |t| t.0.as_second());
             status.conditions.iter().flatten().map(|c| (c.type_.clone(), c.status.clone(), second(c))).collect()
@@ -537,13 +550,13 @@ mod tests {
             row("Ready", "True", 2),
         ];
         assert_eq!(show(&second), expected);
-        assert!(same(&second, &third) && !same(&first, &second));
+        assert!(is_equivalent(&second, &third) && !is_equivalent(&first, &second));
         assert!(contradicted(&first, &second) && !contradicted(&second, &third));
     }
 
     #[test]
     fn pressure_persists_for_transition_period() {
-        let (mut history, begin) = (PressureHistory::default(), Instant::now());
+        let (mut history, start) = (PressureHistory::default(), Instant::now());
         // (seconds elapsed, pressure observed, pressure reported)
         for (second, memory, reported) in [
             (0, false, false),
@@ -554,15 +567,15 @@ mod tests {
             (600, false, false),
             (610, false, false),
         ] {
-            let found = history.reported(Pressure { memory, disk: false }, begin + Duration::from_secs(second));
+            let found = history.reported(Pressure { memory, disk: false }, start + Duration::from_secs(second));
             assert_eq!(found, Pressure { memory: reported, disk: false }, "after {second} s");
         }
     }
 
     #[test]
     fn detects_overwritten_fields() {
-        let own = status(&facts(), &Ok(()), Pressure::default(), &NodeStatus::default(), at(1));
-        assert!(!overwritten(&own, &own));
+        let desired = status(&properties(), &Ok(()), Pressure::default(), &NodeStatus::default(), at(1));
+        assert!(!overwritten(&desired, &desired));
         let other = NodeAddress { type_: "ExternalIP".into(), address: "198.51.100.1".into() };
         type Change<'a> = &'a dyn Fn(&mut NodeStatus);
         let changes: [(bool, Change<'_>); 9] = [
@@ -576,10 +589,10 @@ mod tests {
             (true, &|s| s.volumes_in_use = Some(vec!["kubernetes.io/csi/d^h".into()])),
             (true, &|s| drop(s.capacity.get_or_insert_default().insert("pods".into(), Quantity("1".into())))),
         ];
-        for (at, (noticed, change)) in changes.iter().enumerate() {
-            let mut shown = own.clone();
-            change(&mut shown);
-            assert_eq!(overwritten(&shown, &own), *noticed, "change {at}");
+        for (at, (expected, change)) in changes.iter().enumerate() {
+            let mut observed = desired.clone();
+            change(&mut observed);
+            assert_eq!(overwritten(&observed, &desired), *expected, "change {at}");
         }
     }
 
@@ -590,18 +603,19 @@ mod tests {
             NodeStatus { addresses: Some(addresses.iter().map(address).collect()), ..NodeStatus::default() }
         };
         let (v4, v6, other) = (("InternalIP", "192.0.2.1"), ("InternalIP", "fd00::1"), ("ExternalIP", "198.51.100.1"));
-        // (own, shown, sent)
-        for (own, shown, sent) in [
+        // (desired, observed, sent)
+        for (desired, observed, sent) in [
             (&[v4][..], &[v4, other][..], "192.0.2.1"),
             (&[v4, v6], &[v4, other], "192.0.2.1 fd00::1 198.51.100.1 replace"),
             (&[v4, v6], &[], "192.0.2.1 fd00::1 replace"),
             // One address was removed.
             (&[v4], &[v4, v6, other], "192.0.2.1 198.51.100.1 replace"),
         ] {
-            let change = change(&status(own), &status(shown));
-            let words = change["addresses"].as_array().expect("addresses").iter();
-            let words: Vec<&str> = words.filter_map(|it| it.get("address").or(it.get("$patch"))?.as_str()).collect();
-            assert_eq!(words.join(" "), sent, "{own:?} {shown:?}");
+            let change = status_patch(&status(desired), &status(observed));
+            let entries = change["addresses"].as_array().expect("addresses").iter();
+            let entries: Vec<&str> =
+                entries.filter_map(|it| it.get("address").or(it.get("$patch"))?.as_str()).collect();
+            assert_eq!(entries.join(" "), sent, "{desired:?} {observed:?}");
         }
     }
 
@@ -622,11 +636,11 @@ mod tests {
     }
 
     #[test]
-    fn facts_come_from_the_machine() {
-        let facts = facts();
-        assert_eq!(facts.labels["disk"], "ssd");
-        assert_eq!(facts.labels["kubernetes.io/hostname"], "n1");
-        assert!(facts.memory > 0);
-        assert!(api::meta::quantity::milli(&facts.allocatable["cpu"]) >= 1000);
+    fn gathers_properties_from_the_host() {
+        let properties = properties();
+        assert_eq!(properties.labels["disk"], "ssd");
+        assert_eq!(properties.labels["kubernetes.io/hostname"], "n1");
+        assert!(properties.memory > 0);
+        assert!(api::meta::quantity::milli(&properties.allocatable["cpu"]) >= 1000);
     }
 }

@@ -30,31 +30,31 @@ pub fn save(dir: &Path, servers: &[String]) -> Result<(), Error> {
 }
 
 /// Merges stored and configured servers without duplicates. Configured ones may be stale, or load balancer names.
-pub fn merged(known: &[String], configured: &[String]) -> Vec<String> {
-    let mut all: Vec<String> = Vec::new();
-    for server in known.iter().chain(configured).map(|server| server.trim_end_matches('/')) {
-        if !all.iter().any(|other| other == server) {
-            all.push(server.to_owned());
+pub fn merged(stored: &[String], configured: &[String]) -> Vec<String> {
+    let mut servers: Vec<String> = Vec::new();
+    for server in stored.iter().chain(configured).map(|server| server.trim_end_matches('/')) {
+        if !servers.iter().any(|other| other == server) {
+            servers.push(server.to_owned());
         }
     }
-    all
+    servers
 }
 
 /// Picks the server that a node tries first, spreading nodes across servers.
 pub fn preferred(servers: &[String], node: &str) -> Option<String> {
     // Stable across starts and hosts, unlike the standard library's hash.
     let hash = Sha256::digest(node).iter().take(8).fold(0u64, |hash, b| hash << 8 | u64::from(*b));
-    let at = hash % u64::try_from(servers.len()).ok().filter(|len| *len > 0)?;
-    servers.get(usize::try_from(at).ok()?).cloned()
+    let index = hash % u64::try_from(servers.len()).ok().filter(|len| *len > 0)?;
+    servers.get(usize::try_from(index).ok()?).cloned()
 }
 
 /// Returns the servers listed in the `kubernetes` EndpointSlice, or `None` if absent or invalid.
-fn named(slice: &EndpointSlice) -> Option<Vec<String>> {
+fn servers_in_slice(slice: &EndpointSlice) -> Option<Vec<String>> {
     let text = slice.servers.as_deref()?;
     let servers: Vec<String> = text.split(',').map(str::to_owned).collect();
-    let whole =
+    let is_valid =
         |server: &String| reqwest::Url::parse(server).is_ok_and(|url| url.scheme() == "https" && url.has_host());
-    (servers.len() <= MAX_SERVERS && servers.iter().all(whole)).then_some(servers)
+    (servers.len() <= MAX_SERVERS && servers.iter().all(is_valid)).then_some(servers)
 }
 
 /// The inputs and outputs of server discovery.
@@ -64,26 +64,26 @@ pub struct ServerDiscovery {
     /// Servers from the command line.
     pub configured: Vec<String>,
     /// Servers stored on disk.
-    pub known: Vec<String>,
+    pub stored: Vec<String>,
     pub dir: PathBuf,
 }
 
 /// Tracks the cluster's servers until dropped.
-pub async fn run(follow: ServerDiscovery) {
-    let ServerDiscovery { slices, servers, configured, mut known, dir } = follow;
+pub async fn run(discovery: ServerDiscovery) {
+    let ServerDiscovery { slices, servers, configured, mut stored, dir } = discovery;
     let key = Key::new("default", "kubernetes");
     let mut changes = slices.subscribe();
     slices.synced().await;
     loop {
-        if let Some(now) = slices.get("default", "kubernetes").as_deref().and_then(named)
-            && now != known
+        if let Some(latest) = slices.get("default", "kubernetes").as_deref().and_then(servers_in_slice)
+            && latest != stored
         {
-            servers.set_servers(&merged(&now, &configured));
-            match save(&dir, &now) {
-                Ok(()) => tracing::info!(servers = now.join(","), "saved the server list"),
+            servers.set_servers(&merged(&latest, &configured));
+            match save(&dir, &latest) {
+                Ok(()) => tracing::info!(servers = latest.join(","), "saved the server list"),
                 Err(error) => tracing::warn!(%error, "failed to save the server list"),
             }
-            known = now;
+            stored = latest;
         }
         loop {
             match changes.next().await {

@@ -87,9 +87,9 @@ impl Edits {
         self.hooks.extend(other.hooks);
         self.gids.extend(other.gids);
         self.annotations.extend(other.annotations);
-        for (own, other) in [(&mut self.net_devices, other.net_devices), (&mut self.intel_rdt, other.intel_rdt)] {
+        for (current, other) in [(&mut self.net_devices, other.net_devices), (&mut self.intel_rdt, other.intel_rdt)] {
             if !other.is_null() {
-                *own = other;
+                *current = other;
             }
         }
     }
@@ -97,9 +97,10 @@ impl Edits {
     /// Resolves the device nodes on this host, one per path.
     pub fn nodes(&self) -> Result<Vec<ResolvedDevice>, String> {
         let mut nodes: Vec<ResolvedDevice> = Vec::new();
-        for wanted in &self.device_nodes {
-            let from = wanted.host_path.as_ref().unwrap_or(&wanted.path);
-            let found = wanted.resolve(from).map_err(|error| format!("device {}: {error}", from.display()))?;
+        for device_node in &self.device_nodes {
+            let host_path = device_node.host_path.as_ref().unwrap_or(&device_node.path);
+            let found =
+                device_node.resolve(host_path).map_err(|error| format!("device {}: {error}", host_path.display()))?;
             for node in found {
                 if !node.path.starts_with("/dev") {
                     return Err(format!("device {} would not be below /dev", node.path.display()));
@@ -116,9 +117,9 @@ impl Edits {
         if !self.net_devices.is_null() || !self.intel_rdt.is_null() {
             return Err("a device requires netDevices or intelRdt, which are not supported".to_owned());
         }
-        let push = |list: &mut Value, more: Vec<Value>| match list {
-            Value::Array(items) => items.extend(more),
-            other => *other = Value::Array(more),
+        let push = |list: &mut Value, additions: Vec<Value>| match list {
+            Value::Array(items) => items.extend(additions),
+            other => *other = Value::Array(additions),
         };
         if !nodes.is_empty() {
             let linux = &mut config["linux"];
@@ -157,25 +158,25 @@ impl Edits {
 }
 
 impl DeviceNode {
-    fn resolve(&self, from: &Path) -> io::Result<Vec<ResolvedDevice>> {
+    fn resolve(&self, host_path: &Path) -> io::Result<Vec<ResolvedDevice>> {
         let access = self.permissions.clone().filter(|it| !it.is_empty()).unwrap_or_else(|| "rwm".to_owned());
         if let (Some(kind), Some(major), Some(minor)) = (self.kind, self.major, self.minor) {
             let (mode, owner) = (self.file_mode.unwrap_or(0o666), (self.uid.unwrap_or(0), self.gid.unwrap_or(0)));
             return Ok(vec![ResolvedDevice { path: self.path.clone(), kind, major, minor, mode, owner, access }]);
         }
-        let (mut nodes, mut left) = (Vec::new(), vec![(from.to_owned(), self.path.clone())]);
-        while let Some((from, path)) = left.pop() {
+        let (mut nodes, mut pending) = (Vec::new(), vec![(host_path.to_owned(), self.path.clone())]);
+        while let Some((host_path, path)) = pending.pop() {
             // Follows a symlink in the given path.
-            let meta = fs::metadata(&from)?;
+            let meta = fs::metadata(&host_path)?;
             let kind = match meta.file_type() {
                 it if it.is_char_device() => 'c',
                 it if it.is_block_device() => 'b',
-                it if it.is_dir() && nodes.len() + left.len() < MAX_NODES => {
-                    for entry in fs::read_dir(&from)? {
+                it if it.is_dir() && nodes.len() + pending.len() < MAX_NODES => {
+                    for entry in fs::read_dir(&host_path)? {
                         let entry = entry?;
                         let kind = entry.file_type()?;
                         if kind.is_dir() || kind.is_char_device() || kind.is_block_device() {
-                            left.push((entry.path(), path.join(entry.file_name())));
+                            pending.push((entry.path(), path.join(entry.file_name())));
                         }
                     }
                     continue;
@@ -211,9 +212,9 @@ impl ResolvedDevice {
 impl CdiMount {
     fn oci_json(&self) -> Value {
         let mut options = self.options.clone();
-        let binds = |option: &String| option == "bind" || option == "rbind";
+        let is_bind_option = |option: &String| option == "bind" || option == "rbind";
         let kind = self.kind.as_deref().filter(|kind| !matches!(*kind, "" | "none")).unwrap_or("bind");
-        if kind == "bind" && !options.iter().any(binds) {
+        if kind == "bind" && !options.iter().any(is_bind_option) {
             options.push("rbind".to_owned());
         }
         json!({"destination": self.container_path, "type": kind, "source": self.host_path, "options": options})
@@ -280,8 +281,9 @@ mod tests {
         };
         let resolve = |host, path| Edits { device_nodes: vec![node(host, path)], ..Edits::default() }.nodes();
         let null = resolve("/dev/null", "/dev/x").expect("a node");
-        let seen = |node: &ResolvedDevice| (node.path.clone(), node.kind, node.major, node.minor, node.access.clone());
-        assert_eq!(null.iter().map(seen).collect::<Vec<_>>(), [("/dev/x".into(), 'c', 1, 3, "r".to_owned())]);
+        let summary =
+            |node: &ResolvedDevice| (node.path.clone(), node.kind, node.major, node.minor, node.access.clone());
+        assert_eq!(null.iter().map(summary).collect::<Vec<_>>(), [("/dev/x".into(), 'c', 1, 3, "r".to_owned())]);
         assert_eq!(resolve("/dev/null", "/x"), Err("device /x would not be below /dev".to_owned()));
         assert_eq!(resolve("/etc/passwd", "/dev/x"), Err("device /etc/passwd: not a device node".to_owned()));
         assert!(

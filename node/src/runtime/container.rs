@@ -37,7 +37,7 @@ const UNKNOWN_EXIT_CODE: i32 = 255;
 const RECORD: &str = "container.json";
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct ContainerRecord {
     name: String,
     attempt: u32,
     image: String,
@@ -45,7 +45,7 @@ struct Record {
 }
 
 impl Runtime {
-    /// Mounts the root file system and makes the container up to the point where its command would start.
+    /// Mounts the rootfs and creates the container, without starting its command.
     pub async fn create_container(&self, spec: &ContainerSpec) -> Result<ContainerId, Error> {
         component(&spec.name).map_err(Error::invalid_name("container name"))?;
         component(&spec.pod_uid).map_err(Error::invalid_name("pod uid"))?;
@@ -70,17 +70,17 @@ impl Runtime {
         };
         let _permit = self.permit().await;
         let create = Create {
-            container: id.local(),
+            container: id.local_name(),
             name: spec.name.clone(),
             attempt: spec.attempt,
-            cgroup: format!("{}/{}", self.pod_cgroup(&sandbox), id.local()),
+            cgroup: format!("{}/{}", self.pod_cgroup(&sandbox), id.local_name()),
             log_path: spec.log_path.clone(),
             terminal: spec.tty,
             stdin: spec.stdin,
             stdin_once: spec.stdin_once,
             oom_score_adj: spec.oom_score_adj.unwrap_or(0),
         };
-        let made = async {
+        let result = async {
             let (runtime, spec, id) = (self.clone(), spec.clone(), id.clone());
             let cgroup = create.cgroup.clone();
             let prepare = move || runtime.prepare(&sandbox, &spec, &id, &cgroup, target_pid);
@@ -89,14 +89,14 @@ impl Runtime {
                 .map_err(|e| Error::io("prepare", &bundle)(io::Error::other(e)))??;
             Ok(())
         };
-        let made: Result<(), Error> = made.await;
-        let made = match made {
+        let result: Result<(), Error> = result.await;
+        let result = match result {
             Ok(()) => self.call_shim(&id, "create", &Request::Create(create)).await.map(drop),
             failed => failed,
         };
-        if let Err(e) = made {
-            if let Err(left) = self.remove_files(&id).await {
-                tracing::warn!(container = %id, error = %left, "failed to clean up a partially created container; it is removed with its pod");
+        if let Err(e) = result {
+            if let Err(cleanup_error) = self.remove_files(&id).await {
+                tracing::warn!(container = %id, error = %cleanup_error, "failed to clean up a partially created container; it is removed with its pod");
             }
             return Err(e);
         }
@@ -105,14 +105,14 @@ impl Runtime {
 
     /// Mounts an image volume.
     pub async fn mount_image(&self, mount: ImageMount<'_>) -> Result<(), Error> {
-        let ImageMount { pod_uid, volume, at, .. } = mount;
+        let ImageMount { pod_uid, volume, target, .. } = mount;
         component(volume).map_err(Error::invalid_name("volume name"))?;
         component(pod_uid).map_err(Error::invalid_name("pod uid"))?;
-        let (runtime, by, image) = (self.clone(), mount.by.to_owned(), mount.image.clone());
-        let (uid, volume, at) = (pod_uid.to_owned(), volume.to_owned(), at.to_owned());
+        let (runtime, pod_name, image) = (self.clone(), mount.pod_name.to_owned(), mount.image.clone());
+        let (uid, volume, target) = (pod_uid.to_owned(), volume.to_owned(), target.to_owned());
         let work = move || {
-            let mount = |layers: &[PathBuf]| rootfs::mount_files(layers, &at);
-            Ok(runtime.inner.images.mount_as_volume(&uid, &volume, by, &image, &at, mount)?)
+            let mount = |layers: &[PathBuf]| rootfs::mount_files(layers, &target);
+            Ok(runtime.inner.images.mount_as_volume(&uid, &volume, pod_name, &image, &target, mount)?)
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::io("mount", "image")(io::Error::other(e)))?
     }
@@ -125,15 +125,15 @@ impl Runtime {
         pod: &Resources,
     ) -> Result<(), Error> {
         let sandbox = self.read_spec(pod_uid).ok_or_else(|| Error::NoSandbox { uid: pod_uid.to_owned() })?;
-        let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.machine.cgroups);
+        let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
         // A child cgroup cannot exceed its parent, so set the pod's limits both before (for growth) and after (for
         // shrinking).
         let _ = cgroups.limit(&group, pod);
         let mut errors = Vec::new();
-        for (id, own) in containers {
-            let container = format!("{group}/{}", id.local());
-            errors.extend(cgroups.limit(&container, own));
-            cgroups.configure_oom(&container, own);
+        for (id, limits) in containers {
+            let container = format!("{group}/{}", id.local_name());
+            errors.extend(cgroups.limit(&container, limits));
+            cgroups.configure_oom(&container, limits);
         }
         errors.extend(cgroups.limit(&group, pod));
         match errors.is_empty() {
@@ -144,24 +144,24 @@ impl Runtime {
 
     /// Returns the usage of a pod's running containers.
     pub async fn usage(&self, pod_uid: &str) -> PodUsage {
-        let (Some(sandbox), Ok(all)) = (self.read_spec(pod_uid), self.status(pod_uid).await) else {
+        let (Some(sandbox), Ok(containers)) = (self.read_spec(pod_uid), self.status(pod_uid).await) else {
             return PodUsage::default();
         };
-        let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.machine.cgroups);
-        let process = all.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
-        let running = all.into_iter().filter(|container| container.pid.is_some());
-        let used = running.filter_map(|container| {
-            let usage = cgroups.usage(&format!("{group}/{}", container.id.local()))?;
+        let (group, cgroups) = (self.pod_cgroup(&sandbox), &self.inner.host_features.cgroups);
+        let process = containers.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
+        let running = containers.into_iter().filter(|container| container.pid.is_some());
+        let usages = running.filter_map(|container| {
+            let usage = cgroups.usage(&format!("{group}/{}", container.id.local_name()))?;
             Some((container.id.name, usage))
         });
-        PodUsage { containers: used.collect(), interfaces: process.map(net_stats::of_process).unwrap_or_default() }
+        PodUsage { containers: usages.collect(), interfaces: process.map(net_stats::of_process).unwrap_or_default() }
     }
 
     /// Returns the init PID of another container in the pod.
     async fn target_pid_of(&self, id: &ContainerId, name: &str) -> Result<i32, Error> {
-        let all = self.status(&id.pod_uid).await?;
+        let containers = self.status(&id.pod_uid).await?;
         let running = |c: &ContainerState| c.id.name == name && matches!(c.state, RunState::Running { .. });
-        all.into_iter().find(running).and_then(|c| c.pid).ok_or_else(|| {
+        containers.into_iter().find(running).and_then(|c| c.pid).ok_or_else(|| {
             let message = format!("target container {name} is not running");
             Error::Invalid { subject: id.to_string(), message }
         })
@@ -186,44 +186,44 @@ impl Runtime {
         fs::create_dir_all(&target).map_err(Error::io("create directory", &target))?;
         // Block garbage collection until the image is leased.
         let images = &self.inner.images;
-        let collecting = images.block_gc()?;
+        let gc_guard = images.block_gc()?;
         let image = images.get(&spec.image).filter(|i| images.is_complete(i));
         let image = &image.ok_or_else(|| Error::NoImage(spec.image.clone()))?;
-        let local = id.local();
-        let user = LeaseHolder { pod_uid: &id.pod_uid, container: &local };
-        images.acquire_lease(user, format!("{}/{}", sandbox.namespace, sandbox.name), image)?;
-        drop(collecting);
-        let record = Record {
+        let local = id.local_name();
+        let holder = LeaseHolder { pod_uid: &id.pod_uid, container: &local };
+        images.acquire_lease(holder, format!("{}/{}", sandbox.namespace, sandbox.name), image)?;
+        drop(gc_guard);
+        let record = ContainerRecord {
             name: spec.name.clone(),
             attempt: spec.attempt,
             image: image.id.clone(),
             cgroup: cgroup.to_owned(),
         };
         write_json(&bundle.join(RECORD), &record)?;
-        let own = self.upper_dir(&id.pod_uid).join(id.local());
+        let scratch_dir = self.upper_dir(&id.pod_uid).join(id.local_name());
         let layers = images.layer_dirs(image);
         let privileged = spec.security.privileged;
         // Device nodes in an image must not be usable.
         let flags = if privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
-        rootfs::mount_overlay(&layers, &own, &target, flags)
+        rootfs::mount_overlay(&layers, &scratch_dir, &target, flags)
             .map_err(Error::io("mount the root file system", &target))?;
         let root = Root::open(&target).map_err(Error::io("open", &target))?;
-        let whose =
+        let container_description =
             format!("(pod: \"{}_{}({})\", container: {})", sandbox.name, sandbox.namespace, sandbox.uid, spec.name);
-        let user =
-            user::resolve(&root, &image.config.user, &spec.user).map_err(|error| invalid(error.message(&whose)))?;
+        let user = user::resolve(&root, &image.config.user, &spec.user)
+            .map_err(|error| invalid(error.message(&container_description)))?;
         let cwd = oci::working_dir(spec, &image.config);
         // Create a missing working directory, as other runtimes do. Start reports any failure.
         let _ = root.make_dirs(cwd.strip_prefix("/").unwrap_or(&cwd));
         let devices = if privileged { host_devices() } else { Vec::new() };
         let nodes = spec.edits.nodes().map_err(invalid)?;
-        if self.inner.machine.devices == DeviceGuard::Filter && !privileged {
-            let group = self.inner.machine.cgroups.unified_dir(cgroup);
+        if self.inner.host_features.devices == DeviceGuard::Filter && !privileged {
+            let group = self.inner.host_features.cgroups.unified_dir(cgroup);
             group
                 .and_then(|dir| filter(&dir, &nodes))
                 .map_err(Error::io("attach the device filter for", id.to_string()))?;
         }
-        self.inner.machine.cgroups.configure_oom(cgroup, &spec.resources);
+        self.inner.host_features.cgroups.configure_oom(cgroup, &spec.resources);
         let volumes =
             if spec.security.read_only_rootfs { image_volumes(&root, &target, image, spec) } else { Vec::new() };
         let spec = &ContainerSpec {
@@ -231,17 +231,17 @@ impl Runtime {
             ..spec.clone()
         };
         mount_points::make_working_dir(&spec.mounts, &cwd);
-        let of_machine = sandbox.host_network.then(|| host::info::read("/proc/sys/kernel/hostname"));
-        let mut config = oci::config(&oci::Input {
+        let host_hostname = sandbox.host_network.then(|| host::info::read("/proc/sys/kernel/hostname"));
+        let mut config = oci::config(&oci::OciInput {
             sandbox,
-            hostname: of_machine.as_deref().unwrap_or(&sandbox.hostname),
+            hostname: host_hostname.as_deref().unwrap_or(&sandbox.hostname),
             pod_dir: &self.pod_dir(&id.pod_uid),
             spec,
             image: &image.config,
             user: &user,
             rootfs: &target,
             cgroup,
-            machine: &self.inner.machine,
+            host_features: &self.inner.host_features,
             devices: &devices,
             volumes: &volumes,
             profile: profile.as_ref(),
@@ -254,18 +254,18 @@ impl Runtime {
 
     pub async fn start(&self, id: &ContainerId) -> Result<(), Error> {
         let _permit = self.permit().await;
-        self.call_shim(id, "start", &Request::Start { container: id.local() }).await.map(drop)
+        self.call_shim(id, "start", &Request::Start { container: id.local_name() }).await.map(drop)
     }
 
-    /// Sends a signal to the container's first process; one that has exited is no error.
+    /// Sends a signal to the container's init process. It is not an error if the process has exited.
     pub async fn signal(&self, id: &ContainerId, signal: i32) -> Result<(), Error> {
-        self.call_shim(id, "signal", &Request::Signal { container: id.local(), signal }).await.map(drop)
+        self.call_shim(id, "signal", &Request::Signal { container: id.local_name(), signal }).await.map(drop)
     }
 
     /// Kills what is left of the container and removes its root file system and cgroup; its log stays. Idempotent.
     pub async fn remove(&self, id: &ContainerId) -> Result<(), Error> {
         let _permit = self.permit().await;
-        match self.call_shim(id, "remove", &Request::Remove { container: id.local() }).await {
+        match self.call_shim(id, "remove", &Request::Remove { container: id.local_name() }).await {
             // Without a shim, clean up from the files.
             Ok(_) | Err(Error::NoSandbox { .. }) => self.remove_files(id).await,
             Err(e) => Err(e),
@@ -277,12 +277,12 @@ impl Runtime {
         let work = move || {
             let bundle = runtime.bundle(&id);
             if let Some(record) = read_record(&bundle) {
-                let cgroups = &runtime.inner.machine.cgroups;
+                let cgroups = &runtime.inner.host_features.cgroups;
                 cgroups.kill(&record.cgroup);
                 cgroups.remove(&record.cgroup).map_err(Error::io("remove the cgroup of", id.to_string()))?;
             }
             mounts::unmount_below(&bundle).map_err(Error::io("unmount everything in", &bundle))?;
-            let local = id.local();
+            let local = id.local_name();
             remove_dir(&runtime.upper_dir(&id.pod_uid).join(&local))?;
             remove_dir(&bundle)?;
             Ok(runtime.inner.images.release_lease(LeaseHolder { pod_uid: &id.pod_uid, container: &local })?)
@@ -299,11 +299,11 @@ impl Runtime {
         let records = records(&dir);
         match shim_client::call_once(&dir, pod_uid, "ask for the status of pod", pod_uid, &Request::Status).await {
             Ok(ShimResponse::Status { containers }) => {
-                let known: BTreeMap<String, _> = containers.into_iter().map(|c| (c.container.clone(), c)).collect();
-                let state = |record: Record| {
+                let by_name: BTreeMap<String, _> = containers.into_iter().map(|c| (c.container.clone(), c)).collect();
+                let state = |record: ContainerRecord| {
                     let id = ContainerId { pod_uid: pod_uid.to_owned(), name: record.name, attempt: record.attempt };
-                    let seen = known.get(&id.local())?;
-                    Some(ContainerState { id, pid: seen.pid, image: record.image, state: seen.state.clone() })
+                    let reported = by_name.get(&id.local_name())?;
+                    Some(ContainerState { id, pid: reported.pid, image: record.image, state: reported.state.clone() })
                 };
                 Ok(records.into_iter().filter_map(state).collect())
             }
@@ -314,7 +314,7 @@ impl Runtime {
         }
     }
 
-    fn last_known(&self, pod_uid: &str, record: Record) -> ContainerState {
+    fn last_known(&self, pod_uid: &str, record: ContainerRecord) -> ContainerState {
         let id = ContainerId { pod_uid: pod_uid.to_owned(), name: record.name, attempt: record.attempt };
         let exit = read_exit(&self.bundle(&id)).unwrap_or_else(|| Exit {
             code: UNKNOWN_EXIT_CODE,
@@ -337,17 +337,17 @@ impl Runtime {
     pub(super) fn restore_leases(&self) -> Result<(), Error> {
         let images = &self.inner.images;
         let root = self.inner.config.run_dir.join("pods");
-        images.retain_leases(|user| root.join(user.pod_uid).join("containers").join(user.container).exists())?;
+        images.retain_leases(|holder| root.join(holder.pod_uid).join("containers").join(holder.container).exists())?;
         for uid in fs::read_dir(&root).into_iter().flatten().flatten().filter_map(|e| e.file_name().into_string().ok())
         {
             let sandbox = self.read_spec(&uid).unwrap_or_default();
             for record in records(&self.pod_dir(&uid)) {
                 let id = ContainerId { pod_uid: uid.clone(), name: record.name, attempt: record.attempt };
-                let local = id.local();
-                let user = LeaseHolder { pod_uid: &uid, container: &local };
-                let Some(image) = images.get(&record.image).filter(|_| !images.is_used_by(user)) else { continue };
+                let local = id.local_name();
+                let holder = LeaseHolder { pod_uid: &uid, container: &local };
+                let Some(image) = images.get(&record.image).filter(|_| !images.is_used_by(holder)) else { continue };
                 if let Err(error) =
-                    images.acquire_lease(user, format!("{}/{}", sandbox.namespace, sandbox.name), &image)
+                    images.acquire_lease(holder, format!("{}/{}", sandbox.namespace, sandbox.name), &image)
                 {
                     tracing::warn!(container = %id, %error, "failed to record the container's image lease");
                     lock(&self.inner.unrecorded).insert(image.id);
@@ -359,7 +359,7 @@ impl Runtime {
 
     /// Returns the container's writable layer.
     pub fn writable(&self, id: &ContainerId) -> PathBuf {
-        self.upper_dir(&id.pod_uid).join(id.local()).join("upper")
+        self.upper_dir(&id.pod_uid).join(id.local_name()).join("upper")
     }
 
     pub(super) async fn call_shim(
@@ -372,35 +372,35 @@ impl Runtime {
     }
 
     pub(super) fn bundle(&self, id: &ContainerId) -> PathBuf {
-        self.pod_dir(&id.pod_uid).join("containers").join(id.local())
+        self.pod_dir(&id.pod_uid).join("containers").join(id.local_name())
     }
 }
 
 /// Returns the image's declared volumes as directories in the container's writable layer, so they stay writable with a
 /// read-only rootfs and are removed with it. Pod volumes take precedence.
 fn image_volumes(root: &Root, target: &Path, image: &Image, spec: &ContainerSpec) -> Vec<(PathBuf, PathBuf)> {
-    let free = |path: &&PathBuf| {
+    let is_usable = |path: &&PathBuf| {
         let valid = path.is_absolute() && !path.components().any(|c| c == std::path::Component::ParentDir);
         valid
             && path.components().count() > 1
             && !spec.mounts.iter().any(|m| m.container_path.components().eq(path.components()))
     };
     let paths: Vec<PathBuf> = image.config.volumes.iter().flatten().take(MAX_VOLUMES).map(PathBuf::from).collect();
-    let place = |path: &PathBuf| {
+    let create_volume_dir = |path: &PathBuf| {
         // The kernel resolves the path inside the root; read back where it ended up.
         let dir = root.make_dirs(path.strip_prefix("/").unwrap_or(path)).ok()?;
-        let real = fs::read_link(format!("/proc/self/fd/{}", dir.as_raw_fd())).ok()?;
-        (real.starts_with(target) && real != target).then(|| (real, path.clone()))
+        let resolved = fs::read_link(format!("/proc/self/fd/{}", dir.as_raw_fd())).ok()?;
+        (resolved.starts_with(target) && resolved != target).then(|| (resolved, path.clone()))
     };
-    paths.iter().filter(free).filter_map(place).collect()
+    paths.iter().filter(is_usable).filter_map(create_volume_dir).collect()
 }
 
-fn records(pod_dir: &Path) -> Vec<Record> {
+fn records(pod_dir: &Path) -> Vec<ContainerRecord> {
     let entries = fs::read_dir(pod_dir.join("containers")).into_iter().flatten().flatten();
     entries.filter_map(|e| read_record(&e.path())).collect()
 }
 
-fn read_record(bundle: &Path) -> Option<Record> {
+fn read_record(bundle: &Path) -> Option<ContainerRecord> {
     serde_json::from_slice(&fs::read(bundle.join(RECORD)).ok()?).ok()
 }
 
@@ -434,7 +434,7 @@ mod tests {
         write_json(&data_dir.join("images/index.json"), &serde_json::json!({"images": [image]})).unwrap();
         let bundle = run_dir.join("pods/u/containers/main_0");
         fs::create_dir_all(&bundle).unwrap();
-        let record = Record { name: "main".into(), attempt: 0, image: id.clone(), cgroup: "/x".into() };
+        let record = ContainerRecord { name: "main".into(), attempt: 0, image: id.clone(), cgroup: "/x".into() };
         write_json(&bundle.join(RECORD), &record).unwrap();
         // Make the pod's lease directory unwritable.
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();

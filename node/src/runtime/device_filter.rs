@@ -46,11 +46,11 @@ fn instruction(code: u8, registers: u8, jump: i16, constant: u32) -> u64 {
     u64::from(u16::from_ne_bytes(bytes)) | u64::from(jump as u16) << 16 | u64::from(constant) << 32
 }
 
-/// Builds the program. It receives (access << 16 | type, major, minor) and returns 1 to allow. `own` are the
-/// container's assigned devices.
+/// Builds the program. It receives (access << 16 | type, major, minor) and returns 1 to allow. `assigned` are the
+/// container's devices.
 ///
 /// mknod is always allowed, since package installs create nodes; `CAP_MKNOD` governs that.
-fn program(own: &[ResolvedDevice]) -> Vec<u64> {
+fn program(assigned: &[ResolvedDevice]) -> Vec<u64> {
     const LOAD: u8 = 0x61; // dst = *(u32 *)(src + offset)
     const SHIFT_RIGHT: u8 = 0x74;
     const AND: u8 = 0x54;
@@ -75,7 +75,7 @@ fn program(own: &[ResolvedDevice]) -> Vec<u64> {
         instruction(JUMP_IF_NOT, 3, 2, MKNOD),
     ];
     out.extend(allow);
-    for node in own {
+    for node in assigned {
         let bits = [('m', MKNOD), ('r', READ), ('w', WRITE)];
         let allowed: u32 = bits.iter().filter(|(letter, _)| node.access.contains(*letter)).map(|(_, bit)| bit).sum();
         out.extend([
@@ -118,7 +118,7 @@ struct Load {
 #[repr(C)]
 #[derive(Default)]
 struct Attach {
-    group: u32,
+    cgroup: u32,
     program: u32,
     kind: u32,
     flags: u32,
@@ -130,8 +130,8 @@ fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<i32> {
     Ok(Errno::result(result)? as i32)
 }
 
-fn load(own: &[ResolvedDevice]) -> io::Result<OwnedFd> {
-    let program = program(own);
+fn load(assigned: &[ResolvedDevice]) -> io::Result<OwnedFd> {
+    let program = program(assigned);
     let load = Load {
         kind: BPF_PROG_TYPE_CGROUP_DEVICE,
         count: program.len() as u32,
@@ -150,10 +150,10 @@ pub fn can_filter() -> io::Result<()> {
 }
 
 /// Attaches the program to a v2 cgroup, for the cgroup's lifetime.
-pub fn filter(group: &Path, own: &[ResolvedDevice]) -> io::Result<()> {
-    let (program, group) = (load(own)?, fs::File::open(group)?);
+pub fn filter(cgroup: &Path, assigned: &[ResolvedDevice]) -> io::Result<()> {
+    let (program, cgroup) = (load(assigned)?, fs::File::open(cgroup)?);
     let attach = Attach {
-        group: group.as_raw_fd() as u32,
+        cgroup: cgroup.as_raw_fd() as u32,
         program: program.as_raw_fd() as u32,
         kind: BPF_CGROUP_DEVICE,
         flags: BPF_F_ALLOW_MULTI,
@@ -165,7 +165,7 @@ pub fn filter(group: &Path, own: &[ResolvedDevice]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn own() -> [ResolvedDevice; 2] {
+    fn assigned_devices() -> [ResolvedDevice; 2] {
         let node = |kind, major, minor, access: &str| ResolvedDevice {
             path: "/dev/x".into(),
             kind,
@@ -180,48 +180,51 @@ mod tests {
 
     #[test]
     fn kernel_accepts_program_with_assigned_devices() {
-        assert_eq!(load(&own()).map(drop).map_err(|error| error.kind()), can_filter().map_err(|error| error.kind()));
+        assert_eq!(
+            load(&assigned_devices()).map(drop).map_err(|error| error.kind()),
+            can_filter().map_err(|error| error.kind())
+        );
     }
 
     /// Interprets the program.
     fn evaluate(access: u32, kind: u32, major: u32, minor: u32) -> u32 {
-        let program = program(&own());
-        let mut r = [0u32; 6];
-        let mut at = 0;
+        let program = program(&assigned_devices());
+        let mut regs = [0u32; 6];
+        let mut pc = 0;
         loop {
-            let word = program[at];
+            let word = program[pc];
             let (code, registers) = (word as u8, (word >> 8) as u8);
             let (to, from) = ((registers & 15) as usize, (registers >> 4) as usize);
             let (jump, constant) = ((word >> 16) as u16 as i16, (word >> 32) as u32);
-            at += 1;
+            pc += 1;
             let skip = match code {
                 0x61 => {
-                    r[to] = [access << 16 | kind, major, minor][jump as usize / 4];
+                    regs[to] = [access << 16 | kind, major, minor][jump as usize / 4];
                     false
                 }
                 0x74 => {
-                    r[to] >>= constant;
+                    regs[to] >>= constant;
                     false
                 }
                 0x54 => {
-                    r[to] &= constant;
+                    regs[to] &= constant;
                     false
                 }
                 0xbf => {
-                    r[to] = r[from];
+                    regs[to] = regs[from];
                     false
                 }
                 0xb7 => {
-                    r[to] = constant;
+                    regs[to] = constant;
                     false
                 }
-                0x15 => r[to] == constant,
-                0x55 => r[to] != constant,
-                0x95 => return r[0],
+                0x15 => regs[to] == constant,
+                0x55 => regs[to] != constant,
+                0x95 => return regs[0],
                 other => panic!("instruction {other:#x}"),
             };
             if skip {
-                at += jump as usize;
+                pc += jump as usize;
             }
         }
     }
@@ -247,8 +250,8 @@ mod tests {
             ((mknod, block, 8, 0), 1),
             ((mknod | read, block, 8, 0), 0),
         ];
-        for ((access, kind, major, minor), want) in table {
-            assert_eq!(evaluate(access, kind, major, minor), want, "{access} {kind} {major}:{minor}");
+        for ((access, kind, major, minor), expected) in table {
+            assert_eq!(evaluate(access, kind, major, minor), expected, "{access} {kind} {major}:{minor}");
         }
     }
 }

@@ -37,9 +37,9 @@ impl Error {
     }
 
     /// Builds the error for a name that is not a safe path component.
-    pub(crate) fn invalid_name(what: &'static str) -> impl FnOnce(UnsafeName) -> Error {
+    pub(crate) fn invalid_name(kind: &'static str) -> impl FnOnce(UnsafeName) -> Error {
         move |UnsafeName(name)| Error::Invalid {
-            subject: format!("{what} {name:?}"),
+            subject: format!("{kind} {name:?}"),
             message: "not a valid name".to_owned(),
         }
     }

@@ -27,7 +27,8 @@ use crate::{
 /// The bytes that `exec_sync` keeps per stream. The rest is read and dropped; a probe's message is far shorter.
 pub const EXEC_SYNC_OUTPUT: usize = 64 * 1024;
 
-/// The least time that `exec_sync` gives the shim to start a command. It takes milliseconds unless the node is overloaded.
+/// The minimum time that `exec_sync` gives the shim to start a command. It takes milliseconds unless the node is
+/// overloaded.
 const MIN_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The streams to attach to.
@@ -51,22 +52,22 @@ pub struct ExecSession {
     pub stderr: Option<Reader>,
     /// Only with a terminal.
     pub resizer: Option<Resizer>,
-    link: ShimConnection,
+    connection: ShimConnection,
     uid: String,
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
 }
 
 impl ExecSession {
     /// Waits for the process to exit. Cancel-safe and repeatable.
     pub async fn wait(&mut self) -> Result<ExitStatus, Error> {
-        while self.ended.is_none() {
-            match self.link.next().await {
-                Ok(Some(ShimResponse::Ended { code })) => self.ended = Some(ExitStatus { code }),
+        while self.exit_status.is_none() {
+            match self.connection.next().await {
+                Ok(Some(ShimResponse::Ended { code })) => self.exit_status = Some(ExitStatus { code }),
                 Ok(Some(_)) => {}
                 Ok(None) | Err(_) => return Err(Error::NoSandbox { uid: self.uid.clone() }),
             }
         }
-        Ok(self.ended.unwrap_or(ExitStatus { code: 255 }))
+        Ok(self.exit_status.unwrap_or(ExitStatus { code: 255 }))
     }
 }
 
@@ -79,7 +80,7 @@ pub struct Resizer {
 /// The owner of the terminal's master side.
 #[derive(Clone)]
 enum Master {
-    Here(Arc<OwnedFd>),
+    Local(Arc<OwnedFd>),
     /// The shim, as the terminal is the container's own.
     Shim(Runtime, ContainerId),
 }
@@ -87,12 +88,12 @@ enum Master {
 impl Resizer {
     pub async fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
         match &self.master {
-            Master::Here(fd) => {
+            Master::Local(fd) => {
                 use std::os::fd::AsFd;
                 pty::resize(fd.as_fd(), columns, rows).map_err(Error::io("resize", "terminal"))
             }
             Master::Shim(runtime, id) => {
-                let request = Request::Resize { container: id.local(), columns, rows };
+                let request = Request::Resize { container: id.local_name(), columns, rows };
                 runtime.call_shim(id, "resize", &request).await.map(drop)
             }
         }
@@ -151,34 +152,35 @@ impl Runtime {
     pub async fn attach(&self, id: &ContainerId, spec: AttachSpec) -> Result<ExecSession, Error> {
         let pod_dir = self.pod_dir(&id.pod_uid);
         let mut streams = Streams::default();
-        let mut theirs = Vec::new();
+        let mut process_fds = Vec::new();
         let mut open = || -> io::Result<()> {
             if spec.stdin {
                 let (read, write) = pipe_pair()?;
                 streams.stdin = Some(Box::new(pipe::Sender::from_owned_fd(nonblocking(write)?)?));
-                theirs.push(read);
+                process_fds.push(read);
             }
-            for (wanted, slot) in [(spec.stdout, &mut streams.stdout), (spec.stderr, &mut streams.stderr)] {
-                if wanted {
+            for (is_requested, slot) in [(spec.stdout, &mut streams.stdout), (spec.stderr, &mut streams.stderr)] {
+                if is_requested {
                     let (read, write) = pipe_pair()?;
                     *slot = Some(Box::new(pipe::Receiver::from_owned_fd(nonblocking(read)?)?));
-                    theirs.push(write);
+                    process_fds.push(write);
                 }
             }
             Ok(())
         };
         open().map_err(Error::io("make pipes for", id.to_string()))?;
         let request =
-            Request::Attach { container: id.local(), stdin: spec.stdin, stdout: spec.stdout, stderr: spec.stderr };
-        let mut link = ShimConnection::connect(&pod_dir).map_err(|_| Error::NoSandbox { uid: id.pod_uid.clone() })?;
-        let raw: Vec<RawFd> = theirs.iter().map(|fd| fd.as_raw_fd()).collect();
-        let (response, _) = link
-            .call(&request, &raw)
+            Request::Attach { container: id.local_name(), stdin: spec.stdin, stdout: spec.stdout, stderr: spec.stderr };
+        let mut connection =
+            ShimConnection::connect(&pod_dir).map_err(|_| Error::NoSandbox { uid: id.pod_uid.clone() })?;
+        let raw_fds: Vec<RawFd> = process_fds.iter().map(|fd| fd.as_raw_fd()).collect();
+        let (response, _) = connection
+            .call(&request, &raw_fds)
             .await
             .map_err(|e| connection_error(e, &id.pod_uid, "attach to", &id.to_string()))?;
         check_response(response, "attach to", &id.to_string())?;
         let resizer = Resizer { master: Master::Shim(self.clone(), id.clone()) };
-        Ok(streams.session(link, &id.pod_uid, Some(resizer)))
+        Ok(streams.session(connection, &id.pod_uid, Some(resizer)))
     }
 
     async fn start_exec(
@@ -190,7 +192,7 @@ impl Runtime {
     ) -> Result<ExecSession, Error> {
         static SERIAL: AtomicU64 = AtomicU64::new(0);
         let pod_dir = self.pod_dir(&id.pod_uid);
-        let bundle = pod_dir.join("containers").join(id.local());
+        let bundle = pod_dir.join("containers").join(id.local_name());
         let config = bundle.join("config.json");
         let bytes = fs::read(&config).map_err(|_| Error::NoSandbox { uid: id.pod_uid.clone() })?;
         let config: serde_json::Value =
@@ -218,28 +220,30 @@ impl Runtime {
         on_hangup: OnHangup,
     ) -> Result<ExecSession, Error> {
         let subject = id.to_string();
-        let mut link = ShimConnection::connect(&self.pod_dir(&id.pod_uid))
+        let mut connection = ShimConnection::connect(&self.pod_dir(&id.pod_uid))
             .map_err(|_| Error::NoSandbox { uid: id.pod_uid.clone() })?;
-        let (mut streams, theirs) = if spec.tty {
+        let (mut streams, process_fds) = if spec.tty {
             (Streams::default(), None)
         } else {
-            let (ours, theirs) = Streams::pipes(spec).map_err(Error::io("make pipes for", &subject))?;
-            (ours, Some(theirs))
+            let (agent_streams, process_fds) = Streams::pipes(spec).map_err(Error::io("make pipes for", &subject))?;
+            (agent_streams, Some(process_fds))
         };
-        let raw: Vec<RawFd> = theirs.iter().flatten().map(|fd| fd.as_raw_fd()).collect();
-        let request = Request::Exec { container: id.local(), process, terminal: spec.tty, on_hangup };
-        let (response, terminal) =
-            link.call(&request, &raw).await.map_err(|e| connection_error(e, &id.pod_uid, "exec in", &subject))?;
-        drop(theirs);
+        let raw_fds: Vec<RawFd> = process_fds.iter().flatten().map(|fd| fd.as_raw_fd()).collect();
+        let request = Request::Exec { container: id.local_name(), process, terminal: spec.tty, on_hangup };
+        let (response, terminal) = connection
+            .call(&request, &raw_fds)
+            .await
+            .map_err(|e| connection_error(e, &id.pod_uid, "exec in", &subject))?;
+        drop(process_fds);
         check_response(response, "exec in", &subject)?;
         let mut resizer = None;
         if let Some(terminal) = terminal {
             let terminal = Terminal::new(terminal).map_err(Error::io("use the terminal of", &subject))?;
-            resizer = Some(Resizer { master: Master::Here(terminal.fd.get_ref().clone()) });
+            resizer = Some(Resizer { master: Master::Local(terminal.fd.get_ref().clone()) });
             streams.stdout = Some(Box::new(terminal.clone()));
             streams.stdin = spec.stdin.then(|| Box::new(terminal) as Writer);
         }
-        Ok(streams.session(link, &id.pod_uid, resizer))
+        Ok(streams.session(connection, &id.pod_uid, resizer))
     }
 }
 
@@ -247,15 +251,15 @@ impl Runtime {
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads to EOF, keeping only the first bytes.
-async fn capture(stream: Option<Reader>, kept: &mut Vec<u8>) {
+async fn capture(stream: Option<Reader>, captured: &mut Vec<u8>) {
     let Some(mut stream) = stream else { return };
     let mut chunk = vec![0u8; 8192];
     while let Ok(n) = stream.read(&mut chunk).await {
         if n == 0 {
             return;
         }
-        let space = EXEC_SYNC_OUTPUT.saturating_sub(kept.len());
-        kept.extend_from_slice(&chunk[..n.min(space)]);
+        let unfilled = EXEC_SYNC_OUTPUT.saturating_sub(captured.len());
+        captured.extend_from_slice(&chunk[..n.min(unfilled)]);
     }
 }
 
@@ -279,8 +283,8 @@ impl Streams {
         } else {
             null()?
         };
-        let output = |wanted: bool, slot: &mut Option<Reader>| -> io::Result<OwnedFd> {
-            if !wanted {
+        let output = |is_requested: bool, slot: &mut Option<Reader>| -> io::Result<OwnedFd> {
+            if !is_requested {
                 return null();
             }
             let (read, write) = pipe_pair()?;
@@ -292,15 +296,15 @@ impl Streams {
         Ok((streams, [stdin, stdout, stderr]))
     }
 
-    fn session(self, link: ShimConnection, uid: &str, resizer: Option<Resizer>) -> ExecSession {
+    fn session(self, connection: ShimConnection, uid: &str, resizer: Option<Resizer>) -> ExecSession {
         ExecSession {
             stdin: self.stdin,
             stdout: self.stdout,
             stderr: self.stderr,
             resizer,
-            link,
+            connection,
             uid: uid.to_owned(),
-            ended: None,
+            exit_status: None,
         }
     }
 }
@@ -336,8 +340,8 @@ impl AsyncRead for Terminal {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             let mut guard = ready!(self.fd.poll_read_ready(cx))?;
-            let space = buf.initialize_unfilled();
-            match guard.try_io(|fd| Ok(nix::unistd::read(fd.get_ref(), space)?)) {
+            let unfilled = buf.initialize_unfilled();
+            match guard.try_io(|fd| Ok(nix::unistd::read(fd.get_ref(), unfilled)?)) {
                 Ok(Ok(n)) => {
                     buf.advance(n);
                     return Poll::Ready(Ok(()));

@@ -10,7 +10,7 @@ use super::device_filter::{self, DeviceGuard};
 use crate::host::{capabilities, cgroup::Cgroups};
 
 /// Entries of `/dev` that are private to each container.
-const OWN_DEVICES: [&str; 5] = ["pts", "shm", "mqueue", "fd", "console"];
+const PRIVATE_DEV_ENTRIES: [&str; 5] = ["pts", "shm", "mqueue", "fd", "console"];
 /// More devices than this are not handed to one container.
 const MAX_DEVICES: usize = 4096;
 
@@ -49,34 +49,34 @@ impl HostFeatures {
     /// Detects the features and warns about missing ones.
     pub fn detect() -> io::Result<HostFeatures> {
         let status = fs::read_to_string("/proc/self/status")?;
-        let bounding = mask(&status, "CapBnd:");
+        let bounding = capability_set(&status, "CapBnd:");
         let cgroups = Cgroups::detect()?;
-        let machine = HostFeatures {
-            devices: guard(&cgroups),
+        let features = HostFeatures {
+            devices: detect_device_guard(&cgroups),
             cgroups,
             seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
             bounding,
             max_pids: max_pids(),
         };
         let missing: Vec<&str> =
-            ["cpu", "memory", "pids"].into_iter().filter(|c| !machine.cgroups.supports(c)).collect();
+            ["cpu", "memory", "pids"].into_iter().filter(|c| !features.cgroups.supports(c)).collect();
         if !missing.is_empty() {
             tracing::warn!(
                 controllers = missing.join(","),
                 "cgroup controllers are missing: such limits are not enforced"
             );
         }
-        if !machine.seccomp {
+        if !features.seccomp {
             tracing::warn!("the kernel has no seccomp: containers run without a system-call filter");
         }
-        if !mask(&status, "CapEff:").contains("CAP_SYS_RESOURCE") {
+        if !capability_set(&status, "CapEff:").contains("CAP_SYS_RESOURCE") {
             tracing::warn!("no CAP_SYS_RESOURCE: processes' OOM scores cannot be lowered");
         }
-        Ok(machine)
+        Ok(features)
     }
 }
 
-fn guard(cgroups: &Cgroups) -> DeviceGuard {
+fn detect_device_guard(cgroups: &Cgroups) -> DeviceGuard {
     if cgroups.v1().any(|h| h.controllers.iter().any(|c| c == "devices")) {
         return DeviceGuard::List;
     }
@@ -93,9 +93,9 @@ fn guard(cgroups: &Cgroups) -> DeviceGuard {
     }
 }
 
-fn mask(status: &str, field: &str) -> BTreeSet<String> {
+fn capability_set(status: &str, field: &str) -> BTreeSet<String> {
     let bits = status.lines().find_map(|l| l.strip_prefix(field)).and_then(|v| u64::from_str_radix(v.trim(), 16).ok());
-    capabilities::named(bits.unwrap_or(0))
+    capabilities::names_from_mask(bits.unwrap_or(0))
 }
 
 /// Every device under /dev.
@@ -105,7 +105,7 @@ pub fn host_devices() -> Vec<HostDevice> {
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let (path, name) = (entry.path(), entry.file_name());
-            if out.len() >= MAX_DEVICES || OWN_DEVICES.iter().any(|own| name == *own) {
+            if out.len() >= MAX_DEVICES || PRIVATE_DEV_ENTRIES.iter().any(|private| name == *private) {
                 continue;
             }
             // Symlinks are skipped; their targets are found separately.
@@ -132,9 +132,9 @@ mod tests {
 
     #[test]
     fn capability_masks_are_read() {
-        let got = mask("Name:\tx\nCapBnd:\t0000000000000003\n", "CapBnd:");
-        assert_eq!(got, BTreeSet::from(["CAP_CHOWN".to_owned(), "CAP_DAC_OVERRIDE".to_owned()]));
-        assert_eq!(mask("CapBnd:\t000001ffffffffff\n", "CapBnd:").len(), capabilities::ALL.len());
+        let capabilities_read = capability_set("Name:\tx\nCapBnd:\t0000000000000003\n", "CapBnd:");
+        assert_eq!(capabilities_read, BTreeSet::from(["CAP_CHOWN".to_owned(), "CAP_DAC_OVERRIDE".to_owned()]));
+        assert_eq!(capability_set("CapBnd:\t000001ffffffffff\n", "CapBnd:").len(), capabilities::ALL.len());
     }
 
     #[test]

@@ -12,71 +12,73 @@ use std::path::{Component, Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, readlinkat};
 
-use super::oci::normal;
+use super::oci::normalize_path;
 use super::types::{Access, Mount};
 use crate::{host::mounts::MOUNT_POINT_MARK, image::Root};
 
 /// Bounds path resolution, and thus symlink loops.
-const STEPS_MAX: usize = 255;
+const MAX_RESOLVE_STEPS: usize = 255;
 /// Paths where the image's contents are hidden by mounts.
-const KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
+const KERNEL_MOUNTS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// Returns the mounts with symlink-free paths, creating mount points inside projected volumes.
 pub fn resolve_mounts(root: &Root, mounts: &[Mount]) -> Result<Vec<Mount>, String> {
-    let depth = |mount: &Mount| normal(&mount.container_path).components().count();
-    let mut wanted: Vec<&Mount> = mounts.iter().collect();
-    wanted.sort_by_key(|mount| depth(mount));
-    let mut placed: Vec<Mount> = Vec::new();
-    for mount in wanted {
-        let path = normal(&mount.container_path);
+    let depth = |mount: &Mount| normalize_path(&mount.container_path).components().count();
+    let mut by_depth: Vec<&Mount> = mounts.iter().collect();
+    by_depth.sort_by_key(|mount| depth(mount));
+    let mut resolved_mounts: Vec<Mount> = Vec::new();
+    for mount in by_depth {
+        let path = normalize_path(&mount.container_path);
         // A symlink must not redirect a mount into /proc; the shim rejects that.
-        let real = resolve(&path, |at| link(root, &placed, at)).filter(|real| !real.starts_with("/proc"));
-        placed.push(Mount { container_path: real.unwrap_or(path), ..mount.clone() });
+        let resolved = resolve(&path, |target| read_link(root, &resolved_mounts, target))
+            .filter(|resolved| !resolved.starts_with("/proc"));
+        resolved_mounts.push(Mount { container_path: resolved.unwrap_or(path), ..mount.clone() });
     }
-    placed.sort_by_key(depth);
+    resolved_mounts.sort_by_key(depth);
     // Before the root is changed, libcontainer and the shim's hook make and remove files in `dev` by its path on the node.
     if readlinkat(root.open_at(Path::new(""), OFlag::O_PATH).map_err(|error| error.to_string())?, "dev").is_ok() {
         return Err("the image's /dev is a symbolic link".to_owned());
     }
-    if placed.first().is_some_and(|mount| depth(mount) == 1) {
+    if resolved_mounts.first().is_some_and(|mount| depth(mount) == 1) {
         return Err("a volume cannot be mounted at /".to_owned());
     }
-    for (index, mount) in placed.iter().enumerate() {
-        let at = &mount.container_path;
-        if let Some((outer, below)) =
-            enclosing_mount(&placed[..index], at).filter(|(outer, _)| outer.access == Access::Projected)
+    for (index, mount) in resolved_mounts.iter().enumerate() {
+        let target = &mount.container_path;
+        if let Some((outer, relative)) =
+            enclosing_mount(&resolved_mounts[..index], target).filter(|(outer, _)| outer.access == Access::Projected)
         {
-            let made = make(&outer.host_path, below, &mount.host_path);
-            made.map_err(|error| format!("make the mount point {}: {error}", at.display()))?;
+            let result = create_mount_point(&outer.host_path, relative, &mount.host_path);
+            result.map_err(|error| format!("make the mount point {}: {error}", target.display()))?;
         }
     }
-    Ok(placed)
+    Ok(resolved_mounts)
 }
 
 /// Creates a working directory inside a writable volume. Start reports any failure.
-pub fn make_working_dir(placed: &[Mount], dir: &Path) {
-    let dir = normal(dir);
-    if let Some((volume, below)) = enclosing_mount(placed, &dir).filter(|(volume, _)| volume.access == Access::Write)
+pub fn make_working_dir(resolved_mounts: &[Mount], dir: &Path) {
+    let dir = normalize_path(dir);
+    if let Some((volume, relative)) =
+        enclosing_mount(resolved_mounts, &dir).filter(|(volume, _)| volume.access == Access::Write)
         && let Ok(root) = Root::open(&volume.host_path)
     {
-        let _ = root.make_dirs(below);
+        let _ = root.make_dirs(relative);
     }
 }
 
 /// Resolves a path that need not exist. `link` reads a symlink.
 fn resolve(path: &Path, link: impl Fn(&Path) -> Option<PathBuf>) -> Option<PathBuf> {
-    let (mut at, mut rest) = (PathBuf::from("/"), path.to_owned());
-    for _ in 0..STEPS_MAX {
+    let (mut resolved, mut rest) = (PathBuf::from("/"), path.to_owned());
+    for _ in 0..MAX_RESOLVE_STEPS {
         let mut parts = rest.components();
-        let Some(part) = parts.next() else { return Some(at) };
+        let Some(part) = parts.next() else { return Some(resolved) };
         let mut tail = parts.as_path().to_owned();
         match part {
-            Component::RootDir => at = PathBuf::from("/"),
-            Component::ParentDir => drop(at.pop()),
+            Component::RootDir => resolved = PathBuf::from("/"),
+            Component::ParentDir => drop(resolved.pop()),
             Component::CurDir | Component::Prefix(_) => {}
-            Component::Normal(name) => match link(&at.join(name)) {
+            Component::Normal(name) => match link(&resolved.join(name)) {
                 Some(target) => tail = target.join(tail),
-                None => at.push(name),
+                None => resolved.push(name),
             },
         }
         rest = tail;
@@ -85,34 +87,34 @@ fn resolve(path: &Path, link: impl Fn(&Path) -> Option<PathBuf>) -> Option<PathB
 }
 
 /// Reads the symlink that the container would see at a path whose parents are resolved.
-fn link(root: &Root, mounts: &[Mount], at: &Path) -> Option<PathBuf> {
+fn read_link(root: &Root, mounts: &[Mount], target: &Path) -> Option<PathBuf> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
-    let found = match enclosing_mount(mounts, at) {
-        Some((_, below)) if below.as_os_str().is_empty() => return None,
-        Some((mount, below)) => Root::open(&mount.host_path).ok()?.open_at(below, flags),
-        None if KERNEL.iter().any(|dir| at.starts_with(dir)) => return None,
-        None => root.open_at(at, flags),
+    let found = match enclosing_mount(mounts, target) {
+        Some((_, relative)) if relative.as_os_str().is_empty() => return None,
+        Some((mount, relative)) => Root::open(&mount.host_path).ok()?.open_at(relative, flags),
+        None if KERNEL_MOUNTS.iter().any(|dir| target.starts_with(dir)) => return None,
+        None => root.open_at(target, flags),
     };
     readlinkat(found.ok()?, "").ok().map(PathBuf::from)
 }
 
 /// The innermost mount that a path lies in, and the path below it.
-fn enclosing_mount<'a>(mounts: &'a [Mount], at: &'a Path) -> Option<(&'a Mount, &'a Path)> {
-    let all = mounts.iter().filter_map(|mount| Some((mount, at.strip_prefix(&mount.container_path).ok()?)));
-    all.max_by_key(|(mount, _)| mount.container_path.as_os_str().len())
+fn enclosing_mount<'a>(mounts: &'a [Mount], target: &'a Path) -> Option<(&'a Mount, &'a Path)> {
+    let candidates = mounts.iter().filter_map(|mount| Some((mount, target.strip_prefix(&mount.container_path).ok()?)));
+    candidates.max_by_key(|(mount, _)| mount.container_path.as_os_str().len())
 }
 
 /// Creates a mount point for `source` inside a volume.
-fn make(volume: &Path, below: &Path, source: &Path) -> io::Result<()> {
-    let Some(parent) = below.parent() else { return Ok(()) };
+fn create_mount_point(volume: &Path, relative: &Path, source: &Path) -> io::Result<()> {
+    let Some(parent) = relative.parent() else { return Ok(()) };
     let volume = Root::open(volume)?;
     if source.is_dir() {
-        return Ok(volume.make_dirs(below).map(drop)?);
+        return Ok(volume.make_dirs(relative).map(drop)?);
     }
     volume.make_dirs(parent)?;
-    match volume.make_file(below) {
+    match volume.make_file(relative) {
         Err(Errno::EEXIST) => Ok(()),
-        made => File::from(made?).set_permissions(Permissions::from_mode(MOUNT_POINT_MARK | 0o644)),
+        result => File::from(result?).set_permissions(Permissions::from_mode(MOUNT_POINT_MARK | 0o644)),
     }
 }
 
@@ -134,12 +136,12 @@ mod tests {
 
     #[test]
     fn creates_working_dir_only_in_writable_volume() {
-        for (access, is_made) in [(Access::Write, true), (Access::Read, false)] {
+        for (access, is_created) in [(Access::Write, true), (Access::Read, false)] {
             let volume = tempfile::tempdir().expect("a directory");
             let (host_path, container_path) = (volume.path().to_owned(), "/work".into());
             let propagation = super::super::types::Propagation::None;
             make_working_dir(&[Mount { host_path, container_path, access, propagation }], Path::new("/work/a/b"));
-            assert_eq!(volume.path().join("a/b").is_dir(), is_made);
+            assert_eq!(volume.path().join("a/b").is_dir(), is_created);
         }
     }
 
@@ -152,7 +154,8 @@ mod tests {
             ("/back", "./var/run/../lib/"),
             ("/circle", "circle"),
         ];
-        let link = |at: &Path| links.iter().find(|(name, _)| at == Path::new(name)).map(|(_, to)| PathBuf::from(to));
+        let link =
+            |target: &Path| links.iter().find(|(name, _)| target == Path::new(name)).map(|(_, to)| PathBuf::from(to));
         for (path, expected) in [
             ("/a/b", Some("/a/b")),
             ("/var/run/secrets", Some("/run/secrets")),

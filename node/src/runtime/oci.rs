@@ -16,7 +16,7 @@ use super::{
 use crate::{
     host::capabilities,
     image::ImageConfig,
-    protocol::{DEV_MOUNTS_FLAG, NAMESPACES, PROGRAM_NAME, SHM, SandboxSpec, own_namespaces},
+    protocol::{DEV_MOUNTS_FLAG, NAMESPACES, PROGRAM_NAME, SHM, SandboxSpec, private_namespaces},
 };
 
 /// The default capabilities of common container runtimes.
@@ -76,7 +76,7 @@ const STAGING_DIR: &str = "/dev/.waiting";
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The inputs of an OCI config.
-pub struct Input<'a> {
+pub struct OciInput<'a> {
     pub sandbox: &'a SandboxSpec,
     /// The pod's hostname, or the host's with `hostNetwork`.
     pub hostname: &'a str,
@@ -87,7 +87,7 @@ pub struct Input<'a> {
     pub user: &'a User,
     pub rootfs: &'a Path,
     pub cgroup: &'a str,
-    pub machine: &'a HostFeatures,
+    pub host_features: &'a HostFeatures,
     /// Empty unless the container is privileged.
     pub devices: &'a [HostDevice],
     /// Image volumes that stay writable with a read-only rootfs, as (host path, container path).
@@ -99,10 +99,10 @@ pub struct Input<'a> {
 }
 
 /// Builds the container's `config.json`.
-pub fn config(input: &Input) -> Result<Value, String> {
+pub fn config(input: &OciInput) -> Result<Value, String> {
     let spec = input.spec;
     let security = &spec.security;
-    let capabilities = capabilities(security, input.machine.devices, &input.machine.bounding);
+    let capabilities = capabilities(security, input.host_features.devices, &input.host_features.bounding);
     let args = arguments(spec, input.image);
     if args.is_empty() {
         return Err("no command specified".to_owned());
@@ -135,8 +135,8 @@ pub fn config(input: &Input) -> Result<Value, String> {
         linux["readonlyPaths"] = json!(READ_ONLY_PATHS);
     }
     let filter = match &security.seccomp {
-        Seccomp::RuntimeDefault if input.machine.seccomp => Some(seccomp::default_profile(&capabilities)),
-        Seccomp::Profile(_) if input.machine.seccomp => Some(json!(input.profile)),
+        Seccomp::RuntimeDefault if input.host_features.seccomp => Some(seccomp::default_profile(&capabilities)),
+        Seccomp::Profile(_) if input.host_features.seccomp => Some(json!(input.profile)),
         Seccomp::Profile(_) => return Err("the node's kernel has no seccomp".to_owned()),
         Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
     };
@@ -159,7 +159,8 @@ pub fn config(input: &Input) -> Result<Value, String> {
     }
     let staged_mounts = staged_mounts(spec, input.devices);
     if !staged_mounts.is_empty() {
-        let paths = staged_mounts.iter().flat_map(|(index, at)| [json!(staging_path(*index)), json!(at)]);
+        let paths =
+            staged_mounts.iter().flat_map(|(index, destination)| [json!(staging_path(*index)), json!(destination)]);
         let args =
             [json!("minik8s"), json!("shim"), json!(DEV_MOUNTS_FLAG), json!(input.rootfs)].into_iter().chain(paths);
         // The shim runs the hook, so this is the shim's binary.
@@ -171,18 +172,22 @@ pub fn config(input: &Input) -> Result<Value, String> {
 /// Returns the indexes and paths of mounts that cover device nodes or lie within such mounts, outermost first. The
 /// shim's hook moves them into place after libcontainer has created its nodes.
 fn staged_mounts(spec: &ContainerSpec, devices: &[HostDevice]) -> Vec<(usize, PathBuf)> {
-    let all = || spec.mounts.iter().map(|mount| normal(&mount.container_path));
-    let covers: Vec<PathBuf> = all().filter(|at| covers_devices(at, spec, devices)).collect();
-    let mut found: Vec<_> = all().enumerate().filter(|(_, at)| covers.iter().any(|it| at.starts_with(it))).collect();
-    found.sort_by_key(|(_, at)| at.components().count());
+    let destinations = || spec.mounts.iter().map(|mount| normalize_path(&mount.container_path));
+    let covering: Vec<PathBuf> =
+        destinations().filter(|destination| covers_devices(destination, spec, devices)).collect();
+    let mut found: Vec<_> = destinations()
+        .enumerate()
+        .filter(|(_, destination)| covering.iter().any(|it| destination.starts_with(it)))
+        .collect();
+    found.sort_by_key(|(_, destination)| destination.components().count());
     found
 }
 
 /// Whether libcontainer makes a device node at a path or below it.
-fn covers_devices(at: &Path, spec: &ContainerSpec, devices: &[HostDevice]) -> bool {
-    let own = devices.iter().map(|it| &it.path).chain(spec.edits.device_nodes.iter().map(|it| &it.path));
-    let mut made = own.map(Path::new).chain(DEFAULT_DEVICES.map(Path::new));
-    at.starts_with("/dev") && made.any(|node| node.starts_with(at))
+fn covers_devices(destination: &Path, spec: &ContainerSpec, devices: &[HostDevice]) -> bool {
+    let assigned = devices.iter().map(|it| &it.path).chain(spec.edits.device_nodes.iter().map(|it| &it.path));
+    let mut device_paths = assigned.map(Path::new).chain(DEFAULT_DEVICES.map(Path::new));
+    destination.starts_with("/dev") && device_paths.any(|node| node.starts_with(destination))
 }
 
 fn staging_path(index: usize) -> PathBuf {
@@ -197,21 +202,21 @@ pub fn exec_process(config: &Value, command: &[String], env: &[(String, String)]
     let mut merged: Vec<String> =
         process["env"].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect();
     if terminal {
-        set(&mut merged, "TERM", "xterm");
+        set_env(&mut merged, "TERM", "xterm");
     }
     for (name, value) in env {
-        set(&mut merged, name, value);
+        set_env(&mut merged, name, value);
     }
     process["env"] = json!(merged);
     let no_new_privs = process["noNewPrivileges"] == json!(true);
     if config["linux"].get("seccomp").is_some() && !no_new_privs {
         // Older shims install the seccomp filter after dropping to the process's capabilities, so they need two more.
         // The final set goes in a separate field, which is all that current shims read.
-        let own = process["capabilities"]["bounding"].as_array().cloned().unwrap_or_default();
-        let more: BTreeSet<&str> =
-            own.iter().filter_map(Value::as_str).chain(["CAP_SYS_ADMIN", "CAP_SETPCAP"]).collect();
-        process["capabilities"] = json!({"bounding": more, "effective": more, "permitted": more});
-        process["minik8s-capabilities"] = json!(own);
+        let final_capabilities = process["capabilities"]["bounding"].as_array().cloned().unwrap_or_default();
+        let extended: BTreeSet<&str> =
+            final_capabilities.iter().filter_map(Value::as_str).chain(["CAP_SYS_ADMIN", "CAP_SETPCAP"]).collect();
+        process["capabilities"] = json!({"bounding": extended, "effective": extended, "permitted": extended});
+        process["minik8s-capabilities"] = json!(final_capabilities);
     }
     process
 }
@@ -239,13 +244,13 @@ pub fn working_dir(spec: &ContainerSpec, image: &ImageConfig) -> PathBuf {
 fn environment(spec: &ContainerSpec, image: &ImageConfig, hostname: &str, home: &str) -> Vec<String> {
     let defaults =
         [("PATH", DEFAULT_PATH), ("HOSTNAME", hostname)].into_iter().chain(spec.tty.then_some(("TERM", "xterm")));
-    let of_image = image.env.iter().filter_map(|e| e.split_once('='));
-    let of_pod = spec.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let image_env = image.env.iter().filter_map(|e| e.split_once('='));
+    let pod_env = spec.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     // A variable without a name, or with NUL, is one that no process can be given.
     let valid = |(name, value): &(&str, &str)| !name.is_empty() && !name.contains('\0') && !value.contains('\0');
     // Positions are indexed, as a pod may have a hundred thousand variables.
     let (mut env, mut positions) = (Vec::new(), HashMap::new());
-    for (name, value) in defaults.chain(of_image).chain(of_pod).filter(valid) {
+    for (name, value) in defaults.chain(image_env).chain(pod_env).filter(valid) {
         let position = *positions.entry(name).or_insert(env.len());
         env.resize(env.len().max(position + 1), String::new());
         env[position] = format!("{name}={value}");
@@ -256,7 +261,7 @@ fn environment(spec: &ContainerSpec, image: &ImageConfig, hostname: &str, home: 
     env
 }
 
-fn set(env: &mut Vec<String>, name: &str, value: &str) {
+fn set_env(env: &mut Vec<String>, name: &str, value: &str) {
     let entry = format!("{name}={value}");
     match env.iter_mut().find(|e| e.split('=').next() == Some(name)) {
         Some(old) => *old = entry,
@@ -266,14 +271,14 @@ fn set(env: &mut Vec<String>, name: &str, value: &str) {
 
 /// Unknown capability names are ignored, as by runc.
 fn capabilities(security: &Security, devices: DeviceGuard, bounding: &BTreeSet<String>) -> BTreeSet<String> {
-    let normal = |name: &String| {
+    let canonical_name = |name: &String| {
         let upper = name.to_ascii_uppercase();
         if upper.starts_with("CAP_") || upper == "ALL" { upper } else { format!("CAP_{upper}") }
     };
-    let add: Vec<String> = security.capabilities_add.iter().map(normal).collect();
-    let drop: Vec<String> = security.capabilities_drop.iter().map(normal).collect();
-    let every = security.privileged || add.iter().any(|c| c == "ALL");
-    let base: &[&str] = if every { &capabilities::ALL } else { &DEFAULT_CAPABILITIES };
+    let add: Vec<String> = security.capabilities_add.iter().map(canonical_name).collect();
+    let drop: Vec<String> = security.capabilities_drop.iter().map(canonical_name).collect();
+    let has_all = security.privileged || add.iter().any(|c| c == "ALL");
+    let base: &[&str] = if has_all { &capabilities::ALL } else { &DEFAULT_CAPABILITIES };
     let mut set: BTreeSet<String> = base.iter().map(|c| (*c).to_owned()).collect();
     if drop.iter().any(|c| c == "ALL") && !security.privileged {
         set.clear();
@@ -290,9 +295,9 @@ fn capabilities(security: &Security, devices: DeviceGuard, bounding: &BTreeSet<S
     set
 }
 
-fn namespaces(input: &Input) -> Value {
+fn namespaces(input: &OciInput) -> Value {
     let mut out = vec![json!({"type": "mount"})];
-    for (file, _) in own_namespaces(input.sandbox) {
+    for (file, _) in private_namespaces(input.sandbox) {
         let kind = if file == "net" { "network" } else { file };
         out.push(json!({"type": kind, "path": input.pod_dir.join(NAMESPACES).join(file)}));
     }
@@ -305,39 +310,39 @@ fn namespaces(input: &Input) -> Value {
             json!({"type": "pid"})
         });
     }
-    if input.machine.cgroups.unified() && !input.spec.security.privileged {
+    if input.host_features.cgroups.unified() && !input.spec.security.privileged {
         out.push(json!({"type": "cgroup"}));
     }
     Value::Array(out)
 }
 
-fn resources(input: &Input) -> Value {
-    let r = &input.spec.resources;
+fn resources(input: &OciInput) -> Value {
+    let limits = &input.spec.resources;
     let mut out = json!({});
-    if let Some(limit) = r.memory_limit.filter(|_| input.machine.cgroups.supports("memory")) {
+    if let Some(limit) = limits.memory_limit.filter(|_| input.host_features.cgroups.supports("memory")) {
         out["memory"] = json!({"limit": limit});
     }
-    if input.machine.cgroups.supports("cpu") && (r.cpu_shares.is_some() || r.cpu_quota.is_some()) {
+    if input.host_features.cgroups.supports("cpu") && (limits.cpu_shares.is_some() || limits.cpu_quota.is_some()) {
         let mut cpu = json!({});
-        if let Some(shares) = r.cpu_shares {
+        if let Some(shares) = limits.cpu_shares {
             cpu["shares"] = json!(shares);
         }
-        if let Some(quota) = r.cpu_quota {
+        if let Some(quota) = limits.cpu_quota {
             cpu["quota"] = json!(quota);
-            cpu["period"] = json!(r.cpu_period.unwrap_or(100_000));
+            cpu["period"] = json!(limits.cpu_period.unwrap_or(100_000));
         }
         out["cpu"] = cpu;
     }
-    if let Some(limit) = r.pids_limit.filter(|_| input.machine.cgroups.supports("pids")) {
+    if let Some(limit) = limits.pids_limit.filter(|_| input.host_features.cgroups.supports("pids")) {
         out["pids"] = json!({"limit": limit});
     }
-    if input.machine.cgroups.supports("devices") {
+    if input.host_features.cgroups.supports("devices") {
         out["devices"] = json!([{"allow": input.spec.security.privileged, "access": "rwm"}]);
     }
     out
 }
 
-fn mounts(input: &Input) -> Result<Value, String> {
+fn mounts(input: &OciInput) -> Result<Value, String> {
     let privileged = input.spec.security.privileged;
     let sys =
         if privileged { json!(["nosuid", "noexec", "nodev"]) } else { json!(["nosuid", "noexec", "nodev", "ro"]) };
@@ -358,9 +363,9 @@ fn mounts(input: &Input) -> Result<Value, String> {
     }
     let staged_mounts = staged_mounts(input.spec, input.devices);
     for (index, mount) in input.spec.mounts.iter().enumerate() {
-        let at = normal(&mount.container_path);
-        if hides_proc(&at) && !privileged {
-            return Err(format!("mount path {} lies in /proc, which cannot be mounted over", at.display()));
+        let mount_path = normalize_path(&mount.container_path);
+        if hides_proc(&mount_path) && !privileged {
+            return Err(format!("mount path {} lies in /proc, which cannot be mounted over", mount_path.display()));
         }
         let propagation = match mount.propagation {
             Propagation::None => "rprivate",
@@ -374,12 +379,13 @@ fn mounts(input: &Input) -> Result<Value, String> {
             Access::ReadAll | Access::Projected => &["ro", "rro"],
         });
         // The device filter applies, and the container needs nodes such as /dev/null.
-        let guarded = covers_devices(&at, input.spec, input.devices) && input.machine.devices != DeviceGuard::None;
+        let guarded =
+            covers_devices(&mount_path, input.spec, input.devices) && input.host_features.devices != DeviceGuard::None;
         if !privileged && !guarded {
             // Device nodes in volumes must not be usable.
             options.push("rnodev");
         }
-        let at = if staged_mounts.iter().any(|(other, _)| *other == index) { staging_path(index) } else { at };
+        let at = if staged_mounts.iter().any(|(other, _)| *other == index) { staging_path(index) } else { mount_path };
         out.push(json!({"destination": at, "type": "bind", "source": mount.host_path, "options": options}));
     }
     // Mount parents first, whatever the order in the spec, because a mount hides the mounts below it.
@@ -388,7 +394,7 @@ fn mounts(input: &Input) -> Result<Value, String> {
 }
 
 /// Normalizes a mount path lexically, ignoring symlinks, as Kubernetes does.
-pub fn normal(path: &Path) -> PathBuf {
+pub fn normalize_path(path: &Path) -> PathBuf {
     path.components().fold(PathBuf::from("/"), |mut out, part| {
         match part {
             Component::Normal(name) => out.push(name),
@@ -406,24 +412,24 @@ fn hides_proc(path: &Path) -> bool {
 
 /// Version 1's hierarchies are bound one by one: libcontainer's own mount of them ignores `ro`, and a container that
 /// may write there raises its own limits.
-fn cgroup_mounts(input: &Input, out: &mut Vec<Value>) {
+fn cgroup_mounts(input: &OciInput, out: &mut Vec<Value>) {
     let access = if input.spec.security.privileged { "rw" } else { "ro" };
-    if input.machine.cgroups.unified() {
+    if input.host_features.cgroups.unified() {
         out.push(json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
             "options": ["nosuid", "noexec", "nodev", access]}));
         return;
     }
     out.push(json!({"destination": "/sys/fs/cgroup", "type": "tmpfs", "source": "tmpfs",
         "options": ["nosuid", "noexec", "nodev", "mode=755", "size=64k"]}));
-    for hierarchy in input.machine.cgroups.v1() {
+    for hierarchy in input.host_features.cgroups.v1() {
         // Mount only the controllers that programs read to learn their limits.
-        let wanted = |c: &String| match c.as_str() {
+        let is_exposed = |c: &String| match c.as_str() {
             "cpu" | "cpuacct" | "cpuset" | "memory" | "pids" => true,
             // Docker in a container does not start without them.
             "blkio" | "devices" | "freezer" => input.spec.security.privileged,
             _ => false,
         };
-        let Some(name) = hierarchy.mount.file_name().filter(|_| hierarchy.controllers.iter().any(wanted)) else {
+        let Some(name) = hierarchy.mount.file_name().filter(|_| hierarchy.controllers.iter().any(is_exposed)) else {
             continue;
         };
         out.push(json!({"destination": Path::new("/sys/fs/cgroup").join(name), "type": "bind",
@@ -440,41 +446,41 @@ mod tests {
     use super::super::types::Mount;
     use super::*;
 
-    fn every() -> BTreeSet<String> {
+    fn all_capabilities() -> BTreeSet<String> {
         capabilities::ALL.iter().map(|c| (*c).to_owned()).collect()
     }
 
     #[test]
     fn commands_follow_the_entrypoint_rules() {
         let image = ImageConfig { entrypoint: vec!["e".into()], cmd: vec!["c".into()], ..Default::default() };
-        for (command, args, want) in [
+        for (command, args, expected) in [
             (vec![], vec![], vec!["e", "c"]),
             (vec!["x"], vec![], vec!["x"]),
             (vec![], vec!["y"], vec!["e", "y"]),
             (vec!["x"], vec!["y"], vec!["x", "y"]),
         ] {
-            let own = |v: Vec<&str>| v.into_iter().map(str::to_owned).collect::<Vec<_>>();
-            let spec = ContainerSpec { command: own(command), args: own(args), ..Default::default() };
-            assert_eq!(arguments(&spec, &image), want);
+            let to_strings = |v: Vec<&str>| v.into_iter().map(str::to_owned).collect::<Vec<_>>();
+            let spec = ContainerSpec { command: to_strings(command), args: to_strings(args), ..Default::default() };
+            assert_eq!(arguments(&spec, &image), expected);
         }
     }
 
     #[test]
     fn normalizes_mount_paths() {
-        for (path, want) in [
+        for (path, expected) in [
             ("/a//b/", "/a/b"),
             ("a/./b", "/a/b"),
             ("/a/../b", "/b"),
             ("/../../b", "/b"),
             ("/tmp/../proc/sys", "/proc/sys"),
         ] {
-            assert_eq!(normal(Path::new(path)), Path::new(want), "{path}");
+            assert_eq!(normalize_path(Path::new(path)), Path::new(expected), "{path}");
         }
     }
 
     #[test]
     fn stages_mounts_that_cover_devices() {
-        let waits = |paths: &[&str]| {
+        let staged = |paths: &[&str]| {
             let mount = |path: &&str| Mount {
                 host_path: "/x".into(),
                 container_path: path.into(),
@@ -491,37 +497,48 @@ mod tests {
                 owner: (0, 0),
             };
             let found = staged_mounts(&spec, &[tun]);
-            found.into_iter().map(|(index, at)| format!("{index} {}", at.display())).collect::<Vec<_>>()
+            found
+                .into_iter()
+                .map(|(index, destination)| format!("{index} {}", destination.display()))
+                .collect::<Vec<_>>()
         };
-        assert_eq!(waits(&["/dev/termination-log", "/data", "/dev/"]), ["2 /dev", "0 /dev/termination-log"]);
+        assert_eq!(staged(&["/dev/termination-log", "/data", "/dev/"]), ["2 /dev", "0 /dev/termination-log"]);
         assert_eq!(
-            waits(&["/dev/net/x", "/dev/random", "/dev/shm", "/dev/net"]),
+            staged(&["/dev/net/x", "/dev/random", "/dev/shm", "/dev/net"]),
             ["1 /dev/random", "3 /dev/net", "0 /dev/net/x"]
         );
-        assert!(waits(&["/dev/termination-log", "/host/dev", "/device", "/"]).is_empty());
+        assert!(staged(&["/dev/termination-log", "/host/dev", "/device", "/"]).is_empty());
     }
 
     #[test]
     fn capabilities_are_added_and_dropped() {
-        let with = |add: &[&str], drop: &[&str]| {
-            let own = |v: &[&str]| v.iter().map(|s| (*s).to_owned()).collect();
+        let capabilities_with = |add: &[&str], drop: &[&str]| {
+            let to_strings = |v: &[&str]| v.iter().map(|s| (*s).to_owned()).collect();
             capabilities(
-                &Security { capabilities_add: own(add), capabilities_drop: own(drop), ..Default::default() },
+                &Security {
+                    capabilities_add: to_strings(add),
+                    capabilities_drop: to_strings(drop),
+                    ..Default::default()
+                },
                 DeviceGuard::List,
-                &every(),
+                &all_capabilities(),
             )
         };
-        assert_eq!(with(&[], &[]).len(), DEFAULT_CAPABILITIES.len());
-        assert_eq!(with(&["NET_ADMIN"], &["ALL"]), BTreeSet::from(["CAP_NET_ADMIN".to_owned()]));
-        assert!(!with(&[], &["net_raw"]).contains("CAP_NET_RAW"));
-        assert_eq!(with(&["ALL"], &[]).len(), capabilities::ALL.len());
-        assert_eq!(with(&["NO_SUCH"], &["NOR_THIS"]), with(&[], &[]));
-        assert!(!with(&["NET_ADMIN"], &["NET_ADMIN"]).contains("CAP_NET_ADMIN"));
+        assert_eq!(capabilities_with(&[], &[]).len(), DEFAULT_CAPABILITIES.len());
+        assert_eq!(capabilities_with(&["NET_ADMIN"], &["ALL"]), BTreeSet::from(["CAP_NET_ADMIN".to_owned()]));
+        assert!(!capabilities_with(&[], &["net_raw"]).contains("CAP_NET_RAW"));
+        assert_eq!(capabilities_with(&["ALL"], &[]).len(), capabilities::ALL.len());
+        assert_eq!(capabilities_with(&["NO_SUCH"], &["NOR_THIS"]), capabilities_with(&[], &[]));
+        assert!(!capabilities_with(&["NET_ADMIN"], &["NET_ADMIN"]).contains("CAP_NET_ADMIN"));
         let privileged = Security { privileged: true, ..Default::default() };
-        assert_eq!(capabilities(&privileged, DeviceGuard::None, &every()).len(), capabilities::ALL.len());
-        let asks = Security { capabilities_add: vec!["MKNOD".into(), "ALL".into()], ..Default::default() };
-        for (guard, held) in [(DeviceGuard::List, true), (DeviceGuard::Filter, true), (DeviceGuard::None, false)] {
-            assert_eq!(capabilities(&asks, guard, &every()).contains("CAP_MKNOD"), held, "{guard:?}");
+        assert_eq!(capabilities(&privileged, DeviceGuard::None, &all_capabilities()).len(), capabilities::ALL.len());
+        let with_mknod = Security { capabilities_add: vec!["MKNOD".into(), "ALL".into()], ..Default::default() };
+        for (guard, expected) in [(DeviceGuard::List, true), (DeviceGuard::Filter, true), (DeviceGuard::None, false)] {
+            assert_eq!(
+                capabilities(&with_mknod, guard, &all_capabilities()).contains("CAP_MKNOD"),
+                expected,
+                "{guard:?}"
+            );
         }
         let limited = BTreeSet::from(["CAP_CHOWN".to_owned()]);
         assert_eq!(capabilities(&privileged, DeviceGuard::List, &limited), limited);
@@ -548,18 +565,21 @@ mod tests {
     #[test]
     fn exec_inherits_container_process() {
         let mut config = json!({"process": {"env": ["A=1"], "cwd": "/", "user": {"uid": 7}, "capabilities": {"bounding": ["CAP_CHOWN"]}}});
-        let got = exec_process(&config, &["ls".to_owned()], &[("A".to_owned(), "2".to_owned())], false);
-        assert_eq!((&got["user"]["uid"], &got["env"], &got["args"]), (&json!(7), &json!(["A=2"]), &json!(["ls"])));
-        assert_eq!(got["capabilities"], json!({"bounding": ["CAP_CHOWN"]}));
+        let process = exec_process(&config, &["ls".to_owned()], &[("A".to_owned(), "2".to_owned())], false);
+        assert_eq!(
+            (&process["user"]["uid"], &process["env"], &process["args"]),
+            (&json!(7), &json!(["A=2"]), &json!(["ls"]))
+        );
+        assert_eq!(process["capabilities"], json!({"bounding": ["CAP_CHOWN"]}));
         // With a seccomp filter, the spec gains the capabilities that older shims need to install it.
         config["linux"] = json!({"seccomp": {}});
-        let got = exec_process(&config, &["ls".to_owned()], &[], false);
-        assert_eq!(got["minik8s-capabilities"], json!(["CAP_CHOWN"]));
-        assert_eq!(got["capabilities"]["effective"], json!(["CAP_CHOWN", "CAP_SETPCAP", "CAP_SYS_ADMIN"]));
+        let process = exec_process(&config, &["ls".to_owned()], &[], false);
+        assert_eq!(process["minik8s-capabilities"], json!(["CAP_CHOWN"]));
+        assert_eq!(process["capabilities"]["effective"], json!(["CAP_CHOWN", "CAP_SETPCAP", "CAP_SYS_ADMIN"]));
         config["process"]["noNewPrivileges"] = json!(true);
-        let got = exec_process(&config, &["ls".to_owned()], &[], false);
+        let process = exec_process(&config, &["ls".to_owned()], &[], false);
         assert_eq!(
-            (&got["capabilities"], got.get("minik8s-capabilities")),
+            (&process["capabilities"], process.get("minik8s-capabilities")),
             (&json!({"bounding": ["CAP_CHOWN"]}), None)
         );
     }

@@ -18,31 +18,32 @@ const MAX_OPTIONS_BYTES: usize = 4095;
 /// Checks that a canonical directory can hold overlay upper layers. Another overlay (as inside Docker) and most network
 /// filesystems cannot.
 pub fn check_overlay_support(dir: &Path) -> io::Result<()> {
-    let trial = dir.join("trial");
-    let clear = || mounts::unmount_below(&trial).and_then(|()| fs_tree::remove(&trial));
-    let layer = trial.join("layer");
+    let probe_dir = dir.join("trial");
+    let clear = || mounts::unmount_below(&probe_dir).and_then(|()| fs_tree::remove(&probe_dir));
+    let layer = probe_dir.join("layer");
     // A crash may have left one.
-    let made = clear().and_then(|()| fs::create_dir_all(&layer));
-    let tried = made.and_then(|()| mount_overlay(&[layer], &trial, &trial.join("root"), MsFlags::MS_NODEV));
+    let created = clear().and_then(|()| fs::create_dir_all(&layer));
+    let mounted =
+        created.and_then(|()| mount_overlay(&[layer], &probe_dir, &probe_dir.join("root"), MsFlags::MS_NODEV));
     let cleared = clear();
-    match tried.and(cleared) {
+    match mounted.and(cleared) {
         // A full disk is temporary and must not stop running pods.
         Err(e) if matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Ok(()),
         result => result,
     }
 }
 
-/// Mounts `layers` (lowest first) under a writable directory at `target`; `own` gets `upper` and `work`.
-pub fn mount_overlay(layers: &[PathBuf], own: &Path, target: &Path, flags: MsFlags) -> io::Result<()> {
-    let (upper, work) = (own.join("upper"), own.join("work"));
+/// Mounts `layers` (lowest first) under a writable directory at `target`; `scratch_dir` gets `upper` and `work`.
+pub fn mount_overlay(layers: &[PathBuf], scratch_dir: &Path, target: &Path, flags: MsFlags) -> io::Result<()> {
+    let (upper, work) = (scratch_dir.join("upper"), scratch_dir.join("work"));
     for dir in [&upper, &work, &target.to_path_buf()] {
         fs::create_dir_all(dir)?;
     }
     // A container sees the permissions of its root directory, and an unprivileged user must get through it.
     use std::os::unix::fs::PermissionsExt;
     fs::set_permissions(&upper, fs::Permissions::from_mode(0o755))?;
-    let (lower, own) = (Lower::open(layers)?, directory(own)?);
-    let options = format!(",upperdir={0}/upper,workdir={0}/work", fd_path(&own));
+    let (lower, scratch_dir) = (Lower::open(layers)?, directory(scratch_dir)?);
+    let options = format!(",upperdir={0}/upper,workdir={0}/work", fd_path(&scratch_dir));
     // Container file systems are scratch: no reason to write them out before the machine wants the memory.
     match lower.mount(target, flags, &format!("{options},volatile")) {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => lower.mount(target, flags, &options)?,
@@ -58,13 +59,13 @@ pub fn mount_overlay(layers: &[PathBuf], own: &Path, target: &Path, flags: MsFla
 pub fn mount_files(layers: &[PathBuf], target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
     // An overlay without an upper directory needs two lower ones, so add the empty mount point.
-    let all: Vec<PathBuf> = std::iter::once(target.to_owned()).chain(layers.iter().cloned()).collect();
+    let lower_dirs: Vec<PathBuf> = std::iter::once(target.to_owned()).chain(layers.iter().cloned()).collect();
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    Lower::open(&all)?.mount(target, flags, "")
+    Lower::open(&lower_dirs)?.mount(target, flags, "")
 }
 
-/// Lower directories of an overlay, lowest first. The mount options name them by descriptor number, so that the 500 that
-/// overlayfs stacks fit. The kernel resolves them during the call; nothing refers to them afterwards.
+/// Lower directories of an overlay, lowest first. The mount options name them by descriptor number, so that overlayfs's
+/// maximum of 500 layers fits. The kernel resolves them during the call; nothing refers to them afterwards.
 struct Lower(Vec<OwnedFd>);
 
 impl Lower {
@@ -111,22 +112,22 @@ mod tests {
     #[test]
     fn detects_directory_unusable_for_overlay() {
         let tmp = tempfile::tempdir().expect("a directory");
-        let tmp = tmp.path().canonicalize().expect("its place");
+        let tmp = tmp.path().canonicalize().expect("a canonical path");
         let entries = |dir: &Path| fs::read_dir(dir).expect("listed").count();
         check_overlay_support(&tmp).expect("a disk");
-        assert_eq!(entries(&tmp), 0, "the trial leaves nothing");
+        assert_eq!(entries(&tmp), 0, "the probe leaves no files");
         let (layer, merged) = (tmp.join("layer"), tmp.join("merged"));
         fs::create_dir(&layer).expect("made");
         mount_overlay(&[layer], &tmp, &merged, MsFlags::empty()).expect("mounted");
-        let refused = check_overlay_support(&merged).is_err();
+        let is_rejected = check_overlay_support(&merged).is_err();
         umount2(&merged, MntFlags::MNT_DETACH).expect("unmounted");
-        assert!(refused && entries(&tmp.join("upper")) == 0);
+        assert!(is_rejected && entries(&tmp.join("upper")) == 0);
     }
 
     #[test]
     fn mounts_as_many_layers_as_overlayfs_stacks() {
         let tmp = tempfile::tempdir().expect("a directory");
-        let tmp = tmp.path().canonicalize().expect("its place");
+        let tmp = tmp.path().canonicalize().expect("a canonical path");
         let layers: Vec<PathBuf> = (0..499).map(|n| tmp.join(n.to_string())).collect();
         for (n, layer) in layers.iter().enumerate() {
             fs::create_dir(layer).and_then(|()| fs::write(layer.join("top"), n.to_string())).expect("a layer");

@@ -27,8 +27,8 @@ const ADOPT_TIMEOUT: Duration = Duration::from_secs(20);
 const POD_DIR_MODE: u32 = 0o700;
 
 impl Runtime {
-    /// Starts the pod's shim, which makes and pins its namespaces. Fails if the pod has a sandbox already;
-    /// after any other failure nothing is left of it.
+    /// Starts the pod's shim, which creates and pins its namespaces. Fails if the pod already has a sandbox; any other
+    /// failure is cleaned up.
     pub async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<Sandbox, Error> {
         component(&spec.uid).map_err(Error::invalid_name("pod uid"))?;
         // Admission already rejects these; check again so that no other path can set host sysctls.
@@ -50,8 +50,8 @@ impl Runtime {
         match self.bring_up(&dir, spec).await {
             Ok(()) => Ok(self.sandbox(spec.clone(), SandboxState::Ready)),
             Err(e) => {
-                if let Err(left) = self.remove_sandbox(&spec.uid).await {
-                    tracing::warn!(pod = %spec.uid, error = %left, "failed to clean up a partially created sandbox");
+                if let Err(cleanup_error) = self.remove_sandbox(&spec.uid).await {
+                    tracing::warn!(pod = %spec.uid, error = %cleanup_error, "failed to clean up a partially created sandbox");
                 }
                 Err(e)
             }
@@ -63,20 +63,21 @@ impl Runtime {
         let bytes = serde_json::to_vec(spec).map_err(|e| Error::io("encode", &file)(e.into()))?;
         fs::write(&file, bytes).map_err(Error::io("write", &file))?;
         fs::create_dir_all(&spec.log_dir).map_err(Error::io("create directory", &spec.log_dir))?;
-        let machine = &self.inner.machine;
-        let all_pods = Resources { pids_limit: machine.max_pids, ..Resources::default() };
+        let host_features = &self.inner.host_features;
+        let all_pods = Resources { pids_limit: host_features.max_pids, ..Resources::default() };
         for (group, limits) in [(&self.inner.cgroup, &all_pods), (&self.pod_cgroup(spec), &spec.resources)] {
-            for warning in machine.cgroups.limit(group, limits) {
+            for warning in host_features.cgroups.limit(group, limits) {
                 self.warn_once("pod limits", &warning);
             }
         }
         let listener = shim_client::listen(dir).map_err(Error::io("listen in", dir))?;
         self.spawn_shim(dir, listener.into()).map_err(Error::io("start the shim of", dir))?;
         let subject = format!("pod {}/{}", spec.namespace, spec.name);
-        let mut link = ShimConnection::connect(dir).map_err(Error::io("connect to the shim in", dir))?;
-        let (response, _) = link.call(&Request::Ready, &[]).await.map_err(|e| self.shim_died(e, dir, &subject))?;
+        let mut connection = ShimConnection::connect(dir).map_err(Error::io("connect to the shim in", dir))?;
+        let (response, _) =
+            connection.call(&Request::Ready, &[]).await.map_err(|e| self.shim_died(e, dir, &subject))?;
         check_response(response, "start", &subject)?;
-        self.watch(&spec.uid, link).await
+        self.watch(&spec.uid, connection).await
     }
 
     fn spawn_shim(&self, dir: &Path, listener: std::os::fd::OwnedFd) -> io::Result<()> {
@@ -109,24 +110,24 @@ impl Runtime {
     }
 
     /// Converts the shim's notifications into events until the shim exits.
-    async fn watch(&self, uid: &str, mut link: ShimConnection) -> Result<(), Error> {
+    async fn watch(&self, uid: &str, mut connection: ShimConnection) -> Result<(), Error> {
         if !self.watched().insert(uid.to_owned()) {
             return Ok(());
         }
-        let subscribed = link.call(&Request::Subscribe, &[]).await;
+        let subscribed = connection.call(&Request::Subscribe, &[]).await;
         if let Err(e) = subscribed {
             self.watched().remove(uid);
             return Err(connection_error(e, uid, "watch", uid));
         }
         let (runtime, uid) = (self.clone(), uid.to_owned());
         tokio::spawn(async move {
-            while let Ok(Some(response)) = link.next().await {
+            while let Ok(Some(response)) = connection.next().await {
                 if let ShimResponse::Exited { name, attempt, .. } = response {
                     runtime.publish(&uid, RuntimeChange::Exited { name, attempt });
                 }
             }
             runtime.watched().remove(&uid);
-            // A sandbox that has been removed is no loss.
+            // A sandbox that was removed on purpose is not reported as lost.
             if runtime.pod_dir(&uid).exists() {
                 runtime.publish(&uid, RuntimeChange::ShimLost);
             }
@@ -134,9 +135,9 @@ impl Runtime {
         Ok(())
     }
 
-    fn publish(&self, uid: &str, what: RuntimeChange) {
+    fn publish(&self, uid: &str, change: RuntimeChange) {
         // Having no receiver is fine; `status` has the same information.
-        let _ = self.inner.events.send(RuntimeEvent { pod_uid: uid.to_owned(), what });
+        let _ = self.inner.events.send(RuntimeEvent { pod_uid: uid.to_owned(), change });
     }
 
     /// Lists all sandboxes on this node, adopting those whose shims are alive.
@@ -159,9 +160,9 @@ impl Runtime {
 
     async fn adopt(&self, uid: &str) -> SandboxState {
         let attempt = async {
-            let mut link = ShimConnection::connect(&self.pod_dir(uid)).ok()?;
-            match link.call(&Request::Ready, &[]).await.ok()?.0 {
-                ShimResponse::Done => self.watch(uid, link).await.ok(),
+            let mut connection = ShimConnection::connect(&self.pod_dir(uid)).ok()?;
+            match connection.call(&Request::Ready, &[]).await.ok()?.0 {
+                ShimResponse::Done => self.watch(uid, connection).await.ok(),
                 _ => None,
             }
         };
@@ -193,13 +194,13 @@ impl Runtime {
     }
 
     async fn shut_down(&self, dir: &Path) {
-        let ending = async {
-            let Ok(mut link) = ShimConnection::connect(dir) else { return };
-            if link.notify(&Request::Shutdown).await.is_ok() {
-                while let Ok(Some(_)) = link.next().await {}
+        let shutdown = async {
+            let Ok(mut connection) = ShimConnection::connect(dir) else { return };
+            if connection.notify(&Request::Shutdown).await.is_ok() {
+                while let Ok(Some(_)) = connection.next().await {}
             }
         };
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, ending).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await.is_err() {
             tracing::warn!(pod = %dir.display(), "timed out waiting for the shim to exit");
         }
     }
@@ -208,7 +209,7 @@ impl Runtime {
     fn clean_up(&self, uid: &str) -> Result<(), Error> {
         let dir = self.pod_dir(uid);
         kill_shim(&dir);
-        let cgroups = &self.inner.machine.cgroups;
+        let cgroups = &self.inner.host_features.cgroups;
         // The pod's QoS class may be unknown by now.
         for node in [&self.inner.cgroup, &self.inner.legacy_cgroup] {
             for qos in ["", "/burstable", "/besteffort"] {
@@ -229,13 +230,13 @@ impl Runtime {
     }
 
     pub(super) fn pod_cgroup(&self, spec: &SandboxSpec) -> String {
-        let below = |node: &str| match spec.qos.cgroup() {
+        let cgroup_under = |node: &str| match spec.qos.cgroup() {
             "" => format!("{node}/pod{}", spec.uid),
             class => format!("{node}/{class}/pod{}", spec.uid),
         };
         // A pod stays in the group that it was started in.
-        let former = below(&self.inner.legacy_cgroup);
-        if self.inner.machine.cgroups.exists(&former) { former } else { below(&self.inner.cgroup) }
+        let legacy = cgroup_under(&self.inner.legacy_cgroup);
+        if self.inner.host_features.cgroups.exists(&legacy) { legacy } else { cgroup_under(&self.inner.cgroup) }
     }
 
     /// The pinned network namespace of a pod, wherever it is or would be.
@@ -250,8 +251,8 @@ fn kill_shim(dir: &Path) {
         return;
     };
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let mut words = command.split(|b| *b == 0);
-    if words.any(|w| w == b"--dir") && words.next() == Some(dir.as_os_str().as_encoded_bytes()) {
+    let mut args = command.split(|b| *b == 0);
+    if args.any(|w| w == b"--dir") && args.next() == Some(dir.as_os_str().as_encoded_bytes()) {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
     }
 }

@@ -44,8 +44,8 @@ const FSMOUNT_CLOEXEC: libc::c_uint = 1;
 
 /// Opens the program through an overlay without an upper directory, mounted nowhere: it goes with its last descriptor.
 fn overlay(program: &Path) -> io::Result<OwnedFd> {
-    let real = fs::canonicalize(program)?;
-    let (Some(dir), Some(name)) = (real.parent(), real.file_name()) else {
+    let canonical = fs::canonicalize(program)?;
+    let (Some(dir), Some(name)) = (canonical.parent(), canonical.file_name()) else {
         return Err(io::Error::other("the program has no directory"));
     };
     // An overlay without an upper directory needs two lower ones; the second is a dummy.
@@ -55,22 +55,22 @@ fn overlay(program: &Path) -> io::Result<OwnedFd> {
     }
     let empty = tempdir()?;
     let options = [lower, b":", empty.as_os_str().as_encoded_bytes(), b"\0"].concat();
-    let file = mounted(&options).and_then(|mount| {
+    let file = mount_detached(&options).and_then(|mount| {
         Ok(openat(&mount, name, OFlag::O_PATH | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW, Mode::empty())?)
     });
     let _ = fs::remove_dir(&empty);
     file
 }
 
-fn mounted(lower: &[u8]) -> io::Result<OwnedFd> {
-    let context = owned(sys_fsopen(c"overlay"))?;
+fn mount_detached(lower: &[u8]) -> io::Result<OwnedFd> {
+    let context = into_owned_fd(sys_fsopen(c"overlay"))?;
     let value = CStr::from_bytes_with_nul(lower).map_err(io::Error::other)?;
     sys_fsconfig(context.as_raw_fd(), FSCONFIG_SET_STRING, Some((c"lowerdir", value)))?;
     sys_fsconfig(context.as_raw_fd(), FSCONFIG_CMD_CREATE, None)?;
     // SAFETY: fsmount takes numbers only and returns a new descriptor.
     let mount =
         unsafe { libc::syscall(libc::SYS_fsmount, context.as_raw_fd(), FSMOUNT_CLOEXEC, libc::MOUNT_ATTR_RDONLY) };
-    owned(mount)
+    into_owned_fd(mount)
 }
 
 fn sys_fsopen(kind: &CStr) -> libc::c_long {
@@ -85,7 +85,7 @@ fn sys_fsconfig(fd: RawFd, command: libc::c_uint, pair: Option<(&CStr, &CStr)>) 
     Ok(())
 }
 
-fn owned(result: libc::c_long) -> io::Result<OwnedFd> {
+fn into_owned_fd(result: libc::c_long) -> io::Result<OwnedFd> {
     let fd = Errno::result(result)?;
     // SAFETY: the kernel has just returned this descriptor, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })

@@ -14,7 +14,7 @@ use libcontainer::oci_spec::runtime::LinuxSeccomp;
 use serde_json::{Value, json};
 
 /// Always allowed. Names unknown to libseccomp are skipped.
-const ALWAYS: &str = include_str!("seccomp_names.txt");
+const ALWAYS_ALLOWED: &str = include_str!("seccomp_names.txt");
 
 /// The calls that each capability allows.
 const BY_CAPABILITY: &[(&str, &[&str])] = &[
@@ -81,9 +81,9 @@ pub fn read(path: &Path) -> io::Result<LinuxSeccomp> {
 
 /// The profile for a container with these capabilities.
 pub fn default_profile(capabilities: &BTreeSet<String>) -> Value {
-    let mut names: BTreeSet<&str> = ALWAYS.split_whitespace().collect();
-    for (_, opened) in BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(*capability)) {
-        names.extend(*opened);
+    let mut names: BTreeSet<&str> = ALWAYS_ALLOWED.split_whitespace().collect();
+    for (_, syscalls) in BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(*capability)) {
+        names.extend(*syscalls);
     }
     let mut rules = vec![json!({"names": names, "action": "SCMP_ACT_ALLOW"})];
     for value in PERSONALITIES {
@@ -130,7 +130,7 @@ mod tests {
         let none = default_profile(&BTreeSet::new());
         let names = allowed(&none);
         assert!(names.contains("openat") && names.contains("capset") && names.contains("execve"));
-        for closed in [
+        for denied in [
             "mount",
             "unshare",
             "setns",
@@ -142,7 +142,7 @@ mod tests {
             "userfaultfd",
             "reboot",
         ] {
-            assert!(!names.contains(closed), "{closed} is open to everyone");
+            assert!(!names.contains(denied), "{denied} is allowed without any capability");
         }
         let admin = default_profile(&BTreeSet::from(["CAP_SYS_ADMIN".to_owned()]));
         assert!(allowed(&admin).contains("mount"));

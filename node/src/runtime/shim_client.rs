@@ -18,15 +18,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection to a shim. Responses arrive in request order.
 pub struct ShimConnection {
     socket: UnixStream,
-    inbox: FrameReader,
+    frames: FrameReader,
 }
 
 impl ShimConnection {
     /// Fails if no shim is listening.
     pub fn connect(pod_dir: &Path) -> io::Result<ShimConnection> {
-        let socket = in_dir(pod_dir, |path| StdStream::connect(path))?;
+        let socket = with_socket_path(pod_dir, |path| StdStream::connect(path))?;
         socket.set_nonblocking(true)?;
-        Ok(ShimConnection { socket: UnixStream::from_std(socket)?, inbox: FrameReader::default() })
+        Ok(ShimConnection { socket: UnixStream::from_std(socket)?, frames: FrameReader::default() })
     }
 
     /// Sends a request and returns the response with its attached descriptor, if any.
@@ -34,7 +34,7 @@ impl ShimConnection {
         let exchange = async {
             self.socket.async_io(Interest::WRITABLE, || send(self.socket.as_fd(), request, fds)).await?;
             let response = self.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-            Ok((response, self.inbox.fds.pop()))
+            Ok((response, self.frames.fds.pop()))
         };
         match tokio::time::timeout(CALL_TIMEOUT, exchange).await {
             Ok(result) => result,
@@ -50,11 +50,11 @@ impl ShimConnection {
     /// Returns the next message, or `None` at EOF.
     pub async fn next(&mut self) -> io::Result<Option<ShimResponse>> {
         loop {
-            if let Some(response) = self.inbox.next()? {
+            if let Some(response) = self.frames.next()? {
                 return Ok(Some(response));
             }
-            let (socket, inbox) = (&self.socket, &mut self.inbox);
-            if !socket.async_io(Interest::READABLE, || inbox.fill(socket.as_fd())).await? {
+            let (socket, frames) = (&self.socket, &mut self.frames);
+            if !socket.async_io(Interest::READABLE, || frames.fill(socket.as_fd())).await? {
                 return Ok(None);
             }
         }
@@ -63,17 +63,17 @@ impl ShimConnection {
 
 /// Binds the socket for a new shim in advance, so that clients need not wait for it.
 pub fn listen(pod_dir: &Path) -> io::Result<UnixListener> {
-    in_dir(pod_dir, |path| UnixListener::bind(path))
+    with_socket_path(pod_dir, |path| UnixListener::bind(path))
 }
 
 /// A unix socket's path may hold 107 bytes; a pod's directory alone can be longer.
-fn in_dir<T>(pod_dir: &Path, act: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+fn with_socket_path<T>(pod_dir: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     use std::os::unix::fs::OpenOptionsExt;
     let dir = std::fs::OpenOptions::new()
         .read(true)
         .custom_flags(nix::libc::O_PATH | nix::libc::O_DIRECTORY | nix::libc::O_NOFOLLOW)
         .open(pod_dir)?;
-    act(Path::new(&format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd())))
+    action(Path::new(&format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd())))
 }
 
 /// Sends one request on a new connection.
@@ -84,8 +84,9 @@ pub async fn call_once(
     subject: &str,
     request: &Request,
 ) -> Result<ShimResponse, Error> {
-    let mut link = ShimConnection::connect(pod_dir).map_err(|_| Error::NoSandbox { uid: uid.to_owned() })?;
-    let (response, _) = link.call(request, &[]).await.map_err(|e| connection_error(e, uid, operation, subject))?;
+    let mut connection = ShimConnection::connect(pod_dir).map_err(|_| Error::NoSandbox { uid: uid.to_owned() })?;
+    let (response, _) =
+        connection.call(request, &[]).await.map_err(|e| connection_error(e, uid, operation, subject))?;
     check_response(response, operation, subject)
 }
 

@@ -40,13 +40,13 @@ impl AllowedSysctls {
     /// Fails for a pattern that is not known to be namespaced, since it would affect the host.
     pub fn parse(patterns: &[String]) -> Result<AllowedSysctls, String> {
         let dotted: Vec<String> = patterns.iter().map(|pattern| dotted_sysctl(pattern)).collect();
-        match dotted.iter().find(|pattern| owner(pattern.trim_end_matches('*')).is_none()) {
+        match dotted.iter().find(|pattern| namespace_of(pattern.trim_end_matches('*')).is_none()) {
             Some(other) => Err(format!("the sysctl {other:?} is not known to be namespaced")),
             None => Ok(AllowedSysctls(dotted)),
         }
     }
 
-    fn has(&self, dotted: &str) -> bool {
+    fn allows(&self, dotted: &str) -> bool {
         self.0.iter().any(|pattern| match pattern.strip_suffix('*') {
             Some(start) => dotted.starts_with(start),
             None => pattern == dotted,
@@ -55,18 +55,18 @@ impl AllowedSysctls {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Owner {
+enum SysctlNamespace {
     Network,
     Ipc,
 }
 
 /// Returns the namespace of a sysctl or prefix.
-fn owner(dotted: &str) -> Option<Owner> {
-    let begins = |starts: &[&str]| starts.iter().any(|start| dotted.starts_with(start));
+fn namespace_of(dotted: &str) -> Option<SysctlNamespace> {
+    let has_prefix = |starts: &[&str]| starts.iter().any(|start| dotted.starts_with(start));
     match dotted {
-        "kernel.sem" => Some(Owner::Ipc),
-        _ if begins(&["net."]) => Some(Owner::Network),
-        _ if begins(&["kernel.shm", "kernel.msg", "fs.mqueue."]) => Some(Owner::Ipc),
+        "kernel.sem" => Some(SysctlNamespace::Ipc),
+        _ if has_prefix(&["net."]) => Some(SysctlNamespace::Network),
+        _ if has_prefix(&["kernel.shm", "kernel.msg", "fs.mqueue."]) => Some(SysctlNamespace::Ipc),
         _ => None,
     }
 }
@@ -74,15 +74,15 @@ fn owner(dotted: &str) -> Option<Owner> {
 /// Returns why a pod may not set a sysctl, worded as by the kubelet.
 pub fn rejection(name: &str, shared: HostNamespaces, allowed: &AllowedSysctls) -> Option<String> {
     let dotted = dotted_sysctl(name);
-    let refuse = |reason: &str| Some(format!("forbidden sysctl: {name:?} {reason}"));
-    if !SAFE.contains(&dotted.as_str()) && !allowed.has(&dotted) {
-        return refuse("not allowlisted");
+    let forbid = |reason: &str| Some(format!("forbidden sysctl: {name:?} {reason}"));
+    if !SAFE.contains(&dotted.as_str()) && !allowed.allows(&dotted) {
+        return forbid("not allowlisted");
     }
-    match owner(&dotted) {
-        Some(Owner::Network) if shared.network => refuse("not allowed with host net enabled"),
-        Some(Owner::Ipc) if shared.ipc => refuse("not allowed with host ipc enabled"),
-        Some(Owner::Network | Owner::Ipc) => None,
-        None => refuse("not allowlisted"),
+    match namespace_of(&dotted) {
+        Some(SysctlNamespace::Network) if shared.network => forbid("not allowed with host net enabled"),
+        Some(SysctlNamespace::Ipc) if shared.ipc => forbid("not allowed with host ipc enabled"),
+        Some(SysctlNamespace::Network | SysctlNamespace::Ipc) => None,
+        None => forbid("not allowlisted"),
     }
 }
 
@@ -92,23 +92,23 @@ mod tests {
 
     #[test]
     fn allows_only_safe_namespaced_sysctls() {
-        let own = HostNamespaces::default();
+        let private = HostNamespaces::default();
         let host = HostNamespaces { network: true, ipc: true };
-        for (name, shared, want) in [
-            ("net.ipv4.ip_unprivileged_port_start", own, None),
-            ("net/ipv4/tcp_rmem", own, None),
-            ("kernel.shm_rmid_forced", own, None),
+        for (name, shared, expected) in [
+            ("net.ipv4.ip_unprivileged_port_start", private, None),
+            ("net/ipv4/tcp_rmem", private, None),
+            ("kernel.shm_rmid_forced", private, None),
             ("net.ipv4.tcp_rmem", host, Some("not allowed with host net enabled")),
             ("kernel.shm_rmid_forced", host, Some("not allowed with host ipc enabled")),
-            ("vm.stat_interval", own, Some("not allowlisted")),
-            ("kernel.core_pattern", own, Some("not allowlisted")),
-            ("kernel/core_pattern", own, Some("not allowlisted")),
-            ("kernel.msgmax", own, Some("not allowlisted")),
-            ("net.ipv4/../../kernel/core_pattern", own, Some("not allowlisted")),
-            ("", own, Some("not allowlisted")),
+            ("vm.stat_interval", private, Some("not allowlisted")),
+            ("kernel.core_pattern", private, Some("not allowlisted")),
+            ("kernel/core_pattern", private, Some("not allowlisted")),
+            ("kernel.msgmax", private, Some("not allowlisted")),
+            ("net.ipv4/../../kernel/core_pattern", private, Some("not allowlisted")),
+            ("", private, Some("not allowlisted")),
         ] {
-            let want = want.map(|reason| format!("forbidden sysctl: {name:?} {reason}"));
-            assert_eq!(rejection(name, shared, &AllowedSysctls::default()), want);
+            let expected = expected.map(|reason| format!("forbidden sysctl: {name:?} {reason}"));
+            assert_eq!(rejection(name, shared, &AllowedSysctls::default()), expected);
         }
     }
 
@@ -116,7 +116,7 @@ mod tests {
     fn allowlist_accepts_only_namespaced_patterns() {
         let parse =
             |patterns: &[&str]| AllowedSysctls::parse(&patterns.iter().map(|&it| it.to_owned()).collect::<Vec<_>>());
-        for (pattern, is_good) in [
+        for (pattern, is_valid) in [
             ("net.*", true),
             ("net.core.somaxconn", true),
             ("kernel.msg*", true),
@@ -127,20 +127,20 @@ mod tests {
             ("*", false),
             ("", false),
         ] {
-            assert_eq!(parse(&[pattern]).is_ok(), is_good, "{pattern}");
+            assert_eq!(parse(&[pattern]).is_ok(), is_valid, "{pattern}");
         }
         let allowed = parse(&["net.core.*", "kernel.msgmax"]).expect("patterns");
-        let (own, host) = (HostNamespaces::default(), HostNamespaces { network: true, ipc: true });
-        for (name, shared, is_refused) in [
-            ("net.core.somaxconn", own, false),
-            ("net/core/somaxconn", own, false),
+        let (private, host) = (HostNamespaces::default(), HostNamespaces { network: true, ipc: true });
+        for (name, shared, is_rejected) in [
+            ("net.core.somaxconn", private, false),
+            ("net/core/somaxconn", private, false),
             ("net.core.somaxconn", host, true),
-            ("net.ipv4.ip_forward", own, true),
-            ("kernel.msgmax", own, false),
+            ("net.ipv4.ip_forward", private, true),
+            ("kernel.msgmax", private, false),
             ("kernel.msgmax", host, true),
-            ("kernel.msgmni", own, true),
+            ("kernel.msgmni", private, true),
         ] {
-            assert_eq!(rejection(name, shared, &allowed).is_some(), is_refused, "{name}");
+            assert_eq!(rejection(name, shared, &allowed).is_some(), is_rejected, "{name}");
         }
     }
 }

@@ -41,10 +41,10 @@ pub struct RuntimeConfig {
 pub struct ImageMount<'a> {
     pub pod_uid: &'a str,
     /// `namespace/pod`, for error messages.
-    pub by: &'a str,
+    pub pod_name: &'a str,
     pub volume: &'a str,
     pub image: &'a Image,
-    pub at: &'a Path,
+    pub target: &'a Path,
 }
 
 /// A pod that has (or had) a shim on this node.
@@ -86,7 +86,7 @@ pub enum Access {
     Projected,
 }
 
-/// One file or directory of the node shown inside a container.
+/// A host file or directory mounted into a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
     pub host_path: PathBuf,
@@ -113,7 +113,7 @@ pub struct UserSpec {
     pub supplemental_groups: Vec<u32>,
     pub groups: GroupsPolicy,
     /// Refuse to create a container whose processes would run as uid 0.
-    pub must_not_be_root: bool,
+    pub run_as_non_root: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -159,7 +159,8 @@ pub struct ContainerSpec {
     /// Set over the image's own environment, in order.
     pub env: Vec<(String, String)>,
     pub working_dir: Option<PathBuf>,
-    /// Made from the outermost to the innermost; /etc/hosts, /etc/hostname and the termination log are ordinary file mounts.
+    /// Mounted from the outermost to the innermost. /etc/hosts, /etc/hostname and the termination log are ordinary file
+    /// mounts.
     pub mounts: Vec<Mount>,
     /// CDI edits for its devices.
     pub edits: Edits,
@@ -194,7 +195,7 @@ impl ContainerId {
     }
 
     /// Its name within the pod's directories and cgroup.
-    pub fn local(&self) -> String {
+    pub fn local_name(&self) -> String {
         format!("{}-{}", self.name, self.attempt)
     }
 }
@@ -219,7 +220,7 @@ pub struct ContainerState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuntimeEvent {
     pub pod_uid: String,
-    pub what: RuntimeChange,
+    pub change: RuntimeChange,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

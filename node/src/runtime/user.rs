@@ -5,10 +5,10 @@ use crate::image::Root;
 use super::types::{GroupsPolicy, UserSpec};
 
 /// Longer passwd and group files are truncated.
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Linux's `setgroups` takes no more, and a file must not make it fail.
 const MAX_GROUPS: usize = 1024;
-/// Past it, ids wrap or are refused in one place or another (CVE-2024-40635): the API's own bound.
+/// The API's own bound. Larger IDs wrap or are rejected by other layers (CVE-2024-40635).
 const MAX_ID: i64 = i32::MAX as i64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,11 +27,11 @@ pub enum UserError {
 }
 
 impl UserError {
-    /// Formats the error as the kubelet does; `whose` names the pod and container.
-    pub fn message(self, whose: &str) -> String {
+    /// Formats the error as the kubelet does; `container_description` names the pod and container.
+    pub fn message(self, container_description: &str) -> String {
         match self {
             UserError::Unknown(message) => message,
-            UserError::Root(message) => format!("{message} {whose}"),
+            UserError::Root(message) => format!("{message} {container_description}"),
         }
     }
 }
@@ -44,7 +44,7 @@ impl From<String> for UserError {
 
 /// Looks the user up inside a mounted root file system.
 pub fn resolve(root: &Root, image_user: &str, spec: &UserSpec) -> Result<User, UserError> {
-    let read = |path| String::from_utf8_lossy(&root.read(path, MAX_FILE).unwrap_or_default()).into_owned();
+    let read = |path| String::from_utf8_lossy(&root.read(path, MAX_FILE_BYTES).unwrap_or_default()).into_owned();
     resolve_in(&read("etc/passwd"), &read("etc/group"), image_user, spec)
 }
 
@@ -53,38 +53,38 @@ fn resolve_in(passwd: &str, group: &str, image_user: &str, spec: &UserSpec) -> R
         Some((user, group)) => (user, Some(group).filter(|g| !g.is_empty())),
         None => (image_user, None),
     };
-    let wanted = match spec.uid {
-        Some(uid) => IdOrName::Id(id("runAsUser", uid)?),
+    let requested = match spec.uid {
+        Some(uid) => IdOrName::Id(checked_id("runAsUser", uid)?),
         None if image_user.is_empty() => IdOrName::Id(0),
         None => parse(image_user)?,
     };
-    let entry = passwd.lines().filter_map(Entry::parse).find(|e| match &wanted {
+    let entry = passwd.lines().filter_map(Entry::parse).find(|e| match &requested {
         IdOrName::Id(uid) => e.id == i64::from(*uid),
         IdOrName::Name(name) => e.name == *name,
     });
-    if spec.must_not_be_root {
-        not_root(&wanted, spec)?;
+    if spec.run_as_non_root {
+        check_non_root(&requested, spec)?;
     }
-    let uid = match (&wanted, &entry) {
+    let uid = match (&requested, &entry) {
         (IdOrName::Id(uid), _) => *uid,
-        (IdOrName::Name(name), Some(entry)) => id(&format!("the id of user {name}"), entry.id)?,
+        (IdOrName::Name(name), Some(entry)) => checked_id(&format!("the id of user {name}"), entry.id)?,
         (IdOrName::Name(name), None) => {
             return Err(format!("unable to find user {name}: no matching entries in passwd file").into());
         }
     };
     let gid = match (spec.gid, image_group.filter(|_| spec.uid.is_none())) {
-        (Some(gid), _) => id("runAsGroup", gid)?,
+        (Some(gid), _) => checked_id("runAsGroup", gid)?,
         (None, Some(name)) => match parse(name)? {
             IdOrName::Id(gid) => gid,
             IdOrName::Name(name) => {
                 let entry = group.lines().filter_map(Entry::parse).find(|e| e.name == name);
                 let entry =
                     entry.ok_or_else(|| format!("unable to find group {name}: no matching entries in group file"))?;
-                id(&format!("the id of group {name}"), entry.id)?
+                checked_id(&format!("the id of group {name}"), entry.id)?
             }
         },
         (None, None) => match entry.as_ref().and_then(|e| Some((&e.name, e.primary_group?))) {
-            Some((name, gid)) => id(&format!("the group of user {name}"), gid)?,
+            Some((name, gid)) => checked_id(&format!("the group of user {name}"), gid)?,
             None => 0,
         },
     };
@@ -92,7 +92,8 @@ fn resolve_in(passwd: &str, group: &str, image_user: &str, spec: &UserSpec) -> R
     if let Some(entry) = entry.as_ref().filter(|_| spec.groups == GroupsPolicy::Merge) {
         let member = |line: &&str| line.rsplit(':').next().is_some_and(|m| m.split(',').any(|name| name == entry.name));
         // Skip groups with invalid IDs.
-        let ids = group.lines().filter(member).filter_map(Entry::parse).filter_map(|e| id("a group", e.id).ok());
+        let ids =
+            group.lines().filter(member).filter_map(Entry::parse).filter_map(|e| checked_id("a group", e.id).ok());
         additional.extend(ids);
     }
     additional.push(gid);
@@ -104,9 +105,9 @@ fn resolve_in(passwd: &str, group: &str, image_user: &str, spec: &UserSpec) -> R
 }
 
 /// Checks `runAsNonRoot` by numeric ID only, as the kubelet does, since the image controls what a name maps to.
-fn not_root(wanted: &IdOrName, spec: &UserSpec) -> Result<(), UserError> {
+fn check_non_root(requested: &IdOrName, spec: &UserSpec) -> Result<(), UserError> {
     let refuse = |message: String| Err(UserError::Root(message));
-    match wanted {
+    match requested {
         IdOrName::Id(0) if spec.uid.is_some() => refuse("container's runAsUser breaks non-root policy".to_owned()),
         IdOrName::Id(0) => refuse("container has runAsNonRoot and image will run as root".to_owned()),
         IdOrName::Id(_) => Ok(()),
@@ -125,16 +126,16 @@ fn parse(text: &str) -> Result<IdOrName, String> {
     // Signed values such as `-1` are names, and will not be found.
     if text.bytes().all(|b| b.is_ascii_digit()) {
         let number = text.parse::<i64>().map_err(|_| format!("user {text}: no such id can exist"))?;
-        return Ok(IdOrName::Id(id("user", number)?));
+        return Ok(IdOrName::Id(checked_id("user", number)?));
     }
     Ok(IdOrName::Name(text.to_owned()))
 }
 
-fn id(what: &str, number: i64) -> Result<u32, String> {
+fn checked_id(field: &str, number: i64) -> Result<u32, String> {
     if (0..=MAX_ID).contains(&number) {
         return u32::try_from(number).map_err(|e| e.to_string());
     }
-    Err(format!("{what} {number} is not between 0 and {MAX_ID}"))
+    Err(format!("{field} {number} is not between 0 and {MAX_ID}"))
 }
 
 /// A line of passwd (`name:x:uid:gid:..`) or group (`name:x:gid:members`).
@@ -167,9 +168,9 @@ mod tests {
     const GROUP: &str = "root:x:0:\nweb:x:102:\nlogs:x:200:other,web\ndisk:x:6:webber\nmax:x:4294967295:web\n";
 
     #[test]
-    fn users_are_found_as_the_image_says() {
+    fn resolves_users_from_image_files() {
         let spec = |uid: Option<i64>, gid: Option<i64>| UserSpec { uid, gid, ..Default::default() };
-        for (image, spec, want) in [
+        for (image, spec, expected) in [
             ("", spec(None, None), (0, 0, vec![0])),
             ("web", spec(None, None), (101, 102, vec![102, 200])),
             ("web:logs", spec(None, None), (101, 200, vec![200])),
@@ -178,8 +179,8 @@ mod tests {
             ("web", spec(Some(0), None), (0, 0, vec![0])),
             ("nobody-there", spec(Some(101), Some(7)), (101, 7, vec![7, 200])),
         ] {
-            let got = resolve_in(PASSWD, GROUP, image, &spec).unwrap();
-            assert_eq!((got.uid, got.gid, got.additional), want, "{image}");
+            let resolved = resolve_in(PASSWD, GROUP, image, &spec).unwrap();
+            assert_eq!((resolved.uid, resolved.gid, resolved.additional), expected, "{image}");
         }
     }
 
@@ -210,9 +211,9 @@ mod tests {
 
     #[test]
     fn run_as_non_root_requires_numeric_user() {
-        let careful = |uid: Option<i64>| UserSpec { uid, must_not_be_root: true, ..Default::default() };
+        let non_root = |uid: Option<i64>| UserSpec { uid, run_as_non_root: true, ..Default::default() };
         let by_name = "container has runAsNonRoot and image has non-numeric user (web), cannot verify user is non-root";
-        for (image, uid, want) in [
+        for (image, uid, expected) in [
             ("101", None, None),
             ("web", Some(101), None),
             ("web", None, Some(by_name)),
@@ -220,8 +221,8 @@ mod tests {
             ("", None, Some("container has runAsNonRoot and image will run as root")),
             ("101", Some(0), Some("container's runAsUser breaks non-root policy")),
         ] {
-            let got = resolve_in(PASSWD, GROUP, image, &careful(uid)).err();
-            assert_eq!(got, want.map(|m| UserError::Root(m.to_owned())), "{image} {uid:?}");
+            let resolved = resolve_in(PASSWD, GROUP, image, &non_root(uid)).err();
+            assert_eq!(resolved, expected.map(|m| UserError::Root(m.to_owned())), "{image} {uid:?}");
         }
         let text = UserError::Root("no".to_owned()).message("(pod: \"p_n(u)\", container: c)");
         assert_eq!(text, "no (pod: \"p_n(u)\", container: c)");
@@ -230,9 +231,9 @@ mod tests {
     #[test]
     fn honors_groups_policy_and_defaults_home() {
         let spec = |groups| UserSpec { gid: Some(777), supplemental_groups: vec![999], groups, ..Default::default() };
-        for (groups, want) in [(GroupsPolicy::Merge, vec![200, 777, 999]), (GroupsPolicy::Strict, vec![777, 999])] {
-            let got = resolve_in(PASSWD, GROUP, "web", &spec(groups)).unwrap();
-            assert_eq!((got.additional, got.home.as_str()), (want, "/srv"), "{groups:?}");
+        for (groups, expected) in [(GroupsPolicy::Merge, vec![200, 777, 999]), (GroupsPolicy::Strict, vec![777, 999])] {
+            let resolved = resolve_in(PASSWD, GROUP, "web", &spec(groups)).unwrap();
+            assert_eq!((resolved.additional, resolved.home.as_str()), (expected, "/srv"), "{groups:?}");
         }
         assert_eq!(resolve_in(PASSWD, GROUP, "5555", &UserSpec::default()).unwrap().home, "/");
     }

@@ -29,7 +29,7 @@ pub struct TokenAuth {
     client: Client,
     node: String,
     permits: Semaphore,
-    known: Mutex<ReviewCache>,
+    cache: Mutex<ReviewCache>,
 }
 
 /// Cached results and their expiry, by token digest and subresource.
@@ -39,7 +39,7 @@ type AuthResult = Result<(), StatusCode>;
 
 impl TokenAuth {
     pub fn new(client: Client, node: String) -> TokenAuth {
-        TokenAuth { client, node, permits: Semaphore::new(MAX_CONCURRENT_REVIEWS), known: Mutex::default() }
+        TokenAuth { client, node, permits: Semaphore::new(MAX_CONCURRENT_REVIEWS), cache: Mutex::default() }
     }
 
     pub fn node(&self) -> &str {
@@ -48,7 +48,7 @@ impl TokenAuth {
 
     /// Authenticates and authorizes a request for `path`.
     pub async fn admit(&self, headers: &HeaderMap, path: &str) -> AuthResult {
-        let Some((_, subresource)) = TOKEN_PATHS.iter().find(|(open, _)| *open == path) else {
+        let Some((_, subresource)) = TOKEN_PATHS.iter().find(|(token_path, _)| *token_path == path) else {
             return Err(StatusCode::FORBIDDEN);
         };
         let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
@@ -56,38 +56,39 @@ impl TokenAuth {
             .and_then(|authorization| authorization.strip_prefix("Bearer "))
             .ok_or(StatusCode::UNAUTHORIZED)?;
         let key = (Sha256::digest(token.as_bytes()).into(), *subresource);
-        let known = || {
-            let known = lock(&self.known);
-            known.get(&key).filter(|(until, _)| Instant::now() < *until).map(|(_, result)| *result)
+        let cached = || {
+            let cache = lock(&self.cache);
+            cache.get(&key).filter(|(until, _)| Instant::now() < *until).map(|(_, result)| *result)
         };
-        if let Some(result) = known() {
+        if let Some(result) = cached() {
             return result;
         }
         let _permit = self.permits.acquire().await;
         // A concurrent request may have reviewed the same token.
-        if let Some(result) = known() {
+        if let Some(result) = cached() {
             return result;
         }
         let result = self.review_token(token, subresource).await;
         if result != Err(StatusCode::SERVICE_UNAVAILABLE) {
-            let mut known = lock(&self.known);
-            if known.len() >= CACHE_SIZE {
-                known.clear();
+            let mut cache = lock(&self.cache);
+            if cache.len() >= CACHE_SIZE {
+                cache.clear();
             }
-            known.insert(key, (Instant::now() + CACHE_TTL, result));
+            cache.insert(key, (Instant::now() + CACHE_TTL, result));
         }
         result
     }
 
     async fn review_token(&self, token: &str, subresource: &str) -> AuthResult {
-        let known = self.post_review("authentication.k8s.io/v1/tokenreviews", json!({"token": token})).await?;
-        if known["authenticated"] != true {
+        let review_status = self.post_review("authentication.k8s.io/v1/tokenreviews", json!({"token": token})).await?;
+        if review_status["authenticated"] != true {
             return Err(StatusCode::UNAUTHORIZED);
         }
-        let user = &known["user"];
+        let user = &review_status["user"];
         for subresource in [subresource, "proxy"] {
-            let wanted = json!({"verb": "get", "resource": "nodes", "subresource": subresource, "name": self.node});
-            let mut spec = json!({"user": user["username"], "groups": user["groups"], "resourceAttributes": wanted});
+            let attributes = json!({"verb": "get", "resource": "nodes", "subresource": subresource, "name": self.node});
+            let mut spec =
+                json!({"user": user["username"], "groups": user["groups"], "resourceAttributes": attributes});
             for key in ["uid", "extra"].into_iter().filter(|key| !user[*key].is_null()) {
                 spec[key] = user[key].clone();
             }
@@ -125,10 +126,10 @@ mod tests {
     impl Transport for Api {
         fn send(&self, request: http::Request<Bytes>) -> transport::ResponseFuture {
             let spec = serde_json::from_slice::<Value>(request.body()).expect("a review")["spec"].take();
-            let wanted = json!({"verb": "get", "resource": "nodes", "subresource": spec["user"], "name": "n"});
+            let attributes = json!({"verb": "get", "resource": "nodes", "subresource": spec["user"], "name": "n"});
             let status = json!({
                 "authenticated": spec["token"] != "bad", "user": {"username": spec["token"]},
-                "allowed": spec["resourceAttributes"] == wanted,
+                "allowed": spec["resourceAttributes"] == attributes,
             });
             let body = Full::new(Bytes::from(json!({"status": status}).to_string())).map_err(Into::into).boxed_unsync();
             Box::pin(async move { Ok(http::Response::new(body)) })

@@ -21,37 +21,43 @@ use tokio::{
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn handle(Path((address, port)): Path<(IpAddr, u16)>, mut request: Request) -> Response {
-    let refuse = |code: StatusCode, message: String| (code, message).into_response();
+    let error_response = |code: StatusCode, message: String| (code, message).into_response();
     if is_host_local(address) {
-        return refuse(StatusCode::FORBIDDEN, format!("{address} is a loopback, link-local or unspecified address"));
+        return error_response(
+            StatusCode::FORBIDDEN,
+            format!("{address} is a loopback, link-local or unspecified address"),
+        );
     }
     let Some(upgrade) = request.extensions_mut().remove::<OnUpgrade>() else {
-        return refuse(StatusCode::BAD_REQUEST, "a connection upgrade is required".to_owned());
+        return error_response(StatusCode::BAD_REQUEST, "a connection upgrade is required".to_owned());
     };
     let mut upstream = match timeout(DIAL_TIMEOUT, TcpStream::connect((address, port))).await {
         Ok(Ok(upstream)) => upstream,
         Ok(Err(error)) => {
-            return refuse(StatusCode::BAD_GATEWAY, dial_error_message(&address.to_string(), port, &error));
+            return error_response(StatusCode::BAD_GATEWAY, dial_error_message(&address.to_string(), port, &error));
         }
         Err(_) => {
-            let late = io::ErrorKind::TimedOut.into();
-            return refuse(StatusCode::GATEWAY_TIMEOUT, dial_error_message(&address.to_string(), port, &late));
+            let timeout_error = io::ErrorKind::TimedOut.into();
+            return error_response(
+                StatusCode::GATEWAY_TIMEOUT,
+                dial_error_message(&address.to_string(), port, &timeout_error),
+            );
         }
     };
     tokio::spawn(async move {
-        let through = async {
+        let relay = async {
             upstream.set_nodelay(true)?;
             let mut downstream = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
             copy_bidirectional(&mut downstream, &mut upstream).await?;
             // Send close_notify, or the server would see a broken connection.
             downstream.shutdown().await
         };
-        if let Err(error) = through.await {
+        if let Err(error) = relay.await {
             tracing::debug!(%error, "a connection for the API server ended");
         }
     });
-    let agreed = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, "tcp")];
-    (StatusCode::SWITCHING_PROTOCOLS, agreed).into_response()
+    let headers = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, "tcp")];
+    (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
 /// Whether an address is host-local. Such listeners do not expect remote clients, and anyone who writes a pod's status
@@ -69,9 +75,9 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_host_local_addresses() {
-        let refused = ["127.0.0.2", "0.0.0.0", "169.254.169.254", "::1", "::", "fe80::1", "::ffff:0.0.0.0"];
+        let host_local = ["127.0.0.2", "0.0.0.0", "169.254.169.254", "::1", "::", "fe80::1", "::ffff:0.0.0.0"];
         // The others fail later, for want of an upgrade.
-        let cases = refused.map(|address| (address, 403)).into_iter().chain([("10.244.0.2", 400), ("fd00::2", 400)]);
+        let cases = host_local.map(|address| (address, 403)).into_iter().chain([("10.244.0.2", 400), ("fd00::2", 400)]);
         for (address, code) in cases {
             let response = handle(Path((address.parse().expect("an address"), 80)), Request::default()).await;
             assert_eq!(response.status(), code, "{address}");

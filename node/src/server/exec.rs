@@ -17,21 +17,21 @@ use tokio::{
 
 use super::{
     KubeletState, NamedPath, TargetContainer, flag, query,
-    remote_command::{Channel, ClientInput, Gone, Remote, Upgrade},
+    remote_command::{Channel, ClientInput, Disconnected, Remote, Upgrade},
     resolve_target,
 };
 use crate::runtime::{self, AttachSpec, ContainerId, ExecSession, ExecSpec, ExitStatus, RunState};
 
 /// The read size in bytes.
-const BLOCK: usize = 32 * 1024;
+const BLOCK_SIZE: usize = 32 * 1024;
 /// The kernel's limit for one argument, applied to the whole command.
-const COMMAND_MAX: usize = 128 << 10;
+const MAX_COMMAND_BYTES: usize = 128 << 10;
 /// Output is complete when the exit is reported; only children that hold the pipes keep them open this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(super) async fn exec(state: State<KubeletState>, path: NamedPath, uri: Uri, upgrade: Upgrade) -> Response {
     let query = query(&uri);
-    let (target, id) = match running(&state, &path).await {
+    let (target, id) = match running_container(&state, &path).await {
         Ok(found) => found,
         Err(response) => return *response,
     };
@@ -49,14 +49,14 @@ pub(super) async fn exec(state: State<KubeletState>, path: NamedPath, uri: Uri, 
     drop(target);
     let command = spec.command.clone();
     // With a terminal there is one stream for everything.
-    let words = if spec.tty { Channel::Stdout } else { Channel::Stderr };
+    let error_channel = if spec.tty { Channel::Stdout } else { Channel::Stderr };
     upgrade.accept(move |mut remote| async move {
         let session = match state.runtime.exec(&id, spec).await {
             // Like a shell: the error goes to stderr, with the matching exit code.
             Err(runtime::Error::Command { code, message }) => {
-                if remote.send(words, format!("{message}\n").as_bytes()).await.is_ok() {
-                    let ended = Ok(ExitStatus { code });
-                    remote.end(&final_status(&ended, Some(&command)).to_string()).await;
+                if remote.send(error_channel, format!("{message}\n").as_bytes()).await.is_ok() {
+                    let outcome = Ok(ExitStatus { code });
+                    remote.end(&final_status(&outcome, Some(&command)).to_string()).await;
                 }
                 return;
             }
@@ -68,7 +68,7 @@ pub(super) async fn exec(state: State<KubeletState>, path: NamedPath, uri: Uri, 
 
 pub(super) async fn attach(state: State<KubeletState>, path: NamedPath, uri: Uri, upgrade: Upgrade) -> Response {
     let query = query(&uri);
-    let (target, id) = match running(&state, &path).await {
+    let (target, id) = match running_container(&state, &path).await {
         Ok(found) => found,
         Err(response) => return *response,
     };
@@ -93,23 +93,24 @@ fn validate_command(command: &[String]) -> Result<(), &'static str> {
     if command.iter().any(|word| word.contains('\0')) {
         return Err("the command contains a NUL character");
     }
-    if command.iter().map(String::len).sum::<usize>() > COMMAND_MAX {
+    if command.iter().map(String::len).sum::<usize>() > MAX_COMMAND_BYTES {
         return Err("the command is longer than 128 KiB");
     }
     Ok(())
 }
 
 /// The running attempt of the container that the path names.
-async fn running(
+async fn running_container(
     state: &State<KubeletState>,
     path: &NamedPath,
 ) -> Result<(TargetContainer, ContainerId), Box<Response>> {
     let target = resolve_target(state, path)?;
     let uid = target.pod.metadata.uid.clone().unwrap_or_default();
     let states = state.runtime.status(&uid).await.unwrap_or_default();
-    let own = states.into_iter().find(|s| s.id.name == target.container && matches!(s.state, RunState::Running { .. }));
-    match own {
-        Some(own) => Ok((target, own.id)),
+    let container_state =
+        states.into_iter().find(|s| s.id.name == target.container && matches!(s.state, RunState::Running { .. }));
+    match container_state {
+        Some(container_state) => Ok((target, container_state.id)),
         None => {
             let text = format!("container not found ({:?}): it is not running", target.container);
             Err(Box::new((StatusCode::NOT_FOUND, text).into_response()))
@@ -122,7 +123,7 @@ async fn run_session(mut remote: Remote, session: Result<ExecSession, String>, c
     let outcome = match session {
         Ok(session) => match relay(&mut remote, session).await {
             Ok(outcome) => outcome,
-            Err(Gone) => return,
+            Err(Disconnected) => return,
         },
         Err(error) => Err(error),
     };
@@ -162,11 +163,11 @@ async fn read(stream: &mut Option<Reader>, buffer: &mut [u8]) -> std::io::Result
     }
 }
 
-async fn relay(remote: &mut Remote, mut session: ExecSession) -> Result<Result<ExitStatus, String>, Gone> {
+async fn relay(remote: &mut Remote, mut session: ExecSession) -> Result<Result<ExitStatus, String>, Disconnected> {
     let mut stdin = session.stdin.take();
     let (mut stdout, mut stderr) = (session.stdout.take(), session.stderr.take());
     let resizer = session.resizer.take();
-    let (mut out, mut err) = (vec![0u8; BLOCK], vec![0u8; BLOCK]);
+    let (mut out, mut err) = (vec![0u8; BLOCK_SIZE], vec![0u8; BLOCK_SIZE]);
     let mut pending = Bytes::new();
     loop {
         tokio::select! {
@@ -212,7 +213,7 @@ async fn drain(
     stream: &mut Option<Reader>,
     channel: Channel,
     buffer: &mut [u8],
-) -> Result<(), Gone> {
+) -> Result<(), Disconnected> {
     while stream.is_some() {
         match timeout(DRAIN_TIMEOUT, read(stream, buffer)).await {
             Ok(Ok(count)) if count > 0 => remote.send(channel, &buffer[..count]).await?,
@@ -243,19 +244,15 @@ mod tests {
         let failed = final_status(&Ok(ExitStatus { code: 3 }), Some(&["sh".to_owned()]));
         assert_eq!(failed["reason"], "NonZeroExitCode");
         assert_eq!(failed["details"]["causes"], json!([{"reason": "ExitCode", "message": "3"}]));
-        assert_eq!(
-            final_status(&Ok(ExitStatus { code: 3 }), None)["status"],
-            "Success",
-            "an attached client only watched"
-        );
+        assert_eq!(final_status(&Ok(ExitStatus { code: 3 }), None)["status"], "Success", "attach reports no exit code");
         assert_eq!(final_status(&Err("no such command".to_owned()), Some(&[]))["message"], "no such command");
     }
 
     #[test]
     fn rejects_invalid_commands() {
-        let own = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
-        assert_eq!(validate_command(&own(&["sh", "-c", ""])), Ok(()));
-        for bad in [vec![], own(&["a\0b"]), own(&["sh", &"x".repeat(COMMAND_MAX)])] {
+        let to_strings = |args: &[&str]| args.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
+        assert_eq!(validate_command(&to_strings(&["sh", "-c", ""])), Ok(()));
+        for bad in [vec![], to_strings(&["a\0b"]), to_strings(&["sh", &"x".repeat(MAX_COMMAND_BYTES)])] {
             assert!(validate_command(&bad).is_err(), "{} words", bad.len());
         }
     }

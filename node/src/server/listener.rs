@@ -27,9 +27,9 @@ pub struct ConnectionLimits {
     handshakes: usize,
     masters: usize,
     others: usize,
-    handshake: Duration,
+    handshake_timeout: Duration,
     /// The header read timeout, which also closes idle connections.
-    head: Duration,
+    header_timeout: Duration,
 }
 
 pub const LIMITS: ConnectionLimits = ConnectionLimits {
@@ -39,8 +39,8 @@ pub const LIMITS: ConnectionLimits = ConnectionLimits {
     masters: 1024,
     // Other nodes and metrics scrapers.
     others: 64,
-    handshake: Duration::from_secs(10),
-    head: Duration::from_secs(30),
+    handshake_timeout: Duration::from_secs(10),
+    header_timeout: Duration::from_secs(30),
 };
 
 /// A connection of whatever kind.
@@ -72,7 +72,7 @@ pub async fn serve(
 ) {
     let slots = Arc::new([Semaphore::new(limits.masters), Semaphore::new(limits.others)]);
     let mut connections = JoinSet::new();
-    let mut newest = VecDeque::new();
+    let mut pending_handshakes = VecDeque::new();
     loop {
         while connections.try_join_next().is_some() {}
         let stream = match sources.next().await {
@@ -84,10 +84,10 @@ pub async fn serve(
                 continue;
             }
         };
-        let (stays, evicted) = oneshot::channel::<()>();
-        newest.push_back(stays);
-        if newest.len() > limits.handshakes {
-            newest.pop_front();
+        let (eviction_guard, evicted) = oneshot::channel::<()>();
+        pending_handshakes.push_back(eviction_guard);
+        if pending_handshakes.len() > limits.handshakes {
+            pending_handshakes.pop_front();
         }
         let acceptor = TlsAcceptor::from(Arc::clone(&config.borrow()));
         connections.spawn(serve_connection(stream, acceptor, evicted, slots.clone(), limits, router.clone()));
@@ -103,7 +103,7 @@ async fn serve_connection(
     router: Router,
 ) {
     let handshake = tokio::select! {
-        handshake = timeout(limits.handshake, acceptor.accept(stream)) => handshake,
+        handshake = timeout(limits.handshake_timeout, acceptor.accept(stream)) => handshake,
         _ = evicted => return,
     };
     let tls = match handshake {
@@ -117,10 +117,10 @@ async fn serve_connection(
         Caller::Master => masters,
         Caller::Other | Caller::Anonymous => others,
     };
-    let Ok(_place) = pool.try_acquire() else { return tracing::debug!(?caller, "too many connections") };
+    let Ok(_slot) = pool.try_acquire() else { return tracing::debug!(?caller, "too many connections") };
     let service = TowerToHyperService::new(router.layer(axum::Extension(caller)));
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(limits.head);
+    http.timer(TokioTimer::new()).header_read_timeout(limits.header_timeout);
     if let Err(error) = http.serve_connection(TokioIo::new(tls), service).with_upgrades().await {
         tracing::debug!(%error, "connection closed with an error");
     }
@@ -154,13 +154,13 @@ mod tests {
         (params.signed_by(&key, ca).expect("a certificate").pem(), key.serialize_pem())
     }
 
-    struct Node {
+    struct TestServer {
         ca: Issuer,
         address: std::net::SocketAddr,
     }
 
-    impl Node {
-        async fn start(limits: ConnectionLimits) -> Node {
+    impl TestServer {
+        async fn start(limits: ConnectionLimits) -> TestServer {
             let _ = rustls::crypto::ring::default_provider().install_default();
             let mut params = CertificateParams::new(vec!["ca".to_owned()]).expect("parameters");
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -175,7 +175,7 @@ mod tests {
                 let sources = ConnectionSources { listener, tunneled: mpsc::channel(1).1 };
                 serve(sources, config, Router::new().route("/", get(|| async { "ok" })), limits).await;
             });
-            Node { ca, address }
+            TestServer { ca, address }
         }
 
         async fn connect(&self, organization: &str) -> TlsStream<TcpStream> {
@@ -207,13 +207,14 @@ mod tests {
 
     #[tokio::test]
     async fn evicts_oldest_pending_handshake() {
-        let node = Node::start(ConnectionLimits { handshakes: 3, handshake: DEADLINE * 9, ..LIMITS }).await;
+        let node =
+            TestServer::start(ConnectionLimits { handshakes: 3, handshake_timeout: DEADLINE * 9, ..LIMITS }).await;
         let mut idle = Vec::new();
         for _ in 0..5 {
             idle.push(TcpStream::connect(node.address).await.expect("a connection"));
         }
-        for early in &mut idle[..2] {
-            let read = timeout(DEADLINE, early.read(&mut [0])).await.expect("it is closed");
+        for oldest in &mut idle[..2] {
+            let read = timeout(DEADLINE, oldest.read(&mut [0])).await.expect("it is closed");
             assert!(matches!(read, Ok(0) | Err(_)));
         }
         assert!(node.exchange(MASTERS, GET).await.ends_with("ok"));
@@ -221,13 +222,18 @@ mod tests {
 
     #[tokio::test]
     async fn slow_client_times_out_without_blocking_api_server() {
-        let node =
-            Node::start(ConnectionLimits { others: 1, masters: 1, head: Duration::from_millis(300), ..LIMITS }).await;
+        let node = TestServer::start(ConnectionLimits {
+            others: 1,
+            masters: 1,
+            header_timeout: Duration::from_millis(300),
+            ..LIMITS
+        })
+        .await;
         let mut slow = node.connect("system:nodes").await;
         slow.write_all(b"GET / HTTP/1.1\r\nx: ").await.expect("sent");
-        assert!(node.exchange(MASTERS, GET).await.ends_with("ok"), "the server has a place of its own");
-        let drip = async { while slow.write_all(b"y").await.is_ok() && slow.flush().await.is_ok() {} };
-        timeout(DEADLINE, drip).await.expect("it is closed");
-        assert!(node.exchange("system:nodes", GET).await.ends_with("ok"), "and there is room again");
+        assert!(node.exchange(MASTERS, GET).await.ends_with("ok"), "the API server has its own connection slots");
+        let trickle = async { while slow.write_all(b"y").await.is_ok() && slow.flush().await.is_ok() {} };
+        timeout(DEADLINE, trickle).await.expect("it is closed");
+        assert!(node.exchange("system:nodes", GET).await.ends_with("ok"), "the slow client's slot is released");
     }
 }

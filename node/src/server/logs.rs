@@ -28,8 +28,8 @@ const CHUNK_CAPACITY: usize = 4;
 const ROTATION_POLL: Duration = Duration::from_millis(10);
 
 pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri) -> Response {
-    let named = match resolve_target(&state, &path) {
-        Ok(named) => named,
+    let target = match resolve_target(&state, &path) {
+        Ok(target) => target,
         Err(response) => return *response,
     };
     let query = query(&uri);
@@ -38,7 +38,7 @@ pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri
         Err(text) => return (StatusCode::BAD_REQUEST, text).into_response(),
     };
     let previous = flag(&query, "previous");
-    let (attempt, file) = match choose(&state.paths, &named, previous) {
+    let (attempt, file) = match select_log_file(&state.paths, &target, previous) {
         Ok(chosen) => chosen,
         Err(missing) => return missing.into_response(),
     };
@@ -51,8 +51,8 @@ pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri
         file,
         events: state.runtime.events(),
         runtime: Arc::clone(&state.runtime),
-        uid: named.pod.metadata.uid.clone().unwrap_or_default(),
-        container: named.container,
+        uid: target.pod.metadata.uid.clone().unwrap_or_default(),
+        container: target.container,
         attempt,
     });
     tokio::spawn(async move {
@@ -94,25 +94,25 @@ fn options(query: &[(String, String)], now: Timestamp) -> Result<Options, String
 
 /// The response in place of a log. An error status aborts `--all-containers`, so it is used only where a log may still
 /// come.
-type Missing = (StatusCode, String);
+type MissingLog = (StatusCode, String);
 
 /// The file of the wanted attempt.
-fn choose(paths: &Paths, named: &TargetContainer, previous: bool) -> Result<(u32, PathBuf), Missing> {
-    let (pod, container) = (&named.pod, &named.container);
+fn select_log_file(paths: &Paths, target: &TargetContainer, previous: bool) -> Result<(u32, PathBuf), MissingLog> {
+    let (pod, container) = (&target.pod, &target.container);
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let bad_request = |reason: String| (StatusCode::BAD_REQUEST, reason);
     let dir = paths.container_log(pod, container, 0).map_err(|error| bad_request(error.to_string()))?;
-    let mut all = dir.parent().map(attempts).unwrap_or_default();
-    if let Some(ended) = last_ended(pod, container).filter(|_| previous) {
+    let mut log_files = dir.parent().map(attempts).unwrap_or_default();
+    if let Some(last_attempt) = last_exited_attempt(pod, container).filter(|_| previous) {
         // Nothing is running, so the last exited attempt is the previous one.
-        all.retain(|(attempt, _)| *attempt <= ended);
-        if let Some(found) = all.pop() {
+        log_files.retain(|(attempt, _)| *attempt <= last_attempt);
+        if let Some(found) = log_files.pop() {
             return Ok(found);
         }
     }
-    let newest = all.pop();
+    let newest = log_files.pop();
     if previous {
-        return all.pop().ok_or_else(|| {
+        return log_files.pop().ok_or_else(|| {
             bad_request(format!("previous terminated container {container:?} in pod {name:?} not found"))
         });
     }
@@ -134,35 +134,35 @@ fn choose(paths: &Paths, named: &TargetContainer, previous: bool) -> Result<(u32
 }
 
 /// Returns the last attempt of a container that is waiting to restart.
-fn last_ended(pod: &Pod, container: &str) -> Option<u32> {
-    let own = status_of(pod, container)?;
-    own.state.as_ref()?.waiting.as_ref()?;
-    own.last_state.as_ref()?.terminated.as_ref()?;
-    u32::try_from(own.restart_count).ok()
+fn last_exited_attempt(pod: &Pod, container: &str) -> Option<u32> {
+    let container_status = status_of(pod, container)?;
+    container_status.state.as_ref()?.waiting.as_ref()?;
+    container_status.last_state.as_ref()?.terminated.as_ref()?;
+    u32::try_from(container_status.restart_count).ok()
 }
 
 fn status_of<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
     let status = pod.status.as_ref()?;
-    let all = [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
-    all.into_iter().flatten().flatten().find(|s| s.name == container)
+    let statuses = [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
+    statuses.into_iter().flatten().flatten().find(|s| s.name == container)
 }
 
 /// Returns why a container has no log, worded as by the kubelet where possible.
-fn never_started(pod: &Pod, container: &str) -> Option<Missing> {
-    let own = status_of(pod, container)?;
-    let state = own.state.clone().unwrap_or_default();
-    let last = own.last_state.as_ref().and_then(|s| s.terminated.clone());
-    if let Some(ended) = state.terminated.or(last) {
-        let cause = ended.message.unwrap_or_default();
-        let is_failed = ended.reason.as_deref() == Some("StartError");
+fn never_started(pod: &Pod, container: &str) -> Option<MissingLog> {
+    let container_status = status_of(pod, container)?;
+    let state = container_status.state.clone().unwrap_or_default();
+    let last = container_status.last_state.as_ref().and_then(|s| s.terminated.clone());
+    if let Some(terminated) = state.terminated.or(last) {
+        let cause = terminated.message.unwrap_or_default();
+        let is_failed = terminated.reason.as_deref() == Some("StartError");
         return is_failed.then(|| (StatusCode::OK, format!("could not be started: {cause}\n")));
     }
-    let waits = match state.waiting?.reason?.as_str() {
+    let waiting_reason = match state.waiting?.reason?.as_str() {
         "ErrImagePull" => "image can't be pulled".to_owned(),
         "ImagePullBackOff" => "trying and failing to pull image".to_owned(),
         reason => reason.to_owned(),
     };
-    Some((StatusCode::BAD_REQUEST, format!("is waiting to start: {waits}")))
+    Some((StatusCode::BAD_REQUEST, format!("is waiting to start: {waiting_reason}")))
 }
 
 /// Detects the end of a followed log.
@@ -178,15 +178,15 @@ struct Follow {
 impl Follow {
     async fn has_exited(&self) -> bool {
         let states = self.runtime.status(&self.uid).await.unwrap_or_default();
-        let own = states.iter().find(|s| s.id.name == self.container && s.id.attempt == self.attempt);
-        own.is_none_or(|state| matches!(state.state, RunState::Exited(_)))
+        let container_state = states.iter().find(|s| s.id.name == self.container && s.id.attempt == self.attempt);
+        container_state.is_none_or(|state| matches!(state.state, RunState::Exited(_)))
     }
 }
 
 async fn pump(mut reader: Reader, mut follow: Option<Follow>, chunks: mpsc::Sender<Bytes>) -> io::Result<()> {
-    let mut last = follow.is_none();
+    let mut has_exited = follow.is_none();
     if let Some(follow) = &follow {
-        last = follow.has_exited().await;
+        has_exited = follow.has_exited().await;
     }
     let mut watcher = None;
     loop {
@@ -214,7 +214,7 @@ async fn pump(mut reader: Reader, mut follow: Option<Follow>, chunks: mpsc::Send
             continue;
         }
         // Nothing will come: the container has ended, and its files may have gone with its pod.
-        if last {
+        if has_exited {
             return Ok(());
         }
         let changed = async {
@@ -230,8 +230,8 @@ async fn pump(mut reader: Reader, mut follow: Option<Follow>, chunks: mpsc::Send
             changed = changed => changed?,
             event = follow.events.recv() => match event {
                 Ok(event) if event.pod_uid != follow.uid => {}
-                Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => last = follow.has_exited().await,
-                Err(broadcast::error::RecvError::Closed) => last = true,
+                Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => has_exited = follow.has_exited().await,
+                Err(broadcast::error::RecvError::Closed) => has_exited = true,
             },
             () = chunks.closed() => return Ok(()),
         }
@@ -263,10 +263,10 @@ mod tests {
             if client_leaves {
                 drop(receiver);
             } else {
-                runtime.end("c", 0);
+                runtime.exit_container("c", 0);
             }
-            let ended = tokio::time::timeout(Duration::from_secs(20), pumping).await;
-            assert!(matches!(ended, Ok(Ok(Ok(())))), "{client_leaves} {ended:?}");
+            let result = tokio::time::timeout(Duration::from_secs(20), pumping).await;
+            assert!(matches!(result, Ok(Ok(Ok(())))), "{client_leaves} {result:?}");
         }
     }
 
@@ -275,13 +275,13 @@ mod tests {
         let tmp = tempfile::tempdir().expect("a directory");
         let paths = Paths::new(tmp.path());
         for hostile in ["..", "../..", "/etc", "a/../../b", "a\0", "a\nb", ""] {
-            for at in 0..4 {
+            for index in 0..4 {
                 let mut names = ["default", "p", "u", "c"];
-                names[at] = hostile;
+                names[index] = hostile;
                 let [namespace, name, uid, container] = names;
                 let pod = serde_json::json!({"metadata": {"namespace": namespace, "name": name, "uid": uid}});
                 let pod = Arc::new(serde_json::from_value(pod).expect("a pod"));
-                let chosen = choose(&paths, &TargetContainer { pod, container: container.to_owned() }, false);
+                let chosen = select_log_file(&paths, &TargetContainer { pod, container: container.to_owned() }, false);
                 assert_eq!(chosen, Err((StatusCode::BAD_REQUEST, format!("{hostile:?} is not a valid file name"))));
             }
         }
@@ -293,17 +293,17 @@ mod tests {
             list.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
         };
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
-        let good =
+        let parsed =
             options(&pairs(&[("tailLines", "3"), ("timestamps", "true"), ("limitBytes", "10")]), now).expect("options");
-        assert_eq!(good, Options { tail: Some(3), timestamps: true, limit: Some(10), since: None });
+        assert_eq!(parsed, Options { tail: Some(3), timestamps: true, limit: Some(10), since: None });
         assert_eq!(options(&pairs(&[("tailLines", "-1")]), now).expect("options").tail, None);
         let a_minute = Some("2025-12-31T23:59:00Z".parse().expect("a time"));
-        for (since, want) in [("60", a_minute), ("9223372036854775807", None), ("1000000000000", None)] {
-            assert_eq!(options(&pairs(&[("sinceSeconds", since)]), now).expect(since).since, want, "{since}");
+        for (since, expected) in [("60", a_minute), ("9223372036854775807", None), ("1000000000000", None)] {
+            assert_eq!(options(&pairs(&[("sinceSeconds", since)]), now).expect(since).since, expected, "{since}");
         }
         let max = "9223372036854775807";
-        let all = options(&pairs(&[("tailLines", max), ("limitBytes", max)]), now).expect("options");
-        assert_eq!((all.tail, all.limit), (Some(i64::MAX as u64), Some(i64::MAX as u64)));
+        let maximal = options(&pairs(&[("tailLines", max), ("limitBytes", max)]), now).expect("options");
+        assert_eq!((maximal.tail, maximal.limit), (Some(i64::MAX as u64), Some(i64::MAX as u64)));
         for bad in [
             ("tailLines", "x"),
             ("tailLines", "-2"),
@@ -329,10 +329,10 @@ mod tests {
             serde_json::from_value(serde_json::json!({"status": {"containerStatuses": [status]}})).expect("a pod")
         };
         let waiting = |reason: &str| serde_json::json!({"waiting": {"reason": reason}});
-        let ended =
+        let terminated_state =
             |reason: &str| serde_json::json!({"terminated": {"exitCode": 128, "reason": reason, "message": "no x"}});
         let nothing = serde_json::json!({});
-        for (state, last, want) in [
+        for (state, last, expected) in [
             (waiting("ContainerCreating"), nothing.clone(), Some("is waiting to start: ContainerCreating")),
             (waiting("ErrImagePull"), nothing.clone(), Some("is waiting to start: image can't be pulled")),
             (
@@ -340,16 +340,20 @@ mod tests {
                 nothing.clone(),
                 Some("is waiting to start: trying and failing to pull image"),
             ),
-            (waiting("CrashLoopBackOff"), ended("Error"), None),
-            (waiting("CrashLoopBackOff"), ended("StartError"), Some("could not be started: no x\n")),
-            (ended("StartError"), nothing.clone(), Some("could not be started: no x\n")),
-            (ended("Completed"), nothing.clone(), None),
+            (waiting("CrashLoopBackOff"), terminated_state("Error"), None),
+            (waiting("CrashLoopBackOff"), terminated_state("StartError"), Some("could not be started: no x\n")),
+            (terminated_state("StartError"), nothing.clone(), Some("could not be started: no x\n")),
+            (terminated_state("Completed"), nothing.clone(), None),
             (serde_json::json!({"running": {}}), nothing, None),
         ] {
             let missing = never_started(&pod(state, last), "c");
-            assert_eq!(missing.as_ref().map(|(_, why)| why.as_str()), want);
-            let is_final = want.is_some_and(|why| why.starts_with("could not"));
-            assert_eq!(missing.is_some_and(|(status, _)| status == StatusCode::OK), is_final, "others follow it");
+            assert_eq!(missing.as_ref().map(|(_, message)| message.as_str()), expected);
+            let is_final = expected.is_some_and(|message| message.starts_with("could not"));
+            assert_eq!(
+                missing.is_some_and(|(status, _)| status == StatusCode::OK),
+                is_final,
+                "a final message has status 200, so --all-containers continues"
+            );
         }
         assert_eq!(never_started(&Pod::default(), "c"), None);
     }
@@ -358,13 +362,23 @@ mod tests {
     fn explains_empty_log() {
         let tmp = tempfile::tempdir().expect("a directory");
         let paths = Paths::new(tmp.path());
-        let ended =
+        let terminated_state =
             |reason: &str| serde_json::json!({"terminated": {"exitCode": 128, "reason": reason, "message": "no x"}});
-        for (name, log, state, want) in [
-            ("a", Some(""), ended("StartError"), Err("container \"c\" in pod \"a\" could not be started: no x\n")),
-            ("b", Some("x"), ended("StartError"), Ok(0)),
-            ("c", Some(""), ended("Completed"), Ok(0)),
-            ("d", None, ended("Completed"), Err("container \"c\" in pod \"d\" is waiting to start: ContainerCreating")),
+        for (name, log, state, expected) in [
+            (
+                "a",
+                Some(""),
+                terminated_state("StartError"),
+                Err("container \"c\" in pod \"a\" could not be started: no x\n"),
+            ),
+            ("b", Some("x"), terminated_state("StartError"), Ok(0)),
+            ("c", Some(""), terminated_state("Completed"), Ok(0)),
+            (
+                "d",
+                None,
+                terminated_state("Completed"),
+                Err("container \"c\" in pod \"d\" is waiting to start: ContainerCreating"),
+            ),
         ] {
             let status = serde_json::json!({"name": "c", "ready": false, "restartCount": 0, "image": "", "imageID": "",
                 "state": state});
@@ -376,9 +390,13 @@ mod tests {
             if let Some(log) = log {
                 std::fs::write(&file, log).expect("written");
             }
-            let named = TargetContainer { pod: Arc::new(pod), container: "c".to_owned() };
-            let got = choose(&paths, &named, false);
-            assert_eq!(got.as_ref().map(|(attempt, _)| *attempt).map_err(|(_, why)| why.as_str()), want, "{name}");
+            let target = TargetContainer { pod: Arc::new(pod), container: "c".to_owned() };
+            let chosen = select_log_file(&paths, &target, false);
+            assert_eq!(
+                chosen.as_ref().map(|(attempt, _)| *attempt).map_err(|(_, message)| message.as_str()),
+                expected,
+                "{name}"
+            );
         }
     }
 
@@ -388,14 +406,15 @@ mod tests {
         let pod = serde_json::json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "status": {"phase": "Failed", "message": "Pod was rejected: no room"}});
         let pod = Arc::new(serde_json::from_value(pod).expect("a pod"));
-        let (_, reason) = choose(&Paths::new(tmp.path()), &TargetContainer { pod, container: "c".to_owned() }, false)
-            .expect_err("there is nothing to read");
+        let (_, reason) =
+            select_log_file(&Paths::new(tmp.path()), &TargetContainer { pod, container: "c".to_owned() }, false)
+                .expect_err("there is nothing to read");
         assert_eq!(reason, "container \"c\" in pod \"p\" has no log: Pod was rejected: no room");
     }
 
     #[test]
     fn waiting_container_has_previous_attempt() {
-        for (state, last, want) in [
+        for (state, last, expected) in [
             ("waiting", serde_json::json!({"terminated": {"exitCode": 1}}), Some(3)),
             ("running", serde_json::json!({"terminated": {"exitCode": 1}}), None),
             ("waiting", serde_json::json!({}), None),
@@ -404,7 +423,7 @@ mod tests {
                 "state": {state: {}}, "lastState": last});
             let pod = serde_json::json!({"status": {"containerStatuses": [status]}});
             let pod: Pod = serde_json::from_value(pod).expect("a pod");
-            assert_eq!((last_ended(&pod, "c"), last_ended(&pod, "d")), (want, None), "{state}");
+            assert_eq!((last_exited_attempt(&pod, "c"), last_exited_attempt(&pod, "d")), (expected, None), "{state}");
         }
     }
 }

@@ -31,7 +31,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-use self::protocol::{BLOCK, ClientEvent, Connection, ForwardTransport, Outgoing};
+use self::protocol::{BLOCK_SIZE, ClientEvent, Connection, ForwardTransport, Outgoing};
 use super::{KubeletState, query, spdy::Fin};
 
 const SPDY: &str = "SPDY/3.1";
@@ -48,16 +48,16 @@ const CHUNK_CAPACITY: usize = 32;
 const MAX_CONNECTIONS: usize = 512;
 
 pub(super) async fn handle(
-    State(served): State<KubeletState>,
+    State(kubelet): State<KubeletState>,
     Path((namespace, pod)): Path<(String, String)>,
     request: Request,
 ) -> Response {
     let name = format!("{namespace}/{pod}");
-    let Some(found) = served.pods.get(&namespace, &pod) else {
+    let Some(found) = kubelet.pods.get(&namespace, &pod) else {
         return (StatusCode::NOT_FOUND, format!("pod {name} is not on this node")).into_response();
     };
     let uid = found.metadata.uid.as_deref().unwrap_or_default();
-    let sandboxes = served.runtime.sandboxes().await.unwrap_or_default();
+    let sandboxes = kubelet.runtime.sandboxes().await.unwrap_or_default();
     let Some(sandbox) = sandboxes.into_iter().find(|sandbox| sandbox.uid == uid) else {
         return (StatusCode::BAD_REQUEST, format!("pod {name} is not running")).into_response();
     };
@@ -80,8 +80,8 @@ async fn accept(request: Request, target: ForwardTarget) -> Response {
                 Err(error) => tracing::debug!(%error, "an upgrade failed"),
             }
         });
-        let agreed = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, SPDY)];
-        return (StatusCode::SWITCHING_PROTOCOLS, agreed, [(STREAM_PROTOCOL, PROTOCOL)]).into_response();
+        let headers = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, SPDY)];
+        return (StatusCode::SWITCHING_PROTOCOLS, headers, [(STREAM_PROTOCOL, PROTOCOL)]).into_response();
     }
     let query = query(&parts.uri);
     let ports = query.iter().filter(|(key, _)| key == "ports").flat_map(|(_, ports)| ports.split(','));
@@ -154,25 +154,27 @@ async fn serve(ForwardTransport { mut reader, writer }: ForwardTransport, target
             ClientEvent::Open(connection) => {
                 while connections.try_join_next().is_some() {}
                 open.retain(|_, it| !it.task.is_finished());
-                let (input, waiting) = mpsc::channel(CHUNK_CAPACITY);
+                let (input, input_receiver) = mpsc::channel(CHUNK_CAPACITY);
                 let input = (connections.len() < MAX_CONNECTIONS).then_some(input);
-                let task = connections.spawn(connect(target.clone(), connection, waiting, sender.clone()));
+                let task = connections.spawn(connect(target.clone(), connection, input_receiver, sender.clone()));
                 open.insert(connection.data, OpenConnection { input, error: connection.error, task });
             }
             ClientEvent::Data(stream, data, fin) => {
-                let Some(it) = open.get_mut(&stream) else { continue };
-                if let Some(input) = it.input.as_ref().filter(|_| !data.is_empty()) {
+                let Some(forwarded) = open.get_mut(&stream) else { continue };
+                if let Some(input) = forwarded.input.as_ref().filter(|_| !data.is_empty()) {
                     // The pod's side may already have closed, which was reported.
                     let _ = input.send(data).await;
                 }
                 if fin == Fin::Last {
-                    it.input = None;
+                    forwarded.input = None;
                 }
             }
             ClientEvent::Reset(stream) => {
-                let Some(it) = open.remove(&stream).filter(|it| !it.task.is_finished()) else { continue };
-                it.task.abort();
-                let _ = sender.send(Outgoing::Data(it.error, Bytes::new(), Fin::Last)).await;
+                let Some(forwarded) = open.remove(&stream).filter(|forwarded| !forwarded.task.is_finished()) else {
+                    continue;
+                };
+                forwarded.task.abort();
+                let _ = sender.send(Outgoing::Data(forwarded.error, Bytes::new(), Fin::Last)).await;
             }
         }
     }
@@ -190,15 +192,15 @@ async fn connect(
     sender: mpsc::Sender<Outgoing>,
 ) {
     let Connection { port, data, error } = connection;
-    let end = async |message: String| {
+    let finish = async |message: String| {
         let _ = sender.send(Outgoing::Data(error, message.into(), Fin::Last)).await;
         let _ = sender.send(Outgoing::Data(data, Bytes::new(), Fin::Last)).await;
     };
     let (mut read, mut write) = match target.dial(port).await {
         Ok(stream) => stream.into_split(),
-        Err(reason) => return end(format!("error forwarding port {port} to pod {}: {reason}", target.name)).await,
+        Err(reason) => return finish(format!("error forwarding port {port} to pod {}: {reason}", target.name)).await,
     };
-    let inwards = async {
+    let to_pod = async {
         while let Some(block) = input.recv().await {
             if write.write_all(&block).await.is_err() {
                 break;
@@ -206,16 +208,16 @@ async fn connect(
         }
         let _ = write.shutdown().await;
     };
-    let outwards = async {
+    let to_client = async {
         loop {
-            let mut block = BytesMut::with_capacity(BLOCK);
+            let mut block = BytesMut::with_capacity(BLOCK_SIZE);
             match read.read_buf(&mut block).await {
                 Ok(1..) if sender.send(Outgoing::Data(data, block.freeze(), Fin::More)).await.is_ok() => {}
-                Ok(_) | Err(_) => return end(String::new()).await,
+                Ok(_) | Err(_) => return finish(String::new()).await,
             }
         }
     };
-    tokio::join!(inwards, outwards);
+    tokio::join!(to_pod, to_client);
 }
 
 #[cfg(test)]
@@ -233,7 +235,7 @@ mod tests {
     }
 
     /// Builds the SPDY frames that open a connection: stream 1 for errors, 3 for data, with uncompressed headers.
-    fn opening(port: u16) -> Vec<u8> {
+    fn open_frames(port: u16) -> Vec<u8> {
         let (mut sent, port) = (Vec::new(), port.to_string());
         for (stream, kind, start) in [(1_u32, "error", &b"\x78\xbb\xe3\xc6\xa7\xc2"[..]), (3, "data", &b""[..])] {
             let mut plain = 3_u32.to_be_bytes().to_vec();
@@ -256,27 +258,31 @@ mod tests {
     async fn reset_closes_connection_to_pod() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
-        let (client, server) = duplex(BLOCK);
+        let (client, server) = duplex(BLOCK_SIZE);
         tokio::spawn(serve(ForwardTransport::spdy(server), target()));
         let (mut reader, mut writer) = split(client);
-        writer.write_all(&opening(port)).await.expect("sent");
+        writer.write_all(&open_frames(port)).await.expect("sent");
         let (mut pod, _) = listener.accept().await.expect("a connection");
-        let never_ends = async { while pod.write_all(b"y\n").await.is_ok() {} };
-        let leaves = async {
-            let (mut decoder, mut has_left) = (Decoder::default(), false);
+        let endless_writer = async { while pod.write_all(b"y\n").await.is_ok() {} };
+        let client_reset = async {
+            let (mut decoder, mut was_reset) = (Decoder::default(), false);
             loop {
                 match decoder.next().expect("SPDY") {
                     Some(Frame::Data { stream: 1, fin: Fin::Last, .. }) => return,
-                    Some(Frame::Data { stream: 3, .. }) if !has_left => {
+                    Some(Frame::Data { stream: 3, .. }) if !was_reset => {
                         writer.write_all(&[0x80, 3, 0, 3, 0, 0, 0, 8, 0, 0, 0, 3, 0, 0, 0, 5]).await.expect("sent");
-                        has_left = true;
+                        was_reset = true;
                     }
                     Some(_) => {}
-                    None => assert_ne!(reader.read_buf(decoder.received()).await.expect("more"), 0, "it is told so"),
+                    None => assert_ne!(
+                        reader.read_buf(decoder.received()).await.expect("more"),
+                        0,
+                        "the server closes the error stream"
+                    ),
                 }
             }
         };
-        tokio::join!(never_ends, leaves);
+        tokio::join!(endless_writer, client_reset);
     }
 
     #[tokio::test]
@@ -286,20 +292,21 @@ mod tests {
         let pod = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             let mut request = Vec::new();
-            stream.read_to_end(&mut request).await.expect("a question");
-            stream.write_all(&request.repeat(BLOCK)).await.expect("an answer");
+            stream.read_to_end(&mut request).await.expect("a request");
+            stream.write_all(&request.repeat(BLOCK_SIZE)).await.expect("a response");
         });
-        let ((input, waiting), (sender, mut receiver)) = (mpsc::channel(CHUNK_CAPACITY), mpsc::channel(CHUNK_CAPACITY));
-        input.send(Bytes::from_static(b"hello")).await.expect("room");
+        let ((input, input_receiver), (sender, mut receiver)) =
+            (mpsc::channel(CHUNK_CAPACITY), mpsc::channel(CHUNK_CAPACITY));
+        input.send(Bytes::from_static(b"hello")).await.expect("capacity");
         drop(input);
-        tokio::spawn(connect(target(), Connection { port, data: 3, error: 1 }, waiting, sender));
+        tokio::spawn(connect(target(), Connection { port, data: 3, error: 1 }, input_receiver, sender));
         let mut received = Vec::new();
         while let Some(sender) = receiver.recv().await {
             if let Outgoing::Data(3, data, _) = sender {
                 received.extend_from_slice(&data);
             }
         }
-        pod.await.expect("a pod that has answered");
-        assert_eq!(received, b"hello".repeat(BLOCK));
+        pod.await.expect("the pod has responded");
+        assert_eq!(received, b"hello".repeat(BLOCK_SIZE));
     }
 }

@@ -37,9 +37,9 @@ const SPDY: &str = "SPDY/3.1";
 const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
 
 /// The client message limit. Scripts that copy a file into a pod often send it as one message.
-const MESSAGE_MAX: usize = 64 << 20;
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// The read size in bytes.
-const BLOCK: usize = 32 * 1024;
+const BLOCK_SIZE: usize = 32 * 1024;
 /// How long a client may take to open its streams.
 const STREAM_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The minimum delay before the first output to a WebSocket client, which must also have answered a ping. kubectl up to
@@ -51,7 +51,7 @@ const MIN_OUTPUT_DELAY: Duration = Duration::from_millis(4);
 const RTT_FACTOR: u32 = 4;
 const MAX_EXTRA_DELAY: Duration = Duration::from_millis(50);
 /// Output starts after this even without a pong.
-const PONG: Duration = Duration::from_millis(500);
+const PONG_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a client may take to close after the final status. Megabytes may still be in flight over a slow link or to
 /// a pager. A disconnect is noticed at once.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -103,7 +103,7 @@ impl ClientInput {
 
 /// The client disconnected or violated the protocol.
 #[derive(Debug)]
-pub(super) struct Gone;
+pub(super) struct Disconnected;
 
 /// A pending WebSocket or SPDY upgrade.
 pub(super) enum Upgrade {
@@ -132,7 +132,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Upgrade {
             return Err(refuse("this connection cannot be upgraded".to_owned()));
         };
         let query = query(&parts.uri);
-        Ok(Self::Spdy(upgrade, expected(|name| flag(&query, name))))
+        Ok(Self::Spdy(upgrade, expected_channels(|name| flag(&query, name))))
     }
 }
 
@@ -143,7 +143,7 @@ fn offers(headers: &HeaderMap, protocol: &str) -> bool {
 }
 
 /// Returns the streams that a client opens for the requested options.
-fn expected(requested: impl Fn(&str) -> bool) -> Vec<Channel> {
+fn expected_channels(requested: impl Fn(&str) -> bool) -> Vec<Channel> {
     let opens = |channel: Channel, name: &str| match channel {
         Channel::Error => true,
         Channel::Resize => requested("tty"),
@@ -155,19 +155,19 @@ fn expected(requested: impl Fn(&str) -> bool) -> Vec<Channel> {
 }
 
 impl Upgrade {
-    /// Accepts the upgrade; `talk` runs once the session is ready.
-    pub fn accept<F>(self, talk: impl FnOnce(Remote) -> F + Send + 'static) -> Response
+    /// Accepts the upgrade; `handler` runs once the session is ready.
+    pub fn accept<F>(self, handler: impl FnOnce(Remote) -> F + Send + 'static) -> Response
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let (upgrade, channels) = match self {
             Self::WebSocket(upgrade) => {
-                let upgrade = upgrade.max_message_size(MESSAGE_MAX).max_frame_size(MESSAGE_MAX);
+                let upgrade = upgrade.max_message_size(MAX_MESSAGE_BYTES).max_frame_size(MAX_MESSAGE_BYTES);
                 let protocol = upgrade.selected_protocol().and_then(|p| p.to_str().ok()).unwrap_or_default().to_owned();
                 return upgrade.on_upgrade(move |socket| async move {
                     match Socket::open(socket, &protocol).await {
-                        Ok(socket) => talk(Remote::WebSocket(socket)).await,
-                        Err(Gone) => tracing::debug!("client disconnected right after the upgrade"),
+                        Ok(socket) => handler(Remote::WebSocket(socket)).await,
+                        Err(Disconnected) => tracing::debug!("client disconnected right after the upgrade"),
                     }
                 });
             }
@@ -180,13 +180,13 @@ impl Upgrade {
                 Err(_) => return tracing::debug!("an upgrade took too long"),
             };
             let mut streams = Streams::new(io);
-            match timeout(STREAM_CREATION_TIMEOUT, streams.opened(&channels)).await {
-                Ok(Ok(())) => talk(Remote::Spdy(streams)).await,
-                Ok(Err(Gone)) | Err(_) => tracing::debug!("a client did not open its streams"),
+            match timeout(STREAM_CREATION_TIMEOUT, streams.accept_streams(&channels)).await {
+                Ok(Ok(())) => handler(Remote::Spdy(streams)).await,
+                Ok(Err(Disconnected)) | Err(_) => tracing::debug!("a client did not open its streams"),
             }
         });
-        let agreed = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, SPDY)];
-        (StatusCode::SWITCHING_PROTOCOLS, agreed, [(STREAM_PROTOCOL, SPDY_PROTOCOL)]).into_response()
+        let headers = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, SPDY)];
+        (StatusCode::SWITCHING_PROTOCOLS, headers, [(STREAM_PROTOCOL, SPDY_PROTOCOL)]).into_response()
     }
 }
 
@@ -197,7 +197,7 @@ pub(super) enum Remote {
 
 /// The encoding of WebSocket messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Coding {
+enum MessageEncoding {
     /// Binary, after the channel byte.
     Plain,
     /// In base64 behind a digit, for clients that can only send text.
@@ -206,32 +206,39 @@ enum Coding {
 
 /// The format of the final status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
+enum StatusFormat {
     Status,
     PlainText,
 }
 
 pub(super) struct Socket {
     inner: Box<WebSocket>,
-    coding: Coding,
-    ending: Ending,
+    encoding: MessageEncoding,
+    status_format: StatusFormat,
     /// When the ping was sent.
     pinged_at: Instant,
     /// When output may start, once known.
-    open: Option<Instant>,
+    output_at: Option<Instant>,
     /// Input received while waiting for the pong.
     input: Option<ClientInput>,
 }
 
 impl Socket {
-    async fn open(mut inner: WebSocket, protocol: &str) -> Result<Socket, Gone> {
-        let coding = if protocol.contains("base64") { Coding::Base64 } else { Coding::Plain };
-        let ending = if protocol.starts_with('v') { Ending::Status } else { Ending::PlainText };
-        inner.send(Message::Ping(Bytes::new())).await.map_err(|_| Gone)?;
-        Ok(Socket { inner: Box::new(inner), coding, ending, pinged_at: Instant::now(), open: None, input: None })
+    async fn open(mut inner: WebSocket, protocol: &str) -> Result<Socket, Disconnected> {
+        let encoding = if protocol.contains("base64") { MessageEncoding::Base64 } else { MessageEncoding::Plain };
+        let status_format = if protocol.starts_with('v') { StatusFormat::Status } else { StatusFormat::PlainText };
+        inner.send(Message::Ping(Bytes::new())).await.map_err(|_| Disconnected)?;
+        Ok(Socket {
+            inner: Box::new(inner),
+            encoding,
+            status_format,
+            pinged_at: Instant::now(),
+            output_at: None,
+            input: None,
+        })
     }
 
-    async fn receive(&mut self) -> Result<ClientInput, Gone> {
+    async fn receive(&mut self) -> Result<ClientInput, Disconnected> {
         loop {
             if let Some(input) = self.input.take() {
                 return Ok(input);
@@ -241,62 +248,62 @@ impl Socket {
     }
 
     /// Reads one message; `None` for one that carries no input.
-    async fn read_message(&mut self) -> Result<Option<ClientInput>, Gone> {
+    async fn read_message(&mut self) -> Result<Option<ClientInput>, Disconnected> {
         let input = match self.inner.recv().await {
             // Text and binary messages are treated alike.
-            Some(Ok(Message::Binary(data))) => decode_message(self.coding, &data),
-            Some(Ok(Message::Text(text))) => decode_message(self.coding, &Bytes::from(text)),
+            Some(Ok(Message::Binary(data))) => decode_message(self.encoding, &data),
+            Some(Ok(Message::Text(text))) => decode_message(self.encoding, &Bytes::from(text)),
             Some(Ok(Message::Pong(_))) => {
-                self.open.get_or_insert(self.pinged_at + output_delay(self.pinged_at.elapsed()));
+                self.output_at.get_or_insert(self.pinged_at + output_delay(self.pinged_at.elapsed()));
                 None
             }
             Some(Ok(Message::Ping(_))) => None,
-            Some(Ok(Message::Close(_)) | Err(_)) | None => return Err(Gone),
+            Some(Ok(Message::Close(_)) | Err(_)) | None => return Err(Disconnected),
         };
         if input.is_some() {
             // A client that sends input has created its streams.
-            self.open = Some(self.pinged_at);
+            self.output_at = Some(self.pinged_at);
         }
         Ok(input)
     }
 
     /// Waits until the client is ready for output.
-    async fn opened(&mut self) -> Result<(), Gone> {
-        let late = self.pinged_at + PONG;
-        while self.open.is_none() {
-            match timeout_at(late, self.read_message()).await {
+    async fn wait_until_ready(&mut self) -> Result<(), Disconnected> {
+        let pong_deadline = self.pinged_at + PONG_TIMEOUT;
+        while self.output_at.is_none() {
+            match timeout_at(pong_deadline, self.read_message()).await {
                 Ok(input) => self.input = input?,
-                Err(_) => self.open = Some(late),
+                Err(_) => self.output_at = Some(pong_deadline),
             }
         }
-        tokio::time::sleep_until(self.open.unwrap_or(late)).await;
+        tokio::time::sleep_until(self.output_at.unwrap_or(pong_deadline)).await;
         Ok(())
     }
 
-    async fn send(&mut self, channel: Channel, data: &[u8]) -> Result<(), Gone> {
-        self.opened().await?;
-        self.inner.send(message(self.coding, channel, data)).await.map_err(|_| Gone)
+    async fn send(&mut self, channel: Channel, data: &[u8]) -> Result<(), Disconnected> {
+        self.wait_until_ready().await?;
+        self.inner.send(message(self.encoding, channel, data)).await.map_err(|_| Disconnected)
     }
 
-    async fn end(&mut self, status: &str) -> Result<(), Gone> {
-        match self.ending {
-            Ending::Status => self.send(Channel::Error, status.as_bytes()).await?,
-            Ending::PlainText => {
+    async fn end(&mut self, status: &str) -> Result<(), Disconnected> {
+        match self.status_format {
+            StatusFormat::Status => self.send(Channel::Error, status.as_bytes()).await?,
+            StatusFormat::PlainText => {
                 let status: Value = serde_json::from_str(status).unwrap_or_default();
                 if let Some(text) = status["message"].as_str() {
                     self.send(Channel::Error, text.as_bytes()).await?;
                 }
             }
         }
-        self.opened().await?;
+        self.wait_until_ready().await?;
         let close = CloseFrame { code: close_code::NORMAL, reason: "".into() };
-        self.inner.send(Message::Close(Some(close))).await.map_err(|_| Gone)
+        self.inner.send(Message::Close(Some(close))).await.map_err(|_| Disconnected)
     }
 }
 
 impl Remote {
     /// Receives the next input. Cancel-safe.
-    pub async fn receive(&mut self) -> Result<ClientInput, Gone> {
+    pub async fn receive(&mut self) -> Result<ClientInput, Disconnected> {
         match self {
             Self::WebSocket(socket) => socket.receive().await,
             Self::Spdy(streams) => streams.receive().await,
@@ -304,7 +311,7 @@ impl Remote {
     }
 
     /// Not cancel-safe: a partial message corrupts the stream.
-    pub async fn send(&mut self, channel: Channel, data: &[u8]) -> Result<(), Gone> {
+    pub async fn send(&mut self, channel: Channel, data: &[u8]) -> Result<(), Disconnected> {
         match self {
             Self::WebSocket(socket) => socket.send(channel, data).await,
             Self::Spdy(streams) => streams.send(channel, data).await,
@@ -323,7 +330,7 @@ impl Remote {
                 }
             }
             while self.receive().await.is_ok() {}
-            Ok::<_, Gone>(())
+            Ok::<_, Disconnected>(())
         };
         // Errors and timeouts no longer matter.
         let _ = timeout(CLOSE_TIMEOUT, end).await;
@@ -335,11 +342,11 @@ impl Remote {
 }
 
 /// Decodes a WebSocket message.
-fn decode_message(coding: Coding, message: &Bytes) -> Option<ClientInput> {
+fn decode_message(encoding: MessageEncoding, message: &Bytes) -> Option<ClientInput> {
     let (&first, rest) = message.split_first()?;
-    let (channel, data) = match coding {
-        Coding::Plain => (first, message.slice(1..)),
-        Coding::Base64 => (first.checked_sub(b'0')?, STANDARD.decode(rest).ok()?.into()),
+    let (channel, data) = match encoding {
+        MessageEncoding::Plain => (first, message.slice(1..)),
+        MessageEncoding::Base64 => (first.checked_sub(b'0')?, STANDARD.decode(rest).ok()?.into()),
     };
     match channel {
         c if c == Channel::Stdin as u8 => Some(ClientInput::Stdin(data)),
@@ -349,15 +356,15 @@ fn decode_message(coding: Coding, message: &Bytes) -> Option<ClientInput> {
     }
 }
 
-fn message(coding: Coding, channel: Channel, data: &[u8]) -> Message {
-    match coding {
-        Coding::Plain => {
+fn message(encoding: MessageEncoding, channel: Channel, data: &[u8]) -> Message {
+    match encoding {
+        MessageEncoding::Plain => {
             let mut message = Vec::with_capacity(data.len() + 1);
             message.push(channel as u8);
             message.extend_from_slice(data);
             Message::Binary(message.into())
         }
-        Coding::Base64 => Message::Text(format!("{}{}", channel as u8, STANDARD.encode(data)).into()),
+        MessageEncoding::Base64 => Message::Text(format!("{}{}", channel as u8, STANDARD.encode(data)).into()),
     }
 }
 
@@ -372,8 +379,8 @@ pub(super) struct Streams {
     decoder: Decoder,
     encoder: Encoder,
     /// By channel.
-    open: [Option<u32>; CHANNELS.len()],
-    last: u32,
+    stream_ids: [Option<u32>; CHANNELS.len()],
+    last_stream_id: u32,
     /// The last stdin frame carried FIN.
     stdin_ended: bool,
     /// Output to flush before the next read: at most one chunk, or the replies to one.
@@ -383,34 +390,42 @@ pub(super) struct Streams {
 impl Streams {
     fn new(io: impl UpgradedIo + 'static) -> Self {
         let (decoder, encoder) = (Decoder::default(), Encoder::default());
-        Self { io: Box::new(io), decoder, encoder, open: [None; _], last: 0, stdin_ended: false, out: BytesMut::new() }
+        Self {
+            io: Box::new(io),
+            decoder,
+            encoder,
+            stream_ids: [None; _],
+            last_stream_id: 0,
+            stdin_ended: false,
+            out: BytesMut::new(),
+        }
     }
 
     /// Accepts streams until all of these are there.
-    async fn opened(&mut self, channels: &[Channel]) -> Result<(), Gone> {
-        while channels.iter().any(|channel| self.open[*channel as usize].is_none()) {
+    async fn accept_streams(&mut self, channels: &[Channel]) -> Result<(), Disconnected> {
+        while channels.iter().any(|channel| self.stream_ids[*channel as usize].is_none()) {
             match self.frame().await? {
                 Frame::Open { stream, headers } => {
-                    self.last = self.last.max(stream);
+                    self.last_stream_id = self.last_stream_id.max(stream);
                     let kind = headers.iter().find(|(name, _)| name == "streamtype").map(|(_, value)| value.as_str());
                     let channel = CHANNELS.iter().find(|(_, name)| Some(*name) == kind).map(|(channel, _)| *channel);
-                    let place = channel.filter(|c| channels.contains(c)).map(|c| &mut self.open[c as usize]);
-                    match place {
-                        Some(place @ None) => {
-                            *place = Some(stream);
+                    let slot = channel.filter(|c| channels.contains(c)).map(|c| &mut self.stream_ids[c as usize]);
+                    match slot {
+                        Some(slot @ None) => {
+                            *slot = Some(stream);
                             self.encoder.reply(&mut self.out, stream);
                         }
                         _ => self.encoder.reset(&mut self.out, stream, ResetCode::ProtocolError),
                     }
                 }
                 Frame::Ping { id } => self.encoder.ping(&mut self.out, id),
-                Frame::Data { .. } | Frame::Reset { .. } | Frame::GoAway => return Err(Gone),
+                Frame::Data { .. } | Frame::Reset { .. } | Frame::GoAway => return Err(Disconnected),
             }
         }
         self.flush().await
     }
 
-    async fn receive(&mut self) -> Result<ClientInput, Gone> {
+    async fn receive(&mut self) -> Result<ClientInput, Disconnected> {
         loop {
             if std::mem::take(&mut self.stdin_ended) {
                 return Ok(ClientInput::StdinEnd);
@@ -418,24 +433,24 @@ impl Streams {
             match self.frame().await? {
                 Frame::Open { stream, .. } => self.encoder.reset(&mut self.out, stream, ResetCode::RefusedStream),
                 Frame::Ping { id } => self.encoder.ping(&mut self.out, id),
-                Frame::GoAway => return Err(Gone),
+                Frame::GoAway => return Err(Disconnected),
                 Frame::Reset { stream } => {
-                    let Some(place) = self.open.iter().position(|open| *open == Some(stream)) else { continue };
-                    self.open[place] = None;
-                    self.stdin_ended = place == Channel::Stdin as usize;
+                    let Some(index) = self.stream_ids.iter().position(|open| *open == Some(stream)) else { continue };
+                    self.stream_ids[index] = None;
+                    self.stdin_ended = index == Channel::Stdin as usize;
                     // Resetting the error stream means that the client is gone.
-                    if place == Channel::Error as usize {
-                        return Err(Gone);
+                    if index == Channel::Error as usize {
+                        return Err(Disconnected);
                     }
                 }
-                Frame::Data { stream, data, fin } if self.is(Channel::Stdin, stream) => {
+                Frame::Data { stream, data, fin } if self.is_channel(Channel::Stdin, stream) => {
                     self.stdin_ended = fin == Fin::Last;
                     if !data.is_empty() {
                         return Ok(ClientInput::Stdin(data));
                     }
                 }
                 Frame::Data { stream, data, .. } => {
-                    if self.is(Channel::Resize, stream)
+                    if self.is_channel(Channel::Resize, stream)
                         && let Some(input) = ClientInput::resize(&data)
                     {
                         return Ok(input);
@@ -445,63 +460,63 @@ impl Streams {
         }
     }
 
-    fn is(&self, channel: Channel, stream: u32) -> bool {
-        self.open[channel as usize] == Some(stream)
+    fn is_channel(&self, channel: Channel, stream: u32) -> bool {
+        self.stream_ids[channel as usize] == Some(stream)
     }
 
-    async fn frame(&mut self) -> Result<Frame, Gone> {
+    async fn frame(&mut self) -> Result<Frame, Disconnected> {
         loop {
             match self.decoder.next() {
                 Ok(Some(frame)) => return Ok(frame),
                 Ok(None) => {}
                 Err(error @ Malformed(_)) => {
                     tracing::debug!(%error, "invalid SPDY frame from client");
-                    return Err(Gone);
+                    return Err(Disconnected);
                 }
             }
             self.flush().await?;
             let received = self.decoder.received();
-            received.reserve(BLOCK);
-            if or_gone(self.io.read_buf(received).await)? == 0 {
-                return Err(Gone);
+            received.reserve(BLOCK_SIZE);
+            if or_disconnected(self.io.read_buf(received).await)? == 0 {
+                return Err(Disconnected);
             }
         }
     }
 
     /// Flushes pending output. Cancel-safe.
-    async fn flush(&mut self) -> Result<(), Gone> {
+    async fn flush(&mut self) -> Result<(), Disconnected> {
         while !self.out.is_empty() {
-            let count = or_gone(self.io.write(&self.out).await)?;
+            let count = or_disconnected(self.io.write(&self.out).await)?;
             if count == 0 {
-                return Err(Gone);
+                return Err(Disconnected);
             }
             self.out.advance(count);
         }
-        or_gone(self.io.flush().await)
+        or_disconnected(self.io.flush().await)
     }
 
     /// Data for a stream that is not open is dropped.
-    async fn send(&mut self, channel: Channel, data: &[u8]) -> Result<(), Gone> {
-        if let Some(stream) = self.open[channel as usize] {
+    async fn send(&mut self, channel: Channel, data: &[u8]) -> Result<(), Disconnected> {
+        if let Some(stream) = self.stream_ids[channel as usize] {
             self.encoder.data(&mut self.out, stream, data, Fin::More);
         }
         self.flush().await
     }
 
     /// Half-closes every stream, then sends GOAWAY.
-    async fn finish(&mut self) -> Result<(), Gone> {
-        for stream in self.open.into_iter().flatten() {
+    async fn finish(&mut self) -> Result<(), Disconnected> {
+        for stream in self.stream_ids.into_iter().flatten() {
             self.encoder.data(&mut self.out, stream, &[], Fin::Last);
         }
-        self.encoder.go_away(&mut self.out, self.last);
+        self.encoder.go_away(&mut self.out, self.last_stream_id);
         self.flush().await
     }
 }
 
-fn or_gone<T>(result: io::Result<T>) -> Result<T, Gone> {
+fn or_disconnected<T>(result: io::Result<T>) -> Result<T, Disconnected> {
     result.map_err(|error| {
         tracing::debug!(%error, "client disconnected");
-        Gone
+        Disconnected
     })
 }
 

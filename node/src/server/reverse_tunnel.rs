@@ -33,19 +33,21 @@ type ConnectionSender = mpsc::Sender<Box<dyn Io>>;
 /// Keeps a control stream to each known server until dropped.
 pub async fn run(servers: ApiServers, listener: ConnectionSender) {
     let mut tasks = JoinSet::new();
-    let (mut known, mut lines) = (Vec::new(), Vec::<(String, AbortHandle)>::new());
+    let (mut known, mut control_streams) = (Vec::new(), Vec::<(String, AbortHandle)>::new());
     loop {
         known = servers.wait_for_change(&known).await;
-        lines.extract_if(.., |(server, _)| !known.contains(server)).for_each(|(_, line)| line.abort());
+        control_streams
+            .extract_if(.., |(server, _)| !known.contains(server))
+            .for_each(|(_, control_stream)| control_stream.abort());
         while tasks.try_join_next().is_some() {}
         for server in &known {
-            if !lines.iter().any(|(other, _)| other == server) {
-                let line = ControlStream {
+            if !control_streams.iter().any(|(other, _)| other == server) {
+                let control_stream = ControlStream {
                     url: format!("{server}{CALLBACKS}"),
                     servers: servers.clone(),
                     listener: listener.clone(),
                 };
-                lines.push((server.clone(), tasks.spawn(line.maintain().boxed())));
+                control_streams.push((server.clone(), tasks.spawn(control_stream.maintain().boxed())));
             }
         }
     }
@@ -62,40 +64,45 @@ impl ControlStream {
     /// Failures are logged at debug level: most nodes never need the tunnel, and a server that does reports the
     /// problem.
     async fn maintain(self) {
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
             // A stream that ends at once backs off like a failure.
-            let began = Instant::now();
-            let ended = self.listen().await;
-            if began.elapsed() > BACKOFF_MAX {
-                pause = BACKOFF_MIN;
+            let started = Instant::now();
+            let result = self.listen().await;
+            if started.elapsed() > BACKOFF_MAX {
+                backoff = BACKOFF_MIN;
             }
-            match ended {
+            match result {
                 Ok(StatusCode::NOT_FOUND) => sleep(UNSUPPORTED_RETRY_DELAY).await,
                 Ok(code) => tracing::debug!(url = self.url, %code, "reverse tunnel control stream ended"),
                 Err(error) => tracing::debug!(url = self.url, error, "reverse tunnel control stream failed"),
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(BACKOFF_MAX);
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
     /// Serves callbacks until the stream ends. Returns the response status.
     async fn listen(&self) -> Result<StatusCode, String> {
-        let mut line = send(self.servers.dedicated().get(&self.url)).await?;
-        if line.status() != StatusCode::OK {
-            return Ok(line.status());
+        let mut response = send(self.servers.dedicated().get(&self.url)).await?;
+        if response.status() != StatusCode::OK {
+            return Ok(response.status());
         }
         let (mut partial, mut opening) = (0, JoinSet::new());
-        while let Some(chunk) = line.chunk().await.map_err(|error| reason(&error))? {
-            for number in numbers(&mut partial, &chunk) {
+        while let Some(chunk) = response.chunk().await.map_err(|error| reason(&error))? {
+            for callback_id in numbers(&mut partial, &chunk) {
                 if opening.len() == MAX_OPENING {
                     opening.join_next().await;
                 }
-                let line = self.clone();
+                let control_stream = self.clone();
                 let call_back = async move {
-                    if let Err(why) = line.call_back(number).await {
-                        tracing::debug!(url = line.url, number, why, "failed to open reverse tunnel connection");
+                    if let Err(cause) = control_stream.call_back(callback_id).await {
+                        tracing::debug!(
+                            url = control_stream.url,
+                            callback_id,
+                            cause,
+                            "failed to open reverse tunnel connection"
+                        );
                     }
                 };
                 opening.spawn(call_back.boxed());
@@ -104,8 +111,8 @@ impl ControlStream {
         Ok(StatusCode::OK)
     }
 
-    async fn call_back(&self, number: u64) -> Result<(), String> {
-        let request = self.servers.dedicated().post(format!("{}/{number}", self.url));
+    async fn call_back(&self, callback_id: u64) -> Result<(), String> {
+        let request = self.servers.dedicated().post(format!("{}/{callback_id}", self.url));
         let response = send(request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "tcp")).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Err(format!("the server returned {}", response.status()));
@@ -122,15 +129,15 @@ async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, Str
 
 /// Parses the newline-terminated numbers in a chunk. `partial` carries an unfinished one. Pure.
 fn numbers(partial: &mut u64, chunk: &[u8]) -> Vec<u64> {
-    let mut whole = Vec::new();
+    let mut complete = Vec::new();
     for byte in chunk {
         match byte {
             b'0'..=b'9' => *partial = partial.saturating_mul(10).saturating_add(u64::from(byte - b'0')),
-            b'\n' => whole.push(mem::take(partial)),
+            b'\n' => complete.push(mem::take(partial)),
             _ => {}
         }
     }
-    whole
+    complete
 }
 
 #[cfg(test)]
@@ -139,7 +146,7 @@ mod tests {
 
     #[test]
     fn parses_numbers_across_chunks() {
-        for (chunks, read) in [
+        for (chunks, expected) in [
             (&["1\n"][..], &[1][..]),
             (&["1\n2\n3"], &[1, 2]),
             (&["1", "2", "\n3", "4\n"], &[12, 34]),
@@ -147,7 +154,7 @@ mod tests {
         ] {
             let mut partial = 0;
             let found: Vec<u64> = chunks.iter().flat_map(|chunk| numbers(&mut partial, chunk.as_bytes())).collect();
-            assert_eq!(found, read, "{chunks:?}");
+            assert_eq!(found, expected, "{chunks:?}");
         }
     }
 }

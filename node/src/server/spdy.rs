@@ -15,8 +15,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use self::headers::Inflater;
 
 /// The largest frame taken. Clients send blocks of some 32 KiB; the format would allow 16 MiB.
-const FRAME_MAX: usize = 1 << 20;
-const HEAD: usize = 8;
+const MAX_FRAME_BYTES: usize = 1 << 20;
+const HEADER_BYTES: usize = 8;
 
 const CONTROL: u8 = 0x80;
 const VERSION: u8 = 3;
@@ -73,16 +73,16 @@ impl Decoder {
     /// Returns the next frame, or `None` if more input is needed. Errors are fatal to the connection.
     pub fn next(&mut self) -> Result<Option<Frame>, Malformed> {
         loop {
-            let Some(head) = self.received.first_chunk::<HEAD>().copied() else { return Ok(None) };
-            let [a, b, c, kind, flags, long @ ..] = head;
-            let length = long.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
-            if length > FRAME_MAX {
+            let Some(head) = self.received.first_chunk::<HEADER_BYTES>().copied() else { return Ok(None) };
+            let [a, b, c, kind, flags, length_bytes @ ..] = head;
+            let length = length_bytes.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+            if length > MAX_FRAME_BYTES {
                 return Err(Malformed("a frame is too long"));
             }
-            if self.received.len() < HEAD + length {
+            if self.received.len() < HEADER_BYTES + length {
                 return Ok(None);
             }
-            self.received.advance(HEAD);
+            self.received.advance(HEADER_BYTES);
             let body = self.received.split_to(length).freeze();
             let fin = if flags & FLAG_FIN == 0 { Fin::More } else { Fin::Last };
             if a & CONTROL == 0 {
@@ -98,23 +98,23 @@ impl Decoder {
     }
 
     fn control(&mut self, kind: u8, mut body: Bytes) -> Result<Option<Frame>, Malformed> {
-        let mut number = || body.try_get_u32().map_err(|_| Malformed("a frame is too short"));
+        let mut read_u32 = || body.try_get_u32().map_err(|_| Malformed("a frame is too short"));
         Ok(match kind {
             SYN_STREAM => {
-                let stream = number()? & !(1 << 31);
+                let stream = read_u32()? & !(1 << 31);
                 // The stream it belongs to, then its priority and slot.
-                number()?;
+                read_u32()?;
                 let headers = body.get(2..).ok_or(Malformed("a frame is too short"))?;
                 Some(Frame::Open { stream, headers: self.inflater.headers(headers)? })
             }
             HEADERS => {
-                number()?;
+                read_u32()?;
                 // The content is unused, but later blocks depend on the compression state.
                 self.inflater.headers(&body)?;
                 None
             }
-            RST_STREAM => Some(Frame::Reset { stream: number()? }),
-            PING => Some(Frame::Ping { id: number()? }),
+            RST_STREAM => Some(Frame::Reset { stream: read_u32()? }),
+            PING => Some(Frame::Ping { id: read_u32()? }),
             GOAWAY => Some(Frame::GoAway),
             _ => None,
         })
@@ -130,7 +130,7 @@ pub(super) struct Encoder {
 impl Encoder {
     /// Accepts a stream.
     pub fn reply(&mut self, out: &mut BytesMut, stream: u32) {
-        let block = if self.replied { headers::NONE_AGAIN } else { headers::NONE_FIRST };
+        let block = if self.replied { headers::NEXT_EMPTY_BLOCK } else { headers::FIRST_EMPTY_BLOCK };
         self.replied = true;
         control(out, SYN_REPLY, 4 + block.len());
         out.put_u32(stream);
@@ -184,14 +184,14 @@ pub(super) const KUBECTL: &[&str] = &[
 
 #[cfg(test)]
 pub(super) fn bytes(hex: &str) -> Vec<u8> {
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex")).collect()
+    (0..hex.len()).step_by(2).map(|index| u8::from_str_radix(&hex[index..index + 2], 16).expect("hex")).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn all(decoder: &mut Decoder) -> Result<Vec<Frame>, Malformed> {
+    fn decode_all(decoder: &mut Decoder) -> Result<Vec<Frame>, Malformed> {
         std::iter::from_fn(|| decoder.next().transpose()).collect()
     }
 
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn decodes_kubectl_frames_in_any_chunking() {
-        let want = [
+        let expected = [
             opened(1, "error"),
             opened(3, "stdin"),
             opened(5, "stdout"),
@@ -221,9 +221,9 @@ mod tests {
             let mut frames = Vec::new();
             for chunk in sent.chunks(size) {
                 decoder.received().extend_from_slice(chunk);
-                frames.extend(all(&mut decoder).expect("frames"));
+                frames.extend(decode_all(&mut decoder).expect("frames"));
             }
-            assert_eq!(frames, want, "in pieces of {size}");
+            assert_eq!(frames, expected, "in chunks of {size}");
         }
     }
 
@@ -234,7 +234,7 @@ mod tests {
         // The block that opens stdin, in a HEADERS frame: what follows refers to it.
         decoder.received().extend(bytes("800300080000001100000001c22e555c92929907000000ffff"));
         decoder.received().extend(bytes(KUBECTL[2]));
-        assert_eq!(all(&mut decoder), Ok(vec![opened(1, "error"), opened(5, "stdout")]));
+        assert_eq!(decode_all(&mut decoder), Ok(vec![opened(1, "error"), opened(5, "stdout")]));
     }
 
     #[test]
@@ -243,12 +243,12 @@ mod tests {
         decoder.received().extend(bytes("800300040000000400000000"));
         decoder.received().extend(bytes("80030009000000080000000100010000"));
         decoder.received().extend(bytes("800300060000000400000005"));
-        assert_eq!(all(&mut decoder), Ok(vec![Frame::Ping { id: 5 }]));
+        assert_eq!(decode_all(&mut decoder), Ok(vec![Frame::Ping { id: 5 }]));
     }
 
     #[test]
     fn rejects_malformed_frames() {
-        for (sent, want) in [
+        for (sent, expected) in [
             ("8002000100000000", "a frame is not of SPDY/3"),
             ("8003010100000000", "a frame is not of SPDY/3"),
             ("0000000300ffffff", "a frame is too long"),
@@ -260,7 +260,7 @@ mod tests {
             decoder.received().extend(bytes(sent));
             // Complete the frame, or the decoder would wait for more.
             decoder.received().extend(vec![0; 1]);
-            assert_eq!(decoder.next(), Err(Malformed(want)), "{sent}");
+            assert_eq!(decoder.next(), Err(Malformed(expected)), "{sent}");
         }
     }
 
@@ -274,7 +274,7 @@ mod tests {
         encoder.reset(&mut out, 9, ResetCode::RefusedStream);
         encoder.ping(&mut out, 7);
         encoder.go_away(&mut out, 5);
-        let want = [
+        let expected = [
             "80030002000000180000000178bbe3c6a7c2000400fbff00000000000000ffff",
             "800300020000001200000003000400fbff00000000000000ffff",
             "00000005000000026f6b",
@@ -283,6 +283,6 @@ mod tests {
             "800300060000000400000007",
             "80030007000000080000000500000000",
         ];
-        assert_eq!(out, bytes(&want.concat()));
+        assert_eq!(out, bytes(&expected.concat()));
     }
 }

@@ -19,7 +19,7 @@ use crate::{
         net_stats::{Counters, Interface},
     },
     util::pod_object::containers,
-    volumes::stats::{Mounted, Stats, VolumeStats},
+    volumes::stats::{MountedClaim, Stats, VolumeStats},
 };
 
 /// Pods queried concurrently.
@@ -33,7 +33,7 @@ pub struct PodStats {
     pod: Arc<Pod>,
     containers: Vec<(String, Usage)>,
     interfaces: Vec<Interface>,
-    volumes: Vec<(Mounted, Stats)>,
+    volumes: Vec<(MountedClaim, Stats)>,
 }
 
 /// The host's capacity and usage.
@@ -46,14 +46,18 @@ pub struct HostStats {
     pub disk: Option<Stats>,
 }
 
-pub async fn used(pods: &Cache<Pod>, runtime: &dyn ContainerRuntime, volumes: &VolumeStats) -> Vec<PodStats> {
+pub async fn collect_pod_stats(
+    pods: &Cache<Pod>,
+    runtime: &dyn ContainerRuntime,
+    volumes: &VolumeStats,
+) -> Vec<PodStats> {
     let pods = pods.list();
     // Boxed one by one: the compiler cannot see that a stream of borrowing futures may move between threads.
     let mut queries: Vec<BoxFuture<'_, _>> = Vec::with_capacity(pods.len());
     for pod in pods {
         queries.push(Box::pin(async move {
             let usage = runtime.usage(object::uid(&*pod)).await;
-            PodStats { containers: usage.containers, interfaces: usage.interfaces, volumes: volumes.of(&pod), pod }
+            PodStats { containers: usage.containers, interfaces: usage.interfaces, volumes: volumes.for_pod(&pod), pod }
         }));
     }
     stream::iter(queries).buffered(CONCURRENCY).collect().await
@@ -65,8 +69,8 @@ impl PodStats {
     }
 
     fn image(&self, container: &str) -> &str {
-        let mut all = self.pod.spec.iter().flat_map(containers);
-        all.find(|it| it.name == container).and_then(|it| it.image.as_deref()).unwrap_or_default()
+        let mut specs = self.pod.spec.iter().flat_map(containers);
+        specs.find(|it| it.name == container).and_then(|it| it.image.as_deref()).unwrap_or_default()
     }
 
     /// Sums the usage of its containers.
@@ -123,41 +127,44 @@ const VOLUMES: &[Family<Stats>] = &[
 ];
 
 fn write<T>(page: &mut MetricsPage, prefix: &str, families: &[Family<T>], subjects: &[(Labels<'_>, &T)]) {
-    for (name, measure, help, number) in families {
+    for (name, metric_type, help, value) in families {
         let name = format!("{prefix}_{name}");
-        page.family(&name, *measure, help);
-        subjects.iter().for_each(|(labels, subject)| page.sample(&name, labels, number(subject)));
+        page.family(&name, *metric_type, help);
+        subjects.iter().for_each(|(labels, subject)| page.sample(&name, labels, value(subject)));
     }
 }
 
 /// Each container, with its own labels before those of its pod.
-fn each<'a>(used: &'a [PodStats], own: fn(&'a PodStats, &'a str) -> Labels<'a>) -> Vec<(Labels<'a>, &'a Usage)> {
-    let of_pod = |pod: &'a PodStats| {
-        pod.containers.iter().map(move |(name, usage)| ([own(pod, name), pod.labels()].concat(), usage))
+fn container_samples<'a>(
+    pod_stats: &'a [PodStats],
+    container_labels: fn(&'a PodStats, &'a str) -> Labels<'a>,
+) -> Vec<(Labels<'a>, &'a Usage)> {
+    let samples_of_pod = |pod: &'a PodStats| {
+        pod.containers.iter().map(move |(name, usage)| ([container_labels(pod, name), pod.labels()].concat(), usage))
     };
-    used.iter().flat_map(of_pod).collect()
+    pod_stats.iter().flat_map(samples_of_pod).collect()
 }
 
 /// Renders `/metrics/resource`.
-pub fn resource(machine: &HostStats, used: &[PodStats]) -> MetricsPage {
+pub fn resource(host: &HostStats, pod_stats: &[PodStats]) -> MetricsPage {
     let mut page = MetricsPage::default();
-    write(&mut page, "node", RESOURCES, &[(Vec::new(), &machine.usage)]);
-    let running = used.iter().filter(|pod| !pod.containers.is_empty());
+    write(&mut page, "node", RESOURCES, &[(Vec::new(), &host.usage)]);
+    let running = pod_stats.iter().filter(|pod| !pod.containers.is_empty());
     let sums: Vec<(&PodStats, Usage)> = running.map(|pod| (pod, pod.sum())).collect();
     write(&mut page, "pod", RESOURCES, &sums.iter().map(|(pod, sum)| (pod.labels(), sum)).collect::<Vec<_>>());
-    write(&mut page, "container", RESOURCES, &each(used, |_, name| vec![("container", name)]));
+    write(&mut page, "container", RESOURCES, &container_samples(pod_stats, |_, name| vec![("container", name)]));
     page
 }
 
 /// Renders `/metrics/cadvisor`.
-pub fn cadvisor(machine: &HostStats, used: &[PodStats]) -> MetricsPage {
+pub fn cadvisor(host: &HostStats, pod_stats: &[PodStats]) -> MetricsPage {
     let mut page = MetricsPage::default();
-    write(&mut page, "machine", MACHINE, &[(Vec::new(), machine)]);
-    let containers = each(used, |pod, name| vec![("container", name), ("image", pod.image(name))]);
+    write(&mut page, "machine", MACHINE, &[(Vec::new(), host)]);
+    let containers = container_samples(pod_stats, |pod, name| vec![("container", name), ("image", pod.image(name))]);
     write(&mut page, "container", RESOURCES, &containers);
     write(&mut page, "container", DETAILS, &containers);
     let (mut received, mut sent) = (Vec::new(), Vec::new());
-    for (pod, interface) in used.iter().flat_map(|pod| pod.interfaces.iter().map(move |it| (pod, it))) {
+    for (pod, interface) in pod_stats.iter().flat_map(|pod| pod.interfaces.iter().map(move |it| (pod, it))) {
         let labels = [vec![("interface", &*interface.name)], pod.labels()].concat();
         received.push((labels.clone(), &interface.received));
         sent.push((labels, &interface.sent));
@@ -169,11 +176,12 @@ pub fn cadvisor(machine: &HostStats, used: &[PodStats]) -> MetricsPage {
 
 /// Writes the metrics by which dashboards discover nodes.
 pub fn node(page: &mut MetricsPage, name: &str, pods: &[Arc<Pod>]) {
-    let runs = |pod: &&Arc<Pod>| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+    let is_running =
+        |pod: &&Arc<Pod>| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
     page.family("kubelet_node_name", Gauge, "The node's name.");
     page.sample("kubelet_node_name", &[("node", name)], 1.0);
     page.family("kubelet_running_pods", Gauge, "Number of running pods.");
-    page.sample("kubelet_running_pods", &[], pods.iter().filter(runs).count() as f64);
+    page.sample("kubelet_running_pods", &[], pods.iter().filter(is_running).count() as f64);
 }
 
 /// Writes the PVC usage metrics.
@@ -196,13 +204,13 @@ pub struct Readings(Vec<Reading>);
 
 impl Readings {
     /// Stores a reading if the last is [`RATE_WINDOW`] old, and returns the oldest.
-    fn add(&mut self, at: Timestamp, machine: &HostStats, used: &[PodStats]) -> &Reading {
+    fn add(&mut self, at: Timestamp, host: &HostStats, pod_stats: &[PodStats]) -> &Reading {
         if self.0.last().is_none_or(|last| at.duration_since(last.at).unsigned_abs() >= RATE_WINDOW) {
-            let mut cpu = BTreeMap::from([(Default::default(), machine.usage.cpu)]);
-            for pod in used {
+            let mut cpu = BTreeMap::from([(Default::default(), host.usage.cpu)]);
+            for pod in pod_stats {
                 let containers = pod.containers.iter().map(|(name, usage)| (name.clone(), usage.cpu));
-                let all = containers.chain([(String::new(), pod.sum().cpu)]);
-                cpu.extend(all.map(|(name, time)| ((object::uid(&*pod.pod).to_owned(), name), time)));
+                let cpu_times = containers.chain([(String::new(), pod.sum().cpu)]);
+                cpu.extend(cpu_times.map(|(name, time)| ((object::uid(&*pod.pod).to_owned(), name), time)));
             }
             self.0.drain(..self.0.len().saturating_sub(1));
             self.0.push(Reading { at, cpu });
@@ -221,8 +229,8 @@ impl Reading {
 }
 
 /// Renders the Summary API. Readings are taken only on request, so the first has no `usageNanoCores`.
-pub fn summary(node: &str, machine: &HostStats, used: &[PodStats], readings: &mut Readings, at: Timestamp) -> Value {
-    let (before, now) = (readings.add(at, machine, used), &*at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
+pub fn summary(node: &str, host: &HostStats, pod_stats: &[PodStats], readings: &mut Readings, at: Timestamp) -> Value {
+    let (before, now) = (readings.add(at, host, pod_stats), &*at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
     let stats = |uid: &str, container: &str, usage: &Usage| {
         let mut stats = json!({"cpu": {"time": now, "usageCoreNanoSeconds": usage.cpu.as_nanos() as u64},
             "memory": {"time": now, "workingSetBytes": usage.memory, "usageBytes": usage.charged, "rssBytes": usage.rss}});
@@ -240,34 +248,35 @@ pub fn summary(node: &str, machine: &HostStats, used: &[PodStats], readings: &mu
         json!({"name": name, "rxBytes": received.bytes, "rxErrors": received.errors,
             "txBytes": sent.bytes, "txErrors": sent.errors})
     };
-    let volume = |(mounted, stats): &(Mounted, Stats)| {
+    let volume = |(mounted, stats): &(MountedClaim, Stats)| {
         let claim = json!({"name": mounted.claim.name, "namespace": mounted.claim.namespace});
-        with(with(file_system(stats), "name", &*mounted.name), "pvcRef", claim)
+        with_field(with_field(file_system(stats), "name", &*mounted.name), "pvcRef", claim)
     };
-    let pod = |used: &PodStats| {
-        let (pod, uid) = (&*used.pod, object::uid(&*used.pod));
-        let mut all = stats(uid, "", &used.sum());
-        all["podRef"] = json!({"name": object::name(pod), "namespace": object::namespace(pod), "uid": uid});
-        let container = |(name, usage): &(String, Usage)| with(stats(uid, name, usage), "name", &**name);
-        all["containers"] = used.containers.iter().map(container).collect();
-        if let Some(usual) = used.interfaces.iter().find(|it| it.name == "eth0").or(used.interfaces.first()) {
-            let each: Value = used.interfaces.iter().map(interface).collect();
-            all["network"] = with(with(interface(usual), "time", now), "interfaces", each);
+    let pod = |pod_stats: &PodStats| {
+        let (pod, uid) = (&*pod_stats.pod, object::uid(&*pod_stats.pod));
+        let mut entry = stats(uid, "", &pod_stats.sum());
+        entry["podRef"] = json!({"name": object::name(pod), "namespace": object::namespace(pod), "uid": uid});
+        let container = |(name, usage): &(String, Usage)| with_field(stats(uid, name, usage), "name", &**name);
+        entry["containers"] = pod_stats.containers.iter().map(container).collect();
+        if let Some(primary) = pod_stats.interfaces.iter().find(|it| it.name == "eth0").or(pod_stats.interfaces.first())
+        {
+            let interfaces: Value = pod_stats.interfaces.iter().map(interface).collect();
+            entry["network"] = with_field(with_field(interface(primary), "time", now), "interfaces", interfaces);
         }
-        if !used.volumes.is_empty() {
-            all["volume"] = used.volumes.iter().map(volume).collect();
+        if !pod_stats.volumes.is_empty() {
+            entry["volume"] = pod_stats.volumes.iter().map(volume).collect();
         }
-        all
+        entry
     };
-    let mut of_node = with(stats("", "", &machine.usage), "nodeName", node);
-    of_node["memory"]["availableBytes"] = machine.memory.saturating_sub(machine.usage.memory).into();
-    if let Some(disk) = &machine.disk {
-        of_node["fs"] = file_system(disk);
+    let mut node_entry = with_field(stats("", "", &host.usage), "nodeName", node);
+    node_entry["memory"]["availableBytes"] = host.memory.saturating_sub(host.usage.memory).into();
+    if let Some(disk) = &host.disk {
+        node_entry["fs"] = file_system(disk);
     }
-    json!({"node": of_node, "pods": used.iter().map(pod).collect::<Value>()})
+    json!({"node": node_entry, "pods": pod_stats.iter().map(pod).collect::<Value>()})
 }
 
-fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
+fn with_field(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
     object[name] = value.into();
     object
 }
@@ -281,23 +290,24 @@ mod tests {
             "spec": {"containers": [{"name": "a", "image": "i"}, {"name": "b", "image": "j"}]}});
         let usage = |n| Usage { cpu: Duration::from_secs(n), memory: n * 10, throttled_periods: n, ..Usage::default() };
         let counters = |bytes| Counters { bytes, packets: 1, errors: 0, dropped: 0 };
-        let used = PodStats {
+        let pod_stats = PodStats {
             pod: Arc::new(serde_json::from_value(pod).expect("a pod")),
             containers: vec![("a".to_owned(), usage(1)), ("b".to_owned(), usage(2))],
             interfaces: vec![Interface { name: "eth0".to_owned(), received: counters(7), sent: counters(8) }],
             volumes: Vec::new(),
         };
-        (HostStats { cores: 2, memory: 100, usage: usage(9), disk: None }, [used])
+        (HostStats { cores: 2, memory: 100, usage: usage(9), disk: None }, [pod_stats])
     }
 
     #[test]
     fn metrics_match_kubelet_names_and_labels() {
-        let (machine, used) = example();
+        let (host, pod_stats) = example();
         let mut page = MetricsPage::default();
         let stats = Stats { capacity: 5, used: 3, available: 2, inodes: 9, inodes_free: 5 };
         volumes(&mut page, &[(Key::new("n", "c"), stats)].into());
-        node(&mut page, "x", &[Arc::clone(&used[0].pod)]);
-        let text = [resource(&machine, &used), cadvisor(&machine, &used), page].map(MetricsPage::into_text).concat();
+        node(&mut page, "x", &[Arc::clone(&pod_stats[0].pod)]);
+        let text =
+            [resource(&host, &pod_stats), cadvisor(&host, &pod_stats), page].map(MetricsPage::into_text).concat();
         for expected in [
             "node_cpu_usage_seconds_total 9",
             r#"pod_memory_working_set_bytes{namespace="n",pod="p"} 30"#,
@@ -315,8 +325,8 @@ mod tests {
 
     #[test]
     fn a_summary_adds_containers_up() {
-        let (machine, used) = example();
-        let summary = summary("x", &machine, &used, &mut Readings::default(), Timestamp::UNIX_EPOCH);
+        let (host, pod_stats) = example();
+        let summary = summary("x", &host, &pod_stats, &mut Readings::default(), Timestamp::UNIX_EPOCH);
         let (node, pod) = (&summary["node"], &summary["pods"][0]);
         assert_eq!((&node["nodeName"], &node["memory"]["availableBytes"]), (&json!("x"), &json!(10)));
         assert_eq!(pod["cpu"], json!({"time": "1970-01-01T00:00:00Z", "usageCoreNanoSeconds": 3_000_000_000_u64}));
@@ -325,13 +335,13 @@ mod tests {
 
     #[test]
     fn a_summary_has_the_mean_cpu_usage_since_an_earlier_one() {
-        let (mut readings, (machine, mut used)) = (Readings::default(), example());
+        let (mut readings, (host, mut pod_stats)) = (Readings::default(), example());
         // (the time, the container's CPU time, both in seconds; thousandths of a core)
         for (at, cpu, expected) in
             [(0, 1, None), (2, 2, Some(500)), (10, 3, Some(200)), (16, 5, Some(250)), (20, 7, Some(400)), (21, 0, None)]
         {
-            used[0].containers[0].1.cpu = Duration::from_secs(cpu);
-            let summary = summary("x", &machine, &used, &mut readings, Timestamp::constant(at, 0));
+            pod_stats[0].containers[0].1.cpu = Duration::from_secs(cpu);
+            let summary = summary("x", &host, &pod_stats, &mut readings, Timestamp::constant(at, 0));
             let reported = summary["pods"][0]["containers"][0]["cpu"]["usageNanoCores"].as_u64();
             assert_eq!(reported, expected.map(|thousandths| thousandths * 1_000_000), "at {at} s");
         }

@@ -20,8 +20,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
 
 use super::exec;
-use super::executor::{Payload, SpawnError};
-use super::log::{Lines, LogFile, Stream};
+use super::executor::{InitExecutor, SpawnError};
+use super::log::{LineBuffer, LogFile, Stream};
 use crate::{
     host::{cgroup::Cgroups, pty},
     protocol::{Create, Exit, FrameReader, RunState, write_exit},
@@ -34,12 +34,12 @@ const MAX_DRAIN: usize = 1 << 20;
 /// With more than this unread by an attached client, the container waits for it, as a program waits for its terminal.
 const MAX_BACKLOG: usize = 64 * 1024;
 /// Output buffered for the first attach to a container with stdin.
-const MAX_EARLY: usize = 1 << 20;
+const MAX_EARLY_OUTPUT_BYTES: usize = 1 << 20;
 /// Clients such as `kubectl debug` attach within this after the start. Once a container prints later than that, its
 /// first client gets only new output, unless the container has `stdinOnce`.
 const EARLY_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 /// A client that reads nothing for this long is disconnected, so the container does not block.
-const MAX_STUCK: Duration = Duration::from_secs(10);
+const STUCK_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A command that has not started within this time is blocked in a file system, and counts as started.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit code after SIGTERM.
@@ -53,7 +53,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Output {
     pub fd: OwnedFd,
     stream: Stream,
-    lines: Lines,
+    lines: LineBuffer,
 }
 
 /// A client's view of the streams.
@@ -63,7 +63,7 @@ pub struct Attached {
     pub stdin: Option<OwnedFd>,
     outputs: Vec<(Stream, OwnedFd, Vec<u8>)>,
     /// Since when its backlog has been over the limit.
-    stuck: Option<Instant>,
+    stuck_since: Option<Instant>,
 }
 
 pub struct Container {
@@ -73,7 +73,7 @@ pub struct Container {
     pub outputs: Vec<Output>,
     pub attached: Vec<Attached>,
     /// Output buffered for the first client, by stream.
-    early: Option<[Vec<u8>; 2]>,
+    early_output: Option<[Vec<u8>; 2]>,
     /// The container's standard input, or its terminal.
     input: Option<OwnedFd>,
     /// Client input not yet written to the container.
@@ -111,7 +111,7 @@ impl Container {
         let (report, writer) = pipe().map_err(|e| SpawnError::new("make a pipe", e))?;
         set_nonblocking(&report).map_err(|e| SpawnError::new("make a pipe", e))?;
         let builder = ContainerBuilder::new(spec.container.clone(), SyscallType::default())
-            .with_executor(Payload { close, report: writer.as_raw_fd() })
+            .with_executor(InitExecutor { close, report: writer.as_raw_fd() })
             .with_root_path(paths.oci())
             .map_err(|e| SpawnError::other(describe(&e)))?;
         let mut container = Container {
@@ -119,7 +119,7 @@ impl Container {
             state: RunState::Created,
             outputs: Vec::new(),
             attached: Vec::new(),
-            early: spec.stdin.then(Default::default),
+            early_output: spec.stdin.then(Default::default),
             input: None,
             pending_input: Vec::new(),
             log: Some(log),
@@ -130,8 +130,8 @@ impl Container {
             Ok(pid) => container.pid = pid,
             Err(e) => {
                 drop(writer);
-                container.forget_empty_log();
-                return Err(container.reported().unwrap_or(SpawnError::other(e)));
+                container.remove_empty_log();
+                return Err(container.read_start_failure().unwrap_or(SpawnError::other(e)));
             }
         }
         if let Some(pid) = container.pid {
@@ -159,7 +159,7 @@ impl Container {
     }
 
     /// Removes the empty log of a container that never ran, so that a log request gets the reason instead.
-    fn forget_empty_log(&mut self) {
+    fn remove_empty_log(&mut self) {
         self.log = None;
         if fs::symlink_metadata(&self.spec.log_path).is_ok_and(|meta| meta.is_file() && meta.len() == 0) {
             let _ = fs::remove_file(&self.spec.log_path);
@@ -167,7 +167,7 @@ impl Container {
     }
 
     /// Reads a start failure reported by the init process.
-    fn reported(&self) -> Option<SpawnError> {
+    fn read_start_failure(&self) -> Option<SpawnError> {
         let mut buffer = [0u8; READ_BYTES];
         let length = nix::unistd::read(self.report.as_ref()?, &mut buffer).ok()?;
         SpawnError::parse(&String::from_utf8_lossy(&buffer[..length]))
@@ -188,18 +188,18 @@ impl Container {
         }
         for (fd, stream) in [(stdout, Stream::Stdout), (stderr, Stream::Stderr)] {
             set_nonblocking(&fd)?;
-            self.outputs.push(Output { fd, stream, lines: Lines::default() });
+            self.outputs.push(Output { fd, stream, lines: LineBuffer::default() });
         }
         Ok(builder)
     }
 
     fn use_terminal(&mut self, master: OwnedFd) -> Result<(), String> {
-        let use_it = || -> io::Result<(OwnedFd, OwnedFd)> {
+        let split_terminal = || -> io::Result<(OwnedFd, OwnedFd)> {
             set_nonblocking(&master)?;
             Ok((master.try_clone()?, master))
         };
-        let (output, input) = use_it().map_err(|e| format!("use the terminal: {e}"))?;
-        self.outputs.push(Output { fd: output, stream: Stream::Stdout, lines: Lines::default() });
+        let (output, input) = split_terminal().map_err(|e| format!("use the terminal: {e}"))?;
+        self.outputs.push(Output { fd: output, stream: Stream::Stdout, lines: LineBuffer::default() });
         self.input = Some(input);
         Ok(())
     }
@@ -212,7 +212,7 @@ impl Container {
         let mut oci = OciContainer::load(paths.oci().join(&self.spec.container)).map_err(failed)?;
         oci.start().map_err(failed)?;
         if let Some(error) = self.await_start() {
-            self.forget_empty_log();
+            self.remove_empty_log();
             return Err(error);
         }
         self.state = RunState::Running { started_at: now };
@@ -224,7 +224,7 @@ impl Container {
         let timeout = PollTimeout::try_from(START_TIMEOUT).unwrap_or(PollTimeout::ZERO);
         let fd = self.report.as_ref()?.as_fd();
         while poll(&mut [PollFd::new(fd, PollFlags::POLLIN)], timeout) == Err(Errno::EINTR) {}
-        let error = self.reported();
+        let error = self.read_start_failure();
         self.report = None;
         error
     }
@@ -255,12 +255,14 @@ impl Container {
         for client in &mut self.attached {
             client.push(stream, &chunk[..n]);
         }
-        if let Some(early) = &mut self.early {
-            early[stream as usize].extend_from_slice(&chunk[..n]);
+        if let Some(early_output) = &mut self.early_output {
+            early_output[stream as usize].extend_from_slice(&chunk[..n]);
             let is_late = matches!(&self.state, RunState::Running { started_at } if now.duration_since(*started_at) > EARLY_WINDOW);
-            if early.iter().map(Vec::len).sum::<usize>() > MAX_EARLY || is_late && !self.spec.stdin_once {
+            if early_output.iter().map(Vec::len).sum::<usize>() > MAX_EARLY_OUTPUT_BYTES
+                || is_late && !self.spec.stdin_once
+            {
                 // A truncated replay would mislead; the log has everything.
-                self.early = None;
+                self.early_output = None;
             }
         }
         n > 0
@@ -285,10 +287,11 @@ impl Container {
         for fd in stdin.iter().chain(outputs.iter().map(|(_, fd)| fd)) {
             set_nonblocking(fd)?;
         }
-        let mut early = self.early.take().unwrap_or_default();
-        let missed = |(stream, fd): (Stream, OwnedFd)| (stream, fd, std::mem::take(&mut early[stream as usize]));
-        let outputs = outputs.into_iter().map(missed).collect();
-        self.attached.push(Attached { connection, stdin, outputs, stuck: None });
+        let mut early_output = self.early_output.take().unwrap_or_default();
+        let with_backlog =
+            |(stream, fd): (Stream, OwnedFd)| (stream, fd, std::mem::take(&mut early_output[stream as usize]));
+        let outputs = outputs.into_iter().map(with_backlog).collect();
+        self.attached.push(Attached { connection, stdin, outputs, stuck_since: None });
         Ok(())
     }
 
@@ -341,7 +344,7 @@ impl Container {
 
     /// Whether an attached client's backlog requires backpressure.
     pub fn is_backpressured(&self) -> bool {
-        self.attached.iter().any(Attached::behind)
+        self.attached.iter().any(Attached::is_behind)
     }
 
     /// Handles the init process's exit: kills the rest, drains output and records the exit.
@@ -385,7 +388,7 @@ impl Container {
         self.pending_input = Vec::new();
         self.outputs = Vec::new();
         self.attached = Vec::new();
-        self.early = None;
+        self.early_output = None;
         self.log = None;
     }
 }
@@ -393,15 +396,15 @@ impl Container {
 impl Container {
     /// Briefly waits for attached clients to receive all output.
     fn flush_final_output(&mut self) {
-        let end = Instant::now() + FLUSH_TIMEOUT;
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
         loop {
             self.flush_attached();
             let mut blocked: Vec<PollFd> = self.attached.iter().flat_map(Attached::blocked).map(writable).collect();
-            let left = end.saturating_duration_since(Instant::now());
-            if blocked.is_empty() || left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if blocked.is_empty() || remaining.is_zero() {
                 return;
             }
-            let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO);
+            let timeout = PollTimeout::try_from(remaining).unwrap_or(PollTimeout::ZERO);
             if poll(&mut blocked, timeout).is_err_and(|e| e != Errno::EINTR) {
                 return;
             }
@@ -425,7 +428,7 @@ impl Attached {
         }
     }
 
-    fn behind(&self) -> bool {
+    fn is_behind(&self) -> bool {
         self.outputs.iter().any(|(_, _, backlog)| backlog.len() > MAX_BACKLOG)
     }
 
@@ -445,8 +448,9 @@ impl Attached {
                 Err(e) => matches!(e, Errno::EAGAIN | Errno::EINTR),
             }
         });
-        self.stuck = if progress || !self.behind() { None } else { self.stuck.or_else(|| Some(Instant::now())) };
-        if self.stuck.is_some_and(|since| since.elapsed() > MAX_STUCK) {
+        self.stuck_since =
+            if progress || !self.is_behind() { None } else { self.stuck_since.or_else(|| Some(Instant::now())) };
+        if self.stuck_since.is_some_and(|since| since.elapsed() > STUCK_CLIENT_TIMEOUT) {
             return false;
         }
         self.stdin.is_some() || !self.outputs.is_empty()
@@ -485,9 +489,9 @@ impl Console {
         let receive = || -> io::Result<OwnedFd> {
             self.listener.set_nonblocking(true)?;
             let (socket, _) = self.listener.accept()?;
-            let mut inbox = FrameReader::default();
-            inbox.fill(socket.as_fd())?;
-            inbox.fds.pop().ok_or_else(|| io::Error::other("no file descriptor was received"))
+            let mut frames = FrameReader::default();
+            frames.fill(socket.as_fd())?;
+            frames.fds.pop().ok_or_else(|| io::Error::other("no file descriptor was received"))
         };
         let master = receive().map_err(|e| format!("receive the terminal: {e}"));
         let _ = fs::remove_file(&self.path);
@@ -498,12 +502,12 @@ impl Console {
 /// The shim's own descriptors beyond the three streams.
 fn open_descriptors() -> io::Result<Vec<RawFd>> {
     let entries = fs::read_dir("/proc/self/fd")?.flatten();
-    let mut all: Vec<RawFd> =
+    let mut fds: Vec<RawFd> =
         entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter(|fd| *fd > 2).collect();
     // The listing's own is closed by now.
     // SAFETY: F_GETFD of any number is harmless.
-    all.retain(|fd| unsafe { nix::libc::fcntl(*fd, nix::libc::F_GETFD) } >= 0);
-    Ok(all)
+    fds.retain(|fd| unsafe { nix::libc::fcntl(*fd, nix::libc::F_GETFD) } >= 0);
+    Ok(fds)
 }
 
 /// Returns the container's UID and GID.

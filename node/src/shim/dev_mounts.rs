@@ -26,28 +26,28 @@ pub fn move_staged(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let mut staged: Vec<(OwnedFd, PathBuf, PathBuf)> = Vec::new();
     while let Some(from) = paths.next() {
         let to = paths.next().ok_or_else(missing)?;
-        staged.push((root.open_at(below(&from), OFlag::O_PATH)?, from, to));
+        staged.push((root.open_at(relative_to_root(&from), OFlag::O_PATH)?, from, to));
     }
     for (mounted, from, to) in staged {
-        let target = open_target(&root, below(&to), &mounted)?;
+        let target = open_target(&root, relative_to_root(&to), &mounted)?;
         let path = |fd: &OwnedFd| format!("/proc/self/fd/{}", fd.as_raw_fd());
         mount(Some(path(&mounted).as_str()), path(&target).as_str(), None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
         // Remove the staging directory once it is empty.
-        for left in from.ancestors().filter_map(|left| left.strip_prefix("/dev").ok()) {
-            let remove = |kind| unlinkat(&dev, left, kind);
+        for leftover in from.ancestors().filter_map(|leftover| leftover.strip_prefix("/dev").ok()) {
+            let remove = |kind| unlinkat(&dev, leftover, kind);
             let _ = remove(UnlinkatFlags::NoRemoveDir).or_else(|_| remove(UnlinkatFlags::RemoveDir));
         }
     }
     Ok(())
 }
 
-fn below(path: &Path) -> &Path {
+fn relative_to_root(path: &Path) -> &Path {
     path.strip_prefix("/").unwrap_or(path)
 }
 
 /// Opens a mount target, creating it with the same type as the source if needed.
-fn open_target(root: &Root, path: &Path, of: &OwnedFd) -> io::Result<OwnedFd> {
-    let is_dir = SFlag::from_bits_truncate(fstat(of)?.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR;
+fn open_target(root: &Root, path: &Path, source: &OwnedFd) -> io::Result<OwnedFd> {
+    let is_dir = SFlag::from_bits_truncate(fstat(source)?.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR;
     if is_dir {
         return Ok(root.make_dirs(path)?);
     }

@@ -14,9 +14,9 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use super::executor::errno_text;
 
 /// Bytes from the end that are reported per failure.
-const TAIL: u64 = 2048;
+const MAX_TAIL_BYTES: u64 = 2048;
 /// The file is truncated beyond this size.
-const MAX_FILE: u64 = 256 * 1024;
+const MAX_FILE_BYTES: u64 = 256 * 1024;
 
 const LAST_ERRNO: i32 = 133;
 
@@ -44,7 +44,7 @@ impl Tail {
     /// Call before an operation; hand the mark to `since` after it.
     pub fn mark(&self) -> u64 {
         let length = self.file.metadata().map_or(0, |m| m.len());
-        if length < MAX_FILE {
+        if length < MAX_FILE_BYTES {
             return length;
         }
         let _ = self.file.set_len(0);
@@ -53,10 +53,10 @@ impl Tail {
 
     pub fn since(&mut self, mark: u64) -> String {
         let length = self.file.metadata().map_or(0, |m| m.len());
-        let from = mark.max(length.saturating_sub(TAIL));
+        let from = mark.max(length.saturating_sub(MAX_TAIL_BYTES));
         let mut bytes = Vec::new();
         if self.file.seek(SeekFrom::Start(from)).is_ok() {
-            let _ = (&mut self.file).take(TAIL).read_to_end(&mut bytes);
+            let _ = (&mut self.file).take(MAX_TAIL_BYTES).read_to_end(&mut bytes);
         }
         let text = String::from_utf8_lossy(&bytes);
         text.trim().replace('\n', "; ")
@@ -82,12 +82,12 @@ pub fn plain_cause(causes: &str) -> Option<String> {
         head.push(word);
     }
     let mut text = head.join(" ").trim_end_matches([':', ' ', '(']).to_owned();
-    let behind = first.rsplit_once("}: ").map(|(_, behind)| behind).filter(|_| in_struct);
+    let suffix = first.rsplit_once("}: ").map(|(_, suffix)| suffix).filter(|_| in_struct);
     // A single word after the struct only names another layer, whose error follows later.
-    let behind = behind.filter(|text| text.contains(' ')).map(str::to_owned);
+    let suffix = suffix.filter(|text| text.contains(' ')).map(str::to_owned);
     // Likewise for pathrs, which only names the step that failed.
-    let behind = kernel_error(causes).filter(|_| causes.contains("Pathrs(")).or(behind);
-    let error = behind.or_else(|| kernel_error(first)).or_else(|| kernel_error(causes));
+    let suffix = kernel_error(causes).filter(|_| causes.contains("Pathrs(")).or(suffix);
+    let error = suffix.or_else(|| kernel_error(first)).or_else(|| kernel_error(causes));
     if let Some(path) = first.split('"').nth(1).filter(|path| path.starts_with('/') && !text.contains(*path)) {
         text = format!("{text} {path}").trim_start().to_owned();
     }
@@ -95,7 +95,7 @@ pub fn plain_cause(causes: &str) -> Option<String> {
     if let Some(error) = error.filter(|error| !lowered.contains(&error.to_lowercase())) {
         text = if text.is_empty() { error } else { format!("{text}: {error}") };
     }
-    Some(without_number(&text)).filter(|text| !text.is_empty())
+    Some(strip_os_error_code(&text)).filter(|text| !text.is_empty())
 }
 
 /// Returns whether a word is a `name=value` field, as the tracing subscriber appends to a message.
@@ -105,7 +105,7 @@ fn is_field(word: &str) -> bool {
 }
 
 /// Strips the standard library's ` (os error 2)` suffix.
-fn without_number(text: &str) -> String {
+fn strip_os_error_code(text: &str) -> String {
     let number = text.find(" (os error ").and_then(|at| Some((at, at + text[at..].find(')')? + 1)));
     number.map_or_else(|| text.to_owned(), |(from, to)| format!("{}{}", &text[..from], &text[to..]))
 }
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn extracts_readable_causes() {
-        for (log, want) in [
+        for (log, expected) in [
             (
                 "failed to chdir err=ENOTDIR; failed to initialize container process: x",
                 "failed to chdir: not a directory",
@@ -196,7 +196,7 @@ mod tests {
             ),
             ("err=IO(Os { code: 28, kind: StorageFull, message: \"No space left\" })", "no space left on device"),
         ] {
-            assert_eq!(plain_cause(log).as_deref(), Some(want));
+            assert_eq!(plain_cause(log).as_deref(), Some(expected));
         }
         assert_eq!(plain_cause(""), None);
     }

@@ -103,7 +103,7 @@ pub fn exec(container: &RunningContainer, process: &str, streams: Option<[OwnedF
     let request = read_json::<ProcessFile>(&file);
     let _ = fs::remove_file(&file);
     let request = request?;
-    let capabilities = mask(&request);
+    let capabilities = capability_mask(&request);
     let process = request.process;
     let config: Config = read_json(&container.bundle.join("config.json"))?;
     let (uid, gid) = (process.user().uid(), process.user().gid());
@@ -161,7 +161,7 @@ fn namespaces(init: Pid) -> io::Result<Vec<(OwnedFd, CloneFlags)>> {
     Ok(out)
 }
 
-fn mask(request: &ProcessFile) -> u64 {
+fn capability_mask(request: &ProcessFile) -> u64 {
     let bounding = request.process.capabilities().as_ref().and_then(|c| c.bounding().as_ref());
     let names = || bounding.into_iter().flatten().map(|c| format!("CAP_{c}")).collect();
     let names: Vec<String> = request.capabilities.clone().unwrap_or_else(names);
@@ -212,13 +212,13 @@ impl SharedPid {
     }
 
     /// From here on, children of this process do not have the page.
-    fn keep_from_children(&self) -> nix::Result<()> {
+    fn exclude_from_children(&self) -> nix::Result<()> {
         // SAFETY: the page is this value's own.
         Errno::result(unsafe { libc::madvise(self.0.cast(), PAGE, libc::MADV_DONTFORK) }).map(drop)
     }
 
     fn set(&self, pid: libc::pid_t) {
-        // SAFETY: the page is mapped, aligned and as long as this value lives; the parent reads it after this process's end.
+        // SAFETY: the page is aligned and mapped while this value lives; the parent reads it after this process exits.
         unsafe { self.0.write_volatile(pid) }
     }
 
@@ -238,19 +238,19 @@ impl Drop for SharedPid {
 
 /// Forks the intermediate child and waits for the result.
 fn start(plan: &Plan) -> Result<Pid, SpawnError> {
-    let (reader, writer) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(SpawnError::of("make a pipe"))?;
-    let shared_pid = SharedPid::new().map_err(SpawnError::of("map a shared page"))?;
+    let (reader, writer) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(SpawnError::from_errno("make a pipe"))?;
+    let shared_pid = SharedPid::new().map_err(SpawnError::from_errno("map a shared page"))?;
     // SAFETY: the shim has one thread, so the child may go on running any code.
-    let first = match unsafe { fork() }.map_err(SpawnError::of("fork"))? {
-        ForkResult::Child => first_child(plan, &shared_pid, &writer),
+    let intermediate = match unsafe { fork() }.map_err(SpawnError::from_errno("fork"))? {
+        ForkResult::Child => intermediate_child(plan, &shared_pid, &writer),
         ForkResult::Parent { child } => child,
     };
     drop(writer);
     let report = read_report(reader.as_fd());
     if report.is_none() {
-        let _ = kill(first, Signal::SIGKILL);
+        let _ = kill(intermediate, Signal::SIGKILL);
     }
-    let _ = waitpid(first, None);
+    let _ = waitpid(intermediate, None);
     // The container can influence the report, but not the PID.
     let failure = report.as_deref().and_then(SpawnError::parse);
     match (failure, shared_pid.get()) {
@@ -275,9 +275,9 @@ fn read_report(reader: BorrowedFd) -> Option<String> {
     let mut output = Vec::new();
     let mut chunk = [0u8; 1024];
     while output.len() < MAX_REPORT {
-        let left =
+        let remaining =
             PollTimeout::try_from(deadline.saturating_duration_since(Instant::now())).unwrap_or(PollTimeout::ZERO);
-        match poll(&mut [PollFd::new(reader, PollFlags::POLLIN)], left) {
+        match poll(&mut [PollFd::new(reader, PollFlags::POLLIN)], remaining) {
             Ok(0) => return None,
             Err(Errno::EINTR) => continue,
             Err(_) => break,
@@ -293,7 +293,7 @@ fn read_report(reader: BorrowedFd) -> Option<String> {
     Some(String::from_utf8_lossy(&output).into_owned())
 }
 
-fn end(report: RawFd, output: &str) -> ! {
+fn report_and_exit(report: RawFd, output: &str) -> ! {
     // SAFETY: the pipe's end stays open for as long as this process lives; it ends here, and nothing is flushed twice.
     unsafe {
         libc::write(report, output.as_ptr().cast(), output.len());
@@ -301,15 +301,15 @@ fn end(report: RawFd, output: &str) -> ! {
     }
 }
 
-fn first_child(plan: &Plan, shared_pid: &SharedPid, writer: &OwnedFd) -> ! {
+fn intermediate_child(plan: &Plan, shared_pid: &SharedPid, writer: &OwnedFd) -> ! {
     let mut report = writer.as_raw_fd();
     let Err(error) = enter_and_spawn(plan, shared_pid, &mut report);
-    end(report, &error.to_line())
+    report_and_exit(report, &error.to_line())
 }
 
 /// Enters the container, drops privileges, and forks the final process.
 fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> Result<Infallible, SpawnError> {
-    let failed = SpawnError::of;
+    let failed = SpawnError::from_errno;
     // SAFETY: takes numbers only.
     unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
     // Without CAP_SYS_RESOURCE a score cannot be lowered: then it stays.
@@ -342,23 +342,23 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
     let program = executor::find(args.first().map_or("", String::as_str), executor::path_variable(&plan.process))?;
     let program = CString::new(program.as_os_str().as_encoded_bytes())
         .map_err(|_| SpawnError::other("a path contains NUL".to_owned()))?;
-    shared_pid.keep_from_children().map_err(failed("protect the shared page"))?;
+    shared_pid.exclude_from_children().map_err(failed("protect the shared page"))?;
     // SAFETY: as fork, but the child is the shim's; this process has one thread.
     match Errno::result(unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_PARENT | libc::SIGCHLD, 0, 0, 0, 0) }) {
         Ok(0) => {
-            // Its own session, and not the first child's: with that one's end the terminal would be hung up.
+            // Start the session here, not in the intermediate child, whose exit would hang up the terminal.
             setsid().map_err(failed("begin a session"))?;
             if plan.terminal {
                 // SAFETY: TIOCSCTTY takes a number.
-                let taken = Errno::result(unsafe { libc::ioctl(0, libc::TIOCSCTTY as _, 0) });
-                taken.map_err(failed("use the terminal"))?;
+                let result = Errno::result(unsafe { libc::ioctl(0, libc::TIOCSCTTY as _, 0) });
+                result.map_err(failed("use the terminal"))?;
             }
             let error = nix::unistd::execve(&program, &plan.argv, &plan.env).err().unwrap_or(Errno::UnknownErrno);
-            Err(executor::not_run(&args[0], error))
+            Err(executor::exec_error(&args[0], error))
         }
         Ok(pid) => {
             shared_pid.set(pid as libc::pid_t);
-            end(*report, "")
+            report_and_exit(*report, "")
         }
         Err(e) => Err(SpawnError::new("fork", e)),
     }
@@ -366,7 +366,7 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
 
 /// Working directory, ids, filter and capabilities, in the order in which each still allows the next.
 fn become_user(plan: &Plan) -> Result<(), SpawnError> {
-    let failed = SpawnError::of;
+    let failed = SpawnError::from_errno;
     let (process, user) = (&plan.process, plan.process.user());
     let cwd = process.cwd();
     let denied = match chdir(cwd) {
@@ -376,7 +376,7 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
         Err(e) => return Err(SpawnError::new(&format!("chdir to cwd (\"{}\")", cwd.display()), e)),
     };
     for number in (0..=63).filter(|n| plan.capabilities & (1 << n) == 0) {
-        // SAFETY: takes numbers; one the kernel does not know is answered with EINVAL.
+        // SAFETY: takes numbers only; the kernel returns EINVAL for an unknown capability.
         unsafe { libc::prctl(libc::PR_CAPBSET_DROP, number, 0, 0, 0) };
     }
     // SAFETY: takes numbers only.
@@ -443,7 +443,8 @@ mod tests {
     fn prefers_final_capabilities_field() {
         let mut file = json!({"user": {"uid": 0, "gid": 0}, "args": ["ls"], "cwd": "/",
             "capabilities": {"bounding": ["CAP_CHOWN", "CAP_SYS_ADMIN"]}});
-        let masked = |file: &serde_json::Value| mask(&serde_json::from_str(&file.to_string()).expect("a process"));
+        let masked =
+            |file: &serde_json::Value| capability_mask(&serde_json::from_str(&file.to_string()).expect("a process"));
         assert_eq!(masked(&file), 1 | 1 << 21);
         file["minik8s-capabilities"] = json!(["CAP_CHOWN"]);
         assert_eq!(masked(&file), 1);

@@ -43,7 +43,7 @@ impl SpawnError {
         SpawnError::other(format!("{operation}: {text}"))
     }
 
-    pub fn of(operation: &str) -> impl Fn(Errno) -> SpawnError {
+    pub fn from_errno(operation: &str) -> impl Fn(Errno) -> SpawnError {
         move |error| SpawnError::new(operation, error)
     }
 
@@ -68,24 +68,24 @@ impl fmt::Display for SpawnError {
 /// Formats an errno in lower case, as Go programs do.
 pub fn errno_text(error: Errno) -> String {
     let text = error.desc();
-    let mut letters = text.chars();
-    let a_word = letters.clone().nth(1).is_some_and(char::is_lowercase);
-    match letters.next() {
-        Some(first) if a_word => first.to_lowercase().chain(letters).collect(),
+    let mut chars = text.chars();
+    let is_capitalized_word = chars.clone().nth(1).is_some_and(char::is_lowercase);
+    match chars.next() {
+        Some(first) if is_capitalized_word => first.to_lowercase().chain(chars).collect(),
         _ => text.to_owned(),
     }
 }
 
 /// Runs the command of a container's first process.
 #[derive(Clone, Default)]
-pub struct Payload {
-    /// The shim's own descriptors, sockets among them, which the container must not find in its first process.
+pub struct InitExecutor {
+    /// The shim's own descriptors, including sockets, which must not leak into the container's init process.
     pub close: Vec<RawFd>,
     /// The pipe for reporting a start failure; closed on exec.
     pub report: RawFd,
 }
 
-impl Payload {
+impl InitExecutor {
     fn send_report(&self, failure: &SpawnError) {
         let line = failure.to_line();
         // SAFETY: writes from a buffer that outlives the call; a descriptor that is closed is answered with EBADF.
@@ -97,8 +97,8 @@ impl Payload {
     fn close_all(&self) {
         let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
         let open: Vec<RawFd> = open.filter_map(|e| e.file_name().to_str()?.parse().ok()).collect();
-        let stays = |fd: RawFd| fd <= libc::STDERR_FILENO || fd == self.report || is_socket(fd);
-        for fd in open.into_iter().filter(|fd| !stays(*fd)).chain(self.close.iter().copied()) {
+        let keep_open = |fd: RawFd| fd <= libc::STDERR_FILENO || fd == self.report || is_socket(fd);
+        for fd in open.into_iter().filter(|fd| !keep_open(*fd)).chain(self.close.iter().copied()) {
             // SAFETY: nothing uses these descriptors in this process, whose end is `execve` or `_exit`.
             unsafe { libc::close(fd) };
         }
@@ -110,16 +110,16 @@ impl Payload {
             .iter()
             .map(|a| CString::new(a.as_bytes()).map_err(|_| SpawnError::other("an argument contains NUL".to_owned())))
             .collect::<Result<_, _>>()?;
-        let (program, name) = first_program(spec)?;
+        let (program, name) = init_program(spec)?;
         let program = CString::new(program.as_os_str().as_encoded_bytes())
             .map_err(|_| SpawnError::other("the command contains NUL".to_owned()))?;
-        reset_signals().map_err(SpawnError::of("reset signals"))?;
+        reset_signals().map_err(SpawnError::from_errno("reset signals"))?;
         // The environment is the process's own by now: libcontainer has replaced it.
-        Err(not_run(name, nix::unistd::execv(&program, &argv).err().unwrap_or(Errno::UnknownErrno)))
+        Err(exec_error(name, nix::unistd::execv(&program, &argv).err().unwrap_or(Errno::UnknownErrno)))
     }
 }
 
-impl Executor for Payload {
+impl Executor for InitExecutor {
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
         self.run(spec).inspect_err(|failure| self.send_report(failure)).map_err(|e| ExecutorError::Other(e.message))
     }
@@ -127,7 +127,7 @@ impl Executor for Payload {
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let check = || {
             check_proc(spec)?;
-            first_program(spec).map(drop)
+            init_program(spec).map(drop)
         };
         check().inspect_err(|r| self.send_report(r)).map_err(|e| ExecutorValidationError::ArgValidationError(e.message))
     }
@@ -148,14 +148,16 @@ impl Executor for Payload {
 /// Checks that /proc is the kernel's. A symlink in the image may have redirected a mount there.
 fn check_proc(spec: &Spec) -> Result<(), SpawnError> {
     const MOUNTS: &str = "/proc/self/mountinfo";
-    // Only a privileged container may ask for that.
-    if requested_mounts(spec).any(|at| at == Path::new("/proc")) {
+    // Only a privileged container may mount over /proc.
+    if requested_mounts(spec).any(|mount_point| mount_point == Path::new("/proc")) {
         return Ok(());
     }
-    let real = statfs(MOUNTS).is_ok_and(|fs| fs.filesystem_type() == PROC_SUPER_MAGIC);
-    let mounts = if real { std::fs::read_to_string(MOUNTS).ok() } else { None };
+    let is_procfs = statfs(MOUNTS).is_ok_and(|fs| fs.filesystem_type() == PROC_SUPER_MAGIC);
+    let mounts = if is_procfs { std::fs::read_to_string(MOUNTS).ok() } else { None };
     let stray = mounts.map_or_else(|| Some("/proc".to_owned()), |mounts| stray_mount(&mounts, spec));
-    stray.map_or(Ok(()), |at| Err(SpawnError::other(format!("a mount covers {at}, which belongs to the kernel"))))
+    stray.map_or(Ok(()), |mount_point| {
+        Err(SpawnError::other(format!("a mount covers {mount_point}, which belongs to the kernel")))
+    })
 }
 
 /// Returns the requested mount destinations, except procfs itself.
@@ -170,9 +172,9 @@ fn stray_mount(mountinfo: &str, spec: &Spec) -> Option<String> {
     let expected: Vec<&Path> = masks.chain(requested_mounts(spec)).collect();
     mountinfo.lines().find_map(|line| {
         let (mount, kind) = line.split_once(" - ")?;
-        let at = mount.split(' ').nth(4)?;
-        let valid = kind.starts_with("proc ") || expected.contains(&Path::new(at));
-        (Path::new(at).starts_with("/proc") && !valid).then(|| at.to_owned())
+        let mount_point = mount.split(' ').nth(4)?;
+        let valid = kind.starts_with("proc ") || expected.contains(&Path::new(mount_point));
+        (Path::new(mount_point).starts_with("/proc") && !valid).then(|| mount_point.to_owned())
     })
 }
 
@@ -180,8 +182,8 @@ fn is_socket(fd: RawFd) -> bool {
     // SAFETY: an all-zero stat is valid, and the kernel fills it or says that the descriptor is not open.
     let mut meta: libc::stat = unsafe { std::mem::zeroed() };
     // SAFETY: as above.
-    let known = unsafe { libc::fstat(fd, &mut meta) } == 0;
-    known && meta.st_mode & libc::S_IFMT == libc::S_IFSOCK
+    let is_open = unsafe { libc::fstat(fd, &mut meta) } == 0;
+    is_open && meta.st_mode & libc::S_IFMT == libc::S_IFSOCK
 }
 
 fn arguments(spec: &Spec) -> Result<&Vec<String>, SpawnError> {
@@ -190,9 +192,9 @@ fn arguments(spec: &Spec) -> Result<&Vec<String>, SpawnError> {
 }
 
 /// Returns the program of a container's first process, and its name for error messages.
-fn first_program(spec: &Spec) -> Result<(PathBuf, &str), SpawnError> {
+fn init_program(spec: &Spec) -> Result<(PathBuf, &str), SpawnError> {
     let program = &arguments(spec)?[0];
-    let name = spec.annotations().as_ref().and_then(|all| all.get(PROGRAM_NAME)).unwrap_or(program);
+    let name = spec.annotations().as_ref().and_then(|annotations| annotations.get(PROGRAM_NAME)).unwrap_or(program);
     Ok((find_as(program, name, spec.process().as_ref().map_or("", path_variable))?, name.as_str()))
 }
 
@@ -201,7 +203,7 @@ pub fn path_variable(process: &Process) -> &str {
 }
 
 /// Builds the error for a failed `execve`.
-pub fn not_run(program: &str, error: Errno) -> SpawnError {
+pub fn exec_error(program: &str, error: Errno) -> SpawnError {
     SpawnError { code: Some(CANNOT_RUN), message: format!("exec {program}: {}", errno_text(error)) }
 }
 
@@ -212,31 +214,32 @@ pub fn find(program: &str, path: &str) -> Result<PathBuf, SpawnError> {
 
 /// Like [`find`], but errors call the program `name`.
 fn find_as(program: &str, name: &str, path: &str) -> Result<PathBuf, SpawnError> {
-    let refuse = |code: i32, what: &str| SpawnError { code: Some(code), message: format!("exec: \"{name}\": {what}") };
+    let lookup_error =
+        |code: i32, reason: &str| SpawnError { code: Some(code), message: format!("exec: \"{name}\": {reason}") };
     if program.contains('/') {
-        return match executable(Path::new(program)) {
+        return match check_executable(Path::new(program)) {
             Ok(()) => Ok(PathBuf::from(program)),
-            Err(Errno::ENOENT) => Err(refuse(NOT_FOUND, &format!("stat {name}: no such file or directory"))),
-            Err(Errno::EISDIR) => Err(refuse(CANNOT_RUN, "is a directory")),
-            Err(_) => Err(refuse(CANNOT_RUN, "permission denied")),
+            Err(Errno::ENOENT) => Err(lookup_error(NOT_FOUND, &format!("stat {name}: no such file or directory"))),
+            Err(Errno::EISDIR) => Err(lookup_error(CANNOT_RUN, "is a directory")),
+            Err(_) => Err(lookup_error(CANNOT_RUN, "permission denied")),
         };
     }
     let mut denied = false;
     for dir in path.split(':') {
         let candidate = Path::new(if dir.is_empty() { "." } else { dir }).join(program);
-        match executable(&candidate) {
+        match check_executable(&candidate) {
             Ok(()) => return Ok(candidate),
             Err(Errno::EACCES) => denied = true,
             Err(_) => {}
         }
     }
     Err(match denied {
-        true => refuse(CANNOT_RUN, "permission denied"),
-        false => refuse(NOT_FOUND, "executable file not found in $PATH"),
+        true => lookup_error(CANNOT_RUN, "permission denied"),
+        false => lookup_error(NOT_FOUND, "executable file not found in $PATH"),
     })
 }
 
-fn executable(path: &Path) -> Result<(), Errno> {
+fn check_executable(path: &Path) -> Result<(), Errno> {
     use std::os::unix::fs::PermissionsExt;
     let meta = std::fs::metadata(path).map_err(|e| Errno::from_raw(e.raw_os_error().unwrap_or(0)))?;
     if meta.is_dir() {
@@ -288,18 +291,25 @@ mod tests {
             "mounts": [{"destination": "/proc", "type": "proc"}, {"destination": "/proc/uptime", "type": "bind"}],
             "linux": {"maskedPaths": ["/proc/kcore"]},
         }))
-        .expect("a specification");
-        let line = |at: &str, kind: &str| format!("31 23 0:28 / {at} rw,relatime master:1 - {kind} {kind} rw\n");
-        let own = [("/", "overlay"), ("/proc", "proc"), ("/proc/sys", "proc"), ("/proc/kcore", "tmpfs")];
-        let own: String = own.iter().map(|(at, kind)| line(at, kind)).collect();
-        for (at, kind, stray) in [
+        .expect("valid OCI spec");
+        let line = |mount_point: &str, kind: &str| {
+            format!("31 23 0:28 / {mount_point} rw,relatime master:1 - {kind} {kind} rw\n")
+        };
+        let expected_mounts = [("/", "overlay"), ("/proc", "proc"), ("/proc/sys", "proc"), ("/proc/kcore", "tmpfs")];
+        let expected_mounts: String =
+            expected_mounts.iter().map(|(mount_point, kind)| line(mount_point, kind)).collect();
+        for (mount_point, kind, stray) in [
             ("/data", "ext4", None),
             ("/proc/uptime", "fuse.lxcfs", None),
             ("/proc", "ext4", Some("/proc")),
             ("/proc/sys", "ext4", Some("/proc/sys")),
             ("/proc/1/fd", "tmpfs", Some("/proc/1/fd")),
         ] {
-            assert_eq!(stray_mount(&(own.clone() + &line(at, kind)), &spec).as_deref(), stray, "{at} {kind}");
+            assert_eq!(
+                stray_mount(&(expected_mounts.clone() + &line(mount_point, kind)), &spec).as_deref(),
+                stray,
+                "{mount_point} {kind}"
+            );
         }
     }
 
@@ -308,7 +318,7 @@ mod tests {
         for (errno, want) in [(Errno::ENOENT, "no such file or directory"), (Errno::ENOEXEC, "exec format error")] {
             assert_eq!(errno_text(errno), want);
         }
-        assert_eq!(not_run("/x", Errno::EACCES).message, "exec /x: permission denied");
+        assert_eq!(exec_error("/x", Errno::EACCES).message, "exec /x: permission denied");
         assert_eq!(
             SpawnError::new("open a terminal", Errno::EIO),
             SpawnError::other("open a terminal: I/O error".to_owned())

@@ -15,7 +15,7 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 
 /// Longer lines are cut into parts, as the kubelet's readers expect.
 const MAX_LINE: usize = 16 * 1024;
-/// One file's size, and how many there are with the one being written.
+/// The size limit of one log file, and the number of files, including the current one.
 const MAX_SIZE: u64 = 10 << 20;
 pub(crate) const MAX_FILES: u32 = 5;
 
@@ -36,40 +36,40 @@ impl Stream {
 
 /// One stream's unfinished line.
 #[derive(Default)]
-pub struct Lines {
+pub struct LineBuffer {
     partial: Vec<u8>,
 }
 
-impl Lines {
+impl LineBuffer {
     /// Formats the complete lines in `data`, and buffers a trailing partial line.
     pub fn push(&mut self, stream: Stream, data: &[u8], now: Timestamp, out: &mut Vec<u8>) {
         let mut rest = data;
         while let Some(end) = rest.iter().position(|b| *b == b'\n') {
-            self.take(stream, &rest[..end], now, out);
-            self.entry(stream, 'F', now, out);
+            self.buffer(stream, &rest[..end], now, out);
+            self.write_entry(stream, 'F', now, out);
             rest = &rest[end + 1..];
         }
-        self.take(stream, rest, now, out);
+        self.buffer(stream, rest, now, out);
     }
 
     /// Flushes the buffered output as a partial line at the end of the stream.
     pub fn finish(&mut self, stream: Stream, now: Timestamp, out: &mut Vec<u8>) {
         if !self.partial.is_empty() {
-            self.entry(stream, 'P', now, out);
+            self.write_entry(stream, 'P', now, out);
         }
     }
 
-    fn take(&mut self, stream: Stream, mut text: &[u8], now: Timestamp, out: &mut Vec<u8>) {
+    fn buffer(&mut self, stream: Stream, mut text: &[u8], now: Timestamp, out: &mut Vec<u8>) {
         while self.partial.len() + text.len() > MAX_LINE {
             let (head, tail) = text.split_at(MAX_LINE - self.partial.len());
             self.partial.extend_from_slice(head);
-            self.entry(stream, 'P', now, out);
+            self.write_entry(stream, 'P', now, out);
             text = tail;
         }
         self.partial.extend_from_slice(text);
     }
 
-    fn entry(&mut self, stream: Stream, tag: char, now: Timestamp, out: &mut Vec<u8>) {
+    fn write_entry(&mut self, stream: Stream, tag: char, now: Timestamp, out: &mut Vec<u8>) {
         let _ = write!(out, "{now:.9} {} {tag} ", stream.name());
         out.extend_from_slice(&self.partial);
         out.push(b'\n');
@@ -103,9 +103,9 @@ impl LogFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let dir = directory(&self.path)?;
+        let dir = open_parent_dir(&self.path)?;
         for n in (0..MAX_FILES - 1).rev() {
-            match renameat(&dir, &numbered(&self.path, n), &dir, &numbered(&self.path, n + 1)) {
+            match renameat(&dir, &rotated_name(&self.path, n), &dir, &rotated_name(&self.path, n + 1)) {
                 Ok(()) | Err(Errno::ENOENT) => {}
                 Err(e) => return Err(e.into()),
             }
@@ -118,10 +118,10 @@ impl LogFile {
 
 /// Removes a log with all its files.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    let dir = directory(path)?;
+    let dir = open_parent_dir(path)?;
     // Remove the current file last, since the others are found through it.
     for n in (0..MAX_FILES).rev() {
-        match unlinkat(&dir, &numbered(path, n), UnlinkatFlags::NoRemoveDir) {
+        match unlinkat(&dir, &rotated_name(path, n), UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}
             Err(e) => return Err(e.into()),
         }
@@ -130,7 +130,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// The name of a log's file: the newest is number 0.
-fn numbered(path: &Path, n: u32) -> PathBuf {
+fn rotated_name(path: &Path, n: u32) -> PathBuf {
     let name = Path::new(path.file_name().unwrap_or_default());
     if n == 0 { name.to_owned() } else { with_number(name, n) }
 }
@@ -143,37 +143,37 @@ pub(crate) fn with_number(path: &Path, n: u32) -> PathBuf {
 }
 
 /// Components of a log's path that belong to the pod: its directory, its container's, and the file.
-const OWN_COMPONENTS: usize = 3;
+const POD_PATH_COMPONENTS: usize = 3;
 
 /// Opens the log root, and returns it with the log's relative path, which a pod may have tampered with.
 fn log_root(path: &Path) -> io::Result<(OwnedFd, &Path)> {
-    let home = path.ancestors().nth(OWN_COMPONENTS).unwrap_or(Path::new("/"));
-    let beneath = path.strip_prefix(home).unwrap_or(path);
-    Ok((nix::fcntl::open(home, DIRECTORY, Mode::empty())?, beneath))
+    let root = path.ancestors().nth(POD_PATH_COMPONENTS).unwrap_or(Path::new("/"));
+    let relative_path = path.strip_prefix(root).unwrap_or(path);
+    Ok((nix::fcntl::open(root, DIRECTORY_FLAGS, Mode::empty())?, relative_path))
 }
 
-/// The directory that a log lies in.
-fn directory(path: &Path) -> io::Result<OwnedFd> {
-    let (home, beneath) = log_root(path)?;
-    Ok(below(&home, beneath.parent().unwrap_or(Path::new(".")), DIRECTORY)?)
+/// Opens the directory that contains a log.
+fn open_parent_dir(path: &Path) -> io::Result<OwnedFd> {
+    let (root, relative_path) = log_root(path)?;
+    Ok(open_no_symlinks(&root, relative_path.parent().unwrap_or(Path::new(".")), DIRECTORY_FLAGS)?)
 }
 
-const DIRECTORY: OFlag = OFlag::O_PATH.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
+const DIRECTORY_FLAGS: OFlag = OFlag::O_PATH.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
 
-/// Opens a path beneath `home` without following symlinks.
-fn below(home: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
+/// Opens a path beneath `root` without following symlinks.
+fn open_no_symlinks(root: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     let mode = if flags.contains(OFlag::O_CREAT) { Mode::from_bits_truncate(0o640) } else { Mode::empty() };
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
-    openat2(home, path, OpenHow::new().flags(flags).mode(mode).resolve(resolve))
+    openat2(root, path, OpenHow::new().flags(flags).mode(mode).resolve(resolve))
 }
 
 /// Creates a log's directory without following symlinks.
 pub(crate) fn make_directory(path: &Path) -> io::Result<()> {
-    path.ancestors().nth(OWN_COMPONENTS).map_or(Ok(()), fs::create_dir_all)?;
-    let (mut dir, beneath) = log_root(path)?;
-    for name in beneath.parent().into_iter().flatten() {
+    path.ancestors().nth(POD_PATH_COMPONENTS).map_or(Ok(()), fs::create_dir_all)?;
+    let (mut dir, relative_path) = log_root(path)?;
+    for name in relative_path.parent().into_iter().flatten() {
         match mkdirat(&dir, name, Mode::from_bits_truncate(0o755)) {
-            Ok(()) | Err(Errno::EEXIST) => dir = below(&dir, Path::new(name), DIRECTORY)?,
+            Ok(()) | Err(Errno::EEXIST) => dir = open_no_symlinks(&dir, Path::new(name), DIRECTORY_FLAGS)?,
             Err(e) => return Err(e.into()),
         }
     }
@@ -187,10 +187,10 @@ fn open(path: &Path) -> io::Result<fs::File> {
 /// Opens a container's log safely. A pod that can write to the node's logs may substitute a symlink, FIFO or device, so
 /// only a regular file is opened and no symlink is followed.
 pub(crate) fn open_beneath(path: &Path, flags: OFlag) -> io::Result<fs::File> {
-    let (home, beneath) = log_root(path)?;
+    let (root, relative_path) = log_root(path)?;
     // Non-blocking, or a FIFO without a peer would hang this thread.
     let flags = flags | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
-    let file = fs::File::from(below(&home, beneath, flags)?);
+    let file = fs::File::from(open_no_symlinks(&root, relative_path, flags)?);
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a regular file")) }
 }
 
@@ -203,19 +203,22 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_kept_until_they_end() {
-        let (mut lines, mut out) = (Lines::default(), Vec::new());
+    fn buffers_partial_lines() {
+        let (mut lines, mut out) = (LineBuffer::default(), Vec::new());
         lines.push(Stream::Stdout, b"one\ntw", now(), &mut out);
         lines.push(Stream::Stdout, b"o\n\nlast", now(), &mut out);
         lines.finish(Stream::Stdout, now(), &mut out);
         lines.finish(Stream::Stdout, now(), &mut out);
-        let t = "2026-01-01T00:00:00.000000000Z stdout";
-        assert_eq!(String::from_utf8(out).unwrap(), format!("{t} F one\n{t} F two\n{t} F \n{t} P last\n"));
+        let prefix = "2026-01-01T00:00:00.000000000Z stdout";
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            format!("{prefix} F one\n{prefix} F two\n{prefix} F \n{prefix} P last\n")
+        );
     }
 
     #[test]
     fn a_long_line_is_cut_into_parts() {
-        let (mut lines, mut out) = (Lines::default(), Vec::new());
+        let (mut lines, mut out) = (LineBuffer::default(), Vec::new());
         let mut text = vec![b'x'; 2 * MAX_LINE + 5];
         text.push(b'\n');
         lines.push(Stream::Stderr, &text, now(), &mut out);
@@ -227,8 +230,8 @@ mod tests {
 
     #[test]
     fn never_writes_through_symlinks_or_fifos() {
-        let home = tempfile::tempdir().unwrap();
-        let (outside, pod) = (home.path().join("outside"), home.path().join("logs/pod"));
+        let root = tempfile::tempdir().unwrap();
+        let (outside, pod) = (root.path().join("outside"), root.path().join("logs/pod"));
         fs::create_dir_all(pod.join("link")).unwrap();
         fs::create_dir(&outside).unwrap();
         std::os::unix::fs::symlink(outside.join("0.log"), pod.join("link/0.log")).unwrap();
@@ -238,8 +241,8 @@ mod tests {
         for name in ["link", "dir", "pipe"] {
             assert!(LogFile::open(&pod.join(name).join("0.log")).is_err(), "{name}");
         }
-        std::os::unix::fs::symlink(&outside, home.path().join("logs/gone")).unwrap();
-        assert!(make_directory(&home.path().join("logs/gone/c/0.log")).is_err());
+        std::os::unix::fs::symlink(&outside, root.path().join("logs/gone")).unwrap();
+        assert!(make_directory(&root.path().join("logs/gone/c/0.log")).is_err());
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
 
         // The directory is replaced by a symlink between rotations.
@@ -254,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn files_rotate_and_the_oldest_goes() {
+    fn rotation_deletes_oldest_file() {
         let dir = std::env::temp_dir().join(format!("minik8s-log-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let path = dir.join("0.log");

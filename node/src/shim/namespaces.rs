@@ -11,7 +11,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use nix::unistd::{ForkResult, Pid, fork, pivot_root};
 
-use crate::protocol::{NAMESPACES, SHM, SandboxSpec, own_namespaces};
+use crate::protocol::{NAMESPACES, SHM, SandboxSpec, private_namespaces};
 
 /// Default sysctls for a pod network namespace, as in other runtimes: any user may bind low ports and ping.
 const DEFAULT_SYSCTLS: [(&str, &str); 2] =
@@ -20,23 +20,23 @@ const DEFAULT_SYSCTLS: [(&str, &str); 2] =
 /// Makes and pins everything the pod's containers share. `Some` is the process that holds a shared pid namespace.
 pub fn set_up(dir: &Path, spec: &SandboxSpec) -> io::Result<Option<Pid>> {
     fs::create_dir_all(dir.join(NAMESPACES))?;
-    let own = own_namespaces(spec);
-    let original: Vec<fs::File> =
-        own.iter().map(|(name, _)| fs::File::open(proc_ns(name))).collect::<io::Result<_>>()?;
-    unshare(own.iter().fold(CloneFlags::empty(), |all, (_, flag)| all | *flag))?;
-    let result = inside(dir, spec, &own);
+    let namespaces = private_namespaces(spec);
+    let host_namespaces: Vec<fs::File> =
+        namespaces.iter().map(|(name, _)| fs::File::open(proc_ns(name))).collect::<io::Result<_>>()?;
+    unshare(namespaces.iter().fold(CloneFlags::empty(), |flags, (_, flag)| flags | *flag))?;
+    let result = configure_and_pin(dir, spec, &namespaces);
     // Always return to the shim's original namespaces.
-    for (file, (_, flag)) in original.iter().zip(&own) {
+    for (file, (_, flag)) in host_namespaces.iter().zip(&namespaces) {
         setns(file, *flag)?;
     }
     result?;
     if !spec.host_ipc {
         make_shm(&dir.join(SHM))?;
     }
-    if spec.share_process_namespace && !spec.host_pid { pid_holder(dir).map(Some) } else { Ok(None) }
+    if spec.share_process_namespace && !spec.host_pid { spawn_pid_holder(dir).map(Some) } else { Ok(None) }
 }
 
-fn inside(dir: &Path, spec: &SandboxSpec, own: &[(&'static str, CloneFlags)]) -> io::Result<()> {
+fn configure_and_pin(dir: &Path, spec: &SandboxSpec, namespaces: &[(&'static str, CloneFlags)]) -> io::Result<()> {
     if !spec.host_network {
         loopback_up()?;
         fs::write("/proc/sys/kernel/hostname", &spec.hostname)?;
@@ -47,7 +47,7 @@ fn inside(dir: &Path, spec: &SandboxSpec, own: &[(&'static str, CloneFlags)]) ->
         let path = Path::new("/proc/sys").join(sysctl_path(name)?);
         fs::write(&path, value).map_err(|e| io::Error::new(e.kind(), format!("sysctl {name}={value}: {e}")))?;
     }
-    for (name, _) in own {
+    for (name, _) in namespaces {
         let pin = dir.join(NAMESPACES).join(name);
         fs::File::create(&pin)?;
         mount(Some(proc_ns(name).as_str()), &pin, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
@@ -59,7 +59,7 @@ fn proc_ns(name: &str) -> String {
     format!("/proc/self/ns/{name}")
 }
 
-/// `net.ipv4.ip_forward` or `net/ipv4/conf/eth0.1/x`; never a way out of /proc/sys.
+/// Converts a sysctl name (`net.ipv4.ip_forward` or `net/ipv4/conf/eth0.1/x`) to a path that cannot escape /proc/sys.
 fn sysctl_path(name: &str) -> io::Result<String> {
     let path = if name.contains('/') { name.to_owned() } else { name.replace('.', "/") };
     let valid = |part: &str| !part.is_empty() && part != "." && part != "..";
@@ -92,8 +92,8 @@ fn make_shm(path: &Path) -> io::Result<()> {
 }
 
 /// Forks the first process of a shared pid namespace: it adopts and reaps orphans, and does nothing else.
-fn pid_holder(dir: &Path) -> io::Result<Pid> {
-    let original = fs::File::open(proc_ns("pid"))?;
+fn spawn_pid_holder(dir: &Path) -> io::Result<Pid> {
+    let host_pid_namespace = fs::File::open(proc_ns("pid"))?;
     let jail = dir.join("jail");
     fs::create_dir_all(&jail)?;
     unshare(CloneFlags::CLONE_NEWPID)?;
@@ -101,13 +101,13 @@ fn pid_holder(dir: &Path) -> io::Result<Pid> {
     let (reader, writer) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
     // SAFETY: the shim has one thread, so the child may go on running any code.
     let child = match unsafe { fork() }? {
-        ForkResult::Child => hold(&jail, writer),
+        ForkResult::Child => run_pid_holder(&jail, writer),
         ForkResult::Parent { child } => child,
     };
-    setns(&original, CloneFlags::CLONE_NEWPID)?;
+    setns(&host_pid_namespace, CloneFlags::CLONE_NEWPID)?;
     drop(writer);
-    let mut word = [0u8; 1];
-    if nix::unistd::read(&reader, &mut word)? == 0 {
+    let mut ready_byte = [0u8; 1];
+    if nix::unistd::read(&reader, &mut ready_byte)? == 0 {
         return Err(io::Error::other("the holder of the shared pid namespace failed to confine itself"));
     }
     let pin = dir.join(NAMESPACES).join("pid");
@@ -118,8 +118,8 @@ fn pid_holder(dir: &Path) -> io::Result<Pid> {
 
 /// The body of the holder process. A container with CAP_SYS_PTRACE can inspect `/proc/1`, so it keeps no descriptors,
 /// capabilities or host root.
-fn hold(jail: &Path, ready: std::os::fd::OwnedFd) -> ! {
-    let close_jail = || -> nix::Result<()> {
+fn run_pid_holder(jail: &Path, ready: std::os::fd::OwnedFd) -> ! {
+    let confine = || -> nix::Result<()> {
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
         mount(Some("jail"), jail, Some("tmpfs"), MsFlags::MS_RDONLY, Some("size=0,mode=000"))?;
@@ -132,7 +132,7 @@ fn hold(jail: &Path, ready: std::os::fd::OwnedFd) -> ! {
         unsafe { sigaction(Signal::SIGCHLD, &ignore) }?;
         drop_capabilities()
     };
-    if close_jail().is_err() || nix::unistd::write(&ready, b"1").is_err() {
+    if confine().is_err() || nix::unistd::write(&ready, b"1").is_err() {
         // SAFETY: ends this process at once; nothing of the parent's is flushed twice.
         unsafe { nix::libc::_exit(1) }
     }

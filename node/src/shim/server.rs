@@ -34,14 +34,14 @@ use crate::{
 const MAX_CONNECTIONS: usize = 256;
 /// A killed process that has not exited within this time is stuck in the kernel.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
-const KILL_PAUSE: Duration = Duration::from_millis(1);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// libcontainer's log message for a process that died before reporting.
 const DIED_SILENTLY: &str = "BrokenChannel";
 /// Its message for a process that could not join the cgroup for lack of memory.
 const CGROUP_JOIN_OOM: &str = "failed to add task to cgroup: out of memory";
 /// Its message for a memory limit below the init process's usage.
-const TOO_SMALL: &str = "MemoryController(UnableToSet";
+const MEMORY_LIMIT_TOO_LOW: &str = "MemoryController(UnableToSet";
 
 /// Milliseconds between checks of clients that do not read.
 const RECHECK_MILLIS: u16 = 1000;
@@ -64,7 +64,7 @@ struct ExecRequest {
     on_hangup: OnHangup,
     container: String,
     process: String,
-    /// None: a terminal.
+    /// `None` if the process gets a terminal.
     streams: Option<Vec<OwnedFd>>,
 }
 
@@ -77,19 +77,19 @@ pub struct Server {
     next_connection: u64,
     containers: BTreeMap<String, Container>,
     execs: HashMap<Pid, Exec>,
-    children: SignalFd,
+    sigchld: SignalFd,
     shutdown: bool,
 }
 
 /// The owner of a polled descriptor.
-enum Source {
+enum PollSource {
     Listener,
     Children,
     Connection(u64),
     Output(String, usize),
     Input(String, usize),
-    InputRoom(String),
-    ClientRoom,
+    StdinWritable(String),
+    ClientWritable,
 }
 
 impl Server {
@@ -97,7 +97,7 @@ impl Server {
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
         mask.thread_block()?;
-        let children = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+        let sigchld = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         Ok(Server {
             dir,
             cgroups,
@@ -107,7 +107,7 @@ impl Server {
             next_connection: 0,
             containers: BTreeMap::new(),
             execs: HashMap::new(),
-            children,
+            sigchld,
             shutdown: false,
         })
     }
@@ -122,74 +122,74 @@ impl Server {
                 container.flush_attached();
             }
         }
-        self.end();
+        self.shut_down();
         Ok(())
     }
 
-    fn wait(&self, listener: &UnixListener) -> io::Result<Vec<Source>> {
-        let mut sources = vec![Source::Listener, Source::Children];
-        let mut set = vec![input(listener.as_fd()), input(self.children.as_fd())];
+    fn wait(&self, listener: &UnixListener) -> io::Result<Vec<PollSource>> {
+        let mut sources = vec![PollSource::Listener, PollSource::Children];
+        let mut poll_fds = vec![poll_readable(listener.as_fd()), poll_readable(self.sigchld.as_fd())];
         for (id, connection) in &self.connections {
-            sources.push(Source::Connection(*id));
-            set.push(input(connection.socket.as_fd()));
+            sources.push(PollSource::Connection(*id));
+            poll_fds.push(poll_readable(connection.socket.as_fd()));
         }
         for (name, container) in &self.containers {
             let readable = if container.is_backpressured() { 0 } else { container.outputs.len() };
             for (index, stream) in container.outputs.iter().enumerate().take(readable).rev() {
-                sources.push(Source::Output(name.clone(), index));
-                set.push(input(stream.fd.as_fd()));
+                sources.push(PollSource::Output(name.clone(), index));
+                poll_fds.push(poll_readable(stream.fd.as_fd()));
             }
             if let Some(fd) = container.blocked_input() {
-                sources.push(Source::InputRoom(name.clone()));
-                set.push(PollFd::new(fd, PollFlags::POLLOUT));
+                sources.push(PollSource::StdinWritable(name.clone()));
+                poll_fds.push(PollFd::new(fd, PollFlags::POLLOUT));
             }
             for (index, client) in container.attached.iter().enumerate() {
                 if let Some(stdin) = client.stdin.as_ref().filter(|_| container.accepts_input()) {
-                    sources.push(Source::Input(name.clone(), index));
-                    set.push(input(stdin.as_fd()));
+                    sources.push(PollSource::Input(name.clone(), index));
+                    poll_fds.push(poll_readable(stdin.as_fd()));
                 }
                 for fd in client.blocked() {
-                    sources.push(Source::ClientRoom);
-                    set.push(PollFd::new(fd, PollFlags::POLLOUT));
+                    sources.push(PollSource::ClientWritable);
+                    poll_fds.push(PollFd::new(fd, PollFlags::POLLOUT));
                 }
             }
         }
         // Poll with a timeout, so that stuck clients are dropped.
-        let held_back = self.containers.values().any(Container::is_backpressured);
-        match poll(&mut set, if held_back { RECHECK_MILLIS.into() } else { PollTimeout::NONE }) {
+        let is_backpressured = self.containers.values().any(Container::is_backpressured);
+        match poll(&mut poll_fds, if is_backpressured { RECHECK_MILLIS.into() } else { PollTimeout::NONE }) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(e) => return Err(e.into()),
         }
-        let ready: Vec<PollFlags> = set.iter().map(|p| p.revents().unwrap_or(PollFlags::empty())).collect();
+        let ready: Vec<PollFlags> = poll_fds.iter().map(|p| p.revents().unwrap_or(PollFlags::empty())).collect();
         Ok(sources.into_iter().zip(ready).filter(|(_, flags)| !flags.is_empty()).map(|(s, _)| s).collect())
     }
 
-    fn dispatch(&mut self, listener: &UnixListener, source: Source) {
+    fn dispatch(&mut self, listener: &UnixListener, source: PollSource) {
         match source {
-            Source::Listener => self.accept(listener),
-            Source::Children => {
-                while let Ok(Some(_)) = self.children.read_signal() {}
+            PollSource::Listener => self.accept(listener),
+            PollSource::Children => {
+                while let Ok(Some(_)) = self.sigchld.read_signal() {}
                 self.reap();
             }
-            Source::Connection(id) => self.read_requests(id),
-            Source::Output(name, index) => {
+            PollSource::Connection(id) => self.read_requests(id),
+            PollSource::Output(name, index) => {
                 let now = Timestamp::now();
                 if let Some(container) = self.containers.get_mut(&name) {
                     container.read_output(index, now);
                 }
             }
-            Source::Input(name, index) => {
+            PollSource::Input(name, index) => {
                 if let Some(container) = self.containers.get_mut(&name) {
                     container.read_input(index);
                 }
             }
-            Source::InputRoom(name) => {
+            PollSource::StdinWritable(name) => {
                 if let Some(container) = self.containers.get_mut(&name) {
                     container.write_input();
                 }
             }
             // Flushed after every round.
-            Source::ClientRoom => {}
+            PollSource::ClientWritable => {}
         }
     }
 
@@ -226,10 +226,10 @@ impl Server {
     }
 
     fn handle_request(&mut self, id: u64, request: Request, fds: Vec<OwnedFd>) {
-        let mark = self.errors.mark();
+        let log_offset = self.errors.mark();
         let result: Result<Option<OwnedFd>, SpawnError> = match request {
             Request::Ready => self.ready.as_ref().map(|_| None).map_err(|e| SpawnError::other(e.clone())),
-            Request::Create(spec) => self.create(spec, mark).map(|()| None),
+            Request::Create(spec) => self.create(spec, log_offset).map(|()| None),
             Request::Start { container } => self.start(&container).map(|()| None),
             Request::Signal { container, signal } => {
                 self.signal(&container, signal).map(|()| None).map_err(SpawnError::other)
@@ -272,17 +272,17 @@ impl Server {
             Err(SpawnError { code: Some(_), message }) => self.send(id, &ShimResponse::Failed { message }, None),
             // libcontainer returns only a generic error and logs the cause.
             Err(SpawnError { code: None, message }) => {
-                let message = plain_cause(&self.errors.since(mark)).unwrap_or(message);
+                let message = plain_cause(&self.errors.since(log_offset)).unwrap_or(message);
                 self.send(id, &ShimResponse::Failed { message }, None);
             }
         }
     }
 
     fn find(&mut self, container: &str) -> Result<&mut Container, String> {
-        self.containers.get_mut(container).ok_or_else(|| format!("there is no container {container}"))
+        self.containers.get_mut(container).ok_or_else(|| format!("container {container} not found"))
     }
 
-    fn create(&mut self, spec: Create, mark: u64) -> Result<(), SpawnError> {
+    fn create(&mut self, spec: Create, log_offset: u64) -> Result<(), SpawnError> {
         if let Err(e) = &self.ready {
             return Err(SpawnError::other(e.clone()));
         }
@@ -302,9 +302,9 @@ impl Server {
                 Ok(())
             }
             Err(e) => {
-                let failed_from_oom = e.code.is_none() && self.failed_from_oom(mark);
+                let failed_from_oom = e.code.is_none() && self.failed_from_oom(log_offset);
                 // libcontainer does not clean up after all of its own failures.
-                self.clean(&name, &cgroup);
+                self.clean_up(&name, &cgroup);
                 Err(if failed_from_oom { container::oom_error(&Paths { pod: &self.dir }.bundle(&name)) } else { e })
             }
         }
@@ -312,11 +312,11 @@ impl Server {
 
     /// Whether a create failed for lack of memory. libcontainer has removed the cgroup and its OOM count, so this is
     /// inferred from a silently killed process or a failed cgroup join.
-    fn failed_from_oom(&mut self, mark: u64) -> bool {
+    fn failed_from_oom(&mut self, log_offset: u64) -> bool {
         let is_killed = self.reap();
-        let log = self.errors.since(mark);
+        let log = self.errors.since(log_offset);
         let cause = plain_cause(&log).unwrap_or_default();
-        is_killed && cause.contains(DIED_SILENTLY) || cause == CGROUP_JOIN_OOM || log.contains(TOO_SMALL)
+        is_killed && cause.contains(DIED_SILENTLY) || cause == CGROUP_JOIN_OOM || log.contains(MEMORY_LIMIT_TOO_LOW)
     }
 
     fn start(&mut self, name: &str) -> Result<(), SpawnError> {
@@ -366,7 +366,7 @@ impl Server {
         let cgroup = container.spec.cgroup.clone();
         self.stop(name, &cgroup)?;
         self.containers.remove(name);
-        self.clean(name, &cgroup);
+        self.clean_up(name, &cgroup);
         Ok(())
     }
 
@@ -381,12 +381,12 @@ impl Server {
             if Instant::now() > deadline {
                 return Err(format!("process {pid} did not exit after SIGKILL"));
             }
-            std::thread::sleep(KILL_PAUSE);
+            std::thread::sleep(KILL_RETRY_INTERVAL);
         }
         Ok(())
     }
 
-    fn clean(&mut self, name: &str, cgroup: &str) {
+    fn clean_up(&mut self, name: &str, cgroup: &str) {
         if let Err(e) = self.cgroups.remove(cgroup) {
             tracing::error!(error = %e, "failed to remove cgroup");
         }
@@ -397,12 +397,12 @@ impl Server {
     }
 
     fn status(&self) -> Vec<ShimContainer> {
-        let brief = |(name, c): (&String, &Container)| ShimContainer {
+        let summarize = |(name, c): (&String, &Container)| ShimContainer {
             container: name.clone(),
             pid: c.pid.map(Pid::as_raw),
             state: c.state.clone(),
         };
-        self.containers.iter().map(brief).collect()
+        self.containers.iter().map(summarize).collect()
     }
 
     fn exec(&mut self, exec_request: ExecRequest) -> Result<Option<OwnedFd>, SpawnError> {
@@ -416,7 +416,7 @@ impl Server {
             None => None,
             Some(fds) => Some(
                 <[OwnedFd; 3]>::try_from(fds)
-                    .map_err(|_| SpawnError::other("three streams were expected".to_owned()))?,
+                    .map_err(|_| SpawnError::other("expected stdin, stdout and stderr descriptors".to_owned()))?,
             ),
         };
         let bundle = Paths { pod: &dir }.bundle(&exec_request.container);
@@ -427,14 +427,14 @@ impl Server {
         Ok(started.terminal)
     }
 
-    fn attach(&mut self, connection: u64, name: &str, wanted: [bool; 3], fds: Vec<OwnedFd>) -> Result<(), String> {
+    fn attach(&mut self, connection: u64, name: &str, requested: [bool; 3], fds: Vec<OwnedFd>) -> Result<(), String> {
         let container = self.find(name)?;
         if matches!(container.state, RunState::Exited(_)) {
             return Err(format!("container {name} has exited"));
         }
         let mut fds = fds.into_iter();
-        let mut next = |wanted: bool| if wanted { fds.next() } else { None };
-        let (stdin, stdout, stderr) = (next(wanted[0]), next(wanted[1]), next(wanted[2]));
+        let mut next = |requested: bool| if requested { fds.next() } else { None };
+        let (stdin, stdout, stderr) = (next(requested[0]), next(requested[1]), next(requested[2]));
         let outputs = [(Stream::Stdout, stdout), (Stream::Stderr, stderr)];
         let outputs = outputs.into_iter().filter_map(|(stream, fd)| Some((stream, fd?))).collect();
         container.attach(connection, stdin, outputs).map_err(|e| format!("attach: {e}"))
@@ -514,7 +514,7 @@ impl Server {
         }
     }
 
-    fn end(&mut self) {
+    fn shut_down(&mut self) {
         let names: Vec<String> = self.containers.keys().cloned().collect();
         for name in names {
             if let Err(e) = self.remove(&name) {
@@ -528,6 +528,6 @@ impl Server {
     }
 }
 
-fn input(fd: BorrowedFd<'_>) -> PollFd<'_> {
+fn poll_readable(fd: BorrowedFd<'_>) -> PollFd<'_> {
     PollFd::new(fd, PollFlags::POLLIN)
 }

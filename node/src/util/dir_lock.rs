@@ -20,11 +20,11 @@ pub struct Locks {
 
 impl Locks {
     pub fn take(data_dir: &Path, run_dir: &Path) -> Result<Locks, Error> {
-        let own = data_dir.join("agent");
+        let agent_dir = data_dir.join("agent");
         // Private, because a server may store its keys next to it.
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&own);
-        made.map_err(Error::io("create", &own))?;
-        Ok(Locks { _held: [lock(&own)?, lock(run_dir)?] })
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&agent_dir);
+        created.map_err(Error::io("create", &agent_dir))?;
+        Ok(Locks { _held: [lock(&agent_dir)?, lock(run_dir)?] })
     }
 }
 
@@ -40,8 +40,8 @@ pub fn lock(dir: &Path) -> Result<Flock<fs::File>, Error> {
             errno => Error::io("lock", &path)(errno.into()),
         })?;
         // An uninstall may have unlinked the file meanwhile, and a lock on it would exclude no one.
-        let own = locked.metadata().map_err(Error::io("stat", &path))?.ino();
-        if fs::metadata(&path).is_ok_and(|found| found.ino() == own) {
+        let locked_inode = locked.metadata().map_err(Error::io("stat", &path))?.ino();
+        if fs::metadata(&path).is_ok_and(|found| found.ino() == locked_inode) {
             return Ok(locked);
         }
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_has_one_agent() {
+    fn second_lock_on_directory_fails() {
         let tmp = tempfile::tempdir().expect("a directory");
         let first = lock(tmp.path()).expect("locked");
         assert!(matches!(lock(tmp.path()), Err(Error::InUse(_))));

@@ -21,29 +21,29 @@ struct WalkLimits {
     /// Files and directories to visit.
     entries: u64,
     /// Queued directories, whose names are held in memory.
-    waiting: usize,
+    queued: usize,
 }
 
 /// More than any legitimate pod has.
-const LIMITS: WalkLimits = WalkLimits { entries: 20_000_000, waiting: 500_000 };
+const LIMITS: WalkLimits = WalkLimits { entries: 20_000_000, queued: 500_000 };
 
-/// Removes a file or a tree; one that is not there is no error.
+/// Removes a file or a tree. A missing path is not an error.
 pub fn remove(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(e) => return Err(e),
-        Ok(meta) if !meta.is_dir() => return absent(fs::remove_file(path)),
+        Ok(meta) if !meta.is_dir() => return ignore_not_found(fs::remove_file(path)),
         Ok(_) => {}
     }
     clear(path)?;
-    absent(fs::remove_dir(path))
+    ignore_not_found(fs::remove_dir(path))
 }
 
-/// Removes all that a directory holds.
+/// Removes a directory's contents.
 ///
 /// Grandchildren are moved up one level before their parent is removed, so the traversal is at most two deep.
 pub fn clear(path: &Path) -> io::Result<()> {
-    let top = directory(nix::fcntl::AT_FDCWD, path.as_os_str())?;
+    let top = open_dir(nix::fcntl::AT_FDCWD, path.as_os_str())?;
     let mut moved = 0;
     loop {
         let before = moved;
@@ -51,54 +51,54 @@ pub fn clear(path: &Path) -> io::Result<()> {
         for entry in list(&top)? {
             let entry = entry?;
             let name = entry.file_name();
-            if !entry.file_type()?.is_dir() || pass.empty_dir(&top, &name)? {
+            if !entry.file_type()?.is_dir() || pass.remove_dir_if_empty(&top, &name)? {
                 pass.unlink(&top, &name)?;
                 continue;
             }
-            let below = directory(&top, &name)?;
-            for entry in list(&below)? {
+            let child_dir = open_dir(&top, &name)?;
+            for entry in list(&child_dir)? {
                 let entry = entry?;
-                let inner = entry.file_name();
+                let child_name = entry.file_name();
                 if !entry.file_type()?.is_dir() {
-                    pass.unlink(&below, &inner)?;
-                } else if !pass.empty_dir(&below, &inner)? {
-                    hoist(&below, &inner, &top, &mut moved)?;
+                    pass.unlink(&child_dir, &child_name)?;
+                } else if !pass.remove_dir_if_empty(&child_dir, &child_name)? {
+                    move_up(&child_dir, &child_name, &top, &mut moved)?;
                 }
             }
-            pass.empty_dir(&top, &name)?;
+            pass.remove_dir_if_empty(&top, &name)?;
         }
         if pass.seen == 0 {
             return Ok(());
         }
-        if pass.gone == 0 && moved == before {
+        if pass.removed == 0 && moved == before {
             return Err(io::Error::other("the directory's contents could not be removed"));
         }
     }
 }
 
-/// One reading of the top directory.
+/// Counters for one pass over the top directory.
 #[derive(Default)]
 struct Pass {
     seen: u64,
-    gone: u64,
+    removed: u64,
 }
 
 impl Pass {
     fn unlink(&mut self, dir: &OwnedFd, name: &OsStr) -> nix::Result<()> {
         self.seen += 1;
         match unlinkat(dir, name, UnlinkatFlags::NoRemoveDir) {
-            Ok(()) | Err(Errno::ENOENT) => self.gone += 1,
+            Ok(()) | Err(Errno::ENOENT) => self.removed += 1,
             Err(e) => return Err(e),
         }
         Ok(())
     }
 
-    /// Removes a directory with nothing in it; `false` where there is something.
-    fn empty_dir(&mut self, dir: &OwnedFd, name: &OsStr) -> nix::Result<bool> {
+    /// Removes an empty directory. Returns `false` if it is not empty.
+    fn remove_dir_if_empty(&mut self, dir: &OwnedFd, name: &OsStr) -> nix::Result<bool> {
         self.seen += 1;
         match unlinkat(dir, name, UnlinkatFlags::RemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {
-                self.gone += 1;
+                self.removed += 1;
                 Ok(true)
             }
             Err(Errno::ENOTEMPTY | Errno::EEXIST) => Ok(false),
@@ -108,7 +108,7 @@ impl Pass {
 }
 
 /// Moves a directory up under an unused name. It may replace an empty directory, which is harmless.
-fn hoist(from: &OwnedFd, name: &OsStr, to: &OwnedFd, serial: &mut u64) -> nix::Result<()> {
+fn move_up(from: &OwnedFd, name: &OsStr, to: &OwnedFd, serial: &mut u64) -> nix::Result<()> {
     loop {
         *serial += 1;
         match renameat(from, name, to, OsString::from(format!(".{serial}")).as_os_str()) {
@@ -119,9 +119,9 @@ fn hoist(from: &OwnedFd, name: &OsStr, to: &OwnedFd, serial: &mut u64) -> nix::R
     }
 }
 
-fn directory(at: impl AsFd, name: &OsStr) -> nix::Result<OwnedFd> {
+fn open_dir(parent: impl AsFd, name: &OsStr) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
-    openat(at, name, flags, Mode::empty())
+    openat(parent, name, flags, Mode::empty())
 }
 
 /// The entries of an open directory, from its beginning.
@@ -129,7 +129,7 @@ fn list(dir: &OwnedFd) -> io::Result<fs::ReadDir> {
     fs::read_dir(PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())))
 }
 
-fn absent(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
@@ -142,11 +142,11 @@ pub fn usage(path: &Path) -> io::Result<Option<u64>> {
     count(path, LIMITS)
 }
 
-fn count(path: &Path, left: WalkLimits) -> io::Result<Option<u64>> {
+fn count(path: &Path, remaining: WalkLimits) -> io::Result<Option<u64>> {
     let meta = fs::symlink_metadata(path)?;
-    let mut count = Count { device: meta.dev(), bytes: meta.blocks() * 512, left, linked: HashSet::new() };
-    let is_whole = !meta.is_dir() || walk(path, &mut count)?;
-    Ok(is_whole.then_some(count.bytes))
+    let mut count = UsageCounter { device: meta.dev(), bytes: meta.blocks() * 512, remaining, linked: HashSet::new() };
+    let is_complete = !meta.is_dir() || walk(path, &mut count)?;
+    Ok(is_complete.then_some(count.bytes))
 }
 
 /// A directory visitor.
@@ -155,30 +155,30 @@ trait Visit {
     fn visit(&mut self, dir: &OwnedFd) -> io::Result<Option<Vec<OsString>>>;
 
     /// Called when a queued directory is dequeued.
-    fn begin(&mut self) {}
+    fn on_dequeue(&mut self) {}
 }
 
 /// Walks a tree. Returns `false` if the visitor aborted.
 fn walk(path: &Path, visitor: &mut impl Visit) -> io::Result<bool> {
     // The identity and unvisited children of each ancestor.
-    let mut above: Vec<((dev_t, u64), Vec<OsString>)> = Vec::new();
-    let mut current = directory(nix::fcntl::AT_FDCWD, path.as_os_str())?;
+    let mut ancestors: Vec<((dev_t, u64), Vec<OsString>)> = Vec::new();
+    let mut current = open_dir(nix::fcntl::AT_FDCWD, path.as_os_str())?;
     let Some(mut pending) = visitor.visit(&current)? else { return Ok(false) };
     loop {
         if let Some(name) = pending.pop() {
-            visitor.begin();
+            visitor.on_dequeue();
             // Removed or replaced since it was listed.
-            let Ok(below) = directory(&current, &name) else { continue };
-            let own = identity(&current)?;
-            let Some(children) = visitor.visit(&below)? else { return Ok(false) };
+            let Ok(child_dir) = open_dir(&current, &name) else { continue };
+            let current_id = identity(&current)?;
+            let Some(children) = visitor.visit(&child_dir)? else { return Ok(false) };
             if !children.is_empty() {
-                above.push((own, std::mem::replace(&mut pending, children)));
-                current = below;
+                ancestors.push((current_id, std::mem::replace(&mut pending, children)));
+                current = child_dir;
             }
             continue;
         }
-        let Some((id, rest)) = above.pop() else { return Ok(true) };
-        let parent = directory(&current, OsStr::new(".."))?;
+        let Some((id, rest)) = ancestors.pop() else { return Ok(true) };
+        let parent = open_dir(&current, OsStr::new(".."))?;
         if identity(&parent)? != id {
             return Ok(true);
         }
@@ -193,19 +193,19 @@ pub fn set_group_ownership(path: &Path, group: u32) -> io::Result<()> {
     let mut visitor = GroupOwnership { group: Gid::from_raw(group), root: None };
     walk(path, &mut visitor)?;
     match &visitor.root {
-        Some(root) => Ok(visitor.apply(root, DIRECTORIES)?),
+        Some(root) => Ok(visitor.apply(root, DIRECTORY_MODE_BITS)?),
         None => Ok(()),
     }
 }
 
 /// The mode bits added to files and directories.
-const FILES: Mode = Mode::from_bits_truncate(0o660);
-const DIRECTORIES: Mode = Mode::from_bits_truncate(0o2770);
+const FILE_MODE_BITS: Mode = Mode::from_bits_truncate(0o660);
+const DIRECTORY_MODE_BITS: Mode = Mode::from_bits_truncate(0o2770);
 
 /// Whether a directory already has the group's ownership and mode.
 pub fn has_group_ownership(path: &Path, group: u32) -> io::Result<bool> {
     let meta = fs::symlink_metadata(path)?;
-    Ok(meta.gid() == group && Mode::from_bits_truncate(meta.mode()).contains(DIRECTORIES))
+    Ok(meta.gid() == group && Mode::from_bits_truncate(meta.mode()).contains(DIRECTORY_MODE_BITS))
 }
 
 struct GroupOwnership {
@@ -214,10 +214,10 @@ struct GroupOwnership {
 }
 
 impl GroupOwnership {
-    fn apply(&self, file: &OwnedFd, more: Mode) -> nix::Result<()> {
+    fn apply(&self, file: &OwnedFd, extra_mode: Mode) -> nix::Result<()> {
         let mode = Mode::from_bits_truncate(fstat(file)?.st_mode);
         fchown(file, None, Some(self.group))?;
-        fchmod(file, mode | more)
+        fchmod(file, mode | extra_mode)
     }
 }
 
@@ -225,7 +225,7 @@ impl Visit for GroupOwnership {
     fn visit(&mut self, dir: &OwnedFd) -> io::Result<Option<Vec<OsString>>> {
         match self.root {
             None => self.root = Some(dir.try_clone()?),
-            Some(_) => self.apply(dir, DIRECTORIES)?,
+            Some(_) => self.apply(dir, DIRECTORY_MODE_BITS)?,
         }
         let mut dirs = Vec::new();
         for entry in list(dir)? {
@@ -236,30 +236,30 @@ impl Visit for GroupOwnership {
             } else if kind.is_file() {
                 let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
                 match openat(dir, name.as_os_str(), flags, Mode::empty()) {
-                    Ok(file) => self.apply(&file, FILES)?,
+                    Ok(file) => self.apply(&file, FILE_MODE_BITS)?,
                     Err(Errno::ENOENT | Errno::ELOOP) => {}
                     Err(error) => return Err(error.into()),
                 }
             } else {
                 let changed = fchownat(dir, name.as_os_str(), None, Some(self.group), AtFlags::AT_SYMLINK_NOFOLLOW);
-                absent(changed.map_err(io::Error::from))?;
+                ignore_not_found(changed.map_err(io::Error::from))?;
             }
         }
         Ok(Some(dirs))
     }
 }
 
-struct Count {
+struct UsageCounter {
     device: dev_t,
     bytes: u64,
-    left: WalkLimits,
+    remaining: WalkLimits,
     /// Inodes of hard-linked files already counted.
     linked: HashSet<u64>,
 }
 
-impl Visit for Count {
-    fn begin(&mut self) {
-        self.left.waiting += 1;
+impl Visit for UsageCounter {
+    fn on_dequeue(&mut self) {
+        self.remaining.queued += 1;
     }
 
     /// Counts a directory's entries, aborting at the limits.
@@ -269,16 +269,16 @@ impl Visit for Count {
             return Ok(Some(dirs));
         }
         for entry in list(dir)? {
-            let Some(entries) = self.left.entries.checked_sub(1) else { return Ok(None) };
-            self.left.entries = entries;
+            let Some(entries) = self.remaining.entries.checked_sub(1) else { return Ok(None) };
+            self.remaining.entries = entries;
             let Ok((entry, meta)) = entry.and_then(|e| e.metadata().map(|m| (e, m))) else { continue };
             if meta.dev() != self.device || (meta.nlink() > 1 && !meta.is_dir() && !self.linked.insert(meta.ino())) {
                 continue;
             }
             self.bytes += meta.blocks() * 512;
             if meta.is_dir() {
-                let Some(waiting) = self.left.waiting.checked_sub(1) else { return Ok(None) };
-                self.left.waiting = waiting;
+                let Some(queued) = self.remaining.queued.checked_sub(1) else { return Ok(None) };
+                self.remaining.queued = queued;
                 dirs.push(entry.file_name());
             }
         }
@@ -299,30 +299,30 @@ mod tests {
 
     use super::*;
 
-    /// Deeper than recursion survives on the stack of any thread here, and than any process may have files open.
-    const DEEP: usize = 30_000;
+    /// Deep enough to overflow the stack if traversed recursively, and to exceed the open file limit.
+    const DEPTH: usize = 30_000;
 
     const SIZE: usize = 64 << 10;
 
-    fn deep(dir: &Path) {
-        let mut at = directory(nix::fcntl::AT_FDCWD, dir.as_os_str()).expect("opened");
-        for _ in 0..DEEP {
-            mkdirat(&at, "d", Mode::from_bits_truncate(0o755)).expect("made");
-            at = directory(&at, OsStr::new("d")).expect("opened");
+    fn create_deep_tree(dir: &Path) {
+        let mut parent = open_dir(nix::fcntl::AT_FDCWD, dir.as_os_str()).expect("opened");
+        for _ in 0..DEPTH {
+            mkdirat(&parent, "d", Mode::from_bits_truncate(0o755)).expect("made");
+            parent = open_dir(&parent, OsStr::new("d")).expect("opened");
         }
         let file =
-            openat(&at, "file", OFlag::O_CREAT | OFlag::O_WRONLY, Mode::from_bits_truncate(0o600)).expect("made");
+            openat(&parent, "file", OFlag::O_CREAT | OFlag::O_WRONLY, Mode::from_bits_truncate(0o600)).expect("made");
         nix::unistd::write(file, &[1u8; SIZE]).expect("written");
     }
 
     #[test]
     fn a_tree_of_any_depth_is_measured_and_removed() {
-        // In memory: a disk may take milliseconds for each directory that goes.
+        // Use tmpfs: a disk may take milliseconds to remove each directory.
         let tmp = tempfile::tempdir_in("/dev/shm").expect("a directory");
         let tree = tmp.path().join("tree");
         fs::create_dir(&tree).expect("made");
         let flat = usage(&tree).expect("measured").expect("counted");
-        deep(&tree);
+        create_deep_tree(&tree);
         // On a small stack, so that a recursion would show.
         let work = move || {
             let bytes = usage(&tree).expect("measured").expect("counted");
@@ -331,8 +331,8 @@ mod tests {
             (bytes, tree.exists())
         };
         let thread = std::thread::Builder::new().stack_size(256 << 10).spawn(work).expect("a thread");
-        let (bytes, there) = thread.join().expect("no overflow");
-        assert!(bytes >= flat + SIZE as u64 && !there, "{bytes}");
+        let (bytes, exists) = thread.join().expect("no overflow");
+        assert!(bytes >= flat + SIZE as u64 && !exists, "{bytes}");
     }
 
     #[test]
@@ -363,13 +363,14 @@ mod tests {
             fs::set_permissions(file, fs::Permissions::from_mode(0o600)).expect("set");
         }
         symlink(&outside, tree.join("a/link")).expect("linked");
-        assert!(!has_group_ownership(&tree, 4321).expect("looked at"));
-        set_group_ownership(&tree, 4321).expect("given");
-        assert!(has_group_ownership(&tree, 4321).expect("looked at"));
-        let seen = |path: &Path| fs::symlink_metadata(path).map(|it| (it.gid(), it.mode() & 0o7777)).expect("there");
-        assert_eq!(seen(&tree.join("a/file")), (4321, 0o660));
-        assert_eq!((seen(&tree.join("a/b")).0, seen(&tree.join("a/link")).0), (4321, 4321));
-        assert_eq!(seen(&outside), (0, 0o600));
+        assert!(!has_group_ownership(&tree, 4321).expect("stat"));
+        set_group_ownership(&tree, 4321).expect("ownership set");
+        assert!(has_group_ownership(&tree, 4321).expect("stat"));
+        let gid_and_mode =
+            |path: &Path| fs::symlink_metadata(path).map(|meta| (meta.gid(), meta.mode() & 0o7777)).expect("stat");
+        assert_eq!(gid_and_mode(&tree.join("a/file")), (4321, 0o660));
+        assert_eq!((gid_and_mode(&tree.join("a/b")).0, gid_and_mode(&tree.join("a/link")).0), (4321, 4321));
+        assert_eq!(gid_and_mode(&outside), (0, 0o600));
     }
 
     #[test]
@@ -392,9 +393,9 @@ mod tests {
         }
         fs::write(tmp.path().join("a/file"), "").expect("written");
         // (entry limit, queue limit, whether they suffice for six and three)
-        for (entries, waiting, enough) in [(6, 3, true), (5, 3, false), (6, 1, false)] {
-            let bytes = count(tmp.path(), WalkLimits { entries, waiting }).expect("measured");
-            assert_eq!(bytes.is_some(), enough, "{entries} {waiting}");
+        for (entries, queued, enough) in [(6, 3, true), (5, 3, false), (6, 1, false)] {
+            let bytes = count(tmp.path(), WalkLimits { entries, queued }).expect("measured");
+            assert_eq!(bytes.is_some(), enough, "{entries} {queued}");
         }
     }
 }

@@ -52,17 +52,17 @@ mod tests {
     #[tokio::test]
     async fn permit_is_released_on_completion_or_timeout() {
         let permits = Semaphore::new(1);
-        let (end, work) = oneshot::channel();
+        let (finish, work) = oneshot::channel();
         let mut first = Box::pin(with_permit(&permits, DEADLINE, work));
         assert!((&mut first).now_or_never().is_none() && permits.available_permits() == 0);
-        end.send(()).expect("somebody waits");
+        finish.send(()).expect("receiver is alive");
         assert_eq!((first.await, permits.available_permits()), (Ok(()), 1));
 
         // The first finishes only after the second, which needs the permit.
-        let (end, work) = oneshot::channel();
+        let (finish, work) = oneshot::channel();
         let first = with_permit(&permits, Duration::from_millis(1), work);
-        let second = async { end.send(with_permit(&permits, DEADLINE, std::future::ready(7)).await) };
-        let both = timeout(DEADLINE, async { tokio::join!(first, second) }).await;
-        assert_eq!(both, Ok((Ok(7), Ok(()))));
+        let second = async { finish.send(with_permit(&permits, DEADLINE, std::future::ready(7)).await) };
+        let results = timeout(DEADLINE, async { tokio::join!(first, second) }).await;
+        assert_eq!(results, Ok((Ok(7), Ok(()))));
     }
 }

@@ -27,15 +27,15 @@ pub fn write(dir: &Path, name: &str, text: &str) -> Result<(), Error> {
     if fs::read(dir.join(name)).is_ok_and(|current| current == text.as_bytes()) {
         return Ok(());
     }
-    let next = dir.join(format!("{name}.next"));
-    let _ = fs::remove_file(&next);
-    let opened = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&next);
+    let temp_path = dir.join(format!("{name}.next"));
+    let _ = fs::remove_file(&temp_path);
+    let opened = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path);
     let written = opened.and_then(|mut file| {
         file.write_all(text.as_bytes())?;
         file.sync_all()
     });
-    written.map_err(Error::io("write", &next))?;
-    fs::rename(&next, dir.join(name)).map_err(Error::io("write", &next))
+    written.map_err(Error::io("write", &temp_path))?;
+    fs::rename(&temp_path, dir.join(name)).map_err(Error::io("write", &temp_path))
 }
 
 #[cfg(test)]

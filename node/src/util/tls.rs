@@ -30,7 +30,7 @@ pub struct TlsError(String);
 
 /// Builds a server config from PEM inputs. Client certificates are optional, and must be from `ca`.
 pub fn config(certificate: &str, key: &str, ca: &str) -> Result<ServerConfig, TlsError> {
-    let invalid = |what: &str, error: &dyn std::fmt::Display| TlsError(format!("{what}: {error}"));
+    let invalid = |subject: &str, error: &dyn std::fmt::Display| TlsError(format!("{subject}: {error}"));
     let certificates = |pem: &str| -> Result<Vec<CertificateDer<'static>>, TlsError> {
         CertificateDer::pem_slice_iter(pem.as_bytes())
             .collect::<Result<_, _>>()
@@ -55,7 +55,7 @@ pub fn config(certificate: &str, key: &str, ca: &str) -> Result<ServerConfig, Tl
 /// Classifies a client by its verified certificate.
 pub fn caller<S: AsyncRead + AsyncWrite + Unpin>(stream: &TlsStream<S>) -> Caller {
     let (_, session) = stream.get_ref();
-    let first = session.peer_certificates().and_then(|all| all.first());
+    let first = session.peer_certificates().and_then(|chain| chain.first());
     match first {
         None => Caller::Anonymous,
         Some(certificate) if organizations(certificate).iter().any(|o| o == MASTERS) => Caller::Master,
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_needs_matching_parts() {
+    fn config_rejects_invalid_key_or_certificate() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut params = CertificateParams::new(vec!["ca".to_owned()]).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

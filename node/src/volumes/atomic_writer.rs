@@ -1,8 +1,8 @@
-//! A directory of small files that changes as a whole.
+//! Updates a directory of small files atomically.
 //!
-//! Files lie in a directory of their own; `..data` points to it, and what the container sees are links through
-//! `..data`. A change writes a new directory beside the old one and swaps `..data` by one rename, so a reader sees
-//! either all of the old content or all of the new. Mount points that were made in the volume are left alone.
+//! The files are in a versioned directory that `..data` points to, and the container sees symlinks through `..data`. An
+//! update writes a new directory and swaps `..data` with one rename, so a reader sees either all of the old content or
+//! all of the new. Mount points created in the volume are left alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,7 @@ pub struct File {
 pub type Payload = BTreeMap<String, File>;
 
 /// Normalizes a payload path. Rejects paths that escape the volume or start with the reserved `..` prefix.
-fn clean(path: &str) -> io::Result<String> {
+fn normalize_path(path: &str) -> io::Result<String> {
     let names: Vec<&str> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
     let reason = match names.first() {
         _ if path.starts_with('/') || names.contains(&"..") => "leads out of the volume",
@@ -42,7 +42,7 @@ fn clean(path: &str) -> io::Result<String> {
 
 /// Makes `dir` contain exactly `payload`, owned by `group`. Returns whether anything changed.
 pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bool> {
-    let cleaned = payload.iter().map(|(path, file)| Ok((clean(path)?, file)));
+    let cleaned = payload.iter().map(|(path, file)| Ok((normalize_path(path)?, file)));
     let payload = &cleaned.collect::<io::Result<BTreeMap<String, &File>>>()?;
     fs::create_dir_all(dir)?;
     let current = fs::read_link(dir.join(DATA)).ok();
@@ -55,17 +55,17 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
         .map(|n| PathBuf::from(format!("..v{n}")))
         .find(|name| Some(name) != current.as_ref())
         .unwrap_or_else(|| PathBuf::from("..v0"));
-    let home = dir.join(&next);
-    remove_if_there(&home)?;
-    fs::create_dir(&home)?;
+    let version_dir = dir.join(&next);
+    remove_if_exists(&version_dir)?;
+    fs::create_dir(&version_dir)?;
     // With set-group-ID, the directories that are made below belong to the group too.
     let mode = if group.is_some() { 0o2755 } else { 0o755 };
-    for dir in [dir, home.as_path()] {
+    for dir in [dir, version_dir.as_path()] {
         std::os::unix::fs::chown(dir, None, group)?;
         fs::set_permissions(dir, fs::Permissions::from_mode(mode))?;
     }
     for (path, file) in payload {
-        write_file(&home, path, file, group)?;
+        write_file(&version_dir, path, file, group)?;
     }
     // Create links first: a new one dangles briefly, which readers see as a missing file.
     let links: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
@@ -88,14 +88,14 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<bo
             entry.file_type()?.is_symlink() && !text.starts_with("..") && !links.contains(text.as_ref())
         };
         if stale {
-            remove_if_there(&dir.join(&name))?;
+            remove_if_exists(&dir.join(&name))?;
         }
     }
     Ok(true)
 }
 
-fn write_file(home: &Path, path: &str, file: &File, group: Option<u32>) -> io::Result<()> {
-    let target = home.join(path);
+fn write_file(version_dir: &Path, path: &str, file: &File, group: Option<u32>) -> io::Result<()> {
+    let target = version_dir.join(path);
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -113,23 +113,23 @@ fn effective_mode(file: &File, group: Option<u32>) -> u32 {
     mode & 0o777
 }
 
-/// Whether `home` holds these files, with their modes, and no others.
-fn is_up_to_date(home: &Path, payload: &BTreeMap<String, &File>, group: Option<u32>) -> bool {
-    let all = payload.iter().all(|(path, file)| {
-        let path = home.join(path);
+/// Whether `version_dir` holds these files, with their modes, and no others.
+fn is_up_to_date(version_dir: &Path, payload: &BTreeMap<String, &File>, group: Option<u32>) -> bool {
+    let files_match = payload.iter().all(|(path, file)| {
+        let path = version_dir.join(path);
         fs::metadata(&path).is_ok_and(|meta| meta.permissions().mode() & 0o777 == effective_mode(file, group))
             && fs::read(&path).is_ok_and(|content| content == file.content)
     });
-    all && count(home).is_some_and(|n| n == payload.len())
+    files_match && count_files(version_dir).is_some_and(|n| n == payload.len())
 }
 
-fn count(dir: &Path) -> Option<usize> {
+fn count_files(dir: &Path) -> Option<usize> {
     let mut files = 0;
     for entry in fs::read_dir(dir).ok()? {
         let entry = entry.ok()?;
         let meta = entry.metadata().ok()?;
         files += if meta.is_dir() {
-            count(&entry.path())?
+            count_files(&entry.path())?
         } else {
             usize::from(meta.permissions().mode() & MOUNT_POINT_MARK == 0)
         };
@@ -137,7 +137,7 @@ fn count(dir: &Path) -> Option<usize> {
     Some(files)
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     crate::util::fs_tree::remove(path)
 }
 
@@ -150,7 +150,7 @@ mod tests {
         files.iter().map(|(path, content)| ((*path).to_owned(), file(content))).collect()
     }
 
-    fn visible(dir: &Path) -> Vec<(String, String)> {
+    fn visible_files(dir: &Path) -> Vec<(String, String)> {
         let mut out = Vec::new();
         for entry in fs::read_dir(dir).expect("a directory").map(|e| e.expect("an entry")) {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -164,10 +164,10 @@ mod tests {
 
     #[test]
     fn updates_content_atomically() {
-        let home = tempfile::tempdir().expect("a directory");
-        let dir = home.path().join("volume");
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let dir = temp_dir.path().join("volume");
         assert!(write(&dir, &payload(&[("a", "1"), ("sub/b", "2")]), None).expect("written"));
-        assert_eq!(visible(&dir), [("a".to_owned(), "1".to_owned())]);
+        assert_eq!(visible_files(&dir), [("a".to_owned(), "1".to_owned())]);
         assert_eq!(fs::read_to_string(dir.join("sub/b")).expect("a file"), "2");
         let mode = fs::metadata(dir.join("a")).expect("a file").permissions().mode();
         assert_eq!(mode & 0o777, 0o640);
@@ -176,7 +176,7 @@ mod tests {
         let before = fs::read_link(dir.join(DATA)).expect("a link");
         assert!(write(&dir, &payload(&[("a", "3"), ("c", "4")]), None).expect("written"));
         assert_ne!(fs::read_link(dir.join(DATA)).expect("a link"), before);
-        assert_eq!(visible(&dir), [("a".to_owned(), "3".to_owned()), ("c".to_owned(), "4".to_owned())]);
+        assert_eq!(visible_files(&dir), [("a".to_owned(), "3".to_owned()), ("c".to_owned(), "4".to_owned())]);
         assert!(!dir.join("sub").exists() && !dir.join(before).exists());
     }
 
@@ -195,20 +195,20 @@ mod tests {
 
     #[test]
     fn paths_cannot_leave_the_volume() {
-        let home = tempfile::tempdir().expect("a directory");
+        let temp_dir = tempfile::tempdir().expect("a directory");
         for bad in ["../x", "/etc/passwd", "a/../../b", "..data", "..data/x", "", ".", "./..data", "a\0"] {
-            assert!(write(&home.path().join("v"), &payload(&[(bad, "")]), None).is_err(), "{bad}");
+            assert!(write(&temp_dir.path().join("v"), &payload(&[(bad, "")]), None).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn normalizes_paths() {
-        let home = tempfile::tempdir().expect("a directory");
+        let temp_dir = tempfile::tempdir().expect("a directory");
         let files = payload(&[("./x", "1"), ("a/./b", "2"), ("a//c", "3"), ("d/", "4"), (".hidden", "5")]);
-        assert!(write(home.path(), &files, None).expect("written"));
+        assert!(write(temp_dir.path(), &files, None).expect("written"));
         let found =
-            ["x", "a/b", "a/c", "d", ".hidden"].map(|path| fs::read_to_string(home.path().join(path)).expect(path));
+            ["x", "a/b", "a/c", "d", ".hidden"].map(|path| fs::read_to_string(temp_dir.path().join(path)).expect(path));
         assert_eq!(found, ["1", "2", "3", "4", "5"]);
-        assert!(!write(home.path(), &files, None).expect("unchanged"));
+        assert!(!write(temp_dir.path(), &files, None).expect("unchanged"));
     }
 }

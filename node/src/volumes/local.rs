@@ -15,7 +15,7 @@ use std::{
 use client::{lock, object};
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolume, Pod};
 use serde::{Deserialize, Serialize};
-use shared::storage::{DIRECTORY, DIRECTORY_PENDING, LOCAL, PROVISIONED_BY, claim_ref};
+use shared::storage::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROVISIONED_BY, claim_ref};
 
 use crate::{
     host::project_quota,
@@ -41,7 +41,7 @@ pub enum Error {
     Io { operation: &'static str, path: PathBuf, cause: io::Error },
 }
 
-fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     let path = path.to_owned();
     move |cause| Error::Io { operation, path, cause }
 }
@@ -58,7 +58,7 @@ pub struct Record {
 
 /// A volume's directory as it is found on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Listed {
+pub struct VolumeDirectory {
     /// Empty if the volume was deleted before any agent wrote records.
     #[serde(flatten)]
     pub record: Record,
@@ -69,7 +69,13 @@ pub struct Listed {
 
 /// The name of a volume's directory; none for a volume of another kind.
 pub fn handle(volume: &PersistentVolume) -> Option<&str> {
-    volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver == LOCAL).map(|csi| csi.volume_handle.as_str())
+    volume
+        .spec
+        .as_ref()?
+        .csi
+        .as_ref()
+        .filter(|csi| csi.driver == LOCAL_PROVISIONER)
+        .map(|csi| csi.volume_handle.as_str())
 }
 
 /// Returns the directory for a pod to mount, and creates it if it has never existed.
@@ -90,28 +96,30 @@ pub fn sync(storage: &Path, volume: &PersistentVolume) -> Result<bool, Error> {
 /// Deletes a volume's data, and then its record.
 pub fn remove(storage: &Path, handle: &str) -> Result<(), Error> {
     let (dir, record) = (storage.join(component(handle)?), storage.join(record_name(handle)));
-    project_quota::release(&dir).and_then(|()| fs_tree::remove(&dir)).map_err(failed("remove", &dir))?;
+    project_quota::release(&dir).and_then(|()| fs_tree::remove(&dir)).map_err(io_error("remove", &dir))?;
     // A handle may be too long to have a record.
-    if record.exists() { fs::remove_file(&record).map_err(failed("remove", &record)) } else { Ok(()) }
+    if record.exists() { fs::remove_file(&record).map_err(io_error("remove", &record)) } else { Ok(()) }
 }
 
 /// Lists and measures all volume directories, ordered by claim.
-pub fn list(storage: &Path) -> Result<Vec<Listed>, Error> {
+pub fn list(storage: &Path) -> Result<Vec<VolumeDirectory>, Error> {
     let entries = match fs::read_dir(storage) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(failed("list", storage))?,
+        entries => entries.map_err(io_error("list", storage))?,
     };
-    let mut all = Vec::new();
+    let mut volumes = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(failed("list", storage))?;
+        let entry = entry.map_err(io_error("list", storage))?;
         let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
         if component(&name).is_ok() && path.is_dir() {
             let bytes = project_quota::used(&path).or_else(|| fs_tree::usage(&path.canonicalize().ok()?).ok()?);
-            all.push(Listed { record: read_record(storage, &name).unwrap_or_default(), bytes, path });
+            volumes.push(VolumeDirectory { record: read_record(storage, &name).unwrap_or_default(), bytes, path });
         }
     }
-    all.sort_by_cached_key(|it| (it.record.namespace.clone(), it.record.claim.clone(), it.path.clone()));
-    Ok(all)
+    volumes.sort_by_cached_key(|listed| {
+        (listed.record.namespace.clone(), listed.record.claim.clone(), listed.path.clone())
+    });
+    Ok(volumes)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,10 +142,11 @@ struct Evidence {
 /// Whether the directory has existed. Without the annotation, which earlier releases did not write, that is inferred.
 fn has_existed(volume: &PersistentVolume, evidence: Evidence) -> bool {
     let provisioned_at = volume.metadata.creation_timestamp.as_ref().map(|time| time.0.as_second());
-    let provisioned_at = provisioned_at.filter(|_| object::annotation(volume, PROVISIONED_BY) == Some(LOCAL));
+    let provisioned_at =
+        provisioned_at.filter(|_| object::annotation(volume, PROVISIONED_BY) == Some(LOCAL_PROVISIONER));
     // A volume is provisioned for a registered node, so this node's data directory has been replaced since.
     let predates_node = provisioned_at.zip(evidence.installed_at).is_some_and(|(volume, node)| volume < node);
-    match object::annotation(volume, DIRECTORY) {
+    match object::annotation(volume, DIRECTORY_ANNOTATION) {
         // An agent of an earlier release creates the directory without a record.
         Some(DIRECTORY_PENDING) => evidence.has_record || evidence.pod_has_run,
         Some(_) => true,
@@ -160,7 +169,7 @@ fn ensure(storage: &Path, volume: &PersistentVolume, pod: Option<&Pod>) -> Resul
     let _writer = lock(&WRITER);
     let old = read_record(storage, handle);
     let mut state = State::Present;
-    if !dir.try_exists().map_err(failed("read", &dir))? {
+    if !dir.try_exists().map_err(io_error("read", &dir))? {
         let evidence = Evidence {
             has_record: old.as_ref().is_some_and(|old| old.volume_uid == volume.metadata.uid),
             pod_has_run: pod.is_some_and(has_run),
@@ -168,8 +177,8 @@ fn ensure(storage: &Path, volume: &PersistentVolume, pod: Option<&Pod>) -> Resul
         };
         if has_existed(volume, evidence) {
             state = State::Lost;
-        } else if pod.is_some() || object::annotation(volume, DIRECTORY) == Some(DIRECTORY_PENDING) {
-            create(storage, &dir).map_err(failed("create", &dir))?;
+        } else if pod.is_some() || object::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING) {
+            create(storage, &dir).map_err(io_error("create", &dir))?;
         } else {
             // The status of the volume's pod may yet show that it has existed.
             return Ok(State::NotCreated);
@@ -188,7 +197,7 @@ fn ensure(storage: &Path, volume: &PersistentVolume, pod: Option<&Pod>) -> Resul
     Ok(state)
 }
 
-/// The directory is on disk before anything says that it was created.
+/// Syncs the directory to disk before it is recorded as created.
 fn create(storage: &Path, dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o777))?;
@@ -212,34 +221,34 @@ mod tests {
 
     /// Provisioned in the year 2000.
     fn volume(state: Option<&str>, claim: Value) -> PersistentVolume {
-        let mut annotations = json!({PROVISIONED_BY: LOCAL});
+        let mut annotations = json!({PROVISIONED_BY: LOCAL_PROVISIONER});
         if let Some(state) = state {
-            annotations[DIRECTORY] = state.into();
+            annotations[DIRECTORY_ANNOTATION] = state.into();
         }
         let metadata =
             json!({"name": "v", "uid": "u", "creationTimestamp": "2000-01-01T00:00:00Z", "annotations": annotations});
-        let spec = json!({"claimRef": claim, "csi": {"driver": LOCAL, "volumeHandle": "h"}});
+        let spec = json!({"claimRef": claim, "csi": {"driver": LOCAL_PROVISIONER, "volumeHandle": "h"}});
         from_value(json!({"metadata": metadata, "spec": spec})).expect("a volume")
     }
 
     #[test]
     fn missing_directory_is_created_only_if_it_never_existed() {
-        let ran = json!({"status": {"containerStatuses": [{"name": "c", "containerID": "x://1"}]}});
-        let waits = json!({"status": {"containerStatuses": [{"name": "c", "state": {"waiting": {}}}]}});
+        let started_pod = json!({"status": {"containerStatuses": [{"name": "c", "containerID": "x://1"}]}});
+        let waiting_pod = json!({"status": {"containerStatuses": [{"name": "c", "state": {"waiting": {}}}]}});
         for (state, pod, is_node_newer, is_created) in [
-            (Some("pending"), &waits, false, true),
-            (Some("pending"), &waits, true, true),
-            (Some("pending"), &ran, false, false),
-            (Some("created"), &waits, false, false),
+            (Some("pending"), &waiting_pod, false, true),
+            (Some("pending"), &waiting_pod, true, true),
+            (Some("pending"), &started_pod, false, false),
+            (Some("created"), &waiting_pod, false, false),
             // Provisioned by an earlier release.
-            (None, &waits, false, true),
-            (None, &ran, false, false),
-            (None, &waits, true, false),
+            (None, &waiting_pod, false, true),
+            (None, &started_pod, false, false),
+            (None, &waiting_pod, true, false),
         ] {
-            let home = tempfile::tempdir().expect("a directory");
-            let (storage, volume) = (home.path().join("storage"), volume(state, Value::Null));
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let (storage, volume) = (temp_dir.path().join("storage"), volume(state, Value::Null));
             if is_node_newer {
-                fs::write(home.path().join(node_id::FILE), "id").expect("written");
+                fs::write(temp_dir.path().join(node_id::FILE), "id").expect("written");
             }
             let result = provide(&storage, &volume, &from_value(pod.clone()).expect("a pod"));
             assert_eq!((result.is_ok(), storage.join("h").exists()), (is_created, is_created), "{state:?} {pod}");
@@ -252,14 +261,18 @@ mod tests {
 
     #[test]
     fn existing_directory_gets_a_record_that_outlives_its_claim() {
-        let home = tempfile::tempdir().expect("a directory");
-        let (storage, bound) = (home.path(), volume(None, json!({"namespace": "n", "name": "c"})));
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let (storage, bound) = (temp_dir.path(), volume(None, json!({"namespace": "n", "name": "c"})));
         assert!(!sync(storage, &bound).expect("synced") && list(storage).expect("listed").is_empty());
         for dir in ["h", "lost+found"] {
             fs::create_dir(storage.join(dir)).expect("created");
         }
         let owners = || -> Vec<_> {
-            list(storage).expect("listed").into_iter().map(|it| (it.record.claim, it.record.volume)).collect()
+            list(storage)
+                .expect("listed")
+                .into_iter()
+                .map(|listed| (listed.record.claim, listed.record.volume))
+                .collect()
         };
         assert_eq!(owners(), [(None, None)]);
         for volume in [bound, volume(None, Value::Null)] {

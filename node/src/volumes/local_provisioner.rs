@@ -1,4 +1,4 @@
-//! Reconciles the local volumes of this node: creates and records their directories, and deletes those that are released.
+//! Reconciles this node's local volumes: creates and records their directories, and deletes released ones.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,9 @@ use client::{
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
-use shared::storage::{DIRECTORY, DIRECTORY_CREATED, NODE, PROTECTION_FINALIZER, is_reclaimable};
+use shared::storage::{
+    DIRECTORY_ANNOTATION, DIRECTORY_CREATED, PROTECTION_FINALIZER, VOLUME_NODE_LABEL, is_reclaimable,
+};
 use tokio::task::{JoinError, spawn_blocking};
 
 use crate::{paths::Paths, volumes::local};
@@ -30,7 +32,7 @@ enum Error {
 
 /// Returns a cache of this node's local PersistentVolumes.
 pub fn directories(client: &Client, node: &str) -> Arc<Cache<PersistentVolume>> {
-    client.cache_where(ListParams::labels(format!("{NODE}={node}")))
+    client.cache_with_selectors(ListParams::labels(format!("{VOLUME_NODE_LABEL}={node}")))
 }
 
 /// Runs until dropped.
@@ -41,11 +43,11 @@ pub async fn run(client: Client, node: String, paths: Paths, heartbeat: Arc<Hear
     loop {
         heartbeat.beat();
         changes.skip();
-        let (all, mut wait) = (volumes.list(), HEARTBEAT_INTERVAL);
-        for volume in &all {
+        let (all_volumes, mut wait) = (volumes.list(), HEARTBEAT_INTERVAL);
+        for volume in &all_volumes {
             let Some(handle) = local::handle(volume) else { continue };
             let result = if is_reclaimable(volume) {
-                delete(&client, volume, unshared(handle, &all), &paths).await
+                delete(&client, volume, unshared_handle(handle, &all_volumes), &paths).await
             } else {
                 sync(&client, volume, &paths).await
             };
@@ -66,24 +68,25 @@ pub async fn run(client: Client, node: String, paths: Paths, heartbeat: Arc<Hear
 }
 
 /// The handle of a released volume, unless another PersistentVolume still needs its directory.
-fn unshared<'a>(handle: &'a str, all: &[Arc<PersistentVolume>]) -> Option<&'a str> {
-    all.iter().all(|other| local::handle(other) != Some(handle) || is_reclaimable(other)).then_some(handle)
+fn unshared_handle<'a>(handle: &'a str, all_volumes: &[Arc<PersistentVolume>]) -> Option<&'a str> {
+    all_volumes.iter().all(|other| local::handle(other) != Some(handle) || is_reclaimable(other)).then_some(handle)
 }
 
-/// Notes on the PersistentVolume that its directory was created. That outlives the node's disk, and is in snapshots.
+/// Annotates the PersistentVolume once its directory is created. The annotation outlives the node's disk, and is
+/// included in snapshots.
 async fn sync(client: &Client, volume: &Arc<PersistentVolume>, paths: &Paths) -> Result<(), Error> {
-    let (storage, own) = (paths.storage(), Arc::clone(volume));
-    let was_created = spawn_blocking(move || local::sync(&storage, &own)).await??;
-    if was_created && object::annotation(&**volume, DIRECTORY) != Some(DIRECTORY_CREATED) {
-        let metadata = json!({"uid": object::uid(&**volume), "annotations": {DIRECTORY: DIRECTORY_CREATED}});
+    let (storage, owned_volume) = (paths.storage(), Arc::clone(volume));
+    let was_created = spawn_blocking(move || local::sync(&storage, &owned_volume)).await??;
+    if was_created && object::annotation(&**volume, DIRECTORY_ANNOTATION) != Some(DIRECTORY_CREATED) {
+        let metadata = json!({"uid": object::uid(&**volume), "annotations": {DIRECTORY_ANNOTATION: DIRECTORY_CREATED}});
         let patch = Patch::Merge(json!({ "metadata": metadata }));
         client.patch::<PersistentVolume>("", object::name(&**volume), &patch).await?;
     }
     Ok(())
 }
 
-/// The object is deleted before the data. The API server accepts that only if the volume is unchanged and its claim is gone,
-/// and the finalizer keeps the object until the directory is removed.
+/// Deletes the object before the data. The API server accepts that only if the volume is unchanged and its claim is
+/// gone, and the finalizer keeps the object until the directory is removed.
 async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>, paths: &Paths) -> Result<(), Error> {
     let name = object::name(volume);
     client.delete::<PersistentVolume>("", name, &DeleteOptions::unchanged(&volume.metadata)).await?;
@@ -91,8 +94,8 @@ async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>
         let (storage, handle) = (paths.storage(), handle.to_owned());
         spawn_blocking(move || local::remove(&storage, &handle)).await??;
     }
-    if let Some(left) = object::finalizers_without(volume, PROTECTION_FINALIZER) {
-        let patch = Patch::Merge(json!({"metadata": {"uid": object::uid(volume), "finalizers": left}}));
+    if let Some(finalizers) = object::finalizers_without(volume, PROTECTION_FINALIZER) {
+        let patch = Patch::Merge(json!({"metadata": {"uid": object::uid(volume), "finalizers": finalizers}}));
         client.patch::<PersistentVolume>("", name, &patch).await?;
     }
     Ok(())
@@ -100,20 +103,24 @@ async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>
 
 #[cfg(test)]
 mod tests {
-    use shared::storage::LOCAL;
+    use shared::storage::LOCAL_PROVISIONER;
 
     use super::*;
 
     #[test]
     fn directory_is_kept_while_another_volume_names_it() {
         let volume = |handle: &str, phase: &str| -> Arc<PersistentVolume> {
-            let spec = json!({"csi": {"driver": LOCAL, "volumeHandle": handle}, "claimRef": {"uid": "u"},
+            let spec = json!({"csi": {"driver": LOCAL_PROVISIONER, "volumeHandle": handle}, "claimRef": {"uid": "u"},
                 "persistentVolumeReclaimPolicy": "Delete"});
             Arc::new(serde_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).expect("a volume"))
         };
         for (handle, phase, expected) in [("b", "Bound", Some("a")), ("a", "Released", Some("a")), ("a", "Bound", None)]
         {
-            assert_eq!(unshared("a", &[volume("a", "Released"), volume(handle, phase)]), expected, "{handle} {phase}");
+            assert_eq!(
+                unshared_handle("a", &[volume("a", "Released"), volume(handle, phase)]),
+                expected,
+                "{handle} {phase}"
+            );
         }
     }
 }

@@ -33,27 +33,29 @@ const INHERITED: [(FsFlags, MsFlags); 4] = [
 
 /// Splits options into mount flags and filesystem-specific options.
 pub fn split(mount_options: &[String]) -> (MsFlags, Vec<&str>) {
-    let (mut flags, mut own) = (MsFlags::empty(), Vec::new());
+    let (mut flags, mut fs_options) = (MsFlags::empty(), Vec::new());
     for option in mount_options.iter().flat_map(|options| options.split(',')).map(str::trim) {
         if let Some((_, flag)) = FLAGS.iter().find(|(name, _)| *name == option) {
             flags |= *flag;
         } else if !option.is_empty() && !IGNORED.contains(&option) {
-            own.push(option);
+            fs_options.push(option);
         }
     }
-    (flags, own)
+    (flags, fs_options)
 }
 
-/// Bind-mounts `dir` at `place` with additional flags. Idempotent.
-pub fn bind(dir: &Path, place: &Path, mut flags: MsFlags) -> io::Result<()> {
+/// Bind-mounts `dir` at `target` with additional flags. Idempotent.
+pub fn bind(dir: &Path, target: &Path, mut flags: MsFlags) -> io::Result<()> {
     let none = None::<&str>;
-    if !mounts::is_mounted(place) {
-        fs::create_dir_all(place)?;
-        mount(Some(dir), place, none, MsFlags::MS_BIND, none)?;
+    if !mounts::is_mounted(target) {
+        fs::create_dir_all(target)?;
+        mount(Some(dir), target, none, MsFlags::MS_BIND, none)?;
     }
     // Unmounts at pod teardown must not propagate back to `dir`.
-    mount(none, place, none, MsFlags::MS_SLAVE, none)?;
-    let has = statvfs(place)?.flags();
-    flags.extend(INHERITED.iter().filter(|(shown, _)| has.contains(*shown)).map(|(_, flag)| *flag));
-    Ok(mount(none, place, none, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags, none)?)
+    mount(none, target, none, MsFlags::MS_SLAVE, none)?;
+    let current_flags = statvfs(target)?.flags();
+    flags.extend(
+        INHERITED.iter().filter(|(statvfs_flag, _)| current_flags.contains(*statvfs_flag)).map(|(_, flag)| *flag),
+    );
+    Ok(mount(none, target, none, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags, none)?)
 }

@@ -18,8 +18,8 @@ use crate::{host::mounts, volumes::mount_options};
 const PORT: u16 = 2049;
 /// The server is dialed first, so that an unreachable one does not hang the mount in the kernel.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Tried in this order unless `mountOptions` name a version. `nolock` is never added: with it, pods on two nodes can hold
-/// the same file lock.
+/// Tried in this order unless `mountOptions` name a version. `nolock` is never added: with it, pods on two nodes can
+/// hold the same file lock.
 const VERSIONS: [&str; 4] = ["vers=4.2", "vers=4.1", "vers=4.0", "vers=3"];
 /// Version 4 has locking built in.
 const LOCKING_HINT: &str = "NFS version 3 needs rpcbind and rpc.statd on the node for file locks; if no pod locks files, use \
@@ -35,18 +35,18 @@ struct Plan {
 }
 
 fn plan(read_only: bool, requested: &[String]) -> Plan {
-    let (mut flags, own) = mount_options::split(requested);
+    let (mut flags, nfs_options) = mount_options::split(requested);
     if read_only {
         flags |= MsFlags::MS_RDONLY;
     }
-    let port = own.iter().rev().find_map(|option| option.strip_prefix("port=")?.parse().ok()).unwrap_or(PORT);
-    let is_version = |option: &str| ["vers=", "nfsvers=", "v3", "v4"].iter().any(|it| option.starts_with(it));
-    let all = if own.iter().any(|option| is_version(option)) { &[""][..] } else { &VERSIONS };
-    let whole = |version: &&str| {
-        let parts = own.iter().copied().chain([*version]).filter(|part| !part.is_empty());
+    let port = nfs_options.iter().rev().find_map(|option| option.strip_prefix("port=")?.parse().ok()).unwrap_or(PORT);
+    let is_version = |option: &str| ["vers=", "nfsvers=", "v3", "v4"].iter().any(|prefix| option.starts_with(prefix));
+    let versions = if nfs_options.iter().any(|option| is_version(option)) { &[""][..] } else { &VERSIONS };
+    let option_string = |version: &&str| {
+        let parts = nfs_options.iter().copied().chain([*version]).filter(|part| !part.is_empty());
         parts.collect::<Vec<_>>().join(",")
     };
-    Plan { flags, port, options: all.iter().map(whole).collect() }
+    Plan { flags, port, options: versions.iter().map(option_string).collect() }
 }
 
 /// Mounts an export at `dir` unless it is already mounted.
@@ -59,21 +59,21 @@ pub fn provide(dir: &Path, source: &NFSVolumeSource, requested: &[String]) -> Re
     let NFSVolumeSource { server, path, read_only } = source;
     let plan = plan(*read_only == Some(true), requested);
     let host = server.trim_matches(['[', ']']);
-    let found = (host, plan.port).to_socket_addrs().map_err(|error| format!("NFS server {server:?}: {error}"))?;
+    let addresses = (host, plan.port).to_socket_addrs().map_err(|error| format!("NFS server {server:?}: {error}"))?;
     let address =
-        first_reachable(found).map_err(|reason| format!("NFS server {server:?}, port {}: {reason}", plan.port))?;
-    let from = device(host, path);
+        first_reachable(addresses).map_err(|reason| format!("NFS server {server:?}, port {}: {reason}", plan.port))?;
+    let remote = device(host, path);
     let mut failures = Vec::new();
     for options in &plan.options {
         let data = format!("{options},addr={address}");
-        match mount(Some(from.as_str()), dir, Some("nfs"), plan.flags, Some(data.as_str())) {
+        match mount(Some(remote.as_str()), dir, Some("nfs"), plan.flags, Some(data.as_str())) {
             Ok(()) => return Ok(()),
             Err(Errno::ENODEV) => return Err("this machine's kernel has no NFS".to_owned()),
             // The server may support another version.
             Err(error) => failures.push((options.as_str(), error)),
         }
     }
-    Err(format!("mount {from}: {}", explain(&failures)))
+    Err(format!("mount {remote}: {}", describe_failures(&failures)))
 }
 
 /// The kernel splits this at the first colon outside brackets.
@@ -82,10 +82,10 @@ fn device(host: &str, path: &str) -> String {
 }
 
 /// Lists each attempt with its error.
-fn explain(failures: &[(&str, Errno)]) -> String {
+fn describe_failures(failures: &[(&str, Errno)]) -> String {
     let needs_statd = |options: &str| {
-        let has = |wanted: &[&str]| options.split(',').any(|option| wanted.contains(&option));
-        has(&["vers=3", "nfsvers=3", "v3"]) && !has(&["nolock"])
+        let has_any = |names: &[&str]| options.split(',').any(|option| names.contains(&option));
+        has_any(&["vers=3", "nfsvers=3", "v3"]) && !has_any(&["nolock"])
     };
     let mut parts: Vec<String> =
         failures.iter().map(|(options, error)| format!("{options}: {}", error.desc())).collect();
@@ -96,9 +96,9 @@ fn explain(failures: &[(&str, Errno)]) -> String {
 }
 
 /// Returns the first address that accepts a connection.
-fn first_reachable(found: impl Iterator<Item = SocketAddr>) -> Result<std::net::IpAddr, String> {
+fn first_reachable(addresses: impl Iterator<Item = SocketAddr>) -> Result<std::net::IpAddr, String> {
     let mut reason = "it has no address".to_owned();
-    for address in found {
+    for address in addresses {
         match TcpStream::connect_timeout(&address, DIAL_TIMEOUT) {
             Ok(_) => return Ok(address.ip()),
             Err(error) => reason = error.to_string(),
@@ -116,9 +116,9 @@ mod tests {
         let planned = |read_only, requested: &[&str]| {
             plan(read_only, &requested.iter().map(|option| (*option).to_owned()).collect::<Vec<_>>())
         };
-        let usual = planned(false, &[]);
+        let defaults = planned(false, &[]);
         assert_eq!(
-            (usual.flags, usual.port, usual.options),
+            (defaults.flags, defaults.port, defaults.options),
             (MsFlags::empty(), 2049, VERSIONS.map(str::to_owned).to_vec())
         );
         let requested = planned(true, &["nfsvers=4.1", "hard,noatime", "_netdev", "port=12049"]);
@@ -136,15 +136,15 @@ mod tests {
     fn error_names_unreachable_server() {
         let tmp = tempfile::tempdir().expect("a directory");
         let source = NFSVolumeSource { server: "127.0.0.1".into(), path: "/a".into(), read_only: None };
-        let error = provide(tmp.path(), &source, &["port=1".to_owned()]).expect_err("nobody is there");
+        let error = provide(tmp.path(), &source, &["port=1".to_owned()]).expect_err("nothing listens on port 1");
         assert!(error.starts_with("NFS server \"127.0.0.1\", port 1: "), "{error}");
     }
 
     #[test]
     fn error_lists_each_version_and_what_locking_needs() {
-        let message = explain(&[("vers=4.2", Errno::EACCES), ("vers=3", Errno::ECONNREFUSED)]);
+        let message = describe_failures(&[("vers=4.2", Errno::EACCES), ("vers=3", Errno::ECONNREFUSED)]);
         assert_eq!(message, format!("vers=4.2: Permission denied; vers=3: Connection refused; {LOCKING_HINT}"));
-        assert_eq!(explain(&[("nolock,vers=3", Errno::EACCES)]), "nolock,vers=3: Permission denied");
+        assert_eq!(describe_failures(&[("nolock,vers=3", Errno::EACCES)]), "nolock,vers=3: Permission denied");
     }
 
     #[test]

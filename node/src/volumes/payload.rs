@@ -16,8 +16,8 @@ const DEFAULT_MODE: u32 = 0o644;
 /// The default service account token expiration.
 pub const TOKEN_SECONDS: i64 = 3600;
 
-/// How much a pod's volumes may hold beyond two copies of its ConfigMaps and Secrets. The agent builds the files in its own
-/// memory, and a small spec can name a large source many thousand times.
+/// How much a pod's volumes may hold beyond two copies of its ConfigMaps and Secrets. The agent builds the files in
+/// memory, and a small spec can reference a large source thousands of times.
 pub const MAX_EXTRA_BYTES: usize = 32 << 20;
 /// The minimum size of a file or directory, on disk or in tmpfs.
 const BLOCK_BYTES: usize = 4096;
@@ -34,7 +34,7 @@ impl Budget {
     }
 
     fn take(&mut self, bytes: usize) -> Result<(), ConfigError> {
-        self.0 = self.0.and_then(|left| left.checked_sub(bytes));
+        self.0 = self.0.and_then(|remaining| remaining.checked_sub(bytes));
         self.0.map(drop).ok_or_else(too_large)
     }
 }
@@ -68,14 +68,14 @@ pub enum Secrecy {
     Secret,
 }
 
-/// The files of a volume; None when it is not of a kind that is made of files.
+/// Builds a volume's files. Returns `None` for other volume types.
 pub fn build(
     pod: &Pod,
     volume: &Volume,
     sources: &Sources,
     budget: &mut Budget,
 ) -> Option<Result<(Payload, Secrecy), ConfigError>> {
-    let mut build = Build { pod, sources, budget, out: Payload::new() };
+    let mut build = PayloadBuilder { pod, sources, budget, out: Payload::new() };
     let secrecy;
     let result = if let Some(source) = &volume.config_map {
         secrecy = Secrecy::Plain;
@@ -101,14 +101,14 @@ pub fn build(
     Some(result.map(|()| (build.out, secrecy)))
 }
 
-struct Build<'a> {
+struct PayloadBuilder<'a> {
     pod: &'a Pod,
     sources: &'a Sources,
     budget: &'a mut Budget,
     out: Payload,
 }
 
-impl Build<'_> {
+impl PayloadBuilder<'_> {
     fn projection(&mut self, part: &VolumeProjection, mode: Option<i32>) -> Result<(), ConfigError> {
         if let Some(source) = &part.config_map {
             self.config_map(&source.name, source.optional, source.items.as_deref(), mode)?;
@@ -121,7 +121,7 @@ impl Build<'_> {
         }
         if let Some(source) = &part.service_account_token {
             let key = token_key(source);
-            // Where the API hands out no tokens the file is left out, and the rest of the volume is useful all the same.
+            // If the API server issues no tokens, omit the file; the rest of the volume is still useful.
             if let Some(token) = self.sources.tokens.get(&key) {
                 self.credential(&source.path, token, mode)?;
             }
@@ -137,9 +137,9 @@ impl Build<'_> {
             let issued = issued.unwrap_or_else(|| Err("it has not been requested".to_owned()));
             let issued = issued
                 .map_err(|reason| ConfigError(format!("no certificate from {}: {reason}", source.signer_name)))?;
-            let both = format!("{}{}", issued.key, issued.chain);
+            let key_and_chain = format!("{}{}", issued.key, issued.chain);
             let files = [
-                (&source.credential_bundle_path, &both),
+                (&source.credential_bundle_path, &key_and_chain),
                 (&source.key_path, &issued.key),
                 (&source.certificate_chain_path, &issued.chain),
             ];
@@ -152,8 +152,8 @@ impl Build<'_> {
         Ok(())
     }
 
-    /// Adds a token, certificate or trust bundle. As with the kubelet, it is private to the pod's user or `fsGroup` if there
-    /// is one, and has the volume's `defaultMode` otherwise. The writer adds the group's permission.
+    /// Adds a token, certificate or trust bundle. As with the kubelet, it is private to the pod's user or `fsGroup` if
+    /// there is one, and has the volume's `defaultMode` otherwise. The writer adds the group's permission.
     fn credential(&mut self, path: &str, content: &str, default_mode: Option<i32>) -> Result<(), ConfigError> {
         let uid = run_as_user(self.pod);
         let fs_group = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
@@ -251,18 +251,18 @@ pub fn key<T: serde::Serialize>(source: &T) -> String {
     serde_json::to_string(source).unwrap_or_default()
 }
 
-/// The same for a trust bundle. Projections that differ only in their path share one.
+/// Returns a trust bundle's key in the sources. Projections that differ only in their path share a key.
 pub fn bundle_key(source: &ClusterTrustBundleProjection) -> String {
     key(&(&source.name, &source.signer_name, &source.label_selector))
 }
 
-/// The user that every container runs as, if it is one and the same.
+/// Returns the UID of the pod's containers, if they all run as the same user.
 fn run_as_user(pod: &Pod) -> Option<u32> {
     let spec = pod.spec.as_ref()?;
-    let of_pod = spec.security_context.as_ref().and_then(|s| s.run_as_user);
-    let of = |c: &Container| c.security_context.as_ref().and_then(|s| s.run_as_user).or(of_pod);
-    let first = of(spec.containers.first()?)?;
-    let same = containers(spec).all(|c| of(c) == Some(first));
+    let pod_user = spec.security_context.as_ref().and_then(|s| s.run_as_user);
+    let effective_user = |c: &Container| c.security_context.as_ref().and_then(|s| s.run_as_user).or(pod_user);
+    let first = effective_user(spec.containers.first()?)?;
+    let same = containers(spec).all(|c| effective_user(c) == Some(first));
     same.then(|| u32::try_from(first).ok()).flatten()
 }
 
@@ -318,8 +318,8 @@ mod tests {
         };
         let volume = serde_json::from_value(volume).expect("a volume");
         let (payload, _) = build(&pod, &volume, &sources, &mut Budget::new(&sources)).expect("a volume of files")?;
-        let show = |(path, f): (String, File)| (path, String::from_utf8_lossy(&f.content).into_owned(), f.mode);
-        Ok(payload.into_iter().map(show).collect())
+        let to_row = |(path, f): (String, File)| (path, String::from_utf8_lossy(&f.content).into_owned(), f.mode);
+        Ok(payload.into_iter().map(to_row).collect())
     }
 
     fn row(path: &str, text: &str, mode: u32) -> (String, String, u32) {
@@ -385,9 +385,9 @@ mod tests {
         let used = names.filter(|name| pod["spec"].to_string().contains(&format!("{name:?}")));
         let sources =
             Sources { config_maps: used.map(|name| (name, Some(Arc::clone(&big)))).collect(), ..Sources::default() };
-        let home = tempfile::tempdir().expect("a directory");
-        let prepared = crate::volumes::prepare(home.path(), &serde_json::from_value(pod).expect("a pod"), &sources);
-        check(prepared.map(|_| home.path()).map_err(|error| error.to_string()));
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let prepared = crate::volumes::prepare(temp_dir.path(), &serde_json::from_value(pod).expect("a pod"), &sources);
+        check(prepared.map(|_| temp_dir.path()).map_err(|error| error.to_string()));
     }
 
     #[test]
@@ -412,8 +412,8 @@ mod tests {
     fn fs_group_owns_files_and_directories() {
         use std::os::unix::fs::MetadataExt;
         let source = json!({"name": "big", "items": [{"key": "k", "path": "d/e/f", "mode": 0o400}]});
-        prepare(vec![json!({"name": "v", "configMap": source})], |home| {
-            let volume = home.expect("prepared").join("volumes/v");
+        prepare(vec![json!({"name": "v", "configMap": source})], |temp_dir| {
+            let volume = temp_dir.expect("prepared").join("volumes/v");
             for (path, mode) in [(".", 0o2755), ("..data", 0o2755), ("d", 0o2755), ("d/e", 0o2755), ("d/e/f", 0o440)] {
                 let found = std::fs::metadata(volume.join(path)).expect(path);
                 assert_eq!((found.gid(), found.mode() & 0o7777), (2000, mode), "{path}");
@@ -433,7 +433,7 @@ mod tests {
         let issued = crate::podenv::env::IssuedCertificate {
             key: "k".into(),
             chain: "c".into(),
-            renew: jiff::Timestamp::UNIX_EPOCH,
+            refresh_at: jiff::Timestamp::UNIX_EPOCH,
         };
         let sources = Sources {
             tokens: [(TokenKey { audience: None, expiration_seconds: TOKEN_SECONDS }, "t".to_owned())].into(),
@@ -442,14 +442,14 @@ mod tests {
             certificates: [(key(&parts[2].pod_certificate), Ok(Arc::new(issued)))].into(),
             ..Sources::default()
         };
-        for (of_pod, of_init, expected) in [
+        for (pod_context, init_context, expected) in [
             (json!({}), json!({}), (0o400, None)),
             (json!({"fsGroup": 2000}), json!({}), (0o600, None)),
             (json!({"runAsUser": 7}), json!({}), (0o600, Some(7))),
             (json!({"runAsUser": 7}), json!({"runAsUser": 8}), (0o400, None)),
         ] {
-            let spec = json!({"securityContext": of_pod, "containers": [{"name": "c"}],
-                "initContainers": [{"name": "i", "securityContext": of_init}]});
+            let spec = json!({"securityContext": pod_context, "containers": [{"name": "c"}],
+                "initContainers": [{"name": "i", "securityContext": init_context}]});
             let pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
             let (files, _) = build(&pod, &volume, &sources, &mut Budget::new(&sources))
                 .expect("a volume of files")
@@ -462,9 +462,9 @@ mod tests {
     #[test]
     fn env_files_are_bounded_in_total() {
         use crate::{runtime::Access, volumes::PreparedVolume};
-        let home = tempfile::tempdir().expect("a directory");
-        std::fs::write(home.path().join("f"), "#".repeat(64 << 10)).expect("written");
-        let prepared = [("v".to_owned(), PreparedVolume::new(home.path().to_owned(), Access::Write))].into();
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(temp_dir.path().join("f"), "#".repeat(64 << 10)).expect("written");
+        let prepared = [("v".to_owned(), PreparedVolume::new(temp_dir.path().to_owned(), Access::Write))].into();
         let variable = |n: usize| {
             let file = json!({"volumeName": "v", "path": "./".repeat(n) + "f", "key": "K"});
             json!({"name": "V", "valueFrom": {"fileKeyRef": file}})

@@ -43,8 +43,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A PVC mounted by a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mounted {
-    /// In the pod's spec.
+pub struct MountedClaim {
+    /// The volume's name in the pod spec.
     pub name: String,
     pub claim: Key,
     claim_uid: String,
@@ -65,8 +65,8 @@ pub struct Stats {
 
 #[derive(Default)]
 pub struct VolumeStats {
-    /// By the uid of the pod.
-    mounted: Mutex<HashMap<String, Vec<Mounted>>>,
+    /// By pod UID.
+    mounted: Mutex<HashMap<String, Vec<MountedClaim>>>,
     /// By PVC UID. Invariant: holds only claims that are being measured.
     stats: Mutex<HashMap<String, Stats>>,
     changed: Notify,
@@ -79,7 +79,7 @@ impl VolumeStats {
         let mounted = volumes.filter_map(|volume| {
             let claimed = sources.claimed.get(&claim_of(pod, volume)?)?.as_ref().ok();
             let claimed = claimed.filter(|claimed| !is_block(&claimed.volume))?;
-            Some(Mounted {
+            Some(MountedClaim {
                 name: volume.name.clone(),
                 claim: Key::of(&*claimed.claim),
                 claim_uid: object::uid(&*claimed.claim).to_owned(),
@@ -87,7 +87,7 @@ impl VolumeStats {
                 path: prepared.get(&volume.name)?.path.clone(),
             })
         });
-        let mounted: Vec<Mounted> = mounted.collect();
+        let mounted: Vec<MountedClaim> = mounted.collect();
         if !mounted.is_empty() {
             lock(&self.mounted).insert(object::uid(pod).to_owned(), mounted);
             self.changed.notify_one();
@@ -95,27 +95,27 @@ impl VolumeStats {
     }
 
     /// Returns a pod's measured volumes.
-    pub fn of(&self, pod: &Pod) -> Vec<(Mounted, Stats)> {
+    pub fn for_pod(&self, pod: &Pod) -> Vec<(MountedClaim, Stats)> {
         let (mounted, stats) = (lock(&self.mounted).get(object::uid(pod)).cloned(), lock(&self.stats));
-        let measured = |mounted: Mounted| stats.get(&mounted.claim_uid).copied().map(|stats| (mounted, stats));
+        let measured = |mounted: MountedClaim| stats.get(&mounted.claim_uid).copied().map(|stats| (mounted, stats));
         mounted.into_iter().flatten().filter_map(measured).collect()
     }
 
-    /// Each claim once, however many pods have it.
+    /// Returns the stats of each PVC, once however many pods mount it.
     pub fn claims(&self, pods: &[Arc<Pod>]) -> BTreeMap<Key, Stats> {
         let mut claims = BTreeMap::new();
-        claims.extend(pods.iter().flat_map(|pod| self.of(pod)).map(|(mounted, stats)| (mounted.claim, stats)));
+        claims.extend(pods.iter().flat_map(|pod| self.for_pod(pod)).map(|(mounted, stats)| (mounted.claim, stats)));
         claims
     }
 
     /// Returns the volumes of non-terminal pods by PVC UID, and forgets the rest.
-    fn in_use(&self, pods: &[Arc<Pod>]) -> HashMap<String, Mounted> {
+    fn in_use(&self, pods: &[Arc<Pod>]) -> HashMap<String, MountedClaim> {
         let mut mounted = lock(&self.mounted);
         let running = || pods.iter().filter(|pod| !pod.status.as_ref().is_some_and(is_terminal));
         mounted.retain(|uid, _| running().any(|pod| object::uid(&**pod) == uid));
         let mut claims = HashMap::new();
-        for one in pods.iter().filter_map(|pod| mounted.get(object::uid(&**pod))).flatten() {
-            claims.entry(one.claim_uid.clone()).or_insert_with(|| one.clone());
+        for volume in pods.iter().filter_map(|pod| mounted.get(object::uid(&**pod))).flatten() {
+            claims.entry(volume.claim_uid.clone()).or_insert_with(|| volume.clone());
         }
         lock(&self.stats).retain(|uid, _| claims.contains_key(uid));
         claims
@@ -134,26 +134,27 @@ pub struct VolumeStatsLoop {
 }
 
 /// A volume, with its size if it is local.
-type Subject = (Mounted, Option<u64>);
+type MeasureTarget = (MountedClaim, Option<u64>);
 
 impl VolumeStatsLoop {
-    /// Runs until dropped. Each volume has a task of its own: a file server that hangs holds up no other.
+    /// Runs until dropped. Each volume has its own task, so a hung file server does not block the others.
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
         let mut changes = self.directories.subscribe();
         heartbeat.while_waiting(async { tokio::join!(self.directories.synced(), self.pods.synced()) }).await;
         let mut tasks = JoinSet::new();
-        let mut running: Vec<(Subject, AbortHandle)> = Vec::new();
+        let mut running: Vec<(MeasureTarget, AbortHandle)> = Vec::new();
         loop {
             heartbeat.beat();
-            let subject = |mounted: Mounted| {
+            let target = |mounted: MountedClaim| {
                 let size = self.directories.get("", &mounted.volume).map(|volume| size(&volume).unsigned_abs());
                 (mounted, size)
             };
-            let mut wanted: Vec<Subject> = self.stats.in_use(&self.pods.list()).into_values().map(subject).collect();
-            running.extract_if(.., |(subject, _)| !wanted.contains(subject)).for_each(|(_, task)| task.abort());
-            wanted.retain(|subject| running.iter().all(|(known, _)| known != subject));
-            for subject in wanted {
-                running.push((subject.clone(), tasks.spawn(Arc::clone(&self).follow(subject))));
+            let mut desired: Vec<MeasureTarget> =
+                self.stats.in_use(&self.pods.list()).into_values().map(target).collect();
+            running.extract_if(.., |(target, _)| !desired.contains(target)).for_each(|(_, task)| task.abort());
+            desired.retain(|target| running.iter().all(|(running_target, _)| running_target != target));
+            for target in desired {
+                running.push((target.clone(), tasks.spawn(Arc::clone(&self).measure_periodically(target))));
             }
             while tasks.try_join_next().is_some() {}
             tokio::select! {
@@ -164,10 +165,10 @@ impl VolumeStatsLoop {
         }
     }
 
-    async fn follow(self: Arc<Self>, (mounted, size): Subject) {
+    async fn measure_periodically(self: Arc<Self>, (mounted, size): MeasureTarget) {
         loop {
             let permit = if size.is_some() { Arc::clone(&self.permit).acquire_owned().await.ok() } else { None };
-            let (path, began) = (mounted.path.clone(), Instant::now());
+            let (path, started) = (mounted.path.clone(), Instant::now());
             let measured = spawn_blocking(move || {
                 let _permit = permit;
                 measure(&path, size)
@@ -175,43 +176,43 @@ impl VolumeStatsLoop {
             match measured.await.map_err(io::Error::other).flatten() {
                 Ok(stats) => {
                     lock(&self.stats.stats).insert(mounted.claim_uid.clone(), stats);
-                    if let Some(note) = excess(&stats) {
+                    if let Some(note) = over_capacity_event(&stats) {
                         self.events.claim(&mounted.claim, &mounted.claim_uid, note);
                     }
                 }
                 Err(error) => tracing::info!(claim = %mounted.claim, %error, "failed to measure volume"),
             }
-            let counted = if size.is_some() { began.elapsed() } else { Duration::ZERO };
-            sleep((counted * PAUSE_FACTOR).clamp(PERIOD, MAX_INTERVAL)).await;
+            let scan_time = if size.is_some() { started.elapsed() } else { Duration::ZERO };
+            sleep((scan_time * PAUSE_FACTOR).clamp(PERIOD, MAX_INTERVAL)).await;
         }
     }
 }
 
-/// Blocks.
+/// Measures a volume. Blocks.
 fn measure(path: &Path, size: Option<u64>) -> io::Result<Stats> {
-    let Some(size) = size else { return of_file_system(path) };
-    // It may have grown while it is in use.
+    let Some(size) = size else { return file_system_stats(path) };
+    // The volume may have been expanded while in use.
     project_quota::limit(path, size)?;
     let used = match project_quota::used(path) {
         Some(used) => used,
-        None => fs_tree::usage(path)?.ok_or_else(|| io::Error::other("it has more files than can be counted"))?,
+        None => fs_tree::usage(path)?.ok_or_else(|| io::Error::other("too many files to count"))?,
     };
-    Ok(of_directory(size, used, of_file_system(path)?))
+    Ok(directory_stats(size, used, file_system_stats(path)?))
 }
 
 /// Returns the stats of the filesystem that contains `path`. Blocks.
-pub fn of_file_system(path: &Path) -> io::Result<Stats> {
+pub fn file_system_stats(path: &Path) -> io::Result<Stats> {
     let fs = nix::sys::statvfs::statvfs(path)?;
     let Disk { used, total } = Disk::from(fs);
     Ok(Stats { capacity: total, used, available: total - used, inodes: fs.files(), inodes_free: fs.files_free() })
 }
 
-fn of_directory(size: u64, used: u64, disk: Stats) -> Stats {
+fn directory_stats(size: u64, used: u64, disk: Stats) -> Stats {
     Stats { capacity: size, used, available: size.saturating_sub(used).min(disk.available), ..disk }
 }
 
 /// Returns the warning event for a volume that exceeds its capacity.
-fn excess(stats: &Stats) -> Option<EventNote> {
+fn over_capacity_event(stats: &Stats) -> Option<EventNote> {
     let mebibytes = |bytes: u64| bytes.div_ceil(1 << 20);
     let (used, capacity) = (mebibytes(stats.used), mebibytes(stats.capacity));
     (used > capacity).then(|| {
@@ -235,28 +236,29 @@ mod tests {
     fn available_is_bounded_by_size_and_disk() {
         for (size, used, available, warns) in [(5, 1, 4, false), (50, 1, 10, false), (5, 5, 0, false), (5, 7, 0, true)]
         {
-            let stats = of_directory(size << 20, used << 20, DISK);
+            let stats = directory_stats(size << 20, used << 20, DISK);
             assert_eq!(stats, Stats { capacity: size << 20, used: used << 20, available: available << 20, ..DISK });
-            assert_eq!(excess(&stats).is_some(), warns, "{used} of {size}");
+            assert_eq!(over_capacity_event(&stats).is_some(), warns, "{used} of {size}");
         }
     }
 
     #[test]
-    fn a_claim_counts_once_and_as_long_as_a_pod_has_it() {
+    fn claim_is_reported_once_while_in_use() {
         let pod = |uid: &str, phase: &str| -> Arc<Pod> {
             Arc::new(from_value(json!({"metadata": {"uid": uid}, "status": {"phase": phase}})).expect("a pod"))
         };
-        let (all, claim) = (VolumeStats::default(), Key::new("n", "c"));
+        let (volume_stats, claim) = (VolumeStats::default(), Key::new("n", "c"));
         for uid in ["a", "b"] {
             let (name, claim_uid, volume) = ("data".to_owned(), "u".to_owned(), "v".to_owned());
-            let mounted = Mounted { name, claim: claim.clone(), claim_uid, volume, path: uid.into() };
-            lock(&all.mounted).insert(uid.to_owned(), vec![mounted]);
+            let mounted = MountedClaim { name, claim: claim.clone(), claim_uid, volume, path: uid.into() };
+            lock(&volume_stats.mounted).insert(uid.to_owned(), vec![mounted]);
         }
-        lock(&all.stats).insert("u".to_owned(), DISK);
-        let paths = |pods: &[Arc<Pod>]| all.in_use(pods).into_values().map(|it| it.path).collect::<Vec<_>>();
-        let both = [pod("a", "Running"), pod("b", "Running")];
-        assert_eq!((paths(&both), all.claims(&both)), (vec!["a".into()], [(claim, DISK)].into()));
+        lock(&volume_stats.stats).insert("u".to_owned(), DISK);
+        let paths =
+            |pods: &[Arc<Pod>]| volume_stats.in_use(pods).into_values().map(|entry| entry.path).collect::<Vec<_>>();
+        let both_pods = [pod("a", "Running"), pod("b", "Running")];
+        assert_eq!((paths(&both_pods), volume_stats.claims(&both_pods)), (vec!["a".into()], [(claim, DISK)].into()));
         assert_eq!(paths(&[pod("a", "Succeeded"), pod("b", "Running")]), [Path::new("b")]);
-        assert_eq!((paths(&[]), all.claims(&both)), (vec![], BTreeMap::new()));
+        assert_eq!((paths(&[]), volume_stats.claims(&both_pods)), (vec![], BTreeMap::new()));
     }
 }

@@ -16,8 +16,8 @@ use nix::{
     sys::stat::{Mode, mkdirat},
 };
 
-/// The most directories that a missing subPath may need: as many as a path can have.
-const DEPTH_MAX: usize = 255;
+/// The maximum number of components in a subPath.
+const MAX_DEPTH: usize = 255;
 
 /// Opens `path` below `root`. Links are followed only as long as they stay inside; missing directories are made.
 pub fn open_or_create(root: &Path, path: &Path, mode: u32) -> io::Result<OwnedFd> {
@@ -29,11 +29,11 @@ pub fn open_or_create(root: &Path, path: &Path, mode: u32) -> io::Result<OwnedFd
             _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "the path leads out of the volume")),
         })
         .collect::<Result<_, _>>()?;
-    if names.len() > DEPTH_MAX {
+    if names.len() > MAX_DEPTH {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path is too deep"));
     }
     let root = open(root, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
-    let inside = |path: &Path| {
+    let open_beneath = |path: &Path| {
         let how = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
@@ -43,23 +43,23 @@ pub fn open_or_create(root: &Path, path: &Path, mode: u32) -> io::Result<OwnedFd
         return Ok(root);
     }
     // Resolve each prefix from the root, so that symlinks such as `..data` are checked in full.
-    let mut reached = std::path::PathBuf::new();
+    let mut prefix = std::path::PathBuf::new();
     let mut parent: Option<OwnedFd> = None;
     for name in names {
-        reached.push(name);
-        parent = Some(match inside(&reached) {
+        prefix.push(name);
+        parent = Some(match open_beneath(&prefix) {
             Ok(fd) => fd,
             Err(nix::errno::Errno::ENOENT) => {
-                let at = parent.as_ref().unwrap_or(&root);
-                match mkdirat(at, name, Mode::from_bits_truncate(mode)) {
+                let parent_fd = parent.as_ref().unwrap_or(&root);
+                match mkdirat(parent_fd, name, Mode::from_bits_truncate(mode)) {
                     Ok(()) => {
                         // Restore the bits that the umask removed. The directory is new, so it is not a symlink.
-                        let made = inside(&reached)?;
-                        let path = format!("/proc/self/fd/{}", made.as_raw_fd());
+                        let created = open_beneath(&prefix)?;
+                        let path = format!("/proc/self/fd/{}", created.as_raw_fd());
                         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
-                        made
+                        created
                     }
-                    Err(nix::errno::Errno::EEXIST) => inside(&reached)?,
+                    Err(nix::errno::Errno::EEXIST) => open_beneath(&prefix)?,
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -72,7 +72,7 @@ pub fn open_or_create(root: &Path, path: &Path, mode: u32) -> io::Result<OwnedFd
     parent.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
 }
 
-/// Reads a file below `root`, if it is there; one larger than `limit` is refused.
+/// Reads a file below `root`, or returns `None` if it is missing. Fails if it is larger than `limit`.
 pub fn read(root: &Path, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
     let root = open(root, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
     let how = OpenHow::new()
@@ -101,11 +101,11 @@ pub fn read(root: &Path, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>>
 /// after the check.
 pub fn bind_fd(fd: &OwnedFd, target: &Path) -> io::Result<()> {
     let source = format!("/proc/self/fd/{}", fd.as_raw_fd());
-    let directory = std::fs::metadata(&source)?.is_dir();
+    let is_dir = std::fs::metadata(&source)?.is_dir();
     if let Some(parent) = target.parent() {
         std::fs::create_dir_all(parent)?;
     }
-    if directory {
+    if is_dir {
         std::fs::create_dir_all(target)?;
     } else if !target.exists() {
         File::create(target)?;
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(read(&open_or_create(&root, Path::new("key"), 0o755).expect("opened")), "inside");
         let content = |path: &str, limit| super::read(&root, Path::new(path), limit);
         assert_eq!(content("key", 6).expect("read"), Some(b"inside".to_vec()));
-        assert_eq!(content("missing", 6).expect("looked for"), None);
+        assert_eq!(content("missing", 6).expect("a missing file is not an error"), None);
         assert!(content("..v0", 99).is_err());
         assert!(content("key", 5).is_err() && content("up", 99).is_err() && content("absolute", 99).is_err());
         for bad in ["up", "absolute", "dir/secret", "dir/new", "../secret", "./../secret", "/etc/passwd"] {
@@ -156,36 +156,36 @@ mod tests {
         let inode = |path| {
             nix::sys::stat::fstat(open_or_create(&root, Path::new(path), 0o755).expect(path)).expect("known").st_ino
         };
-        for (path, plain) in [(".", ""), ("./", ""), ("./a", "a"), ("a/./b", "a/b"), ("a//b/", "a/b")] {
-            assert_eq!(inode(path), fs::metadata(root.join(plain)).expect("there").ino(), "{path}");
+        for (path, normalized) in [(".", ""), ("./", ""), ("./a", "a"), ("a/./b", "a/b"), ("a//b/", "a/b")] {
+            assert_eq!(inode(path), fs::metadata(root.join(normalized)).expect("there").ino(), "{path}");
         }
         open_or_create(&root, Path::new("made/on/the/way"), 0o2777).expect("created");
-        for made in ["made", "made/on", "made/on/the/way"] {
-            let mode = fs::metadata(root.join(made)).expect("a directory").permissions().mode();
-            assert_eq!(mode & 0o7777, 0o2777, "{made}");
+        for created in ["made", "made/on", "made/on/the/way"] {
+            let mode = fs::metadata(root.join(created)).expect("a directory").permissions().mode();
+            assert_eq!(mode & 0o7777, 0o2777, "{created}");
         }
     }
 
     #[test]
     fn concurrent_symlink_swap_cannot_escape() {
-        const TIMES: usize = 2000;
+        const SWAPS: usize = 2000;
         let tmp = tempfile::tempdir().expect("a directory");
         let (root, outside) = (tmp.path().join("volume"), tmp.path().join("outside"));
         fs::create_dir_all(root.join("dir/sub")).expect("made");
         fs::create_dir_all(outside.join("sub")).expect("made");
         symlink(&outside, root.join("link")).expect("linked");
-        let real = fs::metadata(root.join("dir/sub")).expect("a directory").ino();
+        let real_inode = fs::metadata(root.join("dir/sub")).expect("a directory").ino();
         let exchange = || {
             let (dir, link) = (root.join("dir"), root.join("link"));
             let cwd = nix::fcntl::AT_FDCWD;
             renameat2(cwd, &dir, cwd, &link, RenameFlags::RENAME_EXCHANGE).expect("exchanged");
         };
         let opened = std::thread::scope(|scope| {
-            let exchanging = scope.spawn(|| (0..TIMES).for_each(|_| exchange()));
+            let exchanging = scope.spawn(|| (0..SWAPS).for_each(|_| exchange()));
             let mut opened = 0;
             while !exchanging.is_finished() {
                 if let Ok(fd) = open_or_create(&root, Path::new("dir/sub"), 0o755) {
-                    assert_eq!(nix::sys::stat::fstat(&fd).expect("known").st_ino, real);
+                    assert_eq!(nix::sys::stat::fstat(&fd).expect("known").st_ino, real_inode);
                     opened += 1;
                 }
             }

@@ -1,4 +1,4 @@
-//! A runtime on a directory of its own, with an image made of Debian's static busybox.
+//! A runtime in its own directory, with an image built from Debian's static busybox.
 #![allow(dead_code)]
 
 use std::fs;
@@ -19,13 +19,13 @@ pub struct Host {
     pub image: Image,
 }
 
-/// Removes what a test leaves when it fails half way.
+/// Cleans up after a test that fails halfway.
 impl Drop for Host {
     fn drop(&mut self) {
         let (runtime, pods) = (self.runtime.clone(), fs::read_dir(self.dir.join("run/pods")));
         let uids: Vec<String> =
             pods.into_iter().flatten().flatten().map(|e| e.file_name().into_string().unwrap()).collect();
-        // A runtime of its own, as the test's may be the one that is unwinding.
+        // Use a separate Tokio runtime, since the test's may be unwinding.
         let clean = move || {
             let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             for uid in uids {
@@ -98,12 +98,12 @@ impl Host {
         id
     }
 
-    /// Runs a script to its end and returns how it ended and what it printed.
+    /// Runs a container to completion and returns its exit status and output.
     pub async fn output(&self, spec: &ContainerSpec) -> (Exit, String) {
         let mut events = self.runtime.events();
         let id = self.run(spec).await;
         let exit = self.exit(&id, &mut events).await;
-        let text = self.text(&spec.log_path);
+        let text = self.log_text(&spec.log_path);
         self.runtime.remove(&id).await.unwrap();
         (exit, text)
     }
@@ -124,7 +124,7 @@ impl Host {
     }
 
     /// Returns the log's lines without their CRI prefixes.
-    pub fn text(&self, log: &Path) -> String {
+    pub fn log_text(&self, log: &Path) -> String {
         let log = fs::read_to_string(log).unwrap();
         log.lines().map(|l| l.splitn(4, ' ').nth(3).unwrap_or_default()).collect::<Vec<_>>().join("\n")
     }
@@ -136,8 +136,8 @@ impl Host {
     /// Asserts that nothing of the pod is left on the host.
     pub fn assert_gone(&self, uid: &str) {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        let left: Vec<&str> = mounts.lines().filter(|l| l.contains(&*self.pod_dir(uid))).collect();
-        assert!(left.is_empty(), "mounts left: {left:#?}");
+        let leftovers: Vec<&str> = mounts.lines().filter(|l| l.contains(&*self.pod_dir(uid))).collect();
+        assert!(leftovers.is_empty(), "mounts left: {leftovers:#?}");
         assert!(!self.dir.join("run/pods").join(uid).exists());
         assert!(!self.dir.join("data/containers").join(uid).exists());
         let groups = find_cgroups(&self.name);
@@ -145,12 +145,12 @@ impl Host {
             assert!(!group.file_name().to_string_lossy().contains(uid), "cgroup left: {group:?}");
         }
         // The shim's parent reaps it; until then it may be seen as a zombie, which has no command line.
-        let shim = |p: &PathBuf| {
+        let is_shim = |p: &PathBuf| {
             fs::read(p.join("cmdline")).is_ok_and(|c| String::from_utf8_lossy(&c).contains(&*self.pod_dir(uid)))
         };
         let processes = fs::read_dir("/proc").unwrap().flatten().map(|e| e.path());
-        let left: Vec<PathBuf> = processes.filter(|p| p.join("cmdline").exists()).filter(shim).collect();
-        assert!(left.is_empty(), "processes left: {left:?}");
+        let leftovers: Vec<PathBuf> = processes.filter(|p| p.join("cmdline").exists()).filter(is_shim).collect();
+        assert!(leftovers.is_empty(), "processes left: {leftovers:?}");
     }
 }
 
@@ -172,10 +172,10 @@ pub fn find_cgroups(name: &str) -> Vec<PathBuf> {
 }
 
 /// Waits for a condition.
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
-    let end = Instant::now() + DEADLINE;
+pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + DEADLINE;
     while !condition() {
-        assert!(Instant::now() < end, "not within {DEADLINE:?}: {what}");
+        assert!(Instant::now() < deadline, "timed out after {DEADLINE:?} waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -184,7 +184,7 @@ pub fn digest(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().fold("sha256:".to_owned(), |s, b| s + &format!("{b:02x}"))
 }
 
-/// A root file system that is busybox and what it needs.
+/// Builds a layer with a minimal busybox root filesystem.
 pub fn busybox_layer() -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
     let mut add = |path: &str, kind: tar::EntryType, mode: u32, data: &[u8], link: &str| {
@@ -228,20 +228,20 @@ pub fn docker_archive(tag: &str, layers: &[&[u8]], user: &str) -> Vec<u8> {
     archive(tag, layers, serde_json::json!({"User": user}))
 }
 
-/// The same with VOLUME declarations.
+/// Like [`docker_archive`], with VOLUME declarations.
 pub fn docker_archive_with_volumes(tag: &str, layers: &[&[u8]], volumes: &[&str]) -> Vec<u8> {
     let volumes: serde_json::Map<_, _> = volumes.iter().map(|v| ((*v).to_owned(), serde_json::json!({}))).collect();
     archive(tag, layers, serde_json::json!({"Volumes": volumes}))
 }
 
-fn archive(tag: &str, layers: &[&[u8]], more: serde_json::Value) -> Vec<u8> {
+fn archive(tag: &str, layers: &[&[u8]], extra_config: serde_json::Value) -> Vec<u8> {
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let mut config = serde_json::json!({
         "architecture": architecture, "os": "linux",
         "config": {"Cmd": ["/bin/sh"], "Env": ["FROM_IMAGE=1"]},
         "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|l| digest(l)).collect::<Vec<_>>()},
     });
-    config["config"].as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    config["config"].as_object_mut().unwrap().extend(extra_config.as_object().unwrap().clone());
     let config = config.to_string();
     let names: Vec<String> = (0..layers.len()).map(|i| format!("{i}/layer.tar")).collect();
     let manifest = serde_json::json!([{"Config": "config.json", "RepoTags": [tag], "Layers": names}]).to_string();

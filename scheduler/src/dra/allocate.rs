@@ -47,9 +47,9 @@ pub struct Choice {
     pub tolerations: Option<Vec<DeviceToleration>>,
     pub class: Arc<DeviceClass>,
     /// Which devices match, allocated or not, by inventory index.
-    pub fits: Vec<bool>,
+    pub matches: Vec<bool>,
     /// Which matching devices are unusable: tainted, or unable to provide the requested capacity.
-    pub barred: Vec<bool>,
+    pub unusable: Vec<bool>,
     /// The first selector evaluation error.
     pub error: Option<String>,
 }
@@ -79,15 +79,17 @@ pub fn allocate(problem: &AllocationProblem, node: Node<'_>) -> Result<Vec<Alloc
     let (used, shares) = (HashSet::new(), HashMap::new());
     let is_shared = accessible.iter().any(|item| problem.inventory.items[*item].is_shared());
     let mut search = Search { problem, accessible, is_shared, used, shares, picked: Vec::new(), tries: 0, error: None };
-    if search.request(0) {
+    if search.allocate_request(0) {
         let claims = problem.claims.iter().enumerate();
-        return Ok(claims.map(|(at, claim)| search.result(at, claim, node.name)).collect());
+        return Ok(claims.map(|(index, claim)| search.result(index, claim, node.name)).collect());
     }
     let choices = || problem.requests.iter().flat_map(|request| &request.choices);
     Err(match search.error {
         _ if search.tries > MAX_TRIES => "timed out trying to allocate devices".to_owned(),
         Some(message) => message,
-        None => choices().find_map(|it| it.error.clone()).unwrap_or_else(|| "cannot allocate all claims".to_owned()),
+        None => {
+            choices().find_map(|entry| entry.error.clone()).unwrap_or_else(|| "cannot allocate all claims".to_owned())
+        }
     })
 }
 
@@ -121,31 +123,31 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Satisfies this request and all later ones.
-    fn request(&mut self, request: usize) -> bool {
+    fn allocate_request(&mut self, request: usize) -> bool {
         let Some(Request { choices, .. }) = self.problem.requests.get(request) else { return true };
         (0..choices.len()).any(|choice| match choices[choice].count {
             Count::Exactly(count) => self.pick(ChoiceId { request, choice }, count, 0),
-            Count::All => self.all(ChoiceId { request, choice }),
+            Count::All => self.pick_all(ChoiceId { request, choice }),
         })
     }
 
     /// Picks `count` more devices starting at `from`, then continues with the next request.
     fn pick(&mut self, id: ChoiceId, count: usize, from: usize) -> bool {
         if count == 0 {
-            return self.request(id.request + 1);
+            return self.allocate_request(id.request + 1);
         }
-        if !self.has_room(id.request, count) {
+        if !self.within_device_limits(id.request, count) {
             return false;
         }
         let problem = self.problem;
-        let last = if self.is_shared { 1 } else { count };
-        for at in from..(self.accessible.len() + 1).saturating_sub(last) {
+        let min_devices = if self.is_shared { 1 } else { count };
+        for index in from..(self.accessible.len() + 1).saturating_sub(min_devices) {
             if self.tries > MAX_TRIES {
                 return false;
             }
-            let item = self.accessible[at];
-            if problem.inventory.items[item].is_pool_complete && self.take(id, item) {
-                if self.pick(id, count - 1, if problem.inventory.items[item].is_shared() { at } else { at + 1 }) {
+            let item = self.accessible[index];
+            if problem.inventory.items[item].is_pool_complete && self.try_pick(id, item) {
+                if self.pick(id, count - 1, if problem.inventory.items[item].is_shared() { index } else { index + 1 }) {
                     return true;
                 }
                 self.undo_pick();
@@ -155,10 +157,10 @@ impl Search<'_> {
     }
 
     /// Picks all matching devices. Fails if any is unavailable.
-    fn all(&mut self, id: ChoiceId) -> bool {
+    fn pick_all(&mut self, id: ChoiceId) -> bool {
         let (problem, before) = (self.problem, self.picked.len());
         let choice = self.choice(id);
-        let matching: Vec<usize> = self.accessible.iter().copied().filter(|item| choice.fits[*item]).collect();
+        let matching: Vec<usize> = self.accessible.iter().copied().filter(|item| choice.matches[*item]).collect();
         if let Some(item) =
             matching.iter().map(|item| &problem.inventory.items[*item]).find(|item| !item.is_pool_complete)
         {
@@ -172,8 +174,9 @@ impl Search<'_> {
             ));
             return false;
         }
-        let is_possible = !matching.is_empty() && self.has_room(id.request, matching.len());
-        if is_possible && matching.iter().all(|item| self.take(id, *item)) && self.request(id.request + 1) {
+        let is_possible = !matching.is_empty() && self.within_device_limits(id.request, matching.len());
+        if is_possible && matching.iter().all(|item| self.try_pick(id, *item)) && self.allocate_request(id.request + 1)
+        {
             return true;
         }
         while self.picked.len() > before {
@@ -183,10 +186,11 @@ impl Search<'_> {
     }
 
     /// Whether a request may get `count` more devices. Records the reason if not.
-    fn has_room(&mut self, request: usize, count: usize) -> bool {
+    fn within_device_limits(&mut self, request: usize, count: usize) -> bool {
         let (problem, claim) = (self.problem, self.problem.requests[request].claim);
-        let of_claim = self.picked.iter().filter(|picked| problem.requests[picked.id.request].claim == claim).count();
-        let message = if count > MAX_DEVICES_PER_CLAIM - of_claim {
+        let picked_for_claim =
+            self.picked.iter().filter(|picked| problem.requests[picked.id.request].claim == claim).count();
+        let message = if count > MAX_DEVICES_PER_CLAIM - picked_for_claim {
             format!("exceeds the claim limit of {MAX_DEVICES_PER_CLAIM} devices")
         } else if count > MAX_DEVICES_PER_POD - self.picked.len() {
             format!("exceeds the limit of {MAX_DEVICES_PER_POD} devices for one pod")
@@ -202,26 +206,28 @@ impl Search<'_> {
     }
 
     /// Picks a device if it is available.
-    fn take(&mut self, id: ChoiceId, item: usize) -> bool {
+    fn try_pick(&mut self, id: ChoiceId, item: usize) -> bool {
         // Every search path passes here, so the limit is enforced here.
         self.tries += 1;
         if self.tries > MAX_TRIES {
             return false;
         }
         let (problem, choice, claim) = (self.problem, self.choice(id), self.problem.requests[id.request].claim);
-        let is_here = |other: &Picked| other.item == item && problem.requests[other.id.request].claim == claim;
-        let (own, is_admin) = (&problem.inventory.items[item], choice.is_admin);
-        let is_had = |item: usize| if own.is_shared() { self.is_whole_in_use(item) } else { self.is_in_use(item) };
-        let is_own = !own.is_shared() && self.picked.iter().any(is_here);
-        if !choice.fits[item] || choice.barred[item] || !is_admin && is_had(item) || is_own {
+        let is_same_claim_and_device =
+            |other: &Picked| other.item == item && problem.requests[other.id.request].claim == claim;
+        let (device, is_admin) = (&problem.inventory.items[item], choice.is_admin);
+        let is_unavailable =
+            |item: usize| if device.is_shared() { self.is_exclusively_allocated(item) } else { self.is_in_use(item) };
+        let already_picked = !device.is_shared() && self.picked.iter().any(is_same_claim_and_device);
+        if !choice.matches[item] || choice.unusable[item] || !is_admin && is_unavailable(item) || already_picked {
             return false;
         }
-        let share = if own.is_shared() { own.share(&choice.capacity) } else { None };
-        if !is_admin && share.is_some() && !own.suffices(self.parts(item).chain(&share)) {
+        let share = if device.is_shared() { device.share(&choice.capacity) } else { None };
+        if !is_admin && share.is_some() && !device.covers_shares(self.allocated_shares(item).chain(&share)) {
             return false;
         }
         let constraints =
-            requested_devices(&problem.claims[claim]).into_iter().flat_map(|it| it.constraints.iter().flatten());
+            requested_devices(&problem.claims[claim]).into_iter().flat_map(|entry| entry.constraints.iter().flatten());
         if !constraints.into_iter().all(|constraint| self.satisfies(constraint, claim, &choice.name, item)) {
             return false;
         }
@@ -233,7 +239,9 @@ impl Search<'_> {
             Some(share) => self.shares.entry(item).or_default().push(share),
             None => drop(self.used.insert(item)),
         }
-        if own.consumes().next().is_some() && problem.inventory.is_overdrawn(item, |at| self.is_in_use(*at)) {
+        if device.consumed_counters().next().is_some()
+            && problem.inventory.exceeds_shared_counters(item, |index| self.is_in_use(*index))
+        {
             self.undo_pick();
             return false;
         }
@@ -242,15 +250,15 @@ impl Search<'_> {
 
     /// Returns whether the device is allocated, wholly or in part.
     fn is_in_use(&self, item: usize) -> bool {
-        self.is_whole_in_use(item) || self.parts(item).next().is_some()
+        self.is_exclusively_allocated(item) || self.allocated_shares(item).next().is_some()
     }
 
-    fn is_whole_in_use(&self, item: usize) -> bool {
+    fn is_exclusively_allocated(&self, item: usize) -> bool {
         self.problem.taken.contains(&item) || self.used.contains(&item)
     }
 
     /// Returns the allocated shares of a device.
-    fn parts(&self, item: usize) -> impl Iterator<Item = &Share> + Clone {
+    fn allocated_shares(&self, item: usize) -> impl Iterator<Item = &Share> + Clone {
         [&self.problem.shared, &self.shares].into_iter().flat_map(move |shares| shares.get(&item)).flatten()
     }
 
@@ -268,33 +276,36 @@ impl Search<'_> {
 
     /// Returns whether a device satisfies a constraint together with the claim's earlier picks.
     fn satisfies(&self, constraint: &DeviceConstraint, claim: usize, name: &str, item: usize) -> bool {
-        let concerns = |name: &str| {
-            let named = constraint.requests.as_deref().unwrap_or_default();
-            named.is_empty() || named.iter().any(|it| names_request(it, name))
+        let applies_to = |name: &str| {
+            let request_names = constraint.requests.as_deref().unwrap_or_default();
+            request_names.is_empty() || request_names.iter().any(|entry| refers_to_request(entry, name))
         };
-        if !concerns(name) {
+        if !applies_to(name) {
             return true;
         }
         let items = &self.problem.inventory.items;
         let others = self.picked.iter().filter(|other| {
-            self.problem.requests[other.id.request].claim == claim && concerns(&self.choice(other.id).name)
+            self.problem.requests[other.id.request].claim == claim && applies_to(&self.choice(other.id).name)
         });
         let mut others = others.map(|other| &items[other.item]);
-        let differ = |one: &DeviceEntry, other: &DeviceEntry, name: &str| one.attribute(name) != other.attribute(name);
+        let differ =
+            |left: &DeviceEntry, other: &DeviceEntry, name: &str| left.attribute(name) != other.attribute(name);
         match (&constraint.match_attribute, &constraint.distinct_attribute) {
             (Some(name), _) => {
-                items[item].attribute(name).is_some() && others.all(|it| !differ(it, &items[item], name))
+                items[item].attribute(name).is_some() && others.all(|entry| !differ(entry, &items[item], name))
             }
-            (_, Some(name)) => items[item].attribute(name).is_some() && others.all(|it| differ(it, &items[item], name)),
+            (_, Some(name)) => {
+                items[item].attribute(name).is_some() && others.all(|entry| differ(entry, &items[item], name))
+            }
             // A constraint type from a newer API version.
             (None, None) => false,
         }
     }
 
     /// Builds a claim's allocation result.
-    fn result(&self, at: usize, claim: &ResourceClaim, node: &str) -> AllocationResult {
+    fn result(&self, claim_index: usize, claim: &ResourceClaim, node: &str) -> AllocationResult {
         let picks: Vec<&Picked> =
-            self.picked.iter().filter(|it| self.problem.requests[it.id.request].claim == at).collect();
+            self.picked.iter().filter(|entry| self.problem.requests[entry.id.request].claim == claim_index).collect();
         let mut results = Vec::with_capacity(picks.len());
         let mut config: Vec<DeviceAllocationConfiguration> = Vec::new();
         let mut names: Vec<&str> = Vec::new();
@@ -302,7 +313,7 @@ impl Search<'_> {
             let (item, choice) = (&self.problem.inventory.items[picked.item], self.choice(picked.id));
             let device = item.device().cloned().unwrap_or_default();
             let amounts =
-                |share: &Share| share.iter().map(|(name, it)| (name.clone(), Quantity(it.to_string()))).collect();
+                |share: &Share| share.iter().map(|(name, entry)| (name.clone(), Quantity(entry.to_string()))).collect();
             results.push(DeviceRequestAllocationResult {
                 request: choice.name.clone(),
                 driver: item.driver().to_owned(),
@@ -310,7 +321,7 @@ impl Search<'_> {
                 device: device.name,
                 binding_conditions: device.binding_conditions,
                 binding_failure_conditions: device.binding_failure_conditions,
-                share_id: picked.share.as_ref().map(|_| capacity::id(object::uid(claim), index)),
+                share_id: picked.share.as_ref().map(|_| capacity::share_id(object::uid(claim), index)),
                 consumed_capacity: picked.share.as_ref().filter(|share| !share.is_empty()).map(amounts),
                 admin_access: choice.is_admin.then_some(true),
                 tolerations: choice.tolerations.clone(),
@@ -318,21 +329,23 @@ impl Search<'_> {
             });
             if !names.contains(&&*choice.name) {
                 names.push(&choice.name);
-                config.extend(choice.class.spec.iter().flat_map(|spec| spec.config.iter().flatten()).map(|it| {
+                config.extend(choice.class.spec.iter().flat_map(|spec| spec.config.iter().flatten()).map(|entry| {
                     DeviceAllocationConfiguration {
-                        opaque: it.opaque.clone(),
+                        opaque: entry.opaque.clone(),
                         requests: Some(vec![choice.name.clone()]),
                         source: "FromClass".to_owned(),
                     }
                 }));
             }
         }
-        for it in requested_devices(claim).into_iter().flat_map(|devices| devices.config.iter().flatten()) {
-            let requests = it.requests.as_deref().unwrap_or_default();
-            if requests.is_empty() || requests.iter().any(|it| names.iter().any(|name| names_request(it, name))) {
+        for entry in requested_devices(claim).into_iter().flat_map(|devices| devices.config.iter().flatten()) {
+            let requests = entry.requests.as_deref().unwrap_or_default();
+            if requests.is_empty()
+                || requests.iter().any(|entry| names.iter().any(|name| refers_to_request(entry, name)))
+            {
                 config.push(DeviceAllocationConfiguration {
-                    opaque: it.opaque.clone(),
-                    requests: it.requests.clone(),
+                    opaque: entry.opaque.clone(),
+                    requests: entry.requests.clone(),
                     source: "FromClaim".to_owned(),
                 });
             }
@@ -349,9 +362,9 @@ impl Search<'_> {
     }
 }
 
-/// Returns whether `named` refers to this request or its parent: `gpu` also matches `gpu/large`.
-fn names_request(named: &str, name: &str) -> bool {
-    name == named || name.strip_prefix(named).is_some_and(|rest| rest.starts_with('/'))
+/// Returns whether `reference` names this request or its parent: `gpu` also matches `gpu/large`.
+fn refers_to_request(reference: &str, name: &str) -> bool {
+    name == reference || name.strip_prefix(reference).is_some_and(|rest| rest.starts_with('/'))
 }
 
 /// Returns the devices of an allocation.

@@ -23,8 +23,8 @@ pub async fn reserve_claims(client: &Client, pod: Claimant<'_>, allocations: &[C
         return Ok(());
     }
     let cache = client.checked_cache::<ResourceClaim>();
-    for grant in allocations {
-        reserve_claim(client, &cache, pod, grant).await?;
+    for claim_allocation in allocations {
+        reserve_claim(client, &cache, pod, claim_allocation).await?;
     }
     Ok(())
 }
@@ -39,18 +39,18 @@ async fn reserve_claim(
     let mut claim = ResourceClaim::clone(claim);
     let mut tries = 0;
     loop {
-        let done = match write(client, pod, &claim, allocation.as_ref()).await {
+        let result = match write_reservation(client, pod, &claim, allocation.as_ref()).await {
             Err(error) if error.is_conflict() => {
-                client.get::<ResourceClaim>(namespace, name).await.map(|now| Err((error, Box::new(now))))
+                client.get::<ResourceClaim>(namespace, name).await.map(|latest| Err((error, Box::new(latest))))
             }
-            done => done.map(Ok),
+            result => result.map(Ok),
         };
-        let (error, now) = match done {
+        let (error, latest) = match result {
             Ok(Ok(written)) => {
                 cache.informer().wait_for(object::revision(&written)).await;
                 return Ok(());
             }
-            Ok(Err((error, now))) => (error, *now),
+            Ok(Err((error, latest))) => (error, *latest),
             // The write may have succeeded, so the devices cannot be freed yet. If it did, the retry conflicts.
             Err(error) if error.is_transient() && !error.is_persistent() => {
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -58,28 +58,29 @@ async fn reserve_claim(
             }
             Err(error) => return Err(error),
         };
-        cache.informer().wait_for(object::revision(&now)).await;
-        let is_same = object::uid(&now) == object::uid(&claim);
-        if is_same && is_applied(&now, pod.uid, allocation.as_ref()) {
+        cache.informer().wait_for(object::revision(&latest)).await;
+        let is_same = object::uid(&latest) == object::uid(&claim);
+        if is_same && is_applied(&latest, pod.uid, allocation.as_ref()) {
             return Ok(());
         }
         tries += 1;
         // The decision is valid only while the claim's identity and allocation state are unchanged.
-        if tries == MAX_ATTEMPTS || !is_same || is_allocated(&now) == allocation.is_some() {
+        if tries == MAX_ATTEMPTS || !is_same || is_allocated(&latest) == allocation.is_some() {
             return Err(error);
         }
-        claim = now;
+        claim = latest;
     }
 }
 
 /// Returns whether the claim is already reserved for the pod with the intended allocation.
-fn is_applied(claim: &ResourceClaim, pod_uid: &str, wanted: Option<&AllocationResult>) -> bool {
-    let has = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
-    let is_there = |has: &AllocationResult| wanted.is_none_or(|wanted| wanted.node_selector == has.node_selector);
-    is_reserved_for(claim, pod_uid) && has.is_some_and(is_there)
+fn is_applied(claim: &ResourceClaim, pod_uid: &str, intended: Option<&AllocationResult>) -> bool {
+    let current = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
+    let matches_intended =
+        |current: &AllocationResult| intended.is_none_or(|intended| intended.node_selector == current.node_selector);
+    is_reserved_for(claim, pod_uid) && current.is_some_and(matches_intended)
 }
 
-async fn write(
+async fn write_reservation(
     client: &Client,
     pod: Claimant<'_>,
     claim: &ResourceClaim,
@@ -88,17 +89,17 @@ async fn write(
     let (namespace, name) = (object::namespace(claim), object::name(claim));
     let mut version = claim.metadata.resource_version.clone();
     let mut finalizers = claim.metadata.finalizers.clone().unwrap_or_default();
-    if allocation.is_some() && !finalizers.iter().any(|it| it == DELETE_PROTECTION) {
+    if allocation.is_some() && !finalizers.iter().any(|finalizer| finalizer == DELETE_PROTECTION) {
         finalizers.push(DELETE_PROTECTION.to_owned());
         let patch = json!({"metadata": {"resourceVersion": version, "finalizers": finalizers}});
-        let kept: ResourceClaim = client.patch(namespace, name, &Patch::Merge(patch)).await?;
-        version = kept.metadata.resource_version;
+        let patched: ResourceClaim = client.patch(namespace, name, &Patch::Merge(patch)).await?;
+        version = patched.metadata.resource_version;
     }
-    let mut all = consumers(claim).to_vec();
+    let mut reserved_for = consumers(claim).to_vec();
     if !is_reserved_for(claim, pod.uid) {
-        all.push(pod_consumer(&pod.key.name, pod.uid));
+        reserved_for.push(pod_consumer(&pod.key.name, pod.uid));
     }
-    let mut status = json!({"reservedFor": all});
+    let mut status = json!({"reservedFor": reserved_for});
     if let Some(allocation) = allocation {
         status["allocation"] = json!(allocation);
         // The binding timeout counts from here.
@@ -120,15 +121,15 @@ pub async fn release_claims(client: &Client, pod_uid: &str, claims: &[Arc<Resour
         let version = &claim.metadata.resource_version;
         let patch = json!({"metadata": {"resourceVersion": version}, "status": release_patch(claim, pod_uid)});
         let (namespace, name) = (object::namespace(&**claim), object::name(&**claim));
-        let left: ResourceClaim = client.patch_status(namespace, name, &Patch::Merge(patch)).await?;
-        cache.informer().wait_for(object::revision(&left)).await;
+        let released: ResourceClaim = client.patch_status(namespace, name, &Patch::Merge(patch)).await?;
+        cache.informer().wait_for(object::revision(&released)).await;
     }
     Ok(())
 }
 
 /// Returns the status patch that removes a pod's reservation, and the allocation if it was the last.
 fn release_patch(claim: &ResourceClaim, pod_uid: &str) -> Value {
-    match consumers(claim).iter().filter(|user| user.uid != pod_uid).collect::<Vec<_>>()[..] {
+    match consumers(claim).iter().filter(|consumer| consumer.uid != pod_uid).collect::<Vec<_>>()[..] {
         [] => json!({"reservedFor": null, "allocation": null}),
         ref others => json!({"reservedFor": others}),
     }
@@ -142,27 +143,31 @@ mod tests {
 
     #[test]
     fn detects_write_with_unknown_outcome() {
-        let at = |node: &str| {
+        let allocation_on = |node: &str| {
             json!({"nodeSelector": {"nodeSelectorTerms": [{"matchFields": [
             {"key": "metadata.name", "operator": "In", "values": [node]}]}]}})
         };
-        let wanted: AllocationResult = from_value(at("a")).expect("an allocation");
+        let intended: AllocationResult = from_value(allocation_on("a")).expect("an allocation");
         for (allocation, user_uid, expected) in [
-            (at("a"), "u", (true, true)),
-            (at("b"), "u", (false, true)),
-            (at("a"), "v", (false, false)),
+            (allocation_on("a"), "u", (true, true)),
+            (allocation_on("b"), "u", (false, true)),
+            (allocation_on("a"), "v", (false, false)),
             (Value::Null, "u", (false, false)),
         ] {
             let status = json!({"allocation": allocation, "reservedFor": [pod_consumer("p", user_uid)]});
             let claim = from_value(json!({"metadata": {"name": "c"}, "spec": {}, "status": status})).expect("a claim");
-            assert_eq!((is_applied(&claim, "u", Some(&wanted)), is_applied(&claim, "u", None)), expected, "{claim:?}");
+            assert_eq!(
+                (is_applied(&claim, "u", Some(&intended)), is_applied(&claim, "u", None)),
+                expected,
+                "{claim:?}"
+            );
         }
     }
 
     #[test]
     fn devices_are_free_after_the_last_pod() {
         let free = json!({"reservedFor": null, "allocation": null});
-        for (all, can, left) in [
+        for (reserved_for, releasable, expected_patch) in [
             (json!([]), true, free.clone()),
             (json!([pod_consumer("p", "u")]), true, free),
             (
@@ -172,9 +177,13 @@ mod tests {
             ),
             (json!([pod_consumer("q", "v")]), false, json!({"reservedFor": [pod_consumer("q", "v")]})),
         ] {
-            let status = json!({"allocation": {}, "reservedFor": all});
+            let status = json!({"allocation": {}, "reservedFor": reserved_for});
             let claim = from_value(json!({"metadata": {"name": "c"}, "spec": {}, "status": status})).expect("a claim");
-            assert_eq!((can_release(&claim, "u"), release_patch(&claim, "u")), (can, left), "{all}");
+            assert_eq!(
+                (can_release(&claim, "u"), release_patch(&claim, "u")),
+                (releasable, expected_patch),
+                "{reserved_for}"
+            );
         }
     }
 }

@@ -28,8 +28,8 @@ pub struct BindingFailure {
 
 /// Returns whether any newly allocated device has binding conditions.
 pub fn has_binding_conditions(allocations: &[ClaimAllocation]) -> bool {
-    let given = allocations.iter().filter_map(|(_, allocation)| allocation.as_ref());
-    given.flat_map(devices).any(|device| conditions(device).next().is_some())
+    let new_allocations = allocations.iter().filter_map(|(_, allocation)| allocation.as_ref());
+    new_allocations.flat_map(devices).any(|device| conditions(device).next().is_some())
 }
 
 /// Waits until all of a pod's devices are ready. On failure, releases the claims so that it can get others.
@@ -44,20 +44,21 @@ pub async fn wait_until_ready(client: &Client, pod: Claimant<'_>) -> Result<(), 
         let names = pod.claims.iter().filter_map(|claimed| claimed.name.as_deref());
         let claims: Vec<Arc<ResourceClaim>> = names.filter_map(|name| cache.get(&pod.key.namespace, name)).collect();
         let now = now();
-        let left = match claims.iter().map(|claim| time_left(claim, now)).collect::<Result<Vec<_>, BindingFailure>>() {
-            Ok(all) => all.into_iter().flatten().min(),
-            Err(failure) => {
-                let releasable: Vec<_> = claims.into_iter().filter(|claim| can_release(claim, pod.uid)).collect();
-                if let Err(error) = release_claims(client, pod.uid, &releasable).await {
-                    tracing::debug!(pod = %pod.key, %error, "failed to release devices");
+        let remaining =
+            match claims.iter().map(|claim| time_left(claim, now)).collect::<Result<Vec<_>, BindingFailure>>() {
+                Ok(items) => items.into_iter().flatten().min(),
+                Err(failure) => {
+                    let releasable: Vec<_> = claims.into_iter().filter(|claim| can_release(claim, pod.uid)).collect();
+                    if let Err(error) = release_claims(client, pod.uid, &releasable).await {
+                        tracing::debug!(pod = %pod.key, %error, "failed to release devices");
+                    }
+                    return Err(failure);
                 }
-                return Err(failure);
-            }
-        };
-        let Some(left) = left else { return Ok(()) };
+            };
+        let Some(remaining) = remaining else { return Ok(()) };
         tokio::select! {
             _ = changes.next() => {}
-            () = tokio::time::sleep(left.unsigned_abs()) => {}
+            () = tokio::time::sleep(remaining.unsigned_abs()) => {}
         }
     }
 }
@@ -75,7 +76,7 @@ pub(super) fn time_left(claim: &ResourceClaim, now: Timestamp) -> Result<Option<
     let lost =
         || BindingFailure { message: format!("resourceclaim {name:?} has lost its devices"), devices: Vec::new() };
     let allocation = allocation.ok_or_else(lost)?;
-    let mut late = Vec::new();
+    let mut not_ready = Vec::new();
     for device in devices(allocation).filter(|device| conditions(device).next().is_some()) {
         let mut reported = status.iter().flat_map(|status| status.devices.iter().flatten());
         let reported = reported.find(|reported| {
@@ -83,28 +84,28 @@ pub(super) fn time_left(claim: &ResourceClaim, now: Timestamp) -> Result<Option<
                 == (&device.driver, &device.pool, &device.device, &device.share_id)
         });
         let true_condition = |kind: &String| {
-            let mut all = reported.iter().flat_map(|reported| reported.conditions.iter().flatten());
-            all.find(|condition| condition.type_ == *kind && condition.status == "True")
+            let mut items = reported.iter().flat_map(|reported| reported.conditions.iter().flatten());
+            items.find(|condition| condition.type_ == *kind && condition.status == "True")
         };
         if let Some(failed) = device.binding_failure_conditions.iter().flatten().find_map(true_condition) {
-            let what = format!("device {} of resourceclaim {name:?} cannot be made ready", device.device);
-            let message = format!("{what}: {}: {}", failed.reason, failed.message);
+            let summary = format!("device {} of resourceclaim {name:?} cannot be made ready", device.device);
+            let message = format!("{summary}: {}: {}", failed.reason, failed.message);
             return Err(BindingFailure { message, devices: vec![id(&device.driver, &device.pool, &device.device)] });
         }
         if !conditions(device).all(|kind| true_condition(kind).is_some()) {
-            late.push(id(&device.driver, &device.pool, &device.device));
+            not_ready.push(id(&device.driver, &device.pool, &device.device));
         }
     }
-    if late.is_empty() {
+    if not_ready.is_empty() {
         return Ok(None);
     }
-    let since = allocation.allocation_timestamp.as_ref().map_or(now, |time| time.0);
-    let left = BINDING_TIMEOUT - now.duration_since(since);
-    if left.is_positive() {
-        Ok(Some(left))
+    let allocated_at = allocation.allocation_timestamp.as_ref().map_or(now, |time| time.0);
+    let remaining = BINDING_TIMEOUT - now.duration_since(allocated_at);
+    if remaining.is_positive() {
+        Ok(Some(remaining))
     } else {
         let message = format!("devices of resourceclaim {name:?} were not made ready in time");
-        Err(BindingFailure { message, devices: late })
+        Err(BindingFailure { message, devices: not_ready })
     }
 }
 
@@ -121,19 +122,20 @@ mod tests {
 
     #[test]
     fn waits_until_ready_failed_or_timed_out() {
-        let at = |second: i64| Timestamp::from_second(second).expect("a time");
+        let timestamp = |second: i64| Timestamp::from_second(second).expect("a time");
         let device = json!({"request": "r", "driver": "d", "pool": "p", "device": "0", "bindingConditions": ["attached"],
             "bindingFailureConditions": ["broken"]});
-        let seconds =
-            |left: Result<Option<SignedDuration>, BindingFailure>| left.map(|left| left.map(|left| left.as_secs()));
+        let seconds = |remaining: Result<Option<SignedDuration>, BindingFailure>| {
+            remaining.map(|remaining| remaining.map(|remaining| remaining.as_secs()))
+        };
         let failure =
             |message: &str| Err(BindingFailure { message: message.to_owned(), devices: vec!["d/p/0".to_owned()] });
-        let missed = "devices of resourceclaim \"c\" were not made ready in time";
+        let timed_out = "devices of resourceclaim \"c\" were not made ready in time";
         let broken = "device 0 of resourceclaim \"c\" cannot be made ready: Smoke: it burns";
         for (true_condition, now, expected) in [
             (None, 100, Ok(Some(500))),
             (Some("attached"), 100, Ok(None)),
-            (None, 600, failure(missed)),
+            (None, 600, failure(timed_out)),
             (Some("broken"), 100, failure(broken)),
         ] {
             let reported = true_condition.map(|kind| {
@@ -144,7 +146,7 @@ mod tests {
             let allocation = json!({"allocationTimestamp": "1970-01-01T00:00:00Z", "devices": {"results": [device]}});
             let status = json!({"allocation": allocation, "devices": reported.into_iter().collect::<Vec<_>>()});
             let claim = from_value(json!({"metadata": {"name": "c"}, "spec": {}, "status": status})).expect("a claim");
-            assert_eq!(seconds(time_left(&claim, at(now))), expected, "{true_condition:?} at {now}");
+            assert_eq!(seconds(time_left(&claim, timestamp(now))), expected, "{true_condition:?} at {now}");
         }
     }
 }

@@ -12,38 +12,38 @@ use shared::resources;
 pub type Share = BTreeMap<String, Quantity>;
 
 /// Returns the requested capacities. Their names may omit the driver's domain.
-pub fn requested_capacity(wanted: Option<&CapacityRequirements>) -> Share {
-    let all = wanted.and_then(|wanted| wanted.requests.as_ref()).into_iter().flatten();
-    all.map(|(name, amount)| (name.clone(), resources::parse(amount))).collect()
+pub fn requested_capacity(requirements: Option<&CapacityRequirements>) -> Share {
+    let amounts = requirements.and_then(|requirements| requirements.requests.as_ref()).into_iter().flatten();
+    amounts.map(|(name, amount)| (name.clone(), resources::parse(amount))).collect()
 }
 
 /// Returns the capacity that an allocation consumes.
 pub fn consumed_capacity(device: &DeviceRequestAllocationResult) -> Share {
-    let all = device.consumed_capacity.iter().flatten();
-    all.map(|(name, amount)| (name.clone(), resources::parse(amount))).collect()
+    let amounts = device.consumed_capacity.iter().flatten();
+    amounts.map(|(name, amount)| (name.clone(), resources::parse(amount))).collect()
 }
 
 /// Returns the amount consumed for a request, or `None` if the capacity or its policy cannot satisfy it.
-pub fn portion(capacity: &DeviceCapacity, requested: Option<Quantity>) -> Option<Quantity> {
-    let (all, policy) = (resources::parse(&capacity.value), capacity.request_policy.as_ref());
-    let default_amount = || policy.and_then(|policy| policy.default.as_ref()).map_or(all, resources::parse);
+pub fn consumed_amount(capacity: &DeviceCapacity, requested: Option<Quantity>) -> Option<Quantity> {
+    let (total, policy) = (resources::parse(&capacity.value), capacity.request_policy.as_ref());
+    let default_amount = || policy.and_then(|policy| policy.default.as_ref()).map_or(total, resources::parse);
     let amount = match (requested, policy) {
         (None, _) => default_amount(),
-        (Some(asked), None) => asked,
-        (Some(asked), Some(policy)) => rounded(asked, policy)?,
+        (Some(requested_amount), None) => requested_amount,
+        (Some(requested_amount), Some(policy)) => round_up(requested_amount, policy)?,
     };
-    Some(amount).filter(|amount| *amount <= all && !amount.is_negative())
+    Some(amount).filter(|amount| *amount <= total && !amount.is_negative())
 }
 
 /// Rounds a request up to the smallest amount that the policy allows.
-fn rounded(requested: Quantity, policy: &CapacityRequestPolicy) -> Option<Quantity> {
+fn round_up(requested: Quantity, policy: &CapacityRequestPolicy) -> Option<Quantity> {
     if let Some(range) = &policy.valid_range {
         let (min, step) =
             (resources::parse(&range.min), range.step.as_ref().map(|step| resources::parse(step).milli()));
-        let beyond = (requested - min).milli();
+        let above_min = (requested - min).milli();
         let amount = match step.filter(|step| *step > 0) {
             _ if requested <= min => min,
-            Some(step) if beyond % step != 0 => requested + Quantity::from_milli(step - beyond % step),
+            Some(step) if above_min % step != 0 => requested + Quantity::from_milli(step - above_min % step),
             Some(_) | None => requested,
         };
         return Some(amount).filter(|amount| range.max.as_ref().is_none_or(|max| *amount <= resources::parse(max)));
@@ -55,7 +55,7 @@ fn rounded(requested: Quantity, policy: &CapacityRequestPolicy) -> Option<Quanti
 }
 
 /// Returns a share ID: the claim's UID with the last digits varied by index.
-pub fn id(claim_uid: &str, index: usize) -> String {
+pub fn share_id(claim_uid: &str, index: usize) -> String {
     let (head, tail) = claim_uid.split_at_checked(claim_uid.len().saturating_sub(4)).unwrap_or((claim_uid, ""));
     let tail = u16::from_str_radix(tail, 16).unwrap_or_default();
     format!("{head}{:04x}", usize::from(tail) ^ ((index + 1) & 0xffff))
@@ -71,7 +71,7 @@ mod tests {
     fn rounds_requests_by_policy() {
         let range = json!({"default": "2", "validRange": {"min": "2", "step": "3", "max": "8"}});
         let values = json!({"default": "4", "validValues": ["1", "4"]});
-        for (policy, asked, amount) in [
+        for (policy, requested_amount, amount) in [
             (Value::Null, None, Some("10")),
             (Value::Null, Some("3"), Some("3")),
             (Value::Null, Some("11"), None),
@@ -86,15 +86,18 @@ mod tests {
             (values, Some("5"), None),
         ] {
             let capacity = from_value(json!({"value": "10", "requestPolicy": policy})).expect("a capacity");
-            let got = portion(&capacity, asked.map(|asked| asked.parse().expect("a quantity")));
-            assert_eq!(got.map(|got| got.to_string()).as_deref(), amount, "{asked:?} of {capacity:?}");
+            let got = consumed_amount(
+                &capacity,
+                requested_amount.map(|requested_amount| requested_amount.parse().expect("a quantity")),
+            );
+            assert_eq!(got.map(|got| got.to_string()).as_deref(), amount, "{requested_amount:?} of {capacity:?}");
         }
     }
 
     #[test]
     fn share_ids_are_distinct() {
         let claim = "0f7c2f6e-1d0b-4f0e-9f43-5d1c2ab3ffff";
-        assert_eq!([id(claim, 0), id(claim, 1)].map(|id| id[32..].to_owned()), ["fffe", "fffd"]);
-        assert_eq!(id(claim, 70_000).len(), claim.len());
+        assert_eq!([share_id(claim, 0), share_id(claim, 1)].map(|id| id[32..].to_owned()), ["fffe", "fffd"]);
+        assert_eq!(share_id(claim, 70_000).len(), claim.len());
     }
 }

@@ -21,13 +21,13 @@ use shared::{
     resources,
 };
 
-use super::capacity::{Share, portion};
+use super::capacity::{Share, consumed_amount};
 
 /// One device in its ResourceSlice.
 #[derive(Clone, Debug)]
 pub struct DeviceEntry {
     pub slice: Arc<ResourceSlice>,
-    at: usize,
+    index: usize,
     /// Whether all slices of its pool have been published.
     pub is_pool_complete: bool,
     /// Taints from DeviceTaintRules.
@@ -36,7 +36,7 @@ pub struct DeviceEntry {
 
 impl DeviceEntry {
     pub fn device(&self) -> Option<&Device> {
-        self.slice.spec.devices.as_ref()?.get(self.at)
+        self.slice.spec.devices.as_ref()?.get(self.index)
     }
 
     pub fn driver(&self) -> &str {
@@ -49,14 +49,14 @@ impl DeviceEntry {
 
     pub fn attribute(&self, name: &str) -> Option<&DeviceAttribute> {
         let attributes = self.device()?.attributes.as_ref()?;
-        let own = || attributes.get(name.strip_prefix(self.driver())?.strip_prefix('/')?);
-        attributes.get(name).or_else(own)
+        let unqualified = || attributes.get(name.strip_prefix(self.driver())?.strip_prefix('/')?);
+        attributes.get(name).or_else(unqualified)
     }
 
     /// Returns whether it has a taint that these tolerations do not cover.
     pub fn is_tainted(&self, tolerations: &[DeviceToleration], now: Timestamp) -> bool {
-        let own = self.device().into_iter().flat_map(|device| device.taints.iter().flatten());
-        own.chain(&self.rule_taints).any(|taint| blocks_scheduling(taint, tolerations, now))
+        let device_taints = self.device().into_iter().flat_map(|device| device.taints.iter().flatten());
+        device_taints.chain(&self.rule_taints).any(|taint| blocks_scheduling(taint, tolerations, now))
     }
 
     /// Returns whether it allows multiple allocations.
@@ -71,33 +71,40 @@ impl DeviceEntry {
     /// Returns whether its total capacity covers the request, regardless of allocations.
     pub fn has_capacity(&self, requested: &Share) -> bool {
         requested.iter().all(|(name, amount)| {
-            let mut own = self.capacity().filter(|(own, _)| self.short(own) == self.short(name));
-            own.any(|(_, capacity)| *amount <= resources::parse(&capacity.value))
+            let mut capacities =
+                self.capacity().filter(|(capacities, _)| self.strip_domain(capacities) == self.strip_domain(name));
+            capacities.any(|(_, capacity)| *amount <= resources::parse(&capacity.value))
         })
     }
 
     /// Returns the capacity that a request would consume, or `None` if the policy cannot satisfy it.
     pub fn share(&self, requested: &Share) -> Option<Share> {
-        let of =
-            |name: &str| requested.iter().find(|(it, _)| self.short(it) == self.short(name)).map(|(_, amount)| *amount);
-        self.capacity().map(|(name, capacity)| Some((name.clone(), portion(capacity, of(name))?))).collect()
+        let requested_amount = |name: &str| {
+            requested
+                .iter()
+                .find(|(requested_name, _)| self.strip_domain(requested_name) == self.strip_domain(name))
+                .map(|(_, amount)| *amount)
+        };
+        self.capacity()
+            .map(|(name, capacity)| Some((name.clone(), consumed_amount(capacity, requested_amount(name))?)))
+            .collect()
     }
 
     /// Returns whether its capacity covers all of these shares.
-    pub fn suffices<'a>(&self, shares: impl Iterator<Item = &'a Share> + Clone) -> bool {
+    pub fn covers_shares<'a>(&self, shares: impl Iterator<Item = &'a Share> + Clone) -> bool {
         self.capacity().all(|(name, capacity)| {
-            let had: Quantity = shares.clone().filter_map(|share| share.get(name).copied()).sum();
-            had <= resources::parse(&capacity.value)
+            let consumed: Quantity = shares.clone().filter_map(|share| share.get(name).copied()).sum();
+            consumed <= resources::parse(&capacity.value)
         })
     }
 
     /// Strips the optional driver domain from a name.
-    fn short<'a>(&self, name: &'a str) -> &'a str {
+    fn strip_domain<'a>(&self, name: &'a str) -> &'a str {
         name.strip_prefix(self.driver()).and_then(|rest| rest.strip_prefix('/')).unwrap_or(name)
     }
 
     /// Returns its consumption of the pool's shared counters, by set and name.
-    pub fn consumes(&self) -> impl Iterator<Item = ((&str, &str), Quantity)> {
+    pub fn consumed_counters(&self) -> impl Iterator<Item = ((&str, &str), Quantity)> {
         let sets = self.device().and_then(|device| device.consumes_counters.as_deref()).unwrap_or_default();
         sets.iter().flat_map(|set| {
             let amount = |counter: &Counter| resources::parse(&counter.value);
@@ -105,7 +112,7 @@ impl DeviceEntry {
         })
     }
 
-    fn is_of_pool(&self, other: &DeviceEntry) -> bool {
+    fn is_same_pool(&self, other: &DeviceEntry) -> bool {
         (self.driver(), self.pool(), &self.slice.spec.node_name)
             == (other.driver(), other.pool(), &other.slice.spec.node_name)
     }
@@ -124,13 +131,14 @@ impl DeviceEntry {
 
     /// Returns whether it must be prepared after each allocation.
     fn has_binding_conditions(&self) -> bool {
-        self.device().is_some_and(|device| device.binding_conditions.as_ref().is_some_and(|all| !all.is_empty()))
+        self.device()
+            .is_some_and(|device| device.binding_conditions.as_ref().is_some_and(|conditions| !conditions.is_empty()))
     }
 
     /// Returns the nodes from which it is accessible, or `None` for all.
     fn nodes(&self) -> Option<&NodeSelector> {
-        let of_device = || self.device()?.node_selector.as_ref();
-        self.slice.spec.node_selector.as_ref().or_else(of_device)
+        let device_selector = || self.device()?.node_selector.as_ref();
+        self.slice.spec.node_selector.as_ref().or_else(device_selector)
     }
 }
 
@@ -147,7 +155,7 @@ pub struct Inventory {
     pub items: Vec<DeviceEntry>,
     /// An ID can map to several devices, because nothing keeps names unique across nodes.
     ids: HashMap<String, Vec<usize>>,
-    of_node: HashMap<String, Vec<usize>>,
+    by_node: HashMap<String, Vec<usize>>,
     /// The devices that are not node-local.
     non_local: Vec<usize>,
     pub counters: Counters,
@@ -175,13 +183,18 @@ impl Inventory {
             }
             for set in spec.shared_counters.iter().flatten() {
                 for (name, counter) in &set.counters {
-                    let of = (pool_id(spec), set.name.clone(), name.clone());
-                    inventory.counters.insert(of, resources::parse(&counter.value));
+                    let counter_key = (pool_id(spec), set.name.clone(), name.clone());
+                    inventory.counters.insert(counter_key, resources::parse(&counter.value));
                 }
             }
             let is_pool_complete = count == spec.pool.resource_slice_count;
-            for at in 0..spec.devices.as_ref().map_or(0, Vec::len) {
-                inventory.add(DeviceEntry { slice: Arc::clone(&slice), at, is_pool_complete, rule_taints: Vec::new() });
+            for index in 0..spec.devices.as_ref().map_or(0, Vec::len) {
+                inventory.add(DeviceEntry {
+                    slice: Arc::clone(&slice),
+                    index,
+                    is_pool_complete,
+                    rule_taints: Vec::new(),
+                });
             }
         }
         inventory
@@ -191,20 +204,20 @@ impl Inventory {
     pub fn with_taint_rules(mut self, rules: &[Arc<DeviceTaintRule>]) -> Inventory {
         for item in &mut self.items {
             let name = item.device().map_or("", |device| &device.name);
-            let own = rules.iter().filter(|rule| rule_selects(rule, [item.driver(), item.pool(), name]));
-            item.rule_taints = own.map(|rule| rule.spec.taint.clone()).collect();
+            let matching_rules = rules.iter().filter(|rule| rule_selects(rule, [item.driver(), item.pool(), name]));
+            item.rule_taints = matching_rules.map(|rule| rule.spec.taint.clone()).collect();
         }
         self
     }
 
     fn add(&mut self, item: DeviceEntry) {
         let Some(device) = item.device() else { return };
-        let (at, id) = (self.items.len(), id(item.driver(), item.pool(), &device.name));
+        let (index, id) = (self.items.len(), id(item.driver(), item.pool(), &device.name));
         match item.local_node() {
-            Some(node) => self.of_node.entry(node.to_owned()).or_default().push(at),
-            None => self.non_local.push(at),
+            Some(node) => self.by_node.entry(node.to_owned()).or_default().push(index),
+            None => self.non_local.push(index),
         }
-        self.ids.entry(id).or_default().push(at);
+        self.ids.entry(id).or_default().push(index);
         self.items.push(item);
     }
 
@@ -214,52 +227,55 @@ impl Inventory {
 
     /// Returns the devices accessible from a node, those without binding conditions first.
     pub fn accessible_from(&self, node: Node<'_>) -> Vec<usize> {
-        let suits = |at: &usize| {
-            let terms = self.items[*at].nodes().map(|nodes| &nodes.node_selector_terms);
+        let is_accessible = |index: &usize| {
+            let terms = self.items[*index].nodes().map(|nodes| &nodes.node_selector_terms);
             terms.is_none_or(|terms| terms.iter().any(|term| node.matches(term)))
         };
-        let own = self.of_node.get(node.name).into_iter().flatten().copied();
-        let mut all: Vec<usize> = own.chain(self.non_local.iter().copied().filter(suits)).collect();
-        all.sort_by_key(|at| self.items[*at].has_binding_conditions());
-        all
+        let local = self.by_node.get(node.name).into_iter().flatten().copied();
+        let mut accessible: Vec<usize> = local.chain(self.non_local.iter().copied().filter(is_accessible)).collect();
+        accessible.sort_by_key(|index| self.items[*index].has_binding_conditions());
+        accessible
     }
 
     /// Returns whether using these devices would exceed a shared counter of the pool.
-    pub fn is_overdrawn(&self, item: usize, is_used: impl Fn(&usize) -> bool) -> bool {
-        let mut left: HashMap<(&str, &str), Quantity> = HashMap::new();
-        let own = &self.items[item];
+    pub fn exceeds_shared_counters(&self, item: usize, is_used: impl Fn(&usize) -> bool) -> bool {
+        let mut remaining: HashMap<(&str, &str), Quantity> = HashMap::new();
+        let device = &self.items[item];
         // A pool's devices are contiguous.
-        let is_beside = |at: &usize| self.items[*at].is_of_pool(own);
-        let before = (0..item).rev().take_while(is_beside);
-        let of_pool = before.chain((item..self.items.len()).take_while(is_beside)).filter(is_used);
-        for ((set, name), amount) in of_pool.flat_map(|at| self.items[at].consumes()) {
-            let has = || {
-                let of = (pool_id(&own.slice.spec), set.to_owned(), name.to_owned());
-                self.counters.get(&of).copied().unwrap_or_default()
+        let is_in_pool = |index: &usize| self.items[*index].is_same_pool(device);
+        let before = (0..item).rev().take_while(is_in_pool);
+        let used_in_pool = before.chain((item..self.items.len()).take_while(is_in_pool)).filter(is_used);
+        for ((set, name), amount) in used_in_pool.flat_map(|index| self.items[index].consumed_counters()) {
+            let total = || {
+                let counter_key = (pool_id(&device.slice.spec), set.to_owned(), name.to_owned());
+                self.counters.get(&counter_key).copied().unwrap_or_default()
             };
-            let left = left.entry((set, name)).or_insert_with(has);
-            *left = *left - amount;
+            let remaining = remaining.entry((set, name)).or_insert_with(total);
+            *remaining = *remaining - amount;
         }
-        left.values().any(|left| left.is_negative())
+        remaining.values().any(|remaining| remaining.is_negative())
     }
 
     /// Returns the node selector for an allocation of these devices, or `None` for all nodes.
     pub fn node_selector_for(&self, used: &[usize], node: &str) -> Option<NodeSelector> {
         let binds = |item: &DeviceEntry| item.device().is_some_and(|device| device.binds_to_node == Some(true));
-        if used.iter().map(|at| &self.items[*at]).any(|item| item.local_node().is_some() || binds(item)) {
-            let is_it = NodeSelectorRequirement {
+        if used.iter().map(|index| &self.items[*index]).any(|item| item.local_node().is_some() || binds(item)) {
+            let by_name = NodeSelectorRequirement {
                 key: "metadata.name".to_owned(),
                 operator: "In".to_owned(),
                 values: Some(vec![node.to_owned()]),
             };
-            let term = NodeSelectorTerm { match_expressions: None, match_fields: Some(vec![is_it]) };
+            let term = NodeSelectorTerm { match_expressions: None, match_fields: Some(vec![by_name]) };
             return Some(NodeSelector { node_selector_terms: vec![term] });
         }
-        let mut all = NodeSelectorTerm::default();
-        for term in used.iter().filter_map(|at| self.items[*at].nodes()).flat_map(|nodes| &nodes.node_selector_terms) {
-            for (to, from) in
-                [(&mut all.match_expressions, &term.match_expressions), (&mut all.match_fields, &term.match_fields)]
-            {
+        let mut merged = NodeSelectorTerm::default();
+        for term in
+            used.iter().filter_map(|index| self.items[*index].nodes()).flat_map(|nodes| &nodes.node_selector_terms)
+        {
+            for (to, from) in [
+                (&mut merged.match_expressions, &term.match_expressions),
+                (&mut merged.match_fields, &term.match_fields),
+            ] {
                 for requirement in from.iter().flatten() {
                     let to = to.get_or_insert_default();
                     if !to.contains(requirement) {
@@ -268,7 +284,7 @@ impl Inventory {
                 }
             }
         }
-        (all != NodeSelectorTerm::default()).then(|| NodeSelector { node_selector_terms: vec![all] })
+        (merged != NodeSelectorTerm::default()).then(|| NodeSelector { node_selector_terms: vec![merged] })
     }
 }
 

@@ -44,21 +44,21 @@ pub struct SelectorCache {
     budget: u64,
     now: Timestamp,
     /// The UIDs of claims that exceeded the budget.
-    costly: HashSet<String>,
+    over_budget: HashSet<String>,
 }
 
 impl SelectorCache {
     /// Drops cached results for all other slices.
     pub fn retain(&mut self, slices: &[Arc<ResourceSlice>]) {
-        let there: HashSet<SliceId> = slices.iter().map(|slice| slice_id(slice)).collect();
-        self.expressions.values_mut().for_each(|cached| cached.results.retain(|slice, _| there.contains(slice)));
-        self.costly.clear();
+        let current: HashSet<SliceId> = slices.iter().map(|slice| slice_id(slice)).collect();
+        self.expressions.values_mut().for_each(|cached| cached.results.retain(|slice, _| current.contains(slice)));
+        self.over_budget.clear();
     }
 
     /// Resets the budget for this claim.
     pub fn start_claim(&mut self, claim: &ResourceClaim, now: Timestamp) {
         self.now = now;
-        self.budget = if self.costly.contains(object::uid(claim)) { 0 } else { MAX_STEPS };
+        self.budget = if self.over_budget.contains(object::uid(claim)) { 0 } else { MAX_STEPS };
     }
 
     /// Computes which devices match an alternative. Returns `None` if the budget is exceeded.
@@ -70,51 +70,62 @@ impl SelectorCache {
         class: Arc<DeviceClass>,
     ) -> Option<Choice> {
         let mut fits: Vec<bool> = inventory.items.iter().map(|item| item.has_capacity(&alternative.capacity)).collect();
-        let mut fault = None;
-        for text in selectors(&class, &alternative) {
-            let (mut slice, mut results, mut at): (_, Matches, usize) = (None, Arc::default(), 0);
+        let mut first_error = None;
+        for expression in selectors(&class, &alternative) {
+            let (mut slice, mut results, mut index): (_, Matches, usize) = (None, Arc::default(), 0);
             for (item, fits) in inventory.items.iter().zip(&mut fits) {
                 if slice.is_none_or(|slice| !Arc::ptr_eq(slice, &item.slice)) {
-                    (slice, results, at) = (Some(&item.slice), self.evaluate(text, &item.slice), 0);
+                    (slice, results, index) = (Some(&item.slice), self.evaluate(expression, &item.slice), 0);
                 }
-                let result = results.get(at).cloned().unwrap_or(Ok(false));
-                at += 1;
+                let result = results.get(index).cloned().unwrap_or(Ok(false));
+                index += 1;
                 if *fits && let Err(message) = &result {
-                    let of = || format!("claim {}, request {}: {text}: {message}", Key::of(claim), alternative.name);
-                    fault.get_or_insert_with(of);
+                    let describe_error =
+                        || format!("claim {}, request {}: {expression}: {message}", Key::of(claim), alternative.name);
+                    first_error.get_or_insert_with(describe_error);
                 }
                 *fits &= result == Ok(true);
             }
         }
         if self.budget == 0 {
-            self.costly.insert(object::uid(claim).to_owned());
+            self.over_budget.insert(object::uid(claim).to_owned());
             return None;
         }
-        let is_barred = |item: &DeviceEntry| {
-            let has_part = alternative.capacity.is_empty() || item.share(&alternative.capacity).is_some();
-            !has_part || item.is_tainted(alternative.tolerations, self.now)
+        let is_unusable = |item: &DeviceEntry| {
+            let has_share = alternative.capacity.is_empty() || item.share(&alternative.capacity).is_some();
+            !has_share || item.is_tainted(alternative.tolerations, self.now)
         };
-        let barred = inventory.items.iter().zip(&fits).map(|(item, fits)| *fits && is_barred(item)).collect();
+        let barred = inventory.items.iter().zip(&fits).map(|(item, fits)| *fits && is_unusable(item)).collect();
         let tolerations = Some(alternative.tolerations.to_vec()).filter(|all| !all.is_empty());
         let DeviceAlternative { name, count, is_admin, capacity, .. } = alternative;
-        Some(Choice { name, count, is_admin, capacity, tolerations, class, fits, barred, error: fault })
+        Some(Choice {
+            name,
+            count,
+            is_admin,
+            capacity,
+            tolerations,
+            class,
+            matches: fits,
+            unusable: barred,
+            error: first_error,
+        })
     }
 
     /// Evaluates an expression for a slice's devices, with caching.
-    fn evaluate(&mut self, text: &str, slice: &ResourceSlice) -> Matches {
+    fn evaluate(&mut self, expression: &str, slice: &ResourceSlice) -> Matches {
         let budget = self.budget;
-        let CachedExpression { selector, results } = self.expression(text);
-        if let Some(known) = results.get(&slice_id(slice)) {
-            return Arc::clone(known);
+        let CachedExpression { selector, results } = self.expression(expression);
+        if let Some(cached) = results.get(&slice_id(slice)) {
+            return Arc::clone(cached);
         }
-        let mut shown = cel::DeviceEvaluator::default();
+        let mut evaluator = cel::DeviceEvaluator::default();
         let mut result = |device: &Device| {
             let selector = selector.as_ref().map_err(String::clone)?;
-            shown.set_device(&slice.spec.driver, device);
-            Ok(shown.cost() < budget && shown.is_selected(selector)?)
+            evaluator.set_device(&slice.spec.driver, device);
+            Ok(evaluator.cost() < budget && evaluator.is_selected(selector)?)
         };
         let new: Matches = slice.spec.devices.iter().flatten().map(&mut result).collect();
-        let budget = budget.saturating_sub(shown.cost());
+        let budget = budget.saturating_sub(evaluator.cost());
         // With the budget exhausted, the results are incomplete.
         if budget > 0 {
             results.insert(slice_id(slice), Arc::clone(&new));
@@ -123,19 +134,19 @@ impl SelectorCache {
         new
     }
 
-    fn expression(&mut self, text: &str) -> &mut CachedExpression {
-        if self.expressions.len() >= MAX_EXPRESSIONS && !self.expressions.contains_key(text) {
+    fn expression(&mut self, expression: &str) -> &mut CachedExpression {
+        if self.expressions.len() >= MAX_EXPRESSIONS && !self.expressions.contains_key(expression) {
             self.expressions.clear();
         }
-        let new = || CachedExpression { selector: Selector::compile(text), results: HashMap::new() };
-        self.expressions.entry(text.to_owned()).or_insert_with(new)
+        let new = || CachedExpression { selector: Selector::compile(expression), results: HashMap::new() };
+        self.expressions.entry(expression.to_owned()).or_insert_with(new)
     }
 }
 
 /// Returns the expressions that a device must satisfy.
 fn selectors<'a>(class: &'a DeviceClass, alternative: &DeviceAlternative<'a>) -> impl Iterator<Item = &'a str> {
-    let all = class.spec.iter().flat_map(|spec| spec.selectors.iter().flatten()).chain(alternative.selectors);
-    all.map(|selector| selector.cel.as_ref().map_or("false", |cel| &cel.expression))
+    let combined = class.spec.iter().flat_map(|spec| spec.selectors.iter().flatten()).chain(alternative.selectors);
+    combined.map(|selector| selector.cel.as_ref().map_or("false", |cel| &cel.expression))
 }
 
 fn slice_id(slice: &ResourceSlice) -> SliceId {
@@ -159,24 +170,24 @@ impl DeviceAlternative<'_> {
             Some("All") => Count::All,
             _ => Count::Exactly(usize::try_from(count.unwrap_or(1)).unwrap_or(1)),
         };
-        let exactly = request.exactly.iter().map(|it| DeviceAlternative {
+        let exactly = request.exactly.iter().map(|source| DeviceAlternative {
             name: request.name.clone(),
-            class: &it.device_class_name,
-            selectors: it.selectors.as_deref().unwrap_or_default(),
-            tolerations: it.tolerations.as_deref().unwrap_or_default(),
-            capacity: requested_capacity(it.capacity.as_ref()),
-            count: count(&it.allocation_mode, it.count),
-            is_admin: it.admin_access == Some(true),
+            class: &source.device_class_name,
+            selectors: source.selectors.as_deref().unwrap_or_default(),
+            tolerations: source.tolerations.as_deref().unwrap_or_default(),
+            capacity: requested_capacity(source.capacity.as_ref()),
+            count: count(&source.allocation_mode, source.count),
+            is_admin: source.admin_access == Some(true),
         });
-        let first = request.first_available.iter().flatten().map(|it| DeviceAlternative {
-            name: format!("{}/{}", request.name, it.name),
-            class: &it.device_class_name,
-            selectors: it.selectors.as_deref().unwrap_or_default(),
-            tolerations: it.tolerations.as_deref().unwrap_or_default(),
-            capacity: requested_capacity(it.capacity.as_ref()),
-            count: count(&it.allocation_mode, it.count),
+        let first_available = request.first_available.iter().flatten().map(|source| DeviceAlternative {
+            name: format!("{}/{}", request.name, source.name),
+            class: &source.device_class_name,
+            selectors: source.selectors.as_deref().unwrap_or_default(),
+            tolerations: source.tolerations.as_deref().unwrap_or_default(),
+            capacity: requested_capacity(source.capacity.as_ref()),
+            count: count(&source.allocation_mode, source.count),
             is_admin: false,
         });
-        exactly.chain(first).collect()
+        exactly.chain(first_available).collect()
     }
 }

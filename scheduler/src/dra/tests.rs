@@ -35,7 +35,7 @@ fn inventory() -> Inventory {
 }
 
 /// Returns a claim's allocation on node `a`, or the error.
-fn get(inventory: Inventory, taken: &[&str], devices: Value) -> String {
+fn allocate_on_node(inventory: Inventory, taken: &[&str], devices: Value) -> String {
     let (inventory, claim, mut selection) = (Arc::new(inventory), claim(devices), SelectorCache::default());
     selection.start_claim(&claim, Timestamp::UNIX_EPOCH);
     let mut requests = Vec::new();
@@ -46,7 +46,7 @@ fn get(inventory: Inventory, taken: &[&str], devices: Value) -> String {
         let class = Arc::new(class);
         let choices = DeviceAlternative::all(request)
             .into_iter()
-            .map(|it| selection.choice(&inventory, &claim, it, Arc::clone(&class)).expect("a choice"));
+            .map(|item| selection.choice(&inventory, &claim, item, Arc::clone(&class)).expect("a choice"));
         requests.push(Request { claim: 0, choices: choices.collect() });
     }
     let taken = taken.iter().flat_map(|device| inventory.find(&id("v.com", "a", device)).to_vec()).collect();
@@ -54,25 +54,25 @@ fn get(inventory: Inventory, taken: &[&str], devices: Value) -> String {
     let labels = BTreeMap::new();
     let node = api::scheduling::node_affinity::Node { name: "a", labels: &labels };
     let got = allocate(&AllocationProblem { inventory, taken, shared, claims: vec![claim], requests }, node);
-    let shown = |allocation: &AllocationResult| {
+    let describe = |allocation: &AllocationResult| {
         let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
-        results.map(|it| format!("{}:{}", it.request, it.device)).collect::<Vec<_>>().join(" ")
+        results.map(|item| format!("{}:{}", item.request, item.device)).collect::<Vec<_>>().join(" ")
     };
-    got.map_or_else(|why| why, |all| all.iter().map(shown).collect())
+    got.map_or_else(|reason| reason, |allocations| allocations.iter().map(describe).collect())
 }
 
 #[test]
 fn allocates_matching_devices() {
-    let exactly = |name: &str, more: Value| {
+    let exactly = |name: &str, extra: Value| {
         let mut exactly = json!({"deviceClassName": "gpu", "count": 1});
-        exactly.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+        exactly.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
         json!({"name": name, "exactly": exactly})
     };
     let cel = |text: &str| json!([{"cel": {"expression": text}}]);
     let large = || json!({"selectors": cel("device.attributes['v.com'].model == 'large'")});
-    let all = |more: Value| {
+    let all = |extra: Value| {
         let mut all = json!({"allocationMode": "All", "count": null});
-        all.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+        all.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
         exactly("r", all)
     };
     let pair = json!([
@@ -82,25 +82,25 @@ fn allocates_matching_devices() {
     let board = |key: &str| json!([{key: "v.com/board", "requests": ["s", "l"]}]);
     let first = json!([{"name": "r", "firstAvailable": [{"name": "best", "deviceClassName": "gpu", "count": 2, "selectors": large()["selectors"]},
         {"name": "any", "deviceClassName": "gpu", "count": 1}]}]);
-    let none = "cannot allocate all claims";
+    let no_allocation = "cannot allocate all claims";
     for (taken, devices, expected) in [
         (vec![], json!({"requests": [exactly("r", json!({}))]}), "r:0"),
         (vec!["0"], json!({"requests": [exactly("r", json!({"count": 2}))]}), "r:1 r:2"),
         (vec!["2"], json!({"requests": [exactly("r", large())]}), "r:3"),
-        (vec!["2", "3"], json!({"requests": [exactly("r", large())]}), none),
-        (vec![], json!({"requests": [exactly("r", json!({"count": 5}))]}), none),
+        (vec!["2", "3"], json!({"requests": [exactly("r", large())]}), no_allocation),
+        (vec![], json!({"requests": [exactly("r", json!({"count": 5}))]}), no_allocation),
         (vec![], json!({"requests": [all(large())]}), "r:2 r:3"),
-        (vec!["3"], json!({"requests": [all(large())]}), none),
+        (vec!["3"], json!({"requests": [all(large())]}), no_allocation),
         (vec!["3"], json!({"requests": [all(json!({"adminAccess": true}))]}), "r:0 r:1 r:2 r:3"),
         (vec!["0"], json!({"requests": pair, "constraints": board("matchAttribute")}), "s:1 l:2"),
         (vec!["0"], json!({"requests": pair, "constraints": board("distinctAttribute")}), "s:1 l:3"),
-        (vec!["0", "2"], json!({"requests": pair, "constraints": board("matchAttribute")}), none),
+        (vec!["0", "2"], json!({"requests": pair, "constraints": board("matchAttribute")}), no_allocation),
         (vec![], json!({"requests": first}), "r/best:2 r/best:3"),
         (vec!["2"], json!({"requests": first}), "r/any:0"),
         (
             vec![],
             json!({"requests": [exactly("r", json!({"capacity": {"requests": {"v.com/memory": "80Gi"}}}))]}),
-            none,
+            no_allocation,
         ),
         (
             vec![],
@@ -108,13 +108,13 @@ fn allocates_matching_devices() {
             "claim n/c, request r: device.attributes['v.com'].speed > 1: no such key: speed",
         ),
     ] {
-        assert_eq!(get(inventory(), &taken, devices.clone()), expected, "{devices} without {taken:?}");
+        assert_eq!(allocate_on_node(inventory(), &taken, devices.clone()), expected, "{devices} without {taken:?}");
     }
 }
 
 #[test]
 fn selector_cost_is_limited_per_claim() {
-    let devices = (0..12).map(|nth| gpu(&nth.to_string(), "small", 0)).collect::<Vec<_>>();
+    let devices = (0..12).map(|index| gpu(&index.to_string(), "small", 0)).collect::<Vec<_>>();
     let inventory = Inventory::new(vec![slice("a", "a", json!({}), json!(devices))]);
     let mut selection = SelectorCache::default();
     let mut has_choice = |name: &str, text: &str| {
@@ -123,11 +123,13 @@ fn selector_cost_is_limited_per_claim() {
         let mut claim = claim(json!({"requests": [{"name": "r", "exactly": exactly}]}));
         Arc::make_mut(&mut claim).metadata.uid = Some(name.to_owned());
         selection.start_claim(&claim, Timestamp::UNIX_EPOCH);
-        let ways = requested_devices(&claim)
+        let alternatives = requested_devices(&claim)
             .into_iter()
             .flat_map(|devices| devices.requests.iter().flatten())
             .flat_map(DeviceAlternative::all);
-        ways.map(|way| selection.choice(&inventory, &claim, way, Arc::default()).is_some()).collect::<Vec<_>>()
+        alternatives
+            .map(|alternative| selection.choice(&inventory, &claim, alternative, Arc::default()).is_some())
+            .collect::<Vec<_>>()
     };
     let costly = "lists.range(100000000).size() > 0";
     for (name, text, expected) in
@@ -139,43 +141,44 @@ fn selector_cost_is_limited_per_claim() {
 
 #[test]
 fn skips_unavailable_devices() {
-    let one = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu", "count": 1}}]});
+    let one_device = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu", "count": 1}}]});
     let all = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}}]});
     let mut tainted = gpu("0", "small", 0);
     tainted["taints"] = json!([{"key": "broken", "effect": "NoSchedule"}]);
-    let mut tolerant = one.clone();
+    let mut tolerant = one_device.clone();
     tolerant["requests"][0]["exactly"]["tolerations"] = json!([{"key": "broken", "operator": "Exists"}]);
-    let none = "cannot allocate all claims";
-    let of = |pool: Value, device: &Value| slice("s", "a", pool, json!([device]));
+    let no_allocation = "cannot allocate all claims";
+    let pool_slice = |pool: Value, device: &Value| slice("s", "a", pool, json!([device]));
     let mut remote = gpu("0", "small", 0);
     remote["bindingConditions"] = json!(["attached"]);
-    let beside = |device: &Value| slice("s", "a", json!({}), json!([device, gpu("1", "small", 0)]));
-    let old = of(json!({}), &gpu("old", "small", 0));
+    let with_second_gpu = |device: &Value| slice("s", "a", json!({}), json!([device, gpu("1", "small", 0)]));
+    let old = pool_slice(json!({}), &gpu("old", "small", 0));
     let newer = slice("t", "a", json!({"generation": 2}), json!([gpu("new", "small", 0)]));
     let foreign = slice("t", "b", json!({"name": "a", "generation": 9}), json!([gpu("0", "small", 0)]));
-    let growing = "claim n/c, request r: asks for all devices, but resource pool v.com/a is currently being updated";
-    for (slices, wanted, expected) in [
-        (vec![of(json!({}), &tainted)], &one, none),
-        (vec![of(json!({}), &tainted)], &tolerant, "r:0"),
-        (vec![beside(&tainted)], &one, "r:1"),
-        (vec![beside(&tainted)], &all, none),
+    let incomplete_pool =
+        "claim n/c, request r: asks for all devices, but resource pool v.com/a is currently being updated";
+    for (slices, request, expected) in [
+        (vec![pool_slice(json!({}), &tainted)], &one_device, no_allocation),
+        (vec![pool_slice(json!({}), &tainted)], &tolerant, "r:0"),
+        (vec![with_second_gpu(&tainted)], &one_device, "r:1"),
+        (vec![with_second_gpu(&tainted)], &all, no_allocation),
         // Devices without binding conditions are preferred.
-        (vec![beside(&remote)], &one, "r:1"),
-        (vec![of(json!({}), &remote)], &one, "r:0"),
-        (vec![of(json!({"resourceSliceCount": 2}), &gpu("0", "small", 0))], &one, none),
-        (vec![of(json!({"resourceSliceCount": 2}), &gpu("0", "small", 0))], &all, growing),
+        (vec![with_second_gpu(&remote)], &one_device, "r:1"),
+        (vec![pool_slice(json!({}), &remote)], &one_device, "r:0"),
+        (vec![pool_slice(json!({"resourceSliceCount": 2}), &gpu("0", "small", 0))], &one_device, no_allocation),
+        (vec![pool_slice(json!({"resourceSliceCount": 2}), &gpu("0", "small", 0))], &all, incomplete_pool),
         (vec![newer, old], &all, "r:new"),
-        (vec![slice("s", "b", json!({}), json!([gpu("0", "small", 0)]))], &one, none),
+        (vec![slice("s", "b", json!({}), json!([gpu("0", "small", 0)]))], &one_device, no_allocation),
         // Another node cannot override this node's pool.
-        (vec![of(json!({}), &gpu("0", "small", 0)), foreign], &one, "r:0"),
+        (vec![pool_slice(json!({}), &gpu("0", "small", 0)), foreign], &one_device, "r:0"),
     ] {
-        assert_eq!(get(Inventory::new(slices), &[], wanted.clone()), expected, "{wanted}");
+        assert_eq!(allocate_on_node(Inventory::new(slices), &[], request.clone()), expected, "{request}");
     }
 }
 
 #[test]
 fn taint_rule_excludes_devices() {
-    let one = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu", "count": 1}}]});
+    let one_device = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu", "count": 1}}]});
     for (selector, expected) in [
         (json!({"driver": "v.com", "device": "0"}), "r:1"),
         (json!({"pool": "b"}), "r:0"),
@@ -184,7 +187,11 @@ fn taint_rule_excludes_devices() {
     ] {
         let spec = json!({"deviceSelector": selector, "taint": {"key": "broken", "effect": "NoExecute"}});
         let rule = from_value(json!({"metadata": {"name": "x"}, "spec": spec})).expect("a rule");
-        assert_eq!(get(inventory().with_taint_rules(&[Arc::new(rule)]), &[], one.clone()), expected, "{selector}");
+        assert_eq!(
+            allocate_on_node(inventory().with_taint_rules(&[Arc::new(rule)]), &[], one_device.clone()),
+            expected,
+            "{selector}"
+        );
     }
 }
 
@@ -200,23 +207,24 @@ fn claims_share_device_capacity() {
         json!({"name": name, "exactly": {"deviceClassName": "gpu", "count": 1, "capacity": capacity}})
     };
     // Columns: existing shares, two requests, their allocations.
-    for (others, asked, expected) in [
+    for (existing_shares, requested, expected) in [
         (vec![], ["4", "6"], Some(["4", "6"])),
         (vec![], ["4", "7"], None),
         (vec!["2", "1"], ["3.5", "3"], Some(["4", "3"])),
         (vec!["2", "2"], ["3.5", "3"], None),
     ] {
-        let claim = claim(json!({"requests": [request("x", asked[0]), request("y", asked[1])]}));
+        let claim = claim(json!({"requests": [request("x", requested[0]), request("y", requested[1])]}));
         let (mut selection, mut requests) = (SelectorCache::default(), Vec::new());
         for request in requested_devices(&claim).into_iter().flat_map(|devices| devices.requests.iter().flatten()) {
-            let ways = DeviceAlternative::all(request).into_iter();
+            let alternatives = DeviceAlternative::all(request).into_iter();
             selection.start_claim(&claim, Timestamp::UNIX_EPOCH);
-            let choices =
-                ways.map(|way| selection.choice(&inventory, &claim, way, Arc::default()).expect("a choice")).collect();
+            let choices = alternatives
+                .map(|alternative| selection.choice(&inventory, &claim, alternative, Arc::default()).expect("a choice"))
+                .collect();
             requests.push(Request { claim: 0, choices });
         }
-        let part = |amount: &&str| Share::from([("bandwidth".to_owned(), amount.parse().expect("a quantity"))]);
-        let shared = HashMap::from([(0, others.iter().map(part).collect())]);
+        let share = |amount: &&str| Share::from([("bandwidth".to_owned(), amount.parse().expect("a quantity"))]);
+        let shared = HashMap::from([(0, existing_shares.iter().map(share).collect())]);
         let problem = AllocationProblem {
             inventory: Arc::clone(&inventory),
             taken: HashSet::new(),
@@ -226,9 +234,15 @@ fn claims_share_device_capacity() {
         };
         let got = allocate(&problem, node).ok().map(|all| {
             let results = all.iter().flat_map(devices);
-            results.map(|it| it.consumed_capacity.as_ref().expect("a part")["bandwidth"].0.clone()).collect::<Vec<_>>()
+            results
+                .map(|item| item.consumed_capacity.as_ref().expect("consumed capacity")["bandwidth"].0.clone())
+                .collect::<Vec<_>>()
         });
-        assert_eq!(got, expected.map(|all| all.map(str::to_owned).to_vec()), "{asked:?} beside {others:?}");
+        assert_eq!(
+            got,
+            expected.map(|all| all.map(str::to_owned).to_vec()),
+            "{requested:?} with existing shares {existing_shares:?}"
+        );
     }
 }
 
@@ -246,7 +260,10 @@ fn constraints_apply_to_shared_devices() {
     ] {
         let requests = json!([{"name": "r", "exactly": {"deviceClassName": "gpu", "count": 2}}]);
         let inventory = Inventory::new(vec![slice("a", "a", json!({}), nics.clone())]);
-        assert_eq!(get(inventory, &[], json!({"requests": requests, "constraints": [constraint]})), expected);
+        assert_eq!(
+            allocate_on_node(inventory, &[], json!({"requests": requests, "constraints": [constraint]})),
+            expected
+        );
     }
 }
 
@@ -261,28 +278,29 @@ fn rejects_nodes_with_tainted_or_failed_devices() {
     ] {
         let (taken, shared, claims, requests) = (HashSet::new(), HashMap::new(), Vec::new(), Vec::new());
         let problem = AllocationProblem { inventory: Arc::new(inventory()), taken, shared, claims, requests };
-        let need = ClaimState { allocated: Vec::new(), tainted, has_failed, problem };
-        let on =
-            |name| need.check(api::scheduling::node_affinity::Node { name, labels: &labels }).err().unwrap_or_default();
-        assert_eq!((&*on("a"), &*on("b")), (on_a, on_b));
+        let claim_state = ClaimState { allocated: Vec::new(), tainted, has_failed, problem };
+        let error_on = |name| {
+            claim_state.check(api::scheduling::node_affinity::Node { name, labels: &labels }).err().unwrap_or_default()
+        };
+        assert_eq!((&*error_on("a"), &*error_on("b")), (on_a, on_b));
     }
 }
 
 #[test]
 fn search_is_bounded() {
-    let devices: Vec<Value> = (0..8).map(|at| gpu(&at.to_string(), "small", at)).collect();
-    let request = |at: i64| {
-        let selectors = json!([{"cel": {"expression": format!("device.attributes['v.com'].board == {at}")}}]);
-        let way = |way: i64| {
-            let name = format!("w{way}");
+    let devices: Vec<Value> = (0..8).map(|index| gpu(&index.to_string(), "small", index)).collect();
+    let request = |index: i64| {
+        let selectors = json!([{"cel": {"expression": format!("device.attributes['v.com'].board == {index}")}}]);
+        let alternative = |alternative: i64| {
+            let name = format!("w{alternative}");
             json!({"name": name, "deviceClassName": "gpu", "allocationMode": "All", "selectors": selectors})
         };
-        json!({"name": format!("r{at}"), "firstAvailable": (0..8).map(way).collect::<Vec<_>>()})
+        json!({"name": format!("r{index}"), "firstAvailable": (0..8).map(alternative).collect::<Vec<_>>()})
     };
     let mut requests: Vec<Value> = (0..7).map(request).collect();
     requests.push(json!({"name": "last", "exactly": {"deviceClassName": "gpu", "count": 2}}));
     let inventory = Inventory::new(vec![slice("a", "a", json!({}), json!(devices))]);
-    assert_eq!(get(inventory, &[], json!({"requests": requests})), "timed out trying to allocate devices");
+    assert_eq!(allocate_on_node(inventory, &[], json!({"requests": requests})), "timed out trying to allocate devices");
 }
 
 #[test]
@@ -291,14 +309,14 @@ fn only_released_devices_wake_other_pods() {
         let claim = json!({"metadata": {"name": "c"}, "spec": {}, "status": {"allocation": allocation}});
         Some(Arc::new(from_value(claim).expect("a claim")))
     };
-    let (none, some) = (|| claim(Value::Null), || claim(json!({"devices": {}})));
+    let (unallocated, allocated) = (|| claim(Value::Null), || claim(json!({"devices": {}})));
     for (old, new, expected) in [
-        (None, none(), false),
-        (none(), some(), false),
-        (some(), some(), false),
-        (some(), none(), true),
-        (some(), None, true),
-        (none(), None, false),
+        (None, unallocated(), false),
+        (unallocated(), allocated(), false),
+        (allocated(), allocated(), false),
+        (allocated(), unallocated(), true),
+        (allocated(), None, true),
+        (unallocated(), None, false),
     ] {
         let change = Change { key: Key::new("n", "c"), old, new };
         assert_eq!(affected_claim(&change).is_none(), expected, "{change:?}");
@@ -307,7 +325,7 @@ fn only_released_devices_wake_other_pods() {
 
 #[test]
 fn partitions_consume_shared_counters() {
-    let part = |name: &str, memory: &str| {
+    let partition = |name: &str, memory: &str| {
         let counters = json!({"memory": {"value": memory}});
         json!({"name": name, "consumesCounters": [{"counterSet": "gpu0", "counters": counters}]})
     };
@@ -317,18 +335,18 @@ fn partitions_consume_shared_counters() {
             "s",
             "a",
             json!({"resourceSliceCount": 2}),
-            json!([part("all", "40Gi"), part("half", "20Gi"), part("other", "20Gi")]),
+            json!([partition("all", "40Gi"), partition("half", "20Gi"), partition("other", "20Gi")]),
         );
         let mut shared = ResourceSlice::clone(&slice("t", "a", json!({"resourceSliceCount": 2}), json!([])));
         shared.spec.shared_counters = from_value(counters.clone()).expect("counters");
         Inventory::new(vec![devices, Arc::new(shared)])
     };
-    let wants =
+    let requesting =
         |count: i64| json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu", "count": count}}]});
-    assert_eq!(get(inventory(), &[], wants(1)), "r:all");
-    assert_eq!(get(inventory(), &[], wants(2)), "r:half r:other");
-    assert_eq!(get(inventory(), &["half"], wants(1)), "r:other");
-    assert_eq!(get(inventory(), &["all"], wants(1)), "cannot allocate all claims");
+    assert_eq!(allocate_on_node(inventory(), &[], requesting(1)), "r:all");
+    assert_eq!(allocate_on_node(inventory(), &[], requesting(2)), "r:half r:other");
+    assert_eq!(allocate_on_node(inventory(), &["half"], requesting(1)), "r:other");
+    assert_eq!(allocate_on_node(inventory(), &["all"], requesting(1)), "cannot allocate all claims");
 }
 
 #[test]
@@ -337,31 +355,34 @@ fn allocation_has_node_selector() {
     let zone =
         json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "zone", "operator": "In", "values": ["x"]}]}]});
     (network.spec.node_name, network.spec.node_selector) = (None, from_value(zone.clone()).expect("a selector"));
-    let own = slice("t", "a", json!({}), json!([{"name": "0"}]));
-    let inventory = Inventory::new(vec![Arc::new(network), own]);
-    let at = |name: &str, zone: &str| {
+    let local_slice = slice("t", "a", json!({}), json!([{"name": "0"}]));
+    let inventory = Inventory::new(vec![Arc::new(network), local_slice]);
+    let accessible_from = |name: &str, zone: &str| {
         let labels = [("zone".to_owned(), zone.to_owned())].into();
         inventory.accessible_from(api::scheduling::node_affinity::Node { name, labels: &labels })
     };
-    assert_eq!((at("a", "x"), at("a", "y"), at("b", "x")), (vec![1, 0], vec![1], vec![0]));
+    assert_eq!(
+        (accessible_from("a", "x"), accessible_from("a", "y"), accessible_from("b", "x")),
+        (vec![1, 0], vec![1], vec![0])
+    );
     assert_eq!(json!(inventory.node_selector_for(&[0], "b")), zone);
-    let here =
+    let node_a_selector =
         json!({"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]}]});
-    assert_eq!(json!(inventory.node_selector_for(&[0, 1], "a")), here);
+    assert_eq!(json!(inventory.node_selector_for(&[0, 1], "a")), node_a_selector);
 }
 
 #[test]
 fn claim_gets_at_most_32_devices() {
     let shared = json!([{"name": "0", "allowMultipleAllocations": true}]);
     let request = |name: &str, count: i64| json!({"name": name, "exactly": {"deviceClassName": "gpu", "count": count}});
-    let refusal = "claim n/c: exceeds the claim limit of 32 devices";
+    let limit_error = "claim n/c: exceeds the claim limit of 32 devices";
     for (requests, expected) in [
         (json!([request("r", 32)]), &*["r:0"; 32].join(" ")),
-        (json!([request("r", 33)]), refusal),
-        (json!([request("r", 20), request("s", 20)]), refusal),
-        (json!([request("r", i64::MAX)]), refusal),
+        (json!([request("r", 33)]), limit_error),
+        (json!([request("r", 20), request("s", 20)]), limit_error),
+        (json!([request("r", i64::MAX)]), limit_error),
     ] {
         let inventory = Inventory::new(vec![slice("a", "a", json!({}), shared.clone())]);
-        assert_eq!(get(inventory, &[], json!({ "requests": requests })), expected, "{requests}");
+        assert_eq!(allocate_on_node(inventory, &[], json!({ "requests": requests })), expected, "{requests}");
     }
 }

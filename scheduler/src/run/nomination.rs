@@ -1,4 +1,4 @@
-//! Runs preemption, manages nominations, and wakes pods when room is freed.
+//! Runs preemption, manages nominations, and wakes pods when capacity is freed.
 
 use std::sync::Arc;
 
@@ -20,10 +20,12 @@ use crate::{
 impl Scheduler {
     /// Preempts lower-priority pods if that makes a pod fit. Returns whether it searched for victims.
     pub(super) fn preempt(&mut self, pod: &PodInfo, remedy: Remedy) -> bool {
-        let kept = self.nominated.node(&self.snapshot, &pod.key).and_then(|node| self.snapshot.slot_of(node));
+        let nominated_slot = self.nominated.node(&self.snapshot, &pod.key).and_then(|node| self.snapshot.slot_of(node));
         let is_terminating = |other: &Arc<PodInfo>| other.terminating && other.priority < pod.priority;
         // Earlier victims are still terminating.
-        if remedy == Remedy::Pods && kept.is_some_and(|slot| self.snapshot.pods_on(slot).iter().any(is_terminating)) {
+        if remedy == Remedy::Pods
+            && nominated_slot.is_some_and(|slot| self.snapshot.pods_on(slot).iter().any(is_terminating))
+        {
             return false;
         }
         self.clear_nomination(&pod.key, None);
@@ -47,29 +49,32 @@ impl Scheduler {
         true
     }
 
-    /// Clears a pod's nomination. Unless it now takes that node, wakes the pods that could use the room.
-    pub(super) fn clear_nomination(&mut self, key: &Key, takes: Option<&str>) {
-        let is_taken = self.nominated.node(&self.snapshot, key) == takes;
+    /// Clears a pod's nomination. Unless it is now scheduled to that node, wakes the pods that could use the capacity.
+    pub(super) fn clear_nomination(&mut self, key: &Key, scheduled_node: Option<&str>) {
+        let is_same_node = self.nominated.node(&self.snapshot, key) == scheduled_node;
         match self.nominated.forget(key) {
-            true if is_taken => drop(self.snapshot.remove_pod(key)),
-            true => self.vacate(key),
+            true if is_same_node => drop(self.snapshot.remove_pod(key)),
+            true => self.remove_from_snapshot(key),
             false => {}
         }
     }
 
     /// Removes a pod from the snapshot and wakes the pods that may benefit.
-    pub(super) fn vacate(&mut self, key: &Key) {
-        let Some(left) = self.snapshot.remove_pod(key) else { return };
+    pub(super) fn remove_from_snapshot(&mut self, key: &Key) {
+        let Some(removed) = self.snapshot.remove_pod(key) else { return };
         let Scheduler { snapshot, nominated, queue, .. } = self;
-        let node = left.node.as_deref().and_then(|node| snapshot.slot_of(node)).map(|slot| &snapshot.slots()[slot]);
-        // A nominated pod needs no further victims, so only room helps it, unless constraints or claims are involved.
+        let node = removed.node.as_deref().and_then(|node| snapshot.slot_of(node)).map(|slot| &snapshot.slots()[slot]);
+        // A nominated pod needs no further victims, so only free capacity helps it, unless constraints or claims are
+        // involved.
         queue.wake_on_pod_removed(|pod| {
             let has_constraints = |pod: &PodInfo| pod.constraints.is_some() || pod.has_claims();
             has_constraints(pod)
-                || has_constraints(&left)
+                || has_constraints(&removed)
                 || nominated.has_lower_priority(pod)
-                || node.is_some_and(|node| filter::has_room(pod, node))
-                || nominated.node(snapshot, &pod.key).is_none_or(|kept| left.node.as_deref() == Some(kept))
+                || node.is_some_and(|node| filter::has_capacity_for(pod, node))
+                || nominated
+                    .node(snapshot, &pod.key)
+                    .is_none_or(|nominated_node| removed.node.as_deref() == Some(nominated_node))
         });
     }
 }
@@ -86,7 +91,7 @@ fn budget(budget: &PodDisruptionBudget) -> Option<Budget> {
 async fn evict(client: Client, reporter: Reporter, pod: PodInfo, node: String, victims: Vec<Arc<PodInfo>>) -> bool {
     let nominated = Patch::Merge(json!({"metadata": {"uid": pod.uid}, "status": {"nominatedNodeName": node}}));
     let nominated = client.patch_status::<Pod>(&pod.key.namespace, &pod.key.name, &nominated).await;
-    let mut is_done = nominated.is_ok();
+    let mut succeeded = nominated.is_ok();
     for victim in victims {
         let Key { namespace, name } = &victim.key;
         // The condition is best effort; the deletion is required.
@@ -101,14 +106,14 @@ async fn evict(client: Client, reporter: Reporter, pod: PodInfo, node: String, v
         let deleted = client.delete::<Pod>(namespace, name, &DeleteOptions::uid(&victim.uid)).await;
         match deleted {
             Ok(()) => {
-                let by = format!("Preempted by pod {} on node {node}", pod.uid);
-                reporter.record(Arc::unwrap_or_clone(victim), EventNote::normal("Preempted", by));
+                let event_message = format!("Preempted by pod {} on node {node}", pod.uid);
+                reporter.record(Arc::unwrap_or_clone(victim), EventNote::normal("Preempted", event_message));
             }
-            Err(error) => is_done &= error.is_not_found(),
+            Err(error) => succeeded &= error.is_not_found(),
         }
     }
-    if !is_done {
+    if !succeeded {
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    is_done
+    succeeded
 }

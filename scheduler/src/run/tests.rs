@@ -9,21 +9,22 @@ use super::*;
 use crate::{dra, pod_constraints::PodConstraints, selected_node};
 
 /// A server that returns an empty list of disruption budgets and never responds otherwise.
-struct Silent;
+struct HangingServer;
 
-impl Transport for Silent {
+impl Transport for HangingServer {
     fn send(&self, request: http::Request<bytes::Bytes>) -> ResponseFuture {
         let uri = request.uri().to_string();
         if !uri.contains("poddisruptionbudgets") || uri.contains("watch") {
             return Box::pin(std::future::pending());
         }
-        let none = Full::from(r#"{"metadata":{"resourceVersion":"1"},"items":[]}"#).map_err(|never| match never {});
-        Box::pin(std::future::ready(Ok(http::Response::new(none.boxed_unsync()))))
+        let empty_list =
+            Full::from(r#"{"metadata":{"resourceVersion":"1"},"items":[]}"#).map_err(|never| match never {});
+        Box::pin(std::future::ready(Ok(http::Response::new(empty_list.boxed_unsync()))))
     }
 }
 
 fn scheduler() -> Scheduler {
-    let client = Client::new(Silent);
+    let client = Client::new(HangingServer);
     let caches = Caches::of(&client);
     Scheduler::new(client, caches, Reporter::default(), Profiles::default())
 }
@@ -36,7 +37,7 @@ fn pod(name: &str) -> PodInfo {
 async fn concurrent_bindings_are_bounded() {
     let mut scheduler = scheduler();
     scheduler.snapshot.set_node(NodeFacts { name: "n".to_owned(), pods_allowed: 1000, ..NodeFacts::default() });
-    (0..3 * MAX_BINDINGS).for_each(|at| scheduler.queue.upsert(pod(&at.to_string())));
+    (0..3 * MAX_BINDINGS).for_each(|index| scheduler.queue.upsert(pod(&index.to_string())));
     for _ in 0..10 {
         scheduler.schedule_batch();
         tokio::task::yield_now().await;
@@ -58,12 +59,12 @@ async fn pod_uses_its_named_profile() {
         scheduler.snapshot.set_node(NodeFacts::new(&serde_json::from_value(node).expect("a node")));
     }
     let names = ["packed", "packed", "packed", "default-scheduler", "default-scheduler", "another"];
-    let place = |(nth, name): (usize, &str)| {
+    let place = |(index, name): (usize, &str)| {
         let spec = json!({"schedulerName": name, "containers": [{"name": "c"}]});
-        let pod = json!({"metadata": {"namespace": "d", "name": nth.to_string()}, "spec": spec});
+        let pod = json!({"metadata": {"namespace": "d", "name": index.to_string()}, "spec": spec});
         scheduler.observe(&Arc::new(serde_json::from_value(pod).expect("a pod")));
         scheduler.schedule_batch();
-        scheduler.assumed.get(&Key::new("d", nth.to_string())).and_then(|pod| pod.node.clone()).unwrap_or_default()
+        scheduler.assumed.get(&Key::new("d", index.to_string())).and_then(|pod| pod.node.clone()).unwrap_or_default()
     };
     assert_eq!(names.into_iter().enumerate().map(place).collect::<Vec<_>>(), ["a", "a", "a", "b", "b", ""]);
 }
@@ -79,66 +80,66 @@ async fn device_failure_resets_last_message() {
     assert!(!scheduler.last_messages.contains_key(&pod.key));
 }
 
-fn requesting(name: &str, cpu: i64, node: Option<&str>) -> PodInfo {
+fn pod_with_cpu(name: &str, cpu: i64, node: Option<&str>) -> PodInfo {
     let requests = Resources { milli_cpu: cpu, ..Resources::default() };
     PodInfo { requests, node: node.map(str::to_owned), ..pod(name) }
 }
 
 /// Nodes with one CPU each, filled by two pods named after them.
-fn full(nodes: &[&str]) -> Scheduler {
+fn scheduler_with_full_nodes(nodes: &[&str]) -> Scheduler {
     let mut scheduler = scheduler();
     for name in nodes {
         let allocatable = Resources { milli_cpu: 1000, ..Resources::default() };
         let node = NodeFacts { name: (*name).to_owned(), allocatable, pods_allowed: 9, ..NodeFacts::default() };
         scheduler.snapshot.set_node(node);
-        (0..2).for_each(|nth| scheduler.place(requesting(&format!("{name}{nth}"), 500, Some(name))));
+        (0..2).for_each(|index| scheduler.place(pod_with_cpu(&format!("{name}{index}"), 500, Some(name))));
     }
     scheduler
 }
 
 #[tokio::test]
 async fn removed_pod_wakes_pods_it_may_help() {
-    let mut scheduler = full(&["a", "b", "c"]);
-    scheduler.place(PodInfo { terminating: true, priority: -1, ..requesting("a0", 500, Some("a")) });
-    scheduler.nominated.nominate(&mut scheduler.snapshot, requesting("kept", 1000, Some("a")));
+    let mut scheduler = scheduler_with_full_nodes(&["a", "b", "c"]);
+    scheduler.place(PodInfo { terminating: true, priority: -1, ..pod_with_cpu("a0", 500, Some("a")) });
+    scheduler.nominated.nominate(&mut scheduler.snapshot, pod_with_cpu("kept", 1000, Some("a")));
     for (name, cpu) in [("kept", 1000), ("plain", 1000), ("huge", 2000)] {
-        scheduler.queue.upsert(requesting(name, cpu, None));
+        scheduler.queue.upsert(pod_with_cpu(name, cpu, None));
     }
     scheduler.schedule_batch();
-    for (goes, expected) in [("b0", "plain"), ("a1", "kept plain"), ("c0", "plain"), ("c1", "kept plain")] {
-        scheduler.remove_pod(&Key::new("d", goes));
+    for (removed_pod, expected) in [("b0", "plain"), ("a1", "kept plain"), ("c0", "plain"), ("c1", "kept plain")] {
+        scheduler.remove_pod(&Key::new("d", removed_pod));
         let woken: Vec<Key> = std::iter::from_fn(|| scheduler.queue.pop()).map(|pod| pod.key).collect();
         woken.iter().for_each(|key| scheduler.queue.park(key, Remedy::Pods));
-        assert_eq!(woken.iter().map(|key| &*key.name).collect::<Vec<_>>().join(" "), expected, "{goes}");
+        assert_eq!(woken.iter().map(|key| &*key.name).collect::<Vec<_>>().join(" "), expected, "{removed_pod}");
     }
 }
 
 #[tokio::test]
 async fn nomination_yields_only_to_higher_priority() {
-    for (priority, gives_up, is_placed) in [(0, false, false), (1, false, true), (0, true, true)] {
-        let mut scheduler = full(&["a"]);
+    for (priority, nomination_cleared, is_placed) in [(0, false, false), (1, false, true), (0, true, true)] {
+        let mut scheduler = scheduler_with_full_nodes(&["a"]);
         scheduler.remove_pod(&Key::new("d", "a0"));
-        scheduler.nominated.nominate(&mut scheduler.snapshot, requesting("kept", 500, Some("a")));
-        scheduler.queue.upsert(PodInfo { priority, ..requesting("new", 500, None) });
+        scheduler.nominated.nominate(&mut scheduler.snapshot, pod_with_cpu("kept", 500, Some("a")));
+        scheduler.queue.upsert(PodInfo { priority, ..pod_with_cpu("new", 500, None) });
         scheduler.schedule_batch();
-        if gives_up {
+        if nomination_cleared {
             scheduler.clear_nomination(&Key::new("d", "kept"), Some("b"));
             scheduler.schedule_batch();
         }
-        assert_eq!(scheduler.assumed.contains_key(&Key::new("d", "new")), is_placed, "{priority} {gives_up}");
-        assert_eq!(scheduler.snapshot.pod(&Key::new("d", "kept")).is_none(), gives_up);
+        assert_eq!(scheduler.assumed.contains_key(&Key::new("d", "new")), is_placed, "{priority} {nomination_cleared}");
+        assert_eq!(scheduler.snapshot.pod(&Key::new("d", "kept")).is_none(), nomination_cleared);
     }
 }
 
 /// Two full nodes, with a preemption in progress on the first for the pod `urgent`, which has these constraints.
 async fn preempting(rules: Option<Arc<PodConstraints>>) -> (Scheduler, PodInfo) {
-    let mut scheduler = full(&["a", "b"]);
+    let mut scheduler = scheduler_with_full_nodes(&["a", "b"]);
     scheduler.caches.budgets.synced().await;
     scheduler.queue.upsert(PodInfo {
         priority: 1,
         preempts: true,
         constraints: rules,
-        ..requesting("urgent", 500, None)
+        ..pod_with_cpu("urgent", 500, None)
     });
     scheduler.schedule_batch();
     assert_eq!(scheduler.nominated.node(&scheduler.snapshot, &Key::new("d", "urgent")), Some("a"));
@@ -173,27 +174,30 @@ async fn nomination_is_cleared_when_node_becomes_infeasible() {
 async fn constrained_pod_wakes_on_changes_to_any_node() {
     for (rules, is_woken) in [(None, false), (Some(Arc::default()), true)] {
         let (mut scheduler, _) = preempting(rules).await;
-        scheduler.place(requesting("small", 0, Some("b")));
+        scheduler.place(pod_with_cpu("small", 0, Some("b")));
         scheduler.remove_pod(&Key::new("d", "small"));
         assert_eq!(scheduler.queue.has_ready(), is_woken);
     }
 }
 
 /// A server that records requests and never responds.
-struct Listener(std::sync::mpsc::Sender<http::Request<bytes::Bytes>>);
+struct RecordingServer(std::sync::mpsc::Sender<http::Request<bytes::Bytes>>);
 
-impl Transport for Listener {
+impl Transport for RecordingServer {
     fn send(&self, request: http::Request<bytes::Bytes>) -> ResponseFuture {
-        self.0.send(request).expect("a test that listens");
+        self.0.send(request).expect("the receiver is alive");
         Box::pin(std::future::pending())
     }
 }
 
 #[tokio::test]
 async fn selected_node_is_written_in_order_with_precondition() {
-    let (to, sent) = std::sync::mpsc::channel();
+    let (sender, sent) = std::sync::mpsc::channel();
     let claims = [("b", "8"), ("a", "7")].map(|(name, version)| (Key::new("d", name), Some(version.to_owned())));
-    assert_eq!(selected_node::select(Client::new(Listener(to)), claims.into(), "n".to_owned()).now_or_never(), None);
+    assert_eq!(
+        selected_node::select(Client::new(RecordingServer(sender)), claims.into(), "n".to_owned()).now_or_never(),
+        None
+    );
     let read = |request: http::Request<bytes::Bytes>| {
         (request.uri().path().to_owned(), serde_json::from_slice(request.body()).expect("a patch"))
     };

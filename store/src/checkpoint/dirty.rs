@@ -17,15 +17,15 @@ pub struct DirtyKeys(Option<Keys>);
 
 #[derive(Debug, Default)]
 struct Keys {
-    changed: BTreeMap<Bytes, Changed>,
+    changed: BTreeMap<Bytes, KeyChange>,
     bytes: usize,
 }
 
 /// A key's record at the last checkpoint and now, where it exists.
 #[derive(Debug)]
-pub struct Changed {
+pub struct KeyChange {
     pub before: Option<Arc<KeyValue>>,
-    pub now: Option<Arc<KeyValue>>,
+    pub current: Option<Arc<KeyValue>>,
 }
 
 impl Default for DirtyKeys {
@@ -38,14 +38,14 @@ impl DirtyKeys {
     pub fn record(&mut self, changes: &[Change]) {
         let Some(keys) = &mut self.0 else { return };
         for event in changes.iter().filter_map(|change| change.batch.as_ref()).flat_map(|batch| &batch.events) {
-            let now = (event.kind == EventKind::Put).then(|| event.kv.clone());
-            keys.bytes += value_len(now.as_ref());
+            let current = (event.kind == EventKind::Put).then(|| event.kv.clone());
+            keys.bytes += value_len(current.as_ref());
             match keys.changed.get_mut(&event.kv.key) {
-                Some(changed) => keys.bytes -= value_len(std::mem::replace(&mut changed.now, now).as_ref()),
+                Some(changed) => keys.bytes -= value_len(std::mem::replace(&mut changed.current, current).as_ref()),
                 None => {
                     let before = event.previous.clone();
                     keys.bytes += event.kv.key.len() + value_len(before.as_ref());
-                    keys.changed.insert(event.kv.key.clone(), Changed { before, now });
+                    keys.changed.insert(event.kv.key.clone(), KeyChange { before, current });
                 }
             }
         }
@@ -55,7 +55,7 @@ impl DirtyKeys {
     }
 
     /// Returns the changed keys, or `None` after an overflow.
-    pub fn into_keys(self) -> Option<BTreeMap<Bytes, Changed>> {
+    pub fn into_keys(self) -> Option<BTreeMap<Bytes, KeyChange>> {
         self.0.map(|keys| keys.changed)
     }
 }

@@ -49,8 +49,8 @@ impl MemoryDisk {
 
 impl Inner {
     fn count_operation(&mut self) -> io::Result<()> {
-        if let Some(left) = &mut self.fail_after {
-            *left = left.checked_sub(1).ok_or_else(|| io::Error::other("simulated disk failure"))?;
+        if let Some(remaining) = &mut self.fail_after {
+            *remaining = remaining.checked_sub(1).ok_or_else(|| io::Error::other("simulated disk failure"))?;
         }
         self.operations += 1;
         Ok(())
@@ -89,8 +89,8 @@ impl Disk for MemoryDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let inner = self.lock();
-        let inside = inner.names.keys().filter(|path| path.parent() == Some(dir));
-        Ok(inside.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect())
+        let children = inner.names.keys().filter(|path| path.parent() == Some(dir));
+        Ok(children.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect())
     }
 
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Box<dyn File>> {
@@ -135,11 +135,12 @@ impl Disk for MemoryDisk {
         inner.count_operation()?;
         let inner = &mut *inner;
         inner.durable_names.retain(|path, _| path.parent() != Some(dir));
-        let now = inner.names.iter().filter(|(path, _)| path.parent() == Some(dir));
-        inner.durable_names.extend(now.map(|(path, &inode)| (path.clone(), inode)));
+        let current = inner.names.iter().filter(|(path, _)| path.parent() == Some(dir));
+        inner.durable_names.extend(current.map(|(path, &inode)| (path.clone(), inode)));
         let Inner { names, durable_names, contents, .. } = inner;
         contents.retain(|inode, _| {
-            names.values().any(|known| known == inode) || durable_names.values().any(|known| known == inode)
+            names.values().any(|linked_inode| linked_inode == inode)
+                || durable_names.values().any(|linked_inode| linked_inode == inode)
         });
         Ok(())
     }
@@ -171,9 +172,9 @@ impl File for MemoryFile {
             return Ok(());
         }
         let contents = inner.contents(self.inode);
-        let Contents { current: now, durable, unsynced } = contents;
+        let Contents { current: current, durable, unsynced } = contents;
         // Copy only the written ranges: segments are large and syncs frequent.
-        durable.resize(now.len(), 0);
+        durable.resize(current.len(), 0);
         for (offset, bytes) in unsynced.drain(..) {
             write(durable, offset, &bytes);
         }

@@ -40,12 +40,12 @@ pub async fn list(api: &Api, request: MemberListRequest) -> Result<MemberListRes
 }
 
 fn members(api: &Api) -> Vec<Member> {
-    let (group, mut known) = (api.store.membership().borrow().clone(), api.store.snapshot().members());
+    let (membership, mut member_infos) = (api.store.membership().borrow().clone(), api.store.snapshot().members());
     let member = |id: u64| {
-        let MemberInfo { name, peer_urls, client_urls, .. } = known.remove(&id).unwrap_or_default();
-        Member { id, name, peer_urls, client_urls, is_learner: group.learners.contains(&id) }
+        let MemberInfo { name, peer_urls, client_urls, .. } = member_infos.remove(&id).unwrap_or_default();
+        Member { id, name, peer_urls, client_urls, is_learner: membership.learners.contains(&id) }
     };
-    let mut ids: Vec<u64> = group.ids().collect();
+    let mut ids: Vec<u64> = membership.ids().collect();
     ids.sort_unstable();
     ids.into_iter().map(member).collect()
 }
@@ -61,7 +61,7 @@ pub async fn add(api: &Api, request: MemberAddRequest) -> Result<MemberAddRespon
     // This member may apply the change later than the leader.
     let member = Member { id, peer_urls: request.peer_urls, is_learner: true, ..Member::default() };
     let mut members = members(api);
-    if members.iter().all(|known| known.id != id) {
+    if members.iter().all(|existing| existing.id != id) {
         members.push(member.clone());
     }
     Ok(MemberAddResponse { header: api.current_header(), member: Some(member), members })
@@ -86,11 +86,11 @@ pub async fn promote(api: &Api, request: MemberPromoteRequest) -> Result<MemberP
 }
 
 pub async fn move_leader(api: &Api, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
-    let group = api.store.membership().borrow().clone();
-    if !group.is_leader() {
+    let membership = api.store.membership().borrow().clone();
+    if !membership.is_leader() {
         return Err(Status::precondition("etcdserver: not leader"));
     }
-    if !group.voters.contains(&request.target_id) {
+    if !membership.voters.contains(&request.target_id) {
         return Err(Status::precondition("etcdserver: bad leader transferee"));
     }
     if api.store.transfer_leadership_to(request.target_id).await {

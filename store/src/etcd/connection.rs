@@ -102,10 +102,10 @@ where
     let Some(connection) = handshake_step(handshake, &mut stopped).await else { return Ok(()) };
     let mut connection = connection?;
     let mut keepalive = pin!(keepalive(connection.ping_pong(), &mut stopped));
-    let mut short = FuturesUnordered::new();
-    let mut long = JoinSet::new();
-    let (mut timer, mut timed) = (pin!(sleep(Duration::ZERO)), false);
-    let ended = poll_fn(|context| {
+    let mut short_calls = FuturesUnordered::new();
+    let mut long_calls = JoinSet::new();
+    let (mut timer, mut timer_armed) = (pin!(sleep(Duration::ZERO)), false);
+    let outcome = poll_fn(|context| {
         loop {
             // Accept all new calls first, then poll the handlers. `poll_accept` also flushes, so each round's responses
             // go out in one write.
@@ -113,33 +113,33 @@ where
                 let (request, respond) = match accepted {
                     Some(Ok(accepted)) => accepted,
                     Some(Err(error)) => return Poll::Ready(Err(error)),
-                    None => return Poll::Ready(Ok(End::Closed)),
+                    None => return Poll::Ready(Ok(CloseReason::Closed)),
                 };
                 let Some((method, call)) = route(&api, request, respond) else { continue };
                 let handler = method::dispatch(api.clone(), method, call);
                 if method.is_long() {
-                    long.spawn(handler);
+                    long_calls.spawn(handler);
                 } else {
-                    short.push(handler);
+                    short_calls.push(handler);
                 }
             }
             let mut responded = false;
-            while let Poll::Ready(Some(())) = short.poll_next_unpin(context) {
+            while let Poll::Ready(Some(())) = short_calls.poll_next_unpin(context) {
                 responded = true;
             }
             if !responded {
                 break;
             }
         }
-        while let Poll::Ready(Some(_)) = long.poll_join_next(context) {}
+        while let Poll::Ready(Some(_)) = long_calls.poll_join_next(context) {}
         if stream.has_held_bytes() {
             // All held ACKs share one timer. Some go out early, and none late.
-            if !std::mem::replace(&mut timed, true) {
+            if !std::mem::replace(&mut timer_armed, true) {
                 timer.set(sleep(MAX_PONG_DELAY));
             }
             let expired = timer.as_mut().poll(context).is_ready();
-            timed = !expired;
-            if expired || short.is_empty() {
+            timer_armed = !expired;
+            if expired || short_calls.is_empty() {
                 // A write error surfaces when h2 next reads.
                 let _ = stream.release(context);
             }
@@ -147,17 +147,17 @@ where
         keepalive.as_mut().poll(context).map(Ok)
     })
     .await?;
-    match ended {
-        End::Closed | End::PingTimeout => Ok(()),
-        End::Stopped => {
+    match outcome {
+        CloseReason::Closed | CloseReason::PingTimeout => Ok(()),
+        CloseReason::Stopped => {
             stream.stop_holding();
-            drain(connection, short, long).await
+            drain(connection, short_calls, long_calls).await
         }
     }
 }
 
 /// Why a connection ended.
-enum End {
+enum CloseReason {
     /// The client closed it.
     Closed,
     /// The client did not acknowledge a ping.
@@ -167,7 +167,7 @@ enum End {
 }
 
 /// Sends keepalive pings and waits for shutdown.
-async fn keepalive(mut ping: Option<h2::PingPong>, stopped: &mut signal::Receiver<bool>) -> End {
+async fn keepalive(mut ping: Option<h2::PingPong>, stopped: &mut signal::Receiver<bool>) -> CloseReason {
     let mut ping_time = interval(PING_INTERVAL);
     ping_time.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The first tick completes immediately.
@@ -175,11 +175,11 @@ async fn keepalive(mut ping: Option<h2::PingPong>, stopped: &mut signal::Receive
     let mut awaiting_pong = false;
     loop {
         tokio::select! {
-            _ = stopped.wait_for(|stopped| *stopped) => return End::Stopped,
+            _ = stopped.wait_for(|stopped| *stopped) => return CloseReason::Stopped,
             _ = ping_time.tick() => {
                 let Some(ping) = &mut ping else { continue };
                 if awaiting_pong {
-                    return End::PingTimeout;
+                    return CloseReason::PingTimeout;
                 }
                 awaiting_pong = ping.send_ping(Ping::opaque()).is_ok();
             }
@@ -198,20 +198,20 @@ async fn pong(ping: &mut Option<h2::PingPong>) {
 /// Shuts down gracefully: finishes the running short calls and rejects new ones.
 async fn drain<T>(
     mut connection: Connection<T, Bytes>,
-    mut short: FuturesUnordered<impl Future<Output = ()>>,
-    mut long: JoinSet<()>,
+    mut short_calls: FuturesUnordered<impl Future<Output = ()>>,
+    mut long_calls: JoinSet<()>,
 ) -> Result<(), h2::Error>
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
     // Streaming calls would never finish. Clients reopen them on another member.
-    long.abort_all();
+    long_calls.abort_all();
     connection.graceful_shutdown();
-    let ended = async {
+    let outcome = async {
         loop {
             tokio::select! {
                 biased;
-                Some(()) = short.next() => {}
+                Some(()) = short_calls.next() => {}
                 accepted = connection.accept() => match accepted {
                     None => return Ok(()),
                     Some(accepted) => {
@@ -219,11 +219,11 @@ where
                         Call::new(request, respond).reject(&Status::STOPPED);
                     }
                 },
-                () = sleep(IDLE_CLOSE_TIMEOUT), if short.is_empty() => return Ok(()),
+                () = sleep(IDLE_CLOSE_TIMEOUT), if short_calls.is_empty() => return Ok(()),
             }
         }
     };
-    tokio::time::timeout(SHUTDOWN_GRACE, ended).await.unwrap_or(Ok(()))
+    tokio::time::timeout(SHUTDOWN_GRACE, outcome).await.unwrap_or(Ok(()))
 }
 
 impl Call {
@@ -236,7 +236,7 @@ impl Call {
 fn route(api: &Api, request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Option<(Method, Call)> {
     // With `hasleader`, a client prefers failing over to waiting for a leader.
     let leaderless = api.store.leader() == 0 && request.headers().get("hasleader").is_some_and(|value| value == "true");
-    let method = if leaderless { Err(Status::NO_LEADER) } else { Method::of(request.uri().path()) };
+    let method = if leaderless { Err(Status::NO_LEADER) } else { Method::from_path(request.uri().path()) };
     let call = Call::new(request, respond);
     match method {
         Ok(method) => Some((method, call)),

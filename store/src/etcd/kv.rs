@@ -63,18 +63,18 @@ pub async fn range(api: &Api, request: RangeRequest) -> Result<RangeResponse, St
 }
 
 fn read(api: &Api, request: &RangeRequest) -> Result<RangeResponse, Status> {
-    let (now, snapshot) = snapshot(api, request.revision)?;
-    Ok(RangeResponse { header: api.header(now), ..read_from(&snapshot, request) })
+    let (current, snapshot) = snapshot(api, request.revision)?;
+    Ok(RangeResponse { header: api.header(current), ..read_from(&snapshot, request) })
 }
 
 /// Returns the current revision, and the state at `revision` (the current one for 0).
 pub fn snapshot(api: &Api, revision: i64) -> Result<(Revision, Snapshot), Status> {
-    let now = api.store.snapshot();
+    let current = api.store.snapshot();
     match Revision::try_from(revision) {
-        Ok(revision) if revision > 0 && revision != now.revision() => {
-            Ok((now.revision(), api.store.snapshot_at(revision)?))
+        Ok(revision) if revision > 0 && revision != current.revision() => {
+            Ok((current.revision(), api.store.snapshot_at(revision)?))
         }
-        _ => Ok((now.revision(), now)),
+        _ => Ok((current.revision(), current)),
     }
 }
 
@@ -96,10 +96,10 @@ pub fn select<'a>(range: impl Iterator<Item = &'a Arc<crate::KeyValue>>, request
     let mut kvs: Vec<&Arc<crate::KeyValue>> = Vec::new();
     let order = order(request);
     // In key order there is no need to collect more than the limit.
-    let keep = if order.is_none() { limit.saturating_add(1) } else { usize::MAX };
+    let max_collected = if order.is_none() { limit.saturating_add(1) } else { usize::MAX };
     for kv in range {
         count += 1;
-        if kvs.len() < keep && matches_revision_filters(kv, request) {
+        if kvs.len() < max_collected && matches_revision_filters(kv, request) {
             kvs.push(kv);
         }
     }
@@ -183,8 +183,9 @@ pub fn check_put(request: &PutRequest) -> Result<(), Status> {
 
 pub fn check_range(request: &RangeRequest) -> Result<(), Status> {
     check_key(&request.key)?;
-    let known = SortOrder::try_from(request.sort_order).is_ok() && SortTarget::try_from(request.sort_target).is_ok();
-    if known { Ok(()) } else { Err(Status::INVALID_SORT) }
+    let is_valid_sort =
+        SortOrder::try_from(request.sort_order).is_ok() && SortTarget::try_from(request.sort_target).is_ok();
+    if is_valid_sort { Ok(()) } else { Err(Status::INVALID_SORT) }
 }
 
 pub fn put_op(request: PutRequest) -> Op {

@@ -13,15 +13,15 @@ use super::{
 use crate::{Op, Revision, Snapshot, Txn, quota, snapshot};
 
 pub async fn alarm(api: &Api, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    let raised = |id: &u64| AlarmMember { member_id: *id, alarm: AlarmType::Nospace.into() };
+    let nospace_alarm = |id: &u64| AlarmMember { member_id: *id, alarm: AlarmType::Nospace.into() };
     let is_selected = |id: &u64| request.member_id == 0 || request.member_id == *id;
     let includes_nospace = matches!(request.alarm(), AlarmType::None | AlarmType::Nospace);
     let active = api.store.alarms();
     let alarms = match request.action() {
-        AlarmAction::Get => active.iter().filter(|_| includes_nospace).map(raised).collect(),
+        AlarmAction::Get => active.iter().filter(|_| includes_nospace).map(nospace_alarm).collect(),
         AlarmAction::Activate if request.alarm() == AlarmType::Nospace => {
             api.store.txn(quota::raise(request.member_id)).await?;
-            vec![raised(&request.member_id)]
+            vec![nospace_alarm(&request.member_id)]
         }
         AlarmAction::Activate => return Err(Status::unimplemented("this alarm cannot be activated manually")),
         AlarmAction::Deactivate => {
@@ -30,7 +30,7 @@ pub async fn alarm(api: &Api, request: AlarmRequest) -> Result<AlarmResponse, St
             if !cleared.is_empty() {
                 api.store.txn(Txn { then: cleared.iter().map(delete).collect(), ..Txn::default() }).await?;
             }
-            cleared.iter().map(raised).collect()
+            cleared.iter().map(nospace_alarm).collect()
         }
     };
     Ok(AlarmResponse { header: api.current_header(), alarms })
@@ -69,9 +69,9 @@ pub async fn hash(api: &Api) -> Result<HashResponse, Status> {
 }
 
 pub async fn hash_kv(api: &Api, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-    let (now, snapshot) = kv::snapshot(api, request.revision)?;
+    let (current_revision, snapshot) = kv::snapshot(api, request.revision)?;
     Ok(HashKvResponse {
-        header: api.header(now),
+        header: api.header(current_revision),
         hash: hash_of(api, &snapshot).await,
         compact_revision: api.store.compact_revision().map_or(-1, |revision| revision as i64),
         hash_revision: snapshot.revision() as i64,
@@ -97,8 +97,8 @@ fn digest(snapshot: &Snapshot) -> u32 {
 }
 
 pub async fn auth_status(api: &Api) -> Result<AuthStatusResponse, Status> {
-    const FIRST: Revision = 1;
-    Ok(AuthStatusResponse { header: api.current_header(), enabled: false, auth_revision: FIRST })
+    const AUTH_REVISION: Revision = 1;
+    Ok(AuthStatusResponse { header: api.current_header(), enabled: false, auth_revision: AUTH_REVISION })
 }
 
 /// Serves `UserList`, `RoleList` and `AuthDisable`: the lists are empty, and auth is already disabled.

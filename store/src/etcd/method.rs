@@ -101,13 +101,15 @@ const METHODS: &[(&str, Method)] = &[
 ];
 
 impl Method {
-    pub fn of(path: &str) -> Result<Method, Status> {
-        if let Some((_, method)) = METHODS.iter().find(|(known, _)| *known == path) {
+    pub fn from_path(path: &str) -> Result<Method, Status> {
+        if let Some((_, method)) = METHODS.iter().find(|(method_path, _)| *method_path == path) {
             return Ok(*method);
         }
         let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or_default();
-        let known = |(known, _): &(&str, Method)| known[1..].rsplit_once('/').is_some_and(|(of, _)| of == service);
-        if METHODS.iter().any(known) {
+        let is_same_service = |(is_same_service, _): &(&str, Method)| {
+            is_same_service[1..].rsplit_once('/').is_some_and(|(method_service, _)| method_service == service)
+        };
+        if METHODS.iter().any(is_same_service) {
             return Err(Status::unimplemented(format!("unknown method {method} for service {service}")));
         }
         Err(Status::unimplemented(format!("unknown service {service}")))
@@ -204,15 +206,15 @@ mod tests {
     }
 
     #[test]
-    fn paths() {
-        assert_eq!(Method::of("/etcdserverpb.KV/Put"), Ok(Method::Put));
-        assert_eq!(Method::of("/etcdserverpb.Auth/UserAdd"), Ok(Method::Precondition(AUTH_NOT_ENABLED)));
+    fn resolves_method_paths() {
+        assert_eq!(Method::from_path("/etcdserverpb.KV/Put"), Ok(Method::Put));
+        assert_eq!(Method::from_path("/etcdserverpb.Auth/UserAdd"), Ok(Method::Precondition(AUTH_NOT_ENABLED)));
         for (path, reason) in [
             ("/etcdserverpb.KV/Get", "unknown method Get for service etcdserverpb.KV"),
             ("/a.B/C", "unknown service a.B"),
             ("/", "unknown service "),
         ] {
-            assert_eq!(Method::of(path), Err(Status::unimplemented(reason)), "{path}");
+            assert_eq!(Method::from_path(path), Err(Status::unimplemented(reason)), "{path}");
         }
     }
 }

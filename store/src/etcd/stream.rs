@@ -156,48 +156,49 @@ mod tests {
 
     #[tokio::test]
     async fn pongs_are_sent_with_next_write_or_on_release() {
-        let (near, mut far) = duplex(64);
-        let mut stream = Stream::new(near);
-        let (pong, other, headers) = (frame(PING, ACK, &[7; 8]), frame(PING, ACK, &[8; 8]), frame(1, 4, &[9; 100]));
+        let (local, mut remote) = duplex(64);
+        let mut stream = Stream::new(local);
+        let (pong, other_pong, headers) =
+            (frame(PING, ACK, &[7; 8]), frame(PING, ACK, &[8; 8]), frame(1, 4, &[9; 100]));
         stream.write_all(&pong).await.expect("taken");
-        stream.flush().await.expect("nothing is due");
-        stream.write_all(&[&other[..], &pong].concat()).await.expect("taken");
+        stream.flush().await.expect("flush with only held bytes");
+        stream.write_all(&[&other_pong[..], &pong].concat()).await.expect("taken");
         assert!(stream.has_held_bytes());
-        let expected = [&pong[..], &other, &pong, &headers].concat();
+        let expected = [&pong[..], &other_pong, &pong, &headers].concat();
         // More than the pipe's capacity.
         let sending = async {
             stream.write_all(&headers).await.expect("taken");
             stream.flush().await.expect("sent");
         };
         let mut received = vec![0; expected.len()];
-        let ((), read) = tokio::join!(sending, far.read_exact(&mut received));
-        read.expect("all of it");
+        let ((), read) = tokio::join!(sending, remote.read_exact(&mut received));
+        read.expect("read all frames");
         assert_eq!(received, expected);
         assert!(!stream.has_held_bytes());
 
         stream.write_all(&pong).await.expect("taken");
         std::future::poll_fn(|context| stream.release(context)).await.expect("sent");
         let mut received = vec![0; pong.len()];
-        far.read_exact(&mut received).await.expect("the pong");
+        remote.read_exact(&mut received).await.expect("the pong");
         assert_eq!(received, pong);
 
         stream.write_all(&pong).await.expect("taken");
         stream.stop_holding();
         stream.flush().await.expect("sent");
-        stream.write_all(&other).await.expect("sent");
-        let mut received = vec![0; pong.len() + other.len()];
-        far.read_exact(&mut received).await.expect("both");
-        assert_eq!(received, [&pong[..], &other].concat());
+        stream.write_all(&other_pong).await.expect("sent");
+        let mut received = vec![0; pong.len() + other_pong.len()];
+        remote.read_exact(&mut received).await.expect("both");
+        assert_eq!(received, [&pong[..], &other_pong].concat());
     }
 
     #[tokio::test]
     async fn shutdown_flushes_held_bytes() {
-        let (near, mut far) = duplex(64);
-        let (mut stream, pong) = (Stream::new(near), frame(PING, ACK, &[1; 8]));
+        let (local, mut remote) = duplex(64);
+        let (mut stream, pong) = (Stream::new(local), frame(PING, ACK, &[1; 8]));
         stream.write_all(&pong).await.expect("taken");
         stream.shutdown().await.expect("shut down");
         let mut rest = Vec::new();
-        far.read_to_end(&mut rest).await.expect("the rest");
+        remote.read_to_end(&mut rest).await.expect("the rest");
         assert_eq!(rest, pong);
     }
 
@@ -220,12 +221,12 @@ mod tests {
 
     #[tokio::test]
     async fn large_writes_are_not_held() {
-        let (near, mut far) = duplex(1 << 20);
-        let mut stream = Stream::new(near);
+        let (local, mut remote) = duplex(1 << 20);
+        let mut stream = Stream::new(local);
         let pongs = frame(PING, ACK, &[7; 8]).repeat(2 * MAX_HELD_BYTES / 17);
         stream.write_all(&pongs).await.expect("taken");
         let mut received = vec![0; pongs.len()];
-        far.read_exact(&mut received).await.expect("at once");
+        remote.read_exact(&mut received).await.expect("written without delay");
         assert_eq!(received, pongs);
     }
 }

@@ -73,19 +73,19 @@ impl Client {
         let (mut stream, response) = self.begin(path).await;
         stream.send_data(body, true).unwrap();
         let response = response.await.unwrap();
-        if let Some(refused) = error_status(response.headers()) {
-            return Err(refused);
+        if let Some(rejected) = error_status(response.headers()) {
+            return Err(rejected);
         }
         let mut body = response.into_body();
-        let mut all = BytesMut::new();
+        let mut received = BytesMut::new();
         while let Some(data) = body.data().await {
             let data = data.unwrap();
             body.flow_control().release_capacity(data.len()).unwrap();
-            all.extend_from_slice(&data);
+            received.extend_from_slice(&data);
         }
         let trailers = body.trailers().await.unwrap().expect("trailers");
         assert_eq!(trailers["grpc-status"], "0");
-        Ok(all.freeze().slice(5..))
+        Ok(received.freeze().slice(5..))
     }
 
     async fn call<A: Message + Default>(&self, path: &str, request: &impl Message) -> Result<A, CallError> {
@@ -126,9 +126,9 @@ impl Streaming {
         let next = async {
             loop {
                 if let Some((length, _)) = self.buffer.get(1..).and_then(|rest| rest.split_first_chunk::<4>()) {
-                    let whole = 5 + u32::from_be_bytes(*length) as usize;
-                    if self.buffer.len() >= whole {
-                        return A::decode(self.buffer.split_to(whole).freeze().slice(5..)).unwrap();
+                    let frame_length = 5 + u32::from_be_bytes(*length) as usize;
+                    if self.buffer.len() >= frame_length {
+                        return A::decode(self.buffer.split_to(frame_length).freeze().slice(5..)).unwrap();
                     }
                 }
                 let data = self.body.data().await.expect("more").unwrap();
@@ -229,8 +229,9 @@ async fn nested_transactions() {
     let older = RangeRequest { key: "a".into(), range_end: b"\0"[..].into(), revision: 2, ..Default::default() };
     let inner =
         TxnRequest { success: vec![put("b"), op(request_op::Request::RequestRange(older))], ..Default::default() };
-    let deep = TxnRequest { success: vec![put("a"), op(request_op::Request::RequestTxn(inner))], ..Default::default() };
-    let response: TxnResponse = client.call("/etcdserverpb.KV/Txn", &deep).await.unwrap();
+    let outer =
+        TxnRequest { success: vec![put("a"), op(request_op::Request::RequestTxn(inner))], ..Default::default() };
+    let response: TxnResponse = client.call("/etcdserverpb.KV/Txn", &outer).await.unwrap();
     assert_eq!(response.header.as_ref().map(|header| header.revision), Some(3));
     use super::messages::response_op::Response;
     let [put, inner] = &response.responses[..] else { panic!("{response:?}") };
@@ -241,11 +242,11 @@ async fn nested_transactions() {
     assert_eq!(older.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..])).collect::<Vec<_>>(), [(&b"a"[..], &b"1"[..])]);
 
     let future = RangeRequest { key: "a".into(), revision: 99, ..Default::default() };
-    let refused = TxnRequest {
+    let rejected = TxnRequest {
         success: vec![self::put_op("x"), op(request_op::Request::RequestRange(future))],
         ..Default::default()
     };
-    let response: Result<TxnResponse, _> = client.call("/etcdserverpb.KV/Txn", &refused).await;
+    let response: Result<TxnResponse, _> = client.call("/etcdserverpb.KV/Txn", &rejected).await;
     assert_eq!(response, Err((11, Status::FUTURE.message.into_owned())));
     let x = RangeRequest { key: "x".into(), ..Default::default() };
     let response: RangeResponse = client.call("/etcdserverpb.KV/Range", &x).await.unwrap();
@@ -284,14 +285,14 @@ async fn watches_share_a_stream() {
     assert_eq!(summary(&stream.watch().await), (7, 3, vec![&b"b/1"[..]]));
     let delete = DeleteRangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
     let _: DeleteRangeResponse = client.call("/etcdserverpb.KV/DeleteRange", &delete).await.unwrap();
-    let mut both = [stream.watch().await, stream.watch().await];
-    both.sort_by_key(|response| response.watch_id);
-    assert_eq!(summary(&both[0]), (0, 4, vec![&b"a/1"[..]]));
-    assert_eq!(both[0].events[0].prev_kv, None);
-    assert_eq!(summary(&both[1]), (1, 4, vec![&b"a/1"[..]]), "this watch filters out puts");
-    assert_eq!(both[1].events[0].prev_kv.as_ref().map(|kv| kv.mod_revision), Some(2));
-    let last = both[1].events[0].kv.as_ref().unwrap();
-    assert_eq!((both[1].events[0].r#type, last.create_revision, &last.value[..]), (1, 0, &b""[..]));
+    let mut responses = [stream.watch().await, stream.watch().await];
+    responses.sort_by_key(|response| response.watch_id);
+    assert_eq!(summary(&responses[0]), (0, 4, vec![&b"a/1"[..]]));
+    assert_eq!(responses[0].events[0].prev_kv, None);
+    assert_eq!(summary(&responses[1]), (1, 4, vec![&b"a/1"[..]]), "this watch filters out puts");
+    assert_eq!(responses[1].events[0].prev_kv.as_ref().map(|kv| kv.mod_revision), Some(2));
+    let last = responses[1].events[0].kv.as_ref().unwrap();
+    assert_eq!((responses[1].events[0].r#type, last.create_revision, &last.value[..]), (1, 0, &b""[..]));
 
     client.put("x", "v").await;
     stream.send(&WatchRequest {
@@ -304,7 +305,7 @@ async fn watches_share_a_stream() {
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.compact_revision), (7, true, 0));
     client.put("b/2", "v").await;
     client.put("a/2", "v").await;
-    assert_eq!(summary(&stream.watch().await), (0, 7, vec![&b"a/2"[..]]), "a canceled one is silent");
+    assert_eq!(summary(&stream.watch().await), (0, 7, vec![&b"a/2"[..]]), "a canceled watch gets no events");
 }
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -388,8 +389,8 @@ async fn leases_are_kept_alive_on_a_stream() {
     let grant = LeaseGrantRequest { ttl: 60, id: 77 };
     let granted: LeaseGrantResponse = client.call("/etcdserverpb.Lease/LeaseGrant", &grant).await.unwrap();
     assert_eq!((granted.id, granted.ttl), (77, 60));
-    let again: Result<LeaseGrantResponse, _> = client.call("/etcdserverpb.Lease/LeaseGrant", &grant).await;
-    assert_eq!(again, Err((9, "etcdserver: lease already exists".to_owned())));
+    let duplicate: Result<LeaseGrantResponse, _> = client.call("/etcdserverpb.Lease/LeaseGrant", &grant).await;
+    assert_eq!(duplicate, Err((9, "etcdserver: lease already exists".to_owned())));
     let mut stream = client.stream("/etcdserverpb.Lease/LeaseKeepAlive").await;
     for (id, ttl) in [(77, 60), (78, 0), (77, 60)] {
         stream.send(&LeaseKeepAliveRequest { id });
@@ -453,16 +454,16 @@ mod tls {
         let server =
             serve(store, Arc::new(SingleMember), None, listener, move || Some(tls.clone()), std::future::pending());
         let serving = tokio::spawn(server);
-        for (has, known, name) in
+        for (has_certificate, is_trusted, name) in
             [(true, true, "admin"), (true, true, "node"), (true, false, "admin"), (false, false, "")]
         {
             let config = ClientConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()
                 .unwrap()
                 .with_root_certificates(roots.clone());
-            let issuer = if known { &issuer } else { &new_ca().1 };
+            let issuer = if is_trusted { &issuer } else { &new_ca().1 };
             let mut config = match identity(issuer, name) {
-                (chain, key) if has => config.with_client_auth_cert(chain, key).unwrap(),
+                (chain, key) if has_certificate => config.with_client_auth_cert(chain, key).unwrap(),
                 _ => config.with_no_client_auth(),
             };
             config.alpn_protocols = vec![b"h2".to_vec()];
@@ -479,8 +480,12 @@ mod tls {
                 stream.send_data(frame(&HealthCheckRequest::default()), true).ok()?;
                 response.await.ok()
             };
-            let admitted = has && known && name == "admin";
-            assert_eq!(call.await.is_some(), admitted, "has certificate: {has}, trusted CA: {known}, name: {name:?}");
+            let admitted = has_certificate && is_trusted && name == "admin";
+            assert_eq!(
+                call.await.is_some(),
+                admitted,
+                "has certificate: {has_certificate}, trusted CA: {is_trusted}, name: {name:?}"
+            );
         }
         serving.abort();
     }

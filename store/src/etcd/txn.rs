@@ -52,7 +52,7 @@ fn check(request: &TxnRequest, limit: usize) -> Result<(), Status> {
 }
 
 /// How to build the response to an operation.
-enum Plan {
+enum ResponsePlan {
     /// A range at an older revision, with that state captured before the transaction.
     Historical(RangeRequest, Snapshot),
     Range(RangeRequest),
@@ -63,24 +63,24 @@ enum Plan {
         wants_previous: bool,
     },
     Txn {
-        success: Vec<Plan>,
-        failure: Vec<Plan>,
+        success: Vec<ResponsePlan>,
+        failure: Vec<ResponsePlan>,
     },
 }
 
-fn plan(api: &Api, op: &RequestOp) -> Result<Plan, Status> {
+fn plan(api: &Api, op: &RequestOp) -> Result<ResponsePlan, Status> {
     Ok(match &op.request {
         // Members retain different history, so it must not affect how a transaction is applied. Resolve the revision
         // here instead.
         Some(Request::RequestRange(range)) if range.revision > 0 => {
-            Plan::Historical(range.clone(), kv::snapshot(api, range.revision)?.1)
+            ResponsePlan::Historical(range.clone(), kv::snapshot(api, range.revision)?.1)
         }
-        Some(Request::RequestRange(range)) => Plan::Range(range.clone()),
-        Some(Request::RequestPut(put)) => Plan::Put { wants_previous: put.prev_kv },
-        Some(Request::RequestDeleteRange(delete)) => Plan::Delete { wants_previous: delete.prev_kv },
+        Some(Request::RequestRange(range)) => ResponsePlan::Range(range.clone()),
+        Some(Request::RequestPut(put)) => ResponsePlan::Put { wants_previous: put.prev_kv },
+        Some(Request::RequestDeleteRange(delete)) => ResponsePlan::Delete { wants_previous: delete.prev_kv },
         Some(Request::RequestTxn(txn)) => {
             let plans = |ops: &[RequestOp]| ops.iter().map(|op| plan(api, op)).collect::<Result<_, _>>();
-            Plan::Txn { success: plans(&txn.success)?, failure: plans(&txn.failure)? }
+            ResponsePlan::Txn { success: plans(&txn.success)?, failure: plans(&txn.failure)? }
         }
         None => return Err(Status::KEY_NOT_FOUND),
     })
@@ -128,35 +128,35 @@ fn store_compare(compare: Compare) -> store::Compare {
     store::Compare::Keys { start: compare.key, end: kv::range_end(&compare.range_end), relation, operand }
 }
 
-fn op_responses(plans: Vec<Plan>, results: Vec<OpResult>, revision: Revision) -> Vec<ResponseOp> {
+fn op_responses(plans: Vec<ResponsePlan>, results: Vec<OpResult>, revision: Revision) -> Vec<ResponseOp> {
     plans.into_iter().zip(results).map(|(plan, result)| op_response(plan, result, revision)).collect()
 }
 
 /// Within a transaction, headers contain only the revision.
-fn op_response(plan: Plan, result: OpResult, revision: Revision) -> ResponseOp {
+fn op_response(plan: ResponsePlan, result: OpResult, revision: Revision) -> ResponseOp {
     let header = Some(ResponseHeader { revision: revision as i64, ..ResponseHeader::default() });
     let response = match (plan, result) {
-        (Plan::Historical(range, snapshot), _) => {
+        (ResponsePlan::Historical(range, snapshot), _) => {
             Response::ResponseRange(RangeResponse { header, ..kv::read_from(&snapshot, &range) })
         }
-        (Plan::Range(range), OpResult::Range { items }) => {
+        (ResponsePlan::Range(range), OpResult::Range { items }) => {
             Response::ResponseRange(RangeResponse { header, ..kv::select(items.iter(), &range) })
         }
-        (Plan::Put { wants_previous }, OpResult::Put { previous, .. }) => {
+        (ResponsePlan::Put { wants_previous }, OpResult::Put { previous, .. }) => {
             let prev_kv = previous.filter(|_| wants_previous).map(|kv| kv::key_value(&kv));
             Response::ResponsePut(PutResponse { header, prev_kv })
         }
-        (Plan::Delete { wants_previous }, OpResult::Delete { deleted }) => {
+        (ResponsePlan::Delete { wants_previous }, OpResult::Delete { deleted }) => {
             let deleted = kv::deleted_keys(&deleted, wants_previous);
             Response::ResponseDeleteRange(DeleteRangeResponse { header, ..deleted })
         }
-        (Plan::Txn { success, failure }, OpResult::Txn { succeeded, results }) => {
+        (ResponsePlan::Txn { success, failure }, OpResult::Txn { succeeded, results }) => {
             let responses = op_responses(if succeeded { success } else { failure }, results, revision);
             // etcd leaves this header empty.
             Response::ResponseTxn(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
         }
         (
-            Plan::Range(_) | Plan::Put { .. } | Plan::Delete { .. } | Plan::Txn { .. },
+            ResponsePlan::Range(_) | ResponsePlan::Put { .. } | ResponsePlan::Delete { .. } | ResponsePlan::Txn { .. },
             OpResult::Range { .. } | OpResult::Put { .. } | OpResult::Delete { .. } | OpResult::Txn { .. },
         ) => unreachable!("results are in the order of the operations"),
     };
@@ -174,23 +174,28 @@ mod tests {
 
     /// Validates an operation placed in the failure branch of a nested transaction.
     fn is_accepted(request: Request) -> bool {
-        let only = |request| vec![RequestOp { request: Some(request) }];
-        let inner = TxnRequest { failure: only(request), ..TxnRequest::default() };
-        check(&TxnRequest { success: only(Request::RequestTxn(inner)), ..TxnRequest::default() }, MAX_OPS).is_ok()
+        let single_op = |request| vec![RequestOp { request: Some(request) }];
+        let inner = TxnRequest { failure: single_op(request), ..TxnRequest::default() };
+        check(&TxnRequest { success: single_op(Request::RequestTxn(inner)), ..TxnRequest::default() }, MAX_OPS).is_ok()
     }
 
     #[test]
     fn nested_transactions_cannot_write_internal_keys() {
-        let words = ["\0", "/", "/minik8s", "/minik8s.", "/minik8s/", "/minik8s/\0", "/minik8s/z", "/minik8s0", "z"];
+        let keys = ["\0", "/", "/minik8s", "/minik8s.", "/minik8s/", "/minik8s/\0", "/minik8s/z", "/minik8s0", "z"];
         let is_internal = |key: &str| key.starts_with("/minik8s/");
-        for key in words {
+        for key in keys {
             let put = PutRequest { key: Bytes::from(key), ..PutRequest::default() };
             assert_eq!(is_accepted(Request::RequestPut(put)), !is_internal(key), "{key:?}");
-            for end in words.into_iter().filter(|end| *end > key || *end == "\0") {
-                let reaches =
-                    words.iter().any(|word| is_internal(word) && key <= *word && (*word < end || end == "\0"));
+            for end in keys.into_iter().filter(|end| *end > key || *end == "\0") {
+                let covers_internal_key = keys
+                    .iter()
+                    .any(|candidate| is_internal(candidate) && key <= *candidate && (*candidate < end || end == "\0"));
                 let delete = DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
-                assert_eq!(is_accepted(Request::RequestDeleteRange(delete)), !reaches, "{key:?} to {end:?}");
+                assert_eq!(
+                    is_accepted(Request::RequestDeleteRange(delete)),
+                    !covers_internal_key,
+                    "{key:?} to {end:?}"
+                );
             }
         }
     }

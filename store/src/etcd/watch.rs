@@ -127,8 +127,9 @@ impl Stream {
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Disconnected> {
-        let now = self.api.store.revision();
-        let created = WatchResponse { header: self.api.header(now), created: true, ..WatchResponse::default() };
+        let current_revision = self.api.store.revision();
+        let created =
+            WatchResponse { header: self.api.header(current_revision), created: true, ..WatchResponse::default() };
         let options = match self.options(&request) {
             Ok(options) => options,
             Err(reason) => {
@@ -141,7 +142,7 @@ impl Stream {
         self.send(&WatchResponse { watch_id: id, ..created }).await?;
         let from = match Revision::try_from(request.start_revision) {
             // Start right after the revision in the created response, so that no event is missed.
-            Ok(0) | Err(_) => now + 1,
+            Ok(0) | Err(_) => current_revision + 1,
             Ok(revision) => revision,
         };
         let Some(watcher) = self.start_watcher(&options, from).await? else { return Ok(()) };
@@ -215,16 +216,16 @@ impl Stream {
 
     /// Sends a progress response for all watches, after all events up to its revision.
     async fn progress(&mut self) -> Result<(), Disconnected> {
-        let mut up_to = self.api.store.revision();
+        let mut progress_revision = self.api.store.revision();
         for watch in self.watches.values() {
             let (reply, replied) = oneshot::channel();
             if watch.send(Control::Progress(reply)).await.is_ok()
                 && let Ok(revision) = replied.await
             {
-                up_to = up_to.min(revision);
+                progress_revision = progress_revision.min(revision);
             }
         }
-        let header = self.api.header(up_to);
+        let header = self.api.header(progress_revision);
         self.send(&WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() }).await
     }
 
@@ -250,13 +251,13 @@ struct Watch {
 
 /// Why a watch stopped.
 enum StopReason {
-    Gone,
+    Disconnected,
     Ended(WatchError),
 }
 
 impl From<Disconnected> for StopReason {
     fn from(Disconnected: Disconnected) -> StopReason {
-        StopReason::Gone
+        StopReason::Disconnected
     }
 }
 
@@ -276,7 +277,7 @@ impl Watch {
                 WatchResponse { header: self.api.header(0), ..canceled(id, oldest) }
             }
             Err(StopReason::Ended(WatchError::Closed)) => return Ended::Store,
-            Err(StopReason::Gone) => return Ended::Watch(id),
+            Err(StopReason::Disconnected) => return Ended::Watch(id),
         };
         // The stream may be gone.
         let _ = self.send(&last).await;

@@ -80,18 +80,20 @@ pub struct Frame<'a> {
 
 /// Returns the frame at the start of `data`, if it is complete and valid.
 pub fn find(data: &[u8]) -> Option<Frame<'_>> {
-    let word = |at: usize| data.get(at..at + 4).map(|bytes| u32::from_le_bytes(bytes.try_into().unwrap_or_default()));
-    if word(0)? != MAGIC {
+    let read_u32 = |offset: usize| {
+        data.get(offset..offset + 4).map(|bytes| u32::from_le_bytes(bytes.try_into().unwrap_or_default()))
+    };
+    if read_u32(0)? != MAGIC {
         return None;
     }
-    let length = word(8)? as usize;
+    let length = read_u32(8)? as usize;
     let size = HEADER.checked_add(length)?.checked_next_multiple_of(ALIGN)?;
-    let whole = data.get(..size)?;
-    if crc32fast::hash(&whole[8..]) != word(4)? {
+    let frame_bytes = data.get(..size)?;
+    if crc32fast::hash(&frame_bytes[8..]) != read_u32(4)? {
         return None;
     }
-    let number = u64::from_le_bytes(whole[16..24].try_into().ok()?);
-    Some(Frame { number, size, payload: &whole[HEADER..HEADER + length] })
+    let number = u64::from_le_bytes(frame_bytes[16..24].try_into().ok()?);
+    Some(Frame { number, size, payload: &frame_bytes[HEADER..HEADER + length] })
 }
 
 impl Frame<'_> {

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Where a spare is allocated before it gets its name.
-const DRAFT: &str = "spare.draft";
+const TEMP_NAME: &str = "spare.draft";
 
 #[derive(Debug, Default)]
 pub struct Reserve {
@@ -44,25 +44,25 @@ impl Reserve {
 
     /// Allocates the missing spares, as far as the disk has space.
     pub fn refill(&mut self, location: &LogDir) -> Result<(), Error> {
-        let (draft, before) = (location.dir.join(DRAFT), self.spares());
+        let (temp_path, spares_before) = (location.dir.join(TEMP_NAME), self.spares());
         while let Some(path) = self.missing.last() {
             let allocate = || {
-                let mut file = location.disk.open(&draft, Mode::New)?;
+                let mut file = location.disk.open(&temp_path, Mode::New)?;
                 file.allocate(location.segment_bytes)?;
                 file.sync()?;
-                location.disk.rename(&draft, path)
+                location.disk.rename(&temp_path, path)
             };
             match allocate().map_err(disk_error("allocate", path)) {
                 Ok(()) => self.present.extend(self.missing.pop()),
                 Err(error) if error.is_out_of_space() => {
                     // It may hold the disk's last free blocks, or may never have been created.
-                    let _ = location.disk.remove(&draft);
+                    let _ = location.disk.remove(&temp_path);
                     break;
                 }
                 Err(error) => return Err(error),
             }
         }
-        if self.spares() > before {
+        if self.spares() > spares_before {
             location.disk.sync_dir(&location.dir).map_err(disk_error("sync", &location.dir))?;
         }
         Ok(())
@@ -72,8 +72,8 @@ impl Reserve {
     pub fn take(&mut self, location: &LogDir, segment: &Segment) -> Result<Option<Box<dyn File>>, Error> {
         let LogDir { disk, dir, segment_bytes } = location;
         let needed = segment.length.div_ceil(*segment_bytes) as usize;
-        let Some(kept) = self.present.len().checked_sub(needed) else { return Ok(None) };
-        let taken = self.present.split_off(kept);
+        let Some(remaining) = self.present.len().checked_sub(needed) else { return Ok(None) };
+        let taken = self.present.split_off(remaining);
         self.missing.extend(taken.iter().cloned());
         let Some((first, others)) = taken.split_first() else { return Ok(None) };
         disk.rename(first, &segment.path).map_err(disk_error("rename", first))?;

@@ -75,8 +75,8 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
     let mut scan =
         SegmentScan { segments: Vec::new(), records: Vec::new(), next_frame: 0, end: 0, torn: 0, superseded: false };
     let count = segments.len();
-    for (at, mut segment) in segments.into_iter().enumerate() {
-        if at < skipped {
+    for (position, mut segment) in segments.into_iter().enumerate() {
+        if position < skipped {
             segment.length = *segment_bytes;
             scan.segments.push(segment);
             continue;
@@ -85,20 +85,20 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
         segment.length = data.len() as u64;
         let before = (scan.end, scan.torn, scan.next_frame);
         let frames = read_segment(&mut scan, &segment, &data)?;
-        let last = at + 1 == count;
-        if frames == 0 && last {
+        let is_last = position + 1 == count;
+        if frames == 0 && is_last {
             // A crash interrupted the creation of this segment. Remove it and continue in the previous one.
             disk.remove(&segment.path).map_err(disk_error("remove", &segment.path))?;
             disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
             (scan.end, scan.torn, scan.next_frame) = before;
-            if let Some(previous) = scan.segments.pop_if(|_| at == skipped) {
+            if let Some(previous) = scan.segments.pop_if(|_| position == skipped) {
                 let data = disk.read(&previous.path).map_err(disk_error("read", &previous.path))?;
                 read_segment(&mut scan, &previous, &data)?;
                 scan.segments.push(Segment { length: data.len() as u64, ..previous });
             }
             break;
         }
-        if !last && scan.torn > 0 {
+        if !is_last && scan.torn > 0 {
             let reason = "a batch in the middle of the log is damaged".to_owned();
             return Err(Error::Corrupt { path: segment.path, offset: scan.end, reason });
         }
@@ -129,9 +129,10 @@ fn read_segment(scan: &mut SegmentScan, segment: &Segment, data: &[u8]) -> Resul
     // A later frame is written only after this one was synced, so a valid frame after a bad one means corruption, not a
     // torn write.
     let offsets = (ALIGN..used).step_by(ALIGN);
-    let is_later_frame = |&at: &usize| frame::find(&rest[at..]).is_some_and(|frame| frame.number >= scan.next_frame);
-    if let Some(good) = offsets.into_iter().find(is_later_frame) {
-        let reason = format!("a damaged batch is followed by a valid one at byte {}", offset + good);
+    let is_later_frame =
+        |&position: &usize| frame::find(&rest[position..]).is_some_and(|frame| frame.number >= scan.next_frame);
+    if let Some(valid_offset) = offsets.into_iter().find(is_later_frame) {
+        let reason = format!("a damaged batch is followed by a valid one at byte {}", offset + valid_offset);
         return Err(corrupt(offset, reason));
     }
     scan.end = offset as u64;
@@ -145,5 +146,5 @@ fn used_len(data: &[u8]) -> usize {
     let zeros = [0; BLOCK];
     let Some(last) = data.chunks(BLOCK).rposition(|block| *block != zeros[..block.len()]) else { return 0 };
     let block = &data[last * BLOCK..data.len().min((last + 1) * BLOCK)];
-    last * BLOCK + block.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1)
+    last * BLOCK + block.iter().rposition(|&byte| byte != 0).map_or(0, |position| position + 1)
 }

@@ -9,13 +9,13 @@ use crate::disk::memory::MemoryDisk;
 
 const DIR: &str = "/log";
 const SEGMENT: u64 = 16 << 10;
-const FIRST: Start = Start { position: Position { index: 1, term: 1 }, origin: Origin::Bootstrap };
+const BOOTSTRAP: Start = Start { position: Position { index: 1, term: 1 }, origin: Origin::Bootstrap };
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
     Entry { index, term, data: vec![index as u8; size].into(), context: vec![1, 2].into(), ..Entry::default() }
 }
 
-fn write(entries: Vec<Entry>, commit: u64) -> LogBatch {
+fn batch_of(entries: Vec<Entry>, commit: u64) -> LogBatch {
     let hard_state = Some(HardState { term: 1, vote: 1, commit, ..HardState::default() });
     LogBatch { reset: None, entries, hard_state }
 }
@@ -37,25 +37,25 @@ fn only_file(disk: &MemoryDisk) -> PathBuf {
 #[test]
 fn recovers_appended_entries() {
     let disk = MemoryDisk::default();
-    let (mut log, recovered) = open(&disk, FIRST).unwrap();
+    let (mut log, recovered) = open(&disk, BOOTSTRAP).unwrap();
     assert_eq!(indexes(&recovered), [] as [u64; 0]);
-    let first = write(vec![entry(2, 1, 10), entry(3, 1, 0)], 1);
-    let second = write(vec![entry(4, 2, 1000)], 3);
+    let first = batch_of(vec![entry(2, 1, 10), entry(3, 1, 0)], 1);
+    let second = batch_of(vec![entry(4, 2, 1000)], 3);
     log.append(&first).unwrap();
     log.append(&second).unwrap();
-    let (_, recovered) = open(&disk, FIRST).unwrap();
+    let (_, recovered) = open(&disk, BOOTSTRAP).unwrap();
     assert_eq!(recovered.entries, [first.entries, second.entries].concat());
     assert_eq!(Some(recovered.hard_state), second.hard_state);
-    assert_eq!(recovered.torn, 0);
+    assert_eq!(recovered.torn_bytes, 0);
 }
 
 #[test]
 fn later_entries_overwrite_conflicting_ones() {
     let disk = MemoryDisk::default();
-    let (mut log, _) = open(&disk, FIRST).unwrap();
-    log.append(&write((2..8).map(|index| entry(index, 1, 9)).collect(), 1)).unwrap();
-    log.append(&write(vec![entry(4, 2, 9)], 1)).unwrap();
-    let (_, recovered) = open(&disk, FIRST).unwrap();
+    let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
+    log.append(&batch_of((2..8).map(|index| entry(index, 1, 9)).collect(), 1)).unwrap();
+    log.append(&batch_of(vec![entry(4, 2, 9)], 1)).unwrap();
+    let (_, recovered) = open(&disk, BOOTSTRAP).unwrap();
     let found: Vec<_> = recovered.entries.iter().map(|entry| (entry.index, entry.term)).collect();
     assert_eq!(found, [(2, 1), (3, 1), (4, 2)]);
 }
@@ -63,62 +63,62 @@ fn later_entries_overwrite_conflicting_ones() {
 /// Wherever the last batch is torn, earlier batches are recovered and appends still work.
 #[test]
 fn recovers_from_torn_tail_at_every_byte() {
-    let whole = MemoryDisk::default();
-    let (mut log, _) = open(&whole, FIRST).unwrap();
-    log.append(&write(vec![entry(2, 1, 40)], 1)).unwrap();
-    let begins = log.offset as usize;
-    log.append(&write(vec![entry(3, 1, 100), entry(4, 1, 3)], 2)).unwrap();
+    let intact_disk = MemoryDisk::default();
+    let (mut log, _) = open(&intact_disk, BOOTSTRAP).unwrap();
+    log.append(&batch_of(vec![entry(2, 1, 40)], 1)).unwrap();
+    let batch_start = log.offset as usize;
+    log.append(&batch_of(vec![entry(3, 1, 100), entry(4, 1, 3)], 2)).unwrap();
     let ends = log.offset as usize;
     drop(log);
-    let path = only_file(&whole);
-    let bytes = whole.read(&path).unwrap();
+    let path = only_file(&intact_disk);
+    let bytes = intact_disk.read(&path).unwrap();
     // The trailing padding is zeros, so tearing it changes nothing.
-    let last = (begins..ends).rev().find(|&at| bytes[at] != 0).unwrap();
-    for cut in begins..=last {
-        let disk = whole.after_power_cut(0);
+    let last = (batch_start..ends).rev().find(|&offset| bytes[offset] != 0).unwrap();
+    for cut in batch_start..=last {
+        let disk = intact_disk.after_power_cut(0);
         disk.damage(&path, |bytes| bytes[cut..ends].fill(0));
-        let (mut log, recovered) = open(&disk, FIRST).unwrap();
+        let (mut log, recovered) = open(&disk, BOOTSTRAP).unwrap();
         assert_eq!(indexes(&recovered), [2], "cut at {cut}");
-        assert_eq!(recovered.torn > 0, cut > begins, "cut at {cut}");
-        log.append(&write(vec![entry(3, 2, 1)], 2)).unwrap();
-        let (_, recovered) = open(&disk, FIRST).unwrap();
-        assert_eq!(indexes(&recovered), [2, 3], "cut at {cut}, written on");
-        assert_eq!(recovered.torn, 0, "cut at {cut}, written on");
+        assert_eq!(recovered.torn_bytes > 0, cut > batch_start, "cut at {cut}");
+        log.append(&batch_of(vec![entry(3, 2, 1)], 2)).unwrap();
+        let (_, recovered) = open(&disk, BOOTSTRAP).unwrap();
+        assert_eq!(indexes(&recovered), [2, 3], "cut at {cut}, after another append");
+        assert_eq!(recovered.torn_bytes, 0, "cut at {cut}, after another append");
     }
 }
 
 #[test]
 fn rejects_corruption_before_last_batch() {
-    let whole = MemoryDisk::default();
-    let (mut log, _) = open(&whole, FIRST).unwrap();
+    let intact_disk = MemoryDisk::default();
+    let (mut log, _) = open(&intact_disk, BOOTSTRAP).unwrap();
     let mut ends = vec![log.offset as usize];
     for index in 2..5 {
-        log.append(&write(vec![entry(index, 1, 30)], 1)).unwrap();
+        log.append(&batch_of(vec![entry(index, 1, 30)], 1)).unwrap();
         ends.push(log.offset as usize);
     }
-    let path = only_file(&whole);
-    for at in 0..ends[2] {
-        let disk = whole.after_power_cut(0);
-        disk.damage(&path, |bytes| bytes[at] ^= 0x10);
-        let opened = open(&disk, FIRST);
+    let path = only_file(&intact_disk);
+    for offset in 0..ends[2] {
+        let disk = intact_disk.after_power_cut(0);
+        disk.damage(&path, |bytes| bytes[offset] ^= 0x10);
+        let opened = open(&disk, BOOTSTRAP);
         // The checksum also covers the header's four reserved bytes.
-        assert!(matches!(opened, Err(Error::Corrupt { .. })), "byte {at}: {opened:?}");
+        assert!(matches!(opened, Err(Error::Corrupt { .. })), "byte {offset}: {opened:?}");
     }
 }
 
 #[test]
 fn rotates_and_purges_segments() {
     let disk = MemoryDisk::default();
-    let (mut log, _) = open(&disk, FIRST).unwrap();
+    let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
     let size = SEGMENT as usize / 3;
     for index in 2..12 {
-        log.append(&write(vec![entry(index, 1, size)], index - 1)).unwrap();
+        log.append(&batch_of(vec![entry(index, 1, size)], index - 1)).unwrap();
     }
     // One batch larger than a segment.
-    log.append(&write(vec![entry(12, 1, SEGMENT as usize + 5)], 11)).unwrap();
+    log.append(&batch_of(vec![entry(12, 1, SEGMENT as usize + 5)], 11)).unwrap();
     let before = disk.list(Path::new(DIR)).unwrap().len();
     assert!(before > 4);
-    let (_, recovered) = open(&disk, FIRST).unwrap();
+    let (_, recovered) = open(&disk, BOOTSTRAP).unwrap();
     assert_eq!(indexes(&recovered), (2..13).collect::<Vec<_>>());
     // Opening at a later state returns only the entries after it.
     let later = Start { position: Position { index: 7, term: 1 }, origin: Origin::Checkpoint };
@@ -132,27 +132,27 @@ fn rotates_and_purges_segments() {
     let (_, recovered) = open(&disk, later).unwrap();
     assert_eq!(indexes(&recovered), (8..13).collect::<Vec<_>>());
     assert_eq!(recovered.hard_state.commit, 11);
-    let opened = open(&disk, FIRST);
+    let opened = open(&disk, BOOTSTRAP);
     assert!(matches!(opened, Err(Error::Corrupt { .. })), "the entries after the older state are purged: {opened:?}");
 }
 
 #[test]
 fn rejects_missing_segment() {
     let disk = MemoryDisk::default();
-    let (mut log, _) = open(&disk, FIRST).unwrap();
+    let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
     for index in 2..12 {
-        log.append(&write(vec![entry(index, 1, SEGMENT as usize / 3)], 1)).unwrap();
+        log.append(&batch_of(vec![entry(index, 1, SEGMENT as usize / 3)], 1)).unwrap();
     }
     let middle = log.segments[1].path.clone();
     disk.remove(&middle).unwrap();
-    assert!(matches!(open(&disk, FIRST), Err(Error::Corrupt { .. })));
+    assert!(matches!(open(&disk, BOOTSTRAP), Err(Error::Corrupt { .. })));
 }
 
 #[test]
 fn only_snapshot_may_be_ahead_of_log() {
     let disk = MemoryDisk::default();
-    let (mut log, _) = open(&disk, FIRST).unwrap();
-    log.append(&write(vec![entry(2, 1, 9), entry(3, 1, 9)], 2)).unwrap();
+    let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
+    log.append(&batch_of(vec![entry(2, 1, 9), entry(3, 1, 9)], 2)).unwrap();
     drop(log);
     let position = Position { index: 9, term: 4 };
     // A checkpoint cannot be ahead of its own log.
@@ -162,7 +162,7 @@ fn only_snapshot_may_be_ahead_of_log() {
     let received = Start { position, origin: Origin::Snapshot };
     let (mut log, recovered) = open(&disk, received).unwrap();
     assert_eq!((indexes(&recovered), recovered.hard_state.commit, recovered.hard_state.term), (vec![], 9, 4));
-    log.append(&write(vec![entry(10, 4, 1)], 9)).unwrap();
+    log.append(&batch_of(vec![entry(10, 4, 1)], 9)).unwrap();
     drop(log);
     let (_, recovered) = open(&disk, received).unwrap();
     assert_eq!(indexes(&recovered), [10]);
@@ -171,10 +171,10 @@ fn only_snapshot_may_be_ahead_of_log() {
 #[test]
 fn rejects_missing_log_except_at_bootstrap() {
     for origin in [Origin::Checkpoint, Origin::Snapshot] {
-        let opened = open(&MemoryDisk::default(), Start { origin, ..FIRST });
+        let opened = open(&MemoryDisk::default(), Start { origin, ..BOOTSTRAP });
         assert!(matches!(opened, Err(Error::Corrupt { .. })), "{opened:?}");
     }
-    assert!(open(&MemoryDisk::default(), FIRST).is_ok());
+    assert!(open(&MemoryDisk::default(), BOOTSTRAP).is_ok());
 }
 
 /// Cuts the power at every operation, and again during recovery. All acknowledged entries must survive in order, plus
@@ -183,14 +183,15 @@ fn rejects_missing_log_except_at_bootstrap() {
 fn power_cuts_at_every_operation() {
     let run = |disk: &MemoryDisk| -> u64 {
         let mut acknowledged = 1;
-        let Ok((mut log, recovered)) = open(disk, FIRST) else { return acknowledged };
+        let Ok((mut log, recovered)) = open(disk, BOOTSTRAP) else { return acknowledged };
         acknowledged += recovered.entries.len() as u64;
         for batch in 0..12u64 {
             let sizes = [10, 600, 3000, SEGMENT as usize / 4];
-            let entries: Vec<Entry> =
-                (1..=batch % 3 + 1).map(|at| entry(acknowledged + at, 1, sizes[(batch % 4) as usize])).collect();
+            let entries: Vec<Entry> = (1..=batch % 3 + 1)
+                .map(|offset| entry(acknowledged + offset, 1, sizes[(batch % 4) as usize]))
+                .collect();
             let count = entries.len() as u64;
-            if log.append(&write(entries, acknowledged)).is_err() {
+            if log.append(&batch_of(entries, acknowledged)).is_err() {
                 break;
             }
             acknowledged += count;
@@ -201,23 +202,24 @@ fn power_cuts_at_every_operation() {
     run(&healthy);
     let operations = healthy.operations();
     assert!(operations > 24, "{operations}");
-    for fuse in 0..operations {
+    for fail_after in 0..operations {
         for seed in 0..4 {
             let disk = MemoryDisk::default();
-            disk.fail_after(fuse);
+            disk.fail_after(fail_after);
             let acknowledged = run(&disk);
-            let disk = disk.after_power_cut(seed * 1000 + fuse);
+            let disk = disk.after_power_cut(seed * 1000 + fail_after);
             // Cut the power again during recovery.
-            disk.fail_after(fastrand::Rng::with_seed(seed + fuse).u64(..4));
-            let _ = open(&disk, FIRST);
+            disk.fail_after(fastrand::Rng::with_seed(seed + fail_after).u64(..4));
+            let _ = open(&disk, BOOTSTRAP);
             let disk = disk.after_power_cut(seed);
-            let (_, recovered) = open(&disk, FIRST).unwrap_or_else(|error| panic!("fuse {fuse}, seed {seed}: {error}"));
+            let (_, recovered) =
+                open(&disk, BOOTSTRAP).unwrap_or_else(|error| panic!("fuse {fail_after}, seed {seed}: {error}"));
             let found = indexes(&recovered);
-            assert_eq!(found, (2..2 + found.len() as u64).collect::<Vec<_>>(), "fuse {fuse}, seed {seed}");
+            assert_eq!(found, (2..2 + found.len() as u64).collect::<Vec<_>>(), "fuse {fail_after}, seed {seed}");
             let last = found.last().copied().unwrap_or(1);
             assert!(
                 (acknowledged..=acknowledged + 3).contains(&last),
-                "fuse {fuse}, seed {seed}: {last} of {acknowledged}"
+                "fuse {fail_after}, seed {seed}: {last} of {acknowledged}"
             );
             assert!(recovered.entries.iter().all(|entry| entry.data.iter().all(|&byte| byte == entry.index as u8)));
         }
@@ -229,17 +231,17 @@ fn power_cuts_at_every_operation() {
 #[test]
 fn new_segment_repeats_durable_hard_state() {
     let disk = MemoryDisk::default();
-    let (mut log, _) = open(&disk, FIRST).unwrap();
-    log.append(&write(vec![entry(2, 1, 10)], 1)).unwrap();
+    let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
+    log.append(&batch_of(vec![entry(2, 1, 10)], 1)).unwrap();
     let before = disk.list(Path::new(DIR)).unwrap();
-    log.append(&write(vec![entry(3, 1, SEGMENT as usize)], 3)).unwrap();
+    log.append(&batch_of(vec![entry(3, 1, SEGMENT as usize)], 3)).unwrap();
     let names = disk.list(Path::new(DIR)).unwrap();
     let new = names.iter().find(|name| !before.contains(name)).unwrap();
     disk.damage(&Path::new(DIR).join(new), |bytes| {
         let first = frame::find(bytes).unwrap().size;
         bytes[first..].fill(0);
     });
-    let (_, recovered) = open(&disk, FIRST).unwrap();
+    let (_, recovered) = open(&disk, BOOTSTRAP).unwrap();
     assert_eq!(indexes(&recovered), [2]);
     assert_eq!(recovered.hard_state.commit, 1);
 }

@@ -20,7 +20,7 @@ fn put(key: &str, value: &str) -> Op {
     Op::Put { key: bytes(key), value: bytes(value), lease: None }
 }
 
-fn then(ops: Vec<Op>) -> Command {
+fn txn_of(ops: Vec<Op>) -> Command {
     Command::Txn(Txn { then: ops, ..Txn::default() })
 }
 
@@ -39,9 +39,9 @@ impl Machine {
         self.apply_at(0, command)
     }
 
-    fn apply_at(&mut self, at: u64, command: Command) -> Applied {
+    fn apply_at(&mut self, timestamp_ms: u64, command: Command) -> Applied {
         self.index += 1;
-        self.state.apply(Position { index: self.index, term: 1 }, at, &command)
+        self.state.apply(Position { index: self.index, term: 1 }, timestamp_ms, &command)
     }
 
     fn txn(&mut self, txn: Txn) -> TxnResult {
@@ -53,7 +53,7 @@ impl Machine {
 }
 
 #[test]
-fn revisions_and_versions() {
+fn tracks_revisions_and_versions() {
     let mut machine = Machine::new();
     // Operation, revision after it, and key "a"'s create revision, mod revision and version.
     for (op, revision, a) in [
@@ -77,23 +77,23 @@ fn revisions_and_versions() {
 #[test]
 fn comparisons() {
     let mut machine = Machine::new();
-    machine.apply(then(vec![put("a", "1")]));
-    machine.apply(then(vec![put("a", "2")]));
-    let (a, none) = (bytes("a"), bytes("none"));
+    machine.apply(txn_of(vec![put("a", "1")]));
+    machine.apply(txn_of(vec![put("a", "2")]));
+    let (a, missing_key) = (bytes("a"), bytes("none"));
     for (compare, expected) in [
         (Compare::ModRevision { key: a.clone(), equals: 3 }, true),
         (Compare::ModRevision { key: a.clone(), equals: 2 }, false),
-        (Compare::ModRevision { key: none.clone(), equals: 0 }, true),
+        (Compare::ModRevision { key: missing_key.clone(), equals: 0 }, true),
         (Compare::CreateRevision { key: a.clone(), equals: 2 }, true),
-        (Compare::CreateRevision { key: none.clone(), equals: 2 }, false),
+        (Compare::CreateRevision { key: missing_key.clone(), equals: 2 }, false),
         (Compare::Version { key: a.clone(), equals: 2 }, true),
-        (Compare::Version { key: none.clone(), equals: 0 }, true),
+        (Compare::Version { key: missing_key.clone(), equals: 0 }, true),
         (Compare::Value { key: a.clone(), equals: bytes("2") }, true),
         (Compare::Value { key: a.clone(), equals: bytes("1") }, false),
-        (Compare::Value { key: none.clone(), equals: bytes("") }, false),
+        (Compare::Value { key: missing_key.clone(), equals: bytes("") }, false),
     ] {
         let read = |key: &Bytes| vec![Op::Range { start: key.clone(), end: None }];
-        let result = machine.txn(Txn { compare: vec![compare.clone()], then: read(&a), otherwise: read(&none) });
+        let result = machine.txn(Txn { compare: vec![compare.clone()], then: read(&a), otherwise: read(&missing_key) });
         assert_eq!(result.succeeded, expected, "{compare:?}");
         let items = if expected { machine.state.snapshot().get(b"a").cloned().into_iter().collect() } else { vec![] };
         assert_eq!(result.results, [OpResult::Range { items }], "{compare:?}");
@@ -106,8 +106,8 @@ fn general_comparisons() {
     use Relation::{Equal, Greater, Less, NotEqual};
     let mut machine = Machine::new();
     machine.apply(Command::LeaseGrant { id: Some(LeaseId(7)), ttl: Duration::from_secs(9) });
-    machine.apply(then(vec![put("a", "m"), put("b", "m")]));
-    machine.apply(then(vec![Op::Put { key: bytes("a"), value: bytes("n"), lease: Some(LeaseId(7)) }]));
+    machine.apply(txn_of(vec![put("a", "m"), put("b", "m")]));
+    machine.apply(txn_of(vec![Op::Put { key: bytes("a"), value: bytes("n"), lease: Some(LeaseId(7)) }]));
     let value = |text| Operand::Value(bytes(text));
     for (start, end, relation, operand, expected) in [
         ("a", None, Equal, ModRevision(3), true),
@@ -145,12 +145,13 @@ fn general_comparisons() {
 #[test]
 fn nested_transactions() {
     let mut machine = Machine::new();
-    machine.apply(then(vec![put("a", "1")]));
-    let is = |key: &str, version| Compare::Version { key: bytes(key), equals: version };
+    machine.apply(txn_of(vec![put("a", "1")]));
+    let version_is = |key: &str, version| Compare::Version { key: bytes(key), equals: version };
     let read = |key: &str| Op::Range { start: bytes(key), end: None };
     // The nested comparison sees the state before the transaction. Nested reads see its writes.
-    let inner = Txn { compare: vec![is("b", 0)], then: vec![put("c", "1"), read("b")], otherwise: vec![put("d", "1")] };
-    let outer = Txn { compare: vec![is("a", 1)], then: vec![put("b", "1"), Op::Txn(inner)], otherwise: vec![] };
+    let inner =
+        Txn { compare: vec![version_is("b", 0)], then: vec![put("c", "1"), read("b")], otherwise: vec![put("d", "1")] };
+    let outer = Txn { compare: vec![version_is("a", 1)], then: vec![put("b", "1"), Op::Txn(inner)], otherwise: vec![] };
     let result = machine.txn(outer);
     assert!(result.succeeded && result.revision == 3, "{result:?}");
     let OpResult::Txn { succeeded: true, results } = &result.results[1] else { panic!("{result:?}") };
@@ -160,8 +161,8 @@ fn nested_transactions() {
     assert_eq!(keys, ["a", "b", "c"]);
 
     let missing = Op::Put { key: bytes("y"), value: bytes("v"), lease: Some(LeaseId(99)) };
-    let refused = Txn { then: vec![missing], ..Txn::default() };
-    let outer = then(vec![put("x", "1"), Op::Txn(Txn { otherwise: vec![], ..refused })]);
+    let rejected = Txn { then: vec![missing], ..Txn::default() };
+    let outer = txn_of(vec![put("x", "1"), Op::Txn(Txn { otherwise: vec![], ..rejected })]);
     assert_eq!(machine.apply(outer).result, Err(ApplyError::LeaseNotFound(LeaseId(99))));
     assert_eq!(machine.state.revision(), 3, "a nested failure leaves no changes");
 }
@@ -170,10 +171,10 @@ fn nested_transactions() {
 fn updates_keep_what_they_do_not_set() {
     let mut machine = Machine::new();
     machine.apply(Command::LeaseGrant { id: Some(LeaseId(7)), ttl: Duration::from_secs(9) });
-    let update = |key: &str, value, lease| then(vec![Op::Update { key: bytes(key), value, lease }]);
+    let update = |key: &str, value, lease| txn_of(vec![Op::Update { key: bytes(key), value, lease }]);
     assert_eq!(machine.apply(update("a", Set::Keep, Set::Set(None))).result, Err(ApplyError::KeyNotFound));
-    machine.apply(then(vec![put("a", "1")]));
-    for (value, lease, now) in [
+    machine.apply(txn_of(vec![put("a", "1")]));
+    for (value, lease, expected) in [
         (Set::Keep, Set::Set(Some(LeaseId(7))), ("1", Some(LeaseId(7)), 2)),
         (Set::Set(bytes("2")), Set::Keep, ("2", Some(LeaseId(7)), 3)),
         (Set::Keep, Set::Set(None), ("2", None, 4)),
@@ -182,7 +183,7 @@ fn updates_keep_what_they_do_not_set() {
         machine.apply(update("a", value, lease));
         let snapshot = machine.state.snapshot();
         let kv = snapshot.get(b"a").expect("a key");
-        assert_eq!((kv.value.clone(), kv.lease, kv.version), (bytes(now.0), now.1, now.2));
+        assert_eq!((kv.value.clone(), kv.lease, kv.version), (bytes(expected.0), expected.1, expected.2));
     }
     assert_eq!(
         machine.state.lease(LeaseId(7), 0).map(|lease| lease.keys),
@@ -194,8 +195,8 @@ fn updates_keep_what_they_do_not_set() {
 #[test]
 fn leases_with_explicit_ids() {
     let mut machine = Machine::new();
-    let grant = |machine: &mut Machine, at, id: Option<u64>| {
-        machine.apply_at(at, Command::LeaseGrant { id: id.map(LeaseId), ttl: Duration::from_secs(9) }).result
+    let grant = |machine: &mut Machine, timestamp_ms, id: Option<u64>| {
+        machine.apply_at(timestamp_ms, Command::LeaseGrant { id: id.map(LeaseId), ttl: Duration::from_secs(9) }).result
     };
     let granted = |id| Ok(CommandOutput::Lease { id: LeaseId(id), ttl_ms: 9000 });
     assert_eq!(grant(&mut machine, 1000, Some(3)), granted(3));
@@ -246,9 +247,12 @@ fn rejects_duplicate_keys_in_transaction() {
 #[test]
 fn transaction_has_one_revision_and_reads_its_writes() {
     let mut machine = Machine::new();
-    let Applied { result: answer, batch } =
-        machine.apply(then(vec![put("a", "1"), put("b", "1"), Op::Range { start: bytes("a"), end: Some(bytes("")) }]));
-    let Ok(CommandOutput::Txn(result)) = answer else { panic!("refused: {answer:?}") };
+    let Applied { result: outcome, batch } = machine.apply(txn_of(vec![
+        put("a", "1"),
+        put("b", "1"),
+        Op::Range { start: bytes("a"), end: Some(bytes("")) },
+    ]));
+    let Ok(CommandOutput::Txn(result)) = outcome else { panic!("refused: {outcome:?}") };
     let batch = batch.expect("events");
     assert_eq!((result.revision, batch.revision, batch.events.len()), (2, 2, 2));
     let OpResult::Range { items } = &result.results[2] else { panic!("{result:?}") };
@@ -258,8 +262,8 @@ fn transaction_has_one_revision_and_reads_its_writes() {
 #[test]
 fn delete_event_has_last_value_and_new_revision() {
     let mut machine = Machine::new();
-    machine.apply(then(vec![put("a", "1")]));
-    let Applied { batch, .. } = machine.apply(then(vec![Op::Delete { start: bytes("a"), end: None }]));
+    machine.apply(txn_of(vec![put("a", "1")]));
+    let Applied { batch, .. } = machine.apply(txn_of(vec![Op::Delete { start: bytes("a"), end: None }]));
     let event = &batch.expect("an event").events[0];
     assert_eq!((event.kind, &event.kv.value[..], event.kv.mod_revision), (EventKind::Delete, &b"1"[..], 3));
     assert_eq!(event.previous.as_ref().map(|kv| kv.mod_revision), Some(2));
@@ -275,24 +279,30 @@ fn revoking_lease_deletes_attached_keys() {
         Ok(CommandOutput::Lease { id, ttl_ms: 9000 }) => id,
         other => panic!("{other:?}"),
     };
-    let (one, two) = (grant(&mut machine), grant(&mut machine));
+    let (first_lease, second_lease) = (grant(&mut machine), grant(&mut machine));
     let leased = |key: &str, lease| Op::Put { key: bytes(key), value: bytes("v"), lease: Some(lease) };
-    machine.apply(then(vec![leased("a", one), leased("b", one), leased("c", two)]));
+    machine.apply(txn_of(vec![leased("a", first_lease), leased("b", first_lease), leased("c", second_lease)]));
     // A put without a lease detaches "b", and "c" moves to another lease.
-    machine.apply(then(vec![put("b", "free"), leased("c", one)]));
-    let Applied { result: answer, batch } = machine.apply(Command::LeaseRevoke { id: one });
-    assert_eq!(answer, Ok(CommandOutput::Done));
-    let gone: Vec<_> = batch.expect("events").events.iter().map(|event| event.kv.key.clone()).collect();
-    assert_eq!(gone, ["a", "c"]);
-    assert_eq!(machine.apply(Command::LeaseRevoke { id: one }).result, Err(ApplyError::LeaseNotFound(one)));
-    assert_eq!(machine.apply(Command::LeaseKeepAlive { id: one }).result, Err(ApplyError::LeaseNotFound(one)));
+    machine.apply(txn_of(vec![put("b", "free"), leased("c", first_lease)]));
+    let Applied { result: outcome, batch } = machine.apply(Command::LeaseRevoke { id: first_lease });
+    assert_eq!(outcome, Ok(CommandOutput::Done));
+    let deleted: Vec<_> = batch.expect("events").events.iter().map(|event| event.kv.key.clone()).collect();
+    assert_eq!(deleted, ["a", "c"]);
+    assert_eq!(
+        machine.apply(Command::LeaseRevoke { id: first_lease }).result,
+        Err(ApplyError::LeaseNotFound(first_lease))
+    );
+    assert_eq!(
+        machine.apply(Command::LeaseKeepAlive { id: first_lease }).result,
+        Err(ApplyError::LeaseNotFound(first_lease))
+    );
     let before = machine.state.revision();
-    let refused = machine.apply(then(vec![put("x", "1"), leased("d", one)]));
-    assert_eq!(refused, Applied { result: Err(ApplyError::LeaseNotFound(one)), batch: None });
+    let rejected = machine.apply(txn_of(vec![put("x", "1"), leased("d", first_lease)]));
+    assert_eq!(rejected, Applied { result: Err(ApplyError::LeaseNotFound(first_lease)), batch: None });
     assert_eq!(machine.state.revision(), before, "a refused transaction leaves nothing behind");
     assert_eq!(machine.state.snapshot().get(b"x"), None);
     assert_eq!(
-        machine.apply(Command::LeaseRevoke { id: two }),
+        machine.apply(Command::LeaseRevoke { id: second_lease }),
         Applied { result: Ok(CommandOutput::Done), batch: None },
         "no keys, no events"
     );
@@ -301,25 +311,25 @@ fn revoking_lease_deletes_attached_keys() {
 
 #[test]
 fn history_is_bounded_by_each_limit() {
-    for (what, limits, kept) in [
+    for (case, limits, kept) in [
         ("count", Limits { revisions: 10, ..NO_LIMITS }, 10),
         ("age", Limits { age_ms: 20, ..NO_LIMITS }, 21),
         ("bytes", Limits { bytes: 257 * 8, ..NO_LIMITS }, 7),
         ("nothing", NO_LIMITS, 100),
     ] {
         let mut machine = Machine::new();
-        for at in 1..=100 {
-            machine.apply_at(at, then(vec![put("a", "1")]));
+        for timestamp_ms in 1..=100 {
+            machine.apply_at(timestamp_ms, txn_of(vec![put("a", "1")]));
         }
-        assert_eq!(machine.state.needs_trim(&limits, 100), kept < 100, "{what}");
-        let forgotten = machine.state.trim(&limits, 100);
-        assert_eq!(forgotten.len(), 100 - kept, "{what}");
+        assert_eq!(machine.state.needs_trim(&limits, 100), kept < 100, "{case}");
+        let trimmed = machine.state.trim(&limits, 100);
+        assert_eq!(trimmed.len(), 100 - kept, "{case}");
         let oldest = machine.state.oldest();
-        assert_eq!(oldest, 101 - kept as u64, "{what}");
-        assert!(machine.state.undo_to(oldest).is_ok(), "{what}");
-        let refused = machine.state.undo_to(oldest - 1).err();
+        assert_eq!(oldest, 101 - kept as u64, "{case}");
+        assert!(machine.state.undo_to(oldest).is_ok(), "{case}");
+        let rejected = machine.state.undo_to(oldest - 1).err();
         let expected = (kept < 100).then_some(ApplyError::Compacted { requested: oldest - 1, oldest });
-        assert_eq!(refused.filter(|_| kept < 100), expected, "{what}");
+        assert_eq!(rejected.filter(|_| kept < 100), expected, "{case}");
     }
 }
 
@@ -327,14 +337,22 @@ fn history_is_bounded_by_each_limit() {
 fn compaction() {
     let mut machine = Machine::new();
     for _ in 0..10 {
-        machine.apply(then(vec![put("a", "1")]));
+        machine.apply(txn_of(vec![put("a", "1")]));
     }
     let compact = |machine: &mut Machine, revision| machine.apply(Command::Compact { revision }).result;
     assert_eq!(compact(&mut machine, 12), Err(ApplyError::Future { requested: 12, current: 11 }));
     assert_eq!(compact(&mut machine, 5), Ok(CommandOutput::Done));
-    assert_eq!(machine.state.undo_to(4).err(), Some(ApplyError::Compacted { requested: 4, oldest: 5 }), "at once");
+    assert_eq!(
+        machine.state.undo_to(4).err(),
+        Some(ApplyError::Compacted { requested: 4, oldest: 5 }),
+        "compaction takes effect immediately"
+    );
     assert_eq!(compact(&mut machine, 4), Err(ApplyError::Compacted { requested: 4, oldest: 5 }));
-    assert_eq!(compact(&mut machine, 5), Err(ApplyError::Compacted { requested: 5, oldest: 5 }), "only once");
+    assert_eq!(
+        compact(&mut machine, 5),
+        Err(ApplyError::Compacted { requested: 5, oldest: 5 }),
+        "the same compaction cannot be repeated"
+    );
     assert!(machine.state.needs_trim(&NO_LIMITS, 0));
     assert_eq!(machine.state.trim(&NO_LIMITS, 0).len(), 3, "the events of revision 5 are kept");
     assert_eq!((machine.state.base().revision, machine.state.oldest_event()), (4, 5));
@@ -350,17 +368,17 @@ struct Model {
 impl Model {
     fn apply(&mut self, txn: &Txn) {
         let (&revision, newest) = self.states.last_key_value().expect("a state");
-        let mut now = newest.clone();
+        let mut next_state = newest.clone();
         let modified = |map: &BTreeMap<Bytes, KeyValue>, key| map.get(key).map_or(0, |kv| kv.mod_revision);
         let succeeded = txn.compare.iter().all(|compare| match compare {
-            Compare::ModRevision { key, equals } => modified(&now, key) == *equals,
+            Compare::ModRevision { key, equals } => modified(&next_state, key) == *equals,
             other => panic!("not generated: {other:?}"),
         });
         let mut changed = false;
         for op in if succeeded { &txn.then } else { &txn.otherwise } {
             match op {
                 Op::Put { key, value, lease } => {
-                    let old = now.get(key);
+                    let old = next_state.get(key);
                     let kv = KeyValue {
                         key: key.clone(),
                         value: value.clone(),
@@ -369,23 +387,23 @@ impl Model {
                         version: old.map_or(0, |old| old.version) + 1,
                         lease: *lease,
                     };
-                    now.insert(key.clone(), kv);
+                    next_state.insert(key.clone(), kv);
                     changed = true;
                 }
                 Op::Delete { start, end } => {
-                    let before = now.len();
-                    now.retain(|key, _| match end {
+                    let before = next_state.len();
+                    next_state.retain(|key, _| match end {
                         Some(end) => !in_range(key, start, end),
                         None => key != start,
                     });
-                    changed |= now.len() != before;
+                    changed |= next_state.len() != before;
                 }
                 Op::Range { .. } => {}
                 other => panic!("not generated: {other:?}"),
             }
         }
         if changed {
-            self.states.insert(revision + 1, now);
+            self.states.insert(revision + 1, next_state);
         }
     }
 }
@@ -430,15 +448,15 @@ proptest! {
         let state = &machine.state;
         prop_assert_eq!(state.revision(), *model.states.last_key_value().unwrap().0);
         for (&revision, expected) in model.states.range(state.oldest()..) {
-            let image = state.undo_to(revision).map_err(|refusal| TestCaseError::fail(format!("{refusal:?}")))?.undo();
+            let image = state.undo_to(revision).map_err(|error| TestCaseError::fail(format!("{error:?}")))?.undo();
             let found: BTreeMap<Bytes, KeyValue> = image.map.values().map(|kv| (kv.key.clone(), (**kv).clone())).collect();
             prop_assert_eq!(&found, expected, "at revision {}", revision);
         }
         // The events after any revision are consecutive, and turn that state into the current one.
         for (&from, map) in model.states.range(state.oldest()..) {
             let mut map = map.clone();
-            for (at, batch) in state.batches_after(from).enumerate() {
-                prop_assert_eq!(batch.revision, from + 1 + at as u64);
+            for (index, batch) in state.batches_after(from).enumerate() {
+                prop_assert_eq!(batch.revision, from + 1 + index as u64);
                 for event in &batch.events {
                     prop_assert_eq!(event.kv.mod_revision, batch.revision);
                     prop_assert_eq!(event.previous.as_deref(), map.get(&event.kv.key));

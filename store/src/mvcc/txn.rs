@@ -13,22 +13,22 @@ use crate::{
 };
 
 impl State {
-    pub(super) fn apply_txn(&mut self, position: Position, at: u64, txn: &Txn) -> Applied {
+    pub(super) fn apply_txn(&mut self, position: Position, timestamp_ms: u64, txn: &Txn) -> Applied {
         // The outcomes of nested transactions, in visiting order.
-        let mut inner = Vec::new();
-        let succeeded = match self.evaluate(txn, &mut inner) {
+        let mut nested_outcomes = Vec::new();
+        let succeeded = match self.evaluate(txn, &mut nested_outcomes) {
             Ok(succeeded) => succeeded,
             Err(error) => return Applied::rejected(error),
         };
         let revision = self.revision + 1;
         let mut events = Vec::with_capacity(branch(txn, succeeded).len());
-        let results = self.apply_ops(branch(txn, succeeded), &mut inner.into_iter(), revision, &mut events);
-        let batch = self.commit(position, at, events, None);
+        let results = self.apply_ops(branch(txn, succeeded), &mut nested_outcomes.into_iter(), revision, &mut events);
+        let batch = self.commit(position, timestamp_ms, events, None);
         Applied { result: Ok(CommandOutput::Txn(TxnResult { succeeded, revision: self.revision, results })), batch }
     }
 
     /// Evaluates a transaction's comparisons and validates the chosen branch.
-    fn evaluate(&self, txn: &Txn, inner: &mut Vec<bool>) -> Result<bool, ApplyError> {
+    fn evaluate(&self, txn: &Txn, nested_outcomes: &mut Vec<bool>) -> Result<bool, ApplyError> {
         let succeeded = txn.compare.iter().all(|compare| self.compare_holds(compare));
         for op in branch(txn, succeeded) {
             match op {
@@ -43,9 +43,9 @@ impl State {
                 }
                 Op::Delete { .. } | Op::Range { .. } => {}
                 Op::Txn(txn) => {
-                    let slot = inner.len();
-                    inner.push(false);
-                    inner[slot] = self.evaluate(txn, inner)?;
+                    let slot = nested_outcomes.len();
+                    nested_outcomes.push(false);
+                    nested_outcomes[slot] = self.evaluate(txn, nested_outcomes)?;
                 }
             }
         }
@@ -77,7 +77,7 @@ impl State {
     fn apply_ops(
         &mut self,
         ops: &[Op],
-        inner: &mut std::vec::IntoIter<bool>,
+        nested_outcomes: &mut std::vec::IntoIter<bool>,
         revision: Revision,
         events: &mut Vec<Event>,
     ) -> Vec<OpResult> {
@@ -95,8 +95,8 @@ impl State {
                 }
                 Op::Range { start, end } => OpResult::Range { items: self.select(start, end.as_ref()) },
                 Op::Txn(txn) => {
-                    let succeeded = inner.next().unwrap_or(false);
-                    let results = self.apply_ops(branch(txn, succeeded), inner, revision, events);
+                    let succeeded = nested_outcomes.next().unwrap_or(false);
+                    let results = self.apply_ops(branch(txn, succeeded), nested_outcomes, revision, events);
                     OpResult::Txn { succeeded, results }
                 }
             });
@@ -196,7 +196,7 @@ fn branch(txn: &Txn, succeeded: bool) -> &[Op] {
 
 /// Compares a record, or a missing key, with `operand`.
 fn compare_record(kv: Option<&Arc<KeyValue>>, relation: Relation, operand: &Operand) -> bool {
-    let number = |of: fn(&KeyValue) -> u64, operand: &i64| (kv.map_or(0, |kv| of(kv)) as i64).cmp(operand);
+    let number = |field: fn(&KeyValue) -> u64, operand: &i64| (kv.map_or(0, |kv| field(kv)) as i64).cmp(operand);
     let order = match operand {
         Operand::ModRevision(operand) => number(|kv| kv.mod_revision, operand),
         Operand::CreateRevision(operand) => number(|kv| kv.create_revision, operand),

@@ -23,7 +23,7 @@ pub enum Job {
         /// The keys changed since the last job.
         dirty: DirtyKeys,
         /// The time of the latest change.
-        at: u64,
+        log_time: u64,
     },
     /// Invalidate the checkpoint, because a snapshot has replaced the state.
     Invalidate,
@@ -51,9 +51,9 @@ impl Handle {
         self.jobs.push(Job::Invalidate);
     }
 
-    pub fn snapshot(&mut self, base: Undo, at: u64) {
+    pub fn snapshot(&mut self, base: Undo, log_time: u64) {
         let dirty = std::mem::take(&mut self.dirty);
-        self.jobs.push(Job::Snapshot { base, dirty, at });
+        self.jobs.push(Job::Snapshot { base, dirty, log_time });
     }
 
     pub fn stop(&mut self, base: Base) {
@@ -121,13 +121,13 @@ impl Checkpointer {
     fn run_job(&mut self, job: Job) -> Result<(), Error> {
         match job {
             Job::Replace(image) => self.replace(&image),
-            Job::Snapshot { base, dirty, at } => {
+            Job::Snapshot { base, dirty, log_time } => {
                 let image = base.undo();
                 if self.checkpoint.is_none() {
                     self.replace(&image);
                 } else {
                     self.with_checkpoint(|checkpoint| {
-                        checkpoint.update(&image, dirty, at).map_err(|error| error.to_string())
+                        checkpoint.update(&image, dirty, log_time).map_err(|error| error.to_string())
                     });
                 }
                 // Flush before compacting, so that the checkpoint is not left behind the start of the log.

@@ -128,12 +128,12 @@ pub struct Driver {
     /// When leadership was last transferred because of a slow disk.
     last_slow_transfer: Option<Duration>,
     /// Readies being persisted, with their start times. The oldest shows how slow the disk is.
-    writing: VecDeque<(u64, Duration)>,
+    writes_in_flight: VecDeque<(u64, Duration)>,
     /// Hard states being persisted, by Ready number, and the durable one.
-    writes: VecDeque<(u64, HardState)>,
+    pending_hard_states: VecDeque<(u64, HardState)>,
     durable: HardState,
     /// When the newest applied entry was proposed.
-    at: u64,
+    log_time: u64,
     /// The log's size after the last compaction, and the size of that snapshot.
     log_bytes_compacted: u64,
     snapshot_bytes: u64,
@@ -175,10 +175,10 @@ impl Driver {
             commit_is_awaited: false,
             last_active: HashMap::new(),
             last_slow_transfer: None,
-            writing: VecDeque::new(),
-            writes: VecDeque::new(),
+            writes_in_flight: VecDeque::new(),
+            pending_hard_states: VecDeque::new(),
             durable,
-            at: 0,
+            log_time: 0,
             log_bytes_compacted: 0,
             snapshot_bytes: 0,
             snapshot_in_progress: false,
@@ -251,14 +251,14 @@ impl Driver {
     }
 
     fn may_stop(&mut self) -> bool {
-        let Some((since, _)) = &self.stop else { return false };
+        let Some((stop_requested_at, _)) = &self.stop else { return false };
         let busy = !self.proposals.is_empty() || self.node.raft.lead_transferee.is_some();
-        if busy && self.now() < *since + STOP_TIMEOUT {
+        if busy && self.now() < *stop_requested_at + STOP_TIMEOUT {
             return false;
         }
         // The commit index is normally persisted only with other writes. Persist it for the next start.
-        let write = LogBatch { hard_state: Some(self.node.raft.hard_state()), ..LogBatch::default() };
-        self.log.push(writer::Job::Write { number: 0, write, messages: Vec::new(), image: None });
+        let batch = LogBatch { hard_state: Some(self.node.raft.hard_state()), ..LogBatch::default() };
+        self.log.push(writer::Job::Write { number: 0, write: batch, messages: Vec::new(), image: None });
         true
     }
 
@@ -266,7 +266,7 @@ impl Driver {
         let (mut proposed, mut failed) = (Vec::new(), Ok(()));
         for input in inputs {
             match input {
-                Input::Propose(one) => proposed.push(one),
+                Input::Propose(proposal) => proposed.push(proposal),
                 Input::Change { change, reply_to } => self.change_membership(change, reply_to),
                 Input::StepDown(None) => self.transfer_leadership(),
                 Input::StepDown(Some(next)) => self.node.transfer_leader(next),
@@ -287,11 +287,12 @@ impl Driver {
                     self.node.report_snapshot(to, status);
                 }
                 Input::Persisted { number, messages } => {
-                    while self.writing.front().is_some_and(|(written, _)| *written <= number) {
-                        self.writing.pop_front();
+                    while self.writes_in_flight.front().is_some_and(|(written, _)| *written <= number) {
+                        self.writes_in_flight.pop_front();
                     }
-                    while self.writes.front().is_some_and(|(written, _)| *written <= number) {
-                        self.durable = self.writes.pop_front().map_or_else(HardState::default, |(_, state)| state);
+                    while self.pending_hard_states.front().is_some_and(|(written, _)| *written <= number) {
+                        self.durable =
+                            self.pending_hard_states.pop_front().map_or_else(HardState::default, |(_, state)| state);
                     }
                     self.node.on_persist_ready(number);
                     self.send(messages);
@@ -322,9 +323,9 @@ impl Driver {
         }
         self.propose(proposed);
         if let Some(context) = self.readers.start_round(self.now()) {
-            let mut unique = self.node.raft.id.to_le_bytes().to_vec();
-            unique.extend_from_slice(&context.to_le_bytes());
-            self.node.read_index(unique);
+            let mut request_context = self.node.raft.id.to_le_bytes().to_vec();
+            request_context.extend_from_slice(&context.to_le_bytes());
+            self.node.read_index(request_context);
         }
         failed
     }
@@ -351,7 +352,7 @@ impl Driver {
         message.set_entries(entries.into());
         if self.node.raft.step(message).is_err() {
             for number in first..self.proposals.next_number() {
-                self.proposals.answer(number, Err(Error::Unavailable));
+                self.proposals.complete(number, Err(Error::Unavailable));
             }
         } else if self.node.raft.state == StateRole::Leader {
             // The append carries the current commit index.
@@ -369,8 +370,8 @@ impl Driver {
             self.notify_at = None;
             return false;
         }
-        let at = *self.notify_at.get_or_insert(now + COMMIT_NOTIFY_DELAY);
-        if now < at && !awaited {
+        let deadline = *self.notify_at.get_or_insert(now + COMMIT_NOTIFY_DELAY);
+        if now < deadline && !awaited {
             return false;
         }
         self.node.raft.bcast_append();
@@ -380,14 +381,14 @@ impl Driver {
 
     fn tick(&mut self) {
         let now = self.now();
-        let alone = self.shared.gauges.is_sole_leader();
+        let is_sole_leader = self.shared.gauges.is_sole_leader();
         // Skip missed ticks: time in which this thread did not run is no evidence of a dead leader.
-        self.next_tick = now + if alone { SINGLE_MEMBER_TICK } else { TICK };
-        if !alone && !self.is_installing() {
+        self.next_tick = now + if is_sole_leader { SINGLE_MEMBER_TICK } else { TICK };
+        if !is_sole_leader && !self.is_installing() {
             // Override raft-rs's random timeout with one derived from the seed. It changes with each term and election,
             // so that a tie between two members does not persist.
-            let draw = mix(self.seed ^ self.node.raft.term.rotate_left(32) ^ self.elections);
-            self.node.raft.set_randomized_election_timeout(ELECTION_TICKS + (draw % ELECTION_TICKS as u64) as usize);
+            let random = mix(self.seed ^ self.node.raft.term.rotate_left(32) ^ self.elections);
+            self.node.raft.set_randomized_election_timeout(ELECTION_TICKS + (random % ELECTION_TICKS as u64) as usize);
             let campaigned = self.node.raft.promotable() && self.node.raft.state != StateRole::Leader;
             if self.node.tick() && campaigned {
                 self.elections += 1;
@@ -397,15 +398,15 @@ impl Driver {
         self.readers.expire(now);
         self.check_leader_health(now);
         self.trim_by_age();
-        if now >= self.next_refill && self.shared.gauges.reserve_left().is_some() {
+        if now >= self.next_refill && self.shared.gauges.reserve_remaining().is_some() {
             self.next_refill = now + REFILL_INTERVAL;
             self.log.push_without_wake(writer::Job::RefillReserve);
         }
         if self.role == StateRole::Leader && self.stop.is_none() {
             let (now, retry_after) = (now.as_millis() as u64, LEASE_RETRY.as_millis() as u64);
             let expired = self.leases.expired(now, MAX_REVOCATIONS_PER_TICK, retry_after);
-            let at = self.now.unix_ms;
-            let revocations = expired.into_iter().map(|id| revocation(id, at)).collect();
+            let timestamp_ms = self.now.unix_ms;
+            let revocations = expired.into_iter().map(|id| revocation(id, timestamp_ms)).collect();
             self.propose(revocations);
         }
     }
@@ -437,14 +438,14 @@ impl Driver {
         self.apply_committed()?;
         while self.node.has_ready() {
             let mut ready = self.node.ready();
-            let now_leading = ready.ss().map(|state| self.update_role(state)).unwrap_or(false);
+            let became_leader = ready.ss().map(|state| self.update_role(state)).unwrap_or(false);
             let messages = ready.take_messages();
-            let mut write = LogBatch::default();
+            let mut batch = LogBatch::default();
             let mut received = None;
             if !ready.snapshot().is_empty() {
                 let snapshot = ready.snapshot().clone();
                 let image = self.install(&snapshot)?;
-                write.reset = Some(image.base.position);
+                batch.reset = Some(image.base.position);
                 received = Some(Box::new(image));
             }
             for state in ready.take_read_states() {
@@ -455,35 +456,40 @@ impl Driver {
             }
             self.committed.extend(ready.take_committed_entries());
             self.apply_committed()?;
-            if now_leading {
+            if became_leader {
                 self.start_leases();
             }
-            write.entries = ready.take_entries();
-            self.node.mut_store().append(&write.entries);
+            batch.entries = ready.take_entries();
+            self.node.mut_store().append(&batch.entries);
             if let Some(hard_state) = ready.hs() {
                 self.node.mut_store().hard_state = hard_state.clone();
             }
             let number = ready.number();
             if ready.must_sync() || !self.committed.is_empty() {
-                write.hard_state = Some(self.node.store().hard_state.clone());
-                self.writes.push_back((number, self.node.store().hard_state.clone()));
+                batch.hard_state = Some(self.node.store().hard_state.clone());
+                self.pending_hard_states.push_back((number, self.node.store().hard_state.clone()));
             }
-            let mut after = ready.take_persisted_messages();
+            let mut persisted_messages = ready.take_persisted_messages();
             // A leader need not wait for its disk, except to persist its term. Otherwise a sole voter could restart,
             // lead the same term again, and send different entries at the same indexes.
             let messages = if self.durable.term < self.node.raft.term {
-                after.extend(messages);
+                persisted_messages.extend(messages);
                 Vec::new()
             } else {
                 messages
             };
-            let in_order = !after.is_empty() || write != LogBatch::default();
+            let needs_write = !persisted_messages.is_empty() || batch != LogBatch::default();
             self.node.advance_append_async(ready);
             // Send first, because replication takes longer than the local write.
             self.send(messages);
-            if in_order {
-                self.writing.push_back((number, self.now()));
-                self.log.push_without_wake(writer::Job::Write { number, write, messages: after, image: received });
+            if needs_write {
+                self.writes_in_flight.push_back((number, self.now()));
+                self.log.push_without_wake(writer::Job::Write {
+                    number,
+                    write: batch,
+                    messages: persisted_messages,
+                    image: received,
+                });
             }
         }
         self.after_readies();
@@ -499,14 +505,14 @@ impl Driver {
             self.node.mut_store().compact(applied, keep);
         }
         let raft = &self.node.raft;
-        let leads = raft.state == StateRole::Leader && raft.apply_to_current_term();
+        let is_leader = raft.state == StateRole::Leader && raft.apply_to_current_term();
         // Learners count too: they do not vote, but need retransmissions.
         let single = self.is_single();
-        let alone = leads && single && self.applied >= raft.raft_log.committed;
-        self.shared.gauges.set_role(Role { leader: self.leader, term: raft.term, is_sole_leader: alone });
+        let is_sole_leader = is_leader && single && self.applied >= raft.raft_log.committed;
+        self.shared.gauges.set_role(Role { leader: self.leader, term: raft.term, is_sole_leader: is_sole_leader });
         self.publish_membership();
         // A member that discovers peers while replaying its log cannot wait to be elected before it opens.
-        if (alone || !single)
+        if (is_sole_leader || !single)
             && let Some(opened) = self.opened.take()
         {
             let _ = opened.send(());
@@ -556,8 +562,8 @@ impl Driver {
     }
 }
 
-fn revocation(id: LeaseId, at: u64) -> Proposed {
-    let data = command::encode(&Proposal { at, command: Command::LeaseRevoke { id } });
+fn revocation(id: LeaseId, timestamp_ms: u64) -> Proposed {
+    let data = command::encode(&Proposal { proposed_at: timestamp_ms, command: Command::LeaseRevoke { id } });
     let (reply_to, _) = oneshot::channel();
     Proposed { data, waiter: Waiter { operation: "lease revoke", reply_to, permit: None } }
 }

@@ -16,7 +16,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_BATCH_THRESHOLD: usize = 16;
 const READ_BATCH_DELAY: Duration = Duration::from_millis(1);
 
-struct Waiting {
+struct PendingProposal {
     waiter: Waiter,
     deadline: Duration,
 }
@@ -25,7 +25,7 @@ struct Waiting {
 /// an unanswered one can pin the slots after it.
 pub struct Proposals {
     /// Indexed by number. Proposals that complete out of order leave an empty slot.
-    waiting: VecDeque<Option<Waiting>>,
+    waiting: VecDeque<Option<PendingProposal>>,
     /// The number of the first slot.
     first: u64,
 }
@@ -47,15 +47,15 @@ impl Proposals {
 
     /// Adds a proposal and returns its number.
     pub fn add(&mut self, now: Duration, waiter: Waiter) -> u64 {
-        self.waiting.push_back(Some(Waiting { waiter, deadline: now + PROPOSAL_TIMEOUT }));
+        self.waiting.push_back(Some(PendingProposal { waiter, deadline: now + PROPOSAL_TIMEOUT }));
         self.next_number() - 1
     }
 
-    pub fn answer(&mut self, number: u64, answer: Result<CommandOutput, Error>) {
-        let slot = number.checked_sub(self.first).and_then(|at| self.waiting.get_mut(at as usize));
+    pub fn complete(&mut self, number: u64, result: Result<CommandOutput, Error>) {
+        let slot = number.checked_sub(self.first).and_then(|index| self.waiting.get_mut(index as usize));
         if let Some(waiting) = slot.and_then(Option::take) {
             // The caller may be gone. The write is applied regardless.
-            waiting.waiter.reply(answer);
+            waiting.waiter.reply(result);
         }
         while let Some(None) = self.waiting.front() {
             self.waiting.pop_front();
@@ -66,18 +66,20 @@ impl Proposals {
     pub fn expire(&mut self, now: Duration) {
         while self.waiting.front().is_some_and(|first| first.as_ref().is_none_or(|first| first.deadline <= now)) {
             self.first += 1;
-            if let Some(Some(Waiting { waiter: Waiter { operation, reply_to: answer, .. }, .. })) =
+            if let Some(Some(PendingProposal { waiter: Waiter { operation, reply_to: reply_to, .. }, .. })) =
                 self.waiting.pop_front()
             {
-                let _ = answer.send(Err(Error::Timeout { operation, waited: PROPOSAL_TIMEOUT }));
+                let _ = reply_to.send(Err(Error::Timeout { operation, waited: PROPOSAL_TIMEOUT }));
             }
         }
     }
 
     pub fn fail_all(&mut self, error: impl Fn(&'static str) -> Error) {
         self.first += self.waiting.len() as u64;
-        for Waiting { waiter: Waiter { operation, reply_to: answer, .. }, .. } in self.waiting.drain(..).flatten() {
-            let _ = answer.send(Err(error(operation)));
+        for PendingProposal { waiter: Waiter { operation, reply_to: reply_to, .. }, .. } in
+            self.waiting.drain(..).flatten()
+        {
+            let _ = reply_to.send(Err(error(operation)));
         }
     }
 }
@@ -94,7 +96,7 @@ pub struct Readers {
     next_round: Duration,
     /// Confirmed at an index that is not applied yet.
     confirmed: Vec<(u64, Vec<(Duration, Reader)>)>,
-    next: u64,
+    last_context: u64,
 }
 
 struct Round {
@@ -107,7 +109,7 @@ impl Readers {
     /// `seed` must differ between restarts, so that a stale confirmation, with its old index, does not match a new
     /// round.
     pub fn new(seed: u64) -> Readers {
-        Readers { next: seed, ..Readers::default() }
+        Readers { last_context: seed, ..Readers::default() }
     }
 
     pub fn add(&mut self, now: Duration, reader: Reader) {
@@ -125,17 +127,18 @@ impl Readers {
         // The readers of an unconfirmed round join the next.
         let mut readers = self.round.take().map(|round| round.readers).unwrap_or_default();
         readers.append(&mut self.waiting);
-        let (late, readers): (Vec<_>, Vec<_>) = readers.into_iter().partition(|(since, _)| *since + READ_TIMEOUT < now);
-        for (_, reader) in late {
+        let (timed_out, readers): (Vec<_>, Vec<_>) =
+            readers.into_iter().partition(|(arrived_at, _)| *arrived_at + READ_TIMEOUT < now);
+        for (_, reader) in timed_out {
             let _ = reader.send(Err(Error::Timeout { operation: "read", waited: READ_TIMEOUT }));
         }
         if readers.is_empty() {
             return None;
         }
         self.next_round = if readers.len() < READ_BATCH_THRESHOLD { now } else { now + READ_BATCH_DELAY };
-        self.next = self.next.wrapping_add(1);
-        self.round = Some(Round { context: self.next, started: now, readers });
-        Some(self.next)
+        self.last_context = self.last_context.wrapping_add(1);
+        self.round = Some(Round { context: self.last_context, started: now, readers });
+        Some(self.last_context)
     }
 
     /// Returns when the next round starts, if it waits only for the batching delay.
@@ -146,7 +149,7 @@ impl Readers {
     /// Times out confirmed reads, which would wait forever on a member that no longer receives entries.
     pub fn expire(&mut self, now: Duration) {
         for (_, readers) in &mut self.confirmed {
-            for (_, reader) in readers.extract_if(.., |(since, _)| *since + READ_TIMEOUT < now) {
+            for (_, reader) in readers.extract_if(.., |(arrived_at, _)| *arrived_at + READ_TIMEOUT < now) {
                 let _ = reader.send(Err(Error::Timeout { operation: "read", waited: READ_TIMEOUT }));
             }
         }
@@ -181,8 +184,8 @@ mod tests {
     use super::*;
 
     fn propose(proposals: &mut Proposals, now: u64) -> (u64, oneshot::Receiver<Result<CommandOutput, Error>>) {
-        let (answer, receiver) = oneshot::channel();
-        let waiter = Waiter { operation: "test", reply_to: answer, permit: None };
+        let (reply_to, receiver) = oneshot::channel();
+        let waiter = Waiter { operation: "test", reply_to: reply_to, permit: None };
         (proposals.add(Duration::from_secs(now), waiter), receiver)
     }
 
@@ -194,14 +197,14 @@ mod tests {
         assert_eq!(numbers, [7, 8, 9, 10]);
         // From before a restart, out of order, duplicate, and never issued.
         for number in [6, 8, 8, 11] {
-            proposals.answer(number, Ok(CommandOutput::Done));
+            proposals.complete(number, Ok(CommandOutput::Done));
         }
         assert!(matches!(waiting[1].try_recv(), Ok(Ok(CommandOutput::Done))));
         // The first has expired, the second is complete, and the third expires later.
         proposals.expire(PROPOSAL_TIMEOUT + Duration::from_secs(1));
         assert!(matches!(waiting[0].try_recv(), Ok(Err(Error::Timeout { .. }))));
         assert!(waiting[2].try_recv().is_err());
-        proposals.answer(9, Ok(CommandOutput::Done));
+        proposals.complete(9, Ok(CommandOutput::Done));
         assert!(matches!(waiting[2].try_recv(), Ok(Ok(CommandOutput::Done))));
         proposals.fail_all(|operation| Error::LeaderChanged { operation });
         assert!(matches!(waiting[3].try_recv(), Ok(Err(Error::LeaderChanged { .. }))));
@@ -209,24 +212,24 @@ mod tests {
         assert_eq!(propose(&mut proposals, 9).0, 11);
     }
 
-    /// A confirmation that comes late, after a crash, is for a reader that is gone.
+    /// A confirmation that arrives after a crash belongs to a reader of the previous process.
     #[test]
     fn confirmation_from_before_restart_is_ignored() {
-        let ask = |readers: &mut Readers| {
-            let (reader, answer) = oneshot::channel();
+        let start_read = |readers: &mut Readers| {
+            let (reader, receiver) = oneshot::channel();
             readers.add(Duration::ZERO, reader);
-            (readers.start_round(Duration::ZERO).expect("a round begins"), answer)
+            (readers.start_round(Duration::ZERO).expect("a round begins"), receiver)
         };
-        let (before, _) = ask(&mut Readers::new(7));
+        let (stale_context, _) = start_read(&mut Readers::new(7));
         let mut readers = Readers::new(7_000_000);
-        let (now, mut answer) = ask(&mut readers);
-        readers.confirm(before, 5);
+        let (now, mut receiver) = start_read(&mut readers);
+        readers.confirm(stale_context, 5);
         readers.applied(5);
-        assert!(answer.try_recv().is_err(), "completed by a stale confirmation");
+        assert!(receiver.try_recv().is_err(), "completed by a stale confirmation");
         readers.confirm(now, 9);
         readers.applied(8);
-        assert!(answer.try_recv().is_err(), "answered before the index was applied");
+        assert!(receiver.try_recv().is_err(), "answered before the index was applied");
         readers.applied(9);
-        assert!(matches!(answer.try_recv(), Ok(Ok(()))));
+        assert!(matches!(receiver.try_recv(), Ok(Ok(()))));
     }
 }

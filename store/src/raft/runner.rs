@@ -31,7 +31,7 @@ pub struct Runner {
     inbox: Arc<Queue<Input>>,
     log: Arc<Queue<writer::Job>>,
     /// Locked by the thread that runs the driver. `None` after shutdown.
-    work: Mutex<Option<RunnerState>>,
+    state: Mutex<Option<RunnerState>>,
 }
 
 pub struct RunnerState {
@@ -51,13 +51,13 @@ pub struct RunnerState {
     /// When the runner's thread next wakes.
     pub wakes_at: Duration,
     /// Why the driver stopped.
-    pub end: Option<Error>,
+    pub stop_reason: Option<Error>,
 }
 
 /// The result of driving inline.
 #[derive(Default)]
 struct InlineOutcome {
-    again: Option<Duration>,
+    call_again_in: Option<Duration>,
     /// Whether this member is the leader, so that others wait for its messages.
     is_leader: bool,
 }
@@ -69,8 +69,8 @@ impl fmt::Debug for Runner {
 }
 
 impl Runner {
-    pub fn new(work: RunnerState, log: Arc<Queue<writer::Job>>) -> Runner {
-        Runner { inbox: work.inbox.clone(), log, work: Mutex::new(Some(work)) }
+    pub fn new(state: RunnerState, log: Arc<Queue<writer::Job>>) -> Runner {
+        Runner { inbox: state.inbox.clone(), log, state: Mutex::new(Some(state)) }
     }
 
     /// Runs until shutdown or a fatal error, then fails all waiting requests.
@@ -81,64 +81,64 @@ impl Runner {
             if is_busy {
                 gather(|| self.inbox.len(), || std::thread::sleep(GATHER_STEP));
             }
-            next = self.work().as_mut().filter(|work| work.end.is_none()).and_then(|work| {
+            next = self.lock_state().as_mut().filter(|state| state.stop_reason.is_none()).and_then(|state| {
                 let inputs = self.inbox.take(Duration::ZERO);
                 let proposals = inputs.iter().filter(|input| matches!(input, Input::Propose(_))).count();
-                is_busy = work.writer.is_some() && proposals >= GROUP_COMMIT_THRESHOLD;
-                let mut wait = work.round(inputs)?;
+                is_busy = state.writer.is_some() && proposals >= GROUP_COMMIT_THRESHOLD;
+                let mut wait = state.round(inputs)?;
                 if is_busy {
                     // Reply to this batch now. Proposals that arrived during the write start the next one.
-                    wait = work.round(self.inbox.take_matching(|input| matches!(input, Input::Persisted { .. })))?;
+                    wait = state.round(self.inbox.take_matching(|input| matches!(input, Input::Persisted { .. })))?;
                 }
-                work.wakes_at = work.started.elapsed() + wait;
+                state.wakes_at = state.started.elapsed() + wait;
                 Some(wait)
             });
             self.log.wake();
         }
-        let work = self.work().take();
-        if let Some(work) = work {
-            work.finish();
+        let state = self.lock_state().take();
+        if let Some(state) = state {
+            state.finish();
         }
     }
 
     /// Processes the inbox on the caller's thread, unless another thread is doing so or the disk is slow. Returns when
     /// to call again, if that is sooner than the runner's thread would wake.
     pub async fn drive_inline(&self) -> Option<Duration> {
-        let InlineOutcome { again, is_leader } = self.try_drive();
+        let InlineOutcome { call_again_in, is_leader } = self.try_drive();
         if is_leader && !self.log.is_empty() {
             // Let this thread's other tasks send to the peers first, because replication takes longer than the local
             // write. If this future is cancelled here, the runner's thread wakes the writer soon.
             tokio::task::yield_now().await;
         }
         self.log.wake();
-        again
+        call_again_in
     }
 
     fn try_drive(&self) -> InlineOutcome {
         // The thread that holds the lock checks the inbox again before it sleeps.
-        let Ok(mut work) = self.work.try_lock() else { return InlineOutcome::default() };
-        let again = work.as_mut().filter(|work| work.may_run_inline()).and_then(RunnerState::inline_rounds);
-        let is_leader = work.as_ref().is_some_and(|work| work.driver.is_leader());
-        drop(work);
+        let Ok(mut state) = self.state.try_lock() else { return InlineOutcome::default() };
+        let call_again_in = state.as_mut().filter(|state| state.may_run_inline()).and_then(RunnerState::inline_rounds);
+        let is_leader = state.as_ref().is_some_and(|state| state.driver.is_leader());
+        drop(state);
         self.inbox.wake();
-        InlineOutcome { again, is_leader }
+        InlineOutcome { call_again_in, is_leader }
     }
 
     /// Drives inline from a thread that cannot set a timer.
     fn drive_inline_once(&self) {
-        if self.try_drive().again.is_some() {
+        if self.try_drive().call_again_in.is_some() {
             self.inbox.interrupt();
         }
     }
 
-    fn work(&self) -> MutexGuard<'_, Option<RunnerState>> {
-        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self) -> MutexGuard<'_, Option<RunnerState>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl RunnerState {
     fn may_run_inline(&self) -> bool {
-        self.end.is_none() && (self.writer.is_none() || self.last_write < MAX_INLINE_WRITE)
+        self.stop_reason.is_none() && (self.writer.is_none() || self.last_write < MAX_INLINE_WRITE)
     }
 
     fn inline_rounds(&mut self) -> Option<Duration> {
@@ -152,8 +152,8 @@ impl RunnerState {
 
     /// Runs one step. Returns the delay until the next, or `None` once the driver has stopped.
     fn round(&mut self, inputs: Vec<Input>) -> Option<Duration> {
-        debug_assert!(self.end.is_none(), "inputs after shutdown stay in the inbox and are rejected there");
-        self.end = match catch_unwind(AssertUnwindSafe(|| self.step(inputs))) {
+        debug_assert!(self.stop_reason.is_none(), "inputs after shutdown stay in the inbox and are rejected there");
+        self.stop_reason = match catch_unwind(AssertUnwindSafe(|| self.step(inputs))) {
             Ok(Ok(wait)) => return Some(wait),
             Ok(Err(error @ (Error::Closed | Error::Fatal { .. }))) => Some(error),
             Ok(Err(error)) => Some(Error::Fatal { reason: error.to_string() }),
@@ -167,7 +167,7 @@ impl RunnerState {
     fn step(&mut self, inputs: Vec<Input>) -> Result<Duration, Error> {
         let now = Now { since_start: self.started.elapsed(), unix_ms: unix_millis() };
         let wait = match self.driver.step(now, inputs)? {
-            StepOutcome::Wait(longest) => longest,
+            StepOutcome::Wait(max_wait) => max_wait,
             StepOutcome::Stopped => return Err(Error::Closed),
         };
         if self.driver.is_single() {
@@ -196,7 +196,7 @@ impl RunnerState {
     }
 
     fn finish(mut self) {
-        let error = self.end.take().unwrap_or(Error::Closed);
+        let error = self.stop_reason.take().unwrap_or(Error::Closed);
         if let Error::Fatal { reason } = &error {
             tracing::error!(%reason, "the store stopped after a fatal error");
         }
@@ -206,8 +206,8 @@ impl RunnerState {
         let mut stopped = Ok(());
         if matches!(error, Error::Closed) {
             // Wait for the log writer first, which was started last. Its data matters more than the checkpoint.
-            let late = self.threads.drain(..).rev().filter(|thread| !thread.join_timeout(FLUSH_TIMEOUT)).count();
-            if late > 0 {
+            let timed_out = self.threads.drain(..).rev().filter(|thread| !thread.join_timeout(FLUSH_TIMEOUT)).count();
+            if timed_out > 0 {
                 let reason = "timed out flushing to disk; all acknowledged writes are durable".to_owned();
                 tracing::warn!("failed to stop the store cleanly: {reason}");
                 stopped = Err(Error::Fatal { reason });

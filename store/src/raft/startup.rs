@@ -99,17 +99,17 @@ pub fn start(parts: MemberParts) -> Result<(Started, Arc<Runner>), Error> {
     let lock = parts.lock.as_deref().map(lock).transpose()?;
     // A member makes far fewer than one proposal per nanosecond, so the start time is a seed that no earlier run has
     // reached.
-    #[expect(clippy::disallowed_methods, reason = "the start is the shell")]
+    #[expect(clippy::disallowed_methods, reason = "startup is part of the I/O shell")]
     let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
     let Member { mut driver, writer, checkpointer, started } = assemble(parts, seed)?;
     driver.start()?;
     let inbox = started.inbox.clone();
     let threads = vec![spawn("store-keep", &inbox, move || checkpointer.run())?];
-    #[expect(clippy::disallowed_methods, reason = "the start is the shell")]
+    #[expect(clippy::disallowed_methods, reason = "startup is part of the I/O shell")]
     let start_time = Instant::now();
     let log = writer.jobs.clone();
     let runner = Arc::new_cyclic(|runner| {
-        let work = RunnerState {
+        let state = RunnerState {
             driver,
             inbox: inbox.clone(),
             runner: runner.clone(),
@@ -119,12 +119,12 @@ pub fn start(parts: MemberParts) -> Result<(Started, Arc<Runner>), Error> {
             started: start_time,
             last_write: Duration::ZERO,
             wakes_at: Duration::ZERO,
-            end: None,
+            stop_reason: None,
         };
-        Runner::new(work, log)
+        Runner::new(state, log)
     });
-    let own = runner.clone();
-    spawn("store-raft", &inbox, move || own.run())?;
+    let thread_runner = runner.clone();
+    spawn("store-raft", &inbox, move || thread_runner.run())?;
     Ok((started, runner))
 }
 
@@ -132,8 +132,8 @@ pub fn start(parts: MemberParts) -> Result<(Started, Arc<Runner>), Error> {
 pub fn assemble(parts: MemberParts, seed: u64) -> Result<Member, Error> {
     let Loaded { image, origin, checkpoint } = load(&parts)?;
     let position = image.base.position;
-    let at = Start { position, origin };
-    let (mut log, Recovered { hard_state, entries, torn }) = Log::open(parts.log(), at)?;
+    let log_start = Start { position, origin };
+    let (mut log, Recovered { hard_state, entries, torn_bytes: torn }) = Log::open(parts.log(), log_start)?;
     log.open_reserve(parts.sizes.spares)?;
     if torn > 0 {
         tracing::info!(bytes = torn, "discarded an incomplete batch at the end of the log");
@@ -238,8 +238,8 @@ pub fn read_offline(config: &Config, member_id: u64) -> Result<OfflineState, Err
         ..MemberParts::on_disk(member_id, Limits::NONE, Arc::new(RealDisk))
     };
     let Loaded { image, origin, checkpoint: _checkpoint } = load(&parts)?;
-    let at = Start { position: image.base.position, origin };
-    let (_, Recovered { hard_state, entries, .. }) = Log::open(parts.log(), at)?;
+    let log_start = Start { position: image.base.position, origin };
+    let (_, Recovered { hard_state, entries, .. }) = Log::open(parts.log(), log_start)?;
     let unconfirmed = entries.iter().filter(|entry| entry.index > hard_state.commit && !entry.data.is_empty()).count();
     let mut state = State::new(image);
     for entry in entries {
@@ -249,7 +249,7 @@ pub fn read_offline(config: &Config, member_id: u64) -> Result<OfflineState, Err
             state.skip(position);
             continue;
         }
-        let Proposal { at, command } = command::decode(entry.data)
+        let Proposal { proposed_at: at, command } = command::decode(entry.data)
             .map_err(|error| Error::Fatal { reason: format!("cannot decode log entry {}: {error}", entry.index) })?;
         // A command that fails here also failed originally.
         let _ = state.apply(position, at, &command);

@@ -25,8 +25,8 @@ pub struct RaftStorage {
     pub hard_state: HardState,
     conf_state: ConfState,
     /// The entry before the first one kept.
-    before: Position,
-    /// Invariant: the first one's index is `before.index + 1`, and the indexes have no gap.
+    compacted: Position,
+    /// Invariant: the first one's index is `compacted.index + 1`, and the indexes have no gap.
     entries: VecDeque<Entry>,
     /// The size of `entries`.
     bytes: usize,
@@ -37,19 +37,19 @@ pub struct RaftStorage {
 
 impl RaftStorage {
     pub fn new(shared: Arc<Shared>, hard_state: HardState, entries: Vec<Entry>) -> RaftStorage {
-        let (before, conf_state) = {
+        let (compacted, conf_state) = {
             let state = shared.state();
             (state.position(), ConfState::from(state.members()))
         };
         let offered = RefCell::default();
         let bytes = entries.iter().map(size_of_entry).sum();
-        RaftStorage { hard_state, conf_state, before, entries: entries.into(), bytes, shared, offered }
+        RaftStorage { hard_state, conf_state, compacted, entries: entries.into(), bytes, shared, offered }
     }
 
     pub fn append(&mut self, new: &[Entry]) {
         let Some(first) = new.first() else { return };
         // New entries overwrite existing ones from the same index on.
-        for overwritten in self.entries.drain((first.index - self.before.index - 1) as usize..) {
+        for overwritten in self.entries.drain((first.index - self.compacted.index - 1) as usize..) {
             self.bytes -= size_of_entry(&overwritten);
         }
         self.bytes += new.iter().map(size_of_entry).sum::<usize>();
@@ -60,16 +60,16 @@ impl RaftStorage {
     pub fn install(&mut self, position: Position, conf_state: ConfState) {
         self.entries.clear();
         self.bytes = 0;
-        self.before = position;
+        self.compacted = position;
         self.conf_state = conf_state;
     }
 
     /// Drops applied entries, except for the last `keep` bytes, which serve followers that lag slightly.
     pub fn compact(&mut self, applied: u64, keep: usize) {
-        while self.bytes > keep && self.before.index < applied {
+        while self.bytes > keep && self.compacted.index < applied {
             let Some(entry) = self.entries.pop_front() else { return };
             self.bytes -= size_of_entry(&entry);
-            self.before = Position { index: entry.index, term: entry.term };
+            self.compacted = Position { index: entry.index, term: entry.term };
         }
     }
 
@@ -84,7 +84,7 @@ impl RaftStorage {
     }
 
     fn last(&self) -> u64 {
-        self.before.index + self.entries.len() as u64
+        self.compacted.index + self.entries.len() as u64
     }
 }
 
@@ -106,29 +106,29 @@ impl Storage for RaftStorage {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.before.index {
+        if low <= self.compacted.index {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         assert!(high <= self.last() + 1, "entries up to {high} requested from a log that ends at {}", self.last());
-        let at = |index: u64| (index - self.before.index - 1) as usize;
-        let mut entries: Vec<Entry> = self.entries.range(at(low)..at(high)).cloned().collect();
+        let offset_of = |index: u64| (index - self.compacted.index - 1) as usize;
+        let mut entries: Vec<Entry> = self.entries.range(offset_of(low)..offset_of(high)).cloned().collect();
         limit_size(&mut entries, max_size.into());
         Ok(entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.before.index {
-            return Ok(self.before.term);
+        if index == self.compacted.index {
+            return Ok(self.compacted.term);
         }
-        if index < self.before.index {
+        if index < self.compacted.index {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        let entry = self.entries.get((index - self.before.index - 1) as usize);
+        let entry = self.entries.get((index - self.compacted.index - 1) as usize);
         entry.map(|entry| entry.term).ok_or(raft::Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.before.index + 1)
+        Ok(self.compacted.index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn join_times_out_while_thread_runs() {
         let (release, released) = mpsc::channel::<()>();
-        let thread = spawn("test", &Arc::default(), move || assert!(released.recv().is_err())).expect("it starts");
+        let thread = spawn("test", &Arc::default(), move || assert!(released.recv().is_err())).expect("spawn");
         assert!(!thread.join_timeout(Duration::ZERO));
         drop(release);
         assert!(thread.join_timeout(Duration::from_secs(60)));

@@ -119,8 +119,9 @@ impl Writer {
 
     /// Publishes the log's size, and whether its disk is full.
     pub fn update_gauges(&self) {
-        let (gauges, left, dir) = (&self.shared.gauges, self.log.reserve_left(), self.log.dir().display());
-        match (gauges.reserve_left(), left) {
+        let (gauges, reserve_remaining, dir) =
+            (&self.shared.gauges, self.log.reserve_remaining(), self.log.dir().display());
+        match (gauges.reserve_remaining(), reserve_remaining) {
             (None, Some(reserve_bytes)) => tracing::error!(
                 %dir,
                 reserve_bytes,
@@ -130,7 +131,7 @@ impl Writer {
             (None, None) | (Some(_), Some(_)) => {}
         }
         gauges.set_log_bytes(self.log.bytes());
-        gauges.set_reserve_left(left);
+        gauges.set_reserve_remaining(reserve_remaining);
     }
 }
 

@@ -26,8 +26,8 @@ pub struct Archive {
 impl Archive {
     pub fn add(&mut self, batch: &Arc<Batch>) -> Result<(), String> {
         match self.batches.get(&batch.revision) {
-            Some(known) if known == batch => Ok(()),
-            Some(known) => Err(format!("revision {} was {known:?} and is {batch:?}", batch.revision)),
+            Some(archived) if archived == batch => Ok(()),
+            Some(archived) => Err(format!("revision {} was {archived:?} and is {batch:?}", batch.revision)),
             None if batch.revision == self.newest() + 1 => {
                 self.batches.insert(batch.revision, batch.clone());
                 Ok(())
@@ -70,8 +70,8 @@ fn evaluate(model: &Model, txn: &Txn, revision: Revision) -> (TxnResult, Vec<Eve
             Op::Delete { end, .. } | Op::Range { end, .. } => end.as_ref(),
             Op::Update { .. } | Op::Txn(_) => unreachable!("not generated"),
         };
-        let inside = |key: &Bytes| end.map_or(key == start, |end| in_range(key, start, end));
-        let items: Vec<Arc<KeyValue>> = model.values().filter(|kv| inside(&kv.key)).cloned().collect();
+        let is_selected = |key: &Bytes| end.map_or(key == start, |end| in_range(key, start, end));
+        let items: Vec<Arc<KeyValue>> = model.values().filter(|kv| is_selected(&kv.key)).cloned().collect();
         results.push(match op {
             Op::Put { key, value, lease } => {
                 let old = model.get(key).cloned();
@@ -113,12 +113,12 @@ fn changed(result: &TxnResult) -> bool {
 }
 
 /// An operation with its position in the revision order.
-struct Placed<'a> {
+struct OrderedOperation<'a> {
     operation: &'a Operation,
     started: Moment,
     ended: Option<Moment>,
     revision: Revision,
-    changes: bool,
+    is_write: bool,
 }
 
 /// Checks that one sequence of operations explains all responses.
@@ -126,14 +126,20 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
     let mut writes: BTreeMap<Revision, Vec<(&Txn, &TxnResult)>> = BTreeMap::new();
     let mut reads: BTreeMap<Revision, Vec<&Record>> = BTreeMap::new();
     let mut unknown: Vec<(&Record, &Txn)> = Vec::new();
-    let mut placed = Vec::new();
+    let mut ordered = Vec::new();
     for record in records {
-        let (begun, ended) = (record.started, record.outcome.as_ref().map(|(moment, _)| *moment));
+        let (started, ended) = (record.started, record.outcome.as_ref().map(|(moment, _)| *moment));
         match (&record.operation, record.outcome.as_ref().map(|(_, outcome)| outcome)) {
             (Operation::Txn(txn), Some(Outcome::Txn(result))) => {
-                let (revision, changes) = (result.revision, changed(result));
-                placed.push(Placed { operation: &record.operation, started: begun, ended, revision, changes });
-                match changes {
+                let (revision, is_write) = (result.revision, changed(result));
+                ordered.push(OrderedOperation {
+                    operation: &record.operation,
+                    started: started,
+                    ended,
+                    revision,
+                    is_write,
+                });
+                match is_write {
                     true => writes.entry(revision).or_default().push((txn, result)),
                     false => reads.entry(revision).or_default().push(record),
                 }
@@ -142,19 +148,19 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
             (Operation::Read { linearizable }, Some(Outcome::Seen { revision, .. })) => {
                 reads.entry(*revision).or_default().push(record);
                 if *linearizable {
-                    placed.push(Placed {
+                    ordered.push(OrderedOperation {
                         operation: &record.operation,
-                        started: begun,
+                        started: started,
                         ended,
                         revision: *revision,
-                        changes: false,
+                        is_write: false,
                     });
                 }
             }
             _ => {}
         }
     }
-    let seen = first_seen(&placed);
+    let seen = first_seen(&ordered);
     let (mut model, mut unexplained) = (Model::new(), Vec::new());
     check_reads(&model, reads.remove(&FIRST_REVISION).as_deref().unwrap_or_default(), FIRST_REVISION)?;
     for (&revision, batch) in &archive.batches {
@@ -165,15 +171,15 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
                     return Err(format!("{txn:?} returned {result:?}, expected {expected:?}; it left {batch:?}"));
                 }
             }
-            Some(several) => return Err(format!("revision {revision} was given to {} writes", several.len())),
-            None if ended_with_lease(batch) => {}
+            Some(duplicates) => return Err(format!("revision {revision} was given to {} writes", duplicates.len())),
+            None if is_lease_expiry(batch) => {}
             None => {
                 // A request that started after this revision was observed cannot have caused it.
-                let by = seen.range(revision..).next().map_or(Moment::MAX, |(_, &moment)| moment);
+                let first_seen_at = seen.range(revision..).next().map_or(Moment::MAX, |(_, &moment)| moment);
                 let could_cause = |(record, txn): &(&Record, &Txn)| {
-                    record.started < by && evaluate(&model, txn, revision).1 == batch.events
+                    record.started < first_seen_at && evaluate(&model, txn, revision).1 == batch.events
                 };
-                let candidates = (0..unknown.len()).filter(|&at| could_cause(&unknown[at])).collect();
+                let candidates = (0..unknown.len()).filter(|&index| could_cause(&unknown[index])).collect();
                 unexplained.push(Unexplained { batch, candidates });
             }
         }
@@ -181,17 +187,23 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
         check_reads(&model, reads.remove(&revision).as_deref().unwrap_or_default(), revision)?;
     }
     if let Some((revision, _)) = writes.first_key_value() {
-        return Err(format!("a write was acknowledged at revision {revision}, and it is not there"));
+        return Err(format!("a write was acknowledged at revision {revision}, but it is missing from the archive"));
     }
     if let Some((revision, _)) = reads.first_key_value() {
         return Err(format!("a client read revision {revision}, which never existed"));
     }
-    for (batch, write_index) in explain(&unexplained)? {
+    for (batch, write_index) in match_unacknowledged_writes(&unexplained)? {
         let (record, _) = unknown[write_index];
-        let (what, begun) = (&record.operation, record.started);
-        placed.push(Placed { operation: what, started: begun, ended: None, revision: batch.revision, changes: true });
+        let (operation, started) = (&record.operation, record.started);
+        ordered.push(OrderedOperation {
+            operation: operation,
+            started: started,
+            ended: None,
+            revision: batch.revision,
+            is_write: true,
+        });
     }
-    check_real_time_order(placed)
+    check_real_time_order(ordered)
 }
 
 fn apply_events(model: &mut Model, events: &[Event]) {
@@ -211,38 +223,38 @@ struct Unexplained<'a> {
 
 /// Assigns each batch a distinct write, by maximum matching with augmenting paths. A greedy choice could take the only
 /// write that fits another batch.
-fn explain<'a>(unexplained: &[Unexplained<'a>]) -> Result<Vec<(&'a Batch, usize)>, String> {
+fn match_unacknowledged_writes<'a>(unexplained: &[Unexplained<'a>]) -> Result<Vec<(&'a Batch, usize)>, String> {
     fn augment(
-        at: usize,
+        index: usize,
         unexplained: &[Unexplained<'_>],
         taken: &mut BTreeMap<usize, usize>,
         tried: &mut BTreeSet<usize>,
     ) -> bool {
-        for &write_index in &unexplained[at].candidates {
+        for &write_index in &unexplained[index].candidates {
             if !tried.insert(write_index) {
                 continue;
             }
             let free = taken.get(&write_index).copied().is_none_or(|other| augment(other, unexplained, taken, tried));
             if free {
-                taken.insert(write_index, at);
+                taken.insert(write_index, index);
                 return true;
             }
         }
         false
     }
     let mut taken = BTreeMap::new();
-    for at in 0..unexplained.len() {
-        if !augment(at, unexplained, &mut taken, &mut BTreeSet::new()) {
-            return Err(format!("no request explains {:?}", unexplained[at].batch));
+    for index in 0..unexplained.len() {
+        if !augment(index, unexplained, &mut taken, &mut BTreeSet::new()) {
+            return Err(format!("no request explains {:?}", unexplained[index].batch));
         }
     }
-    Ok(taken.into_iter().map(|(write_index, at)| (unexplained[at].batch, write_index)).collect())
+    Ok(taken.into_iter().map(|(write_index, index)| (unexplained[index].batch, write_index)).collect())
 }
 
 /// Returns, for each revision, when it or a later one first appeared in a response.
-fn first_seen(placed: &[Placed<'_>]) -> BTreeMap<Revision, Moment> {
+fn first_seen(ordered: &[OrderedOperation<'_>]) -> BTreeMap<Revision, Moment> {
     let mut seen: BTreeMap<Revision, Moment> = BTreeMap::new();
-    for Placed { revision, ended, .. } in placed {
+    for OrderedOperation { revision, ended, .. } in ordered {
         let Some(ended) = *ended else { continue };
         seen.entry(*revision).and_modify(|first| *first = ended.min(*first)).or_insert(ended);
     }
@@ -273,24 +285,24 @@ fn check_reads(model: &Model, records: &[&Record], revision: Revision) -> Result
     Ok(())
 }
 
-fn ended_with_lease(batch: &Batch) -> bool {
+fn is_lease_expiry(batch: &Batch) -> bool {
     let lease = batch.events.first().and_then(|event| event.kv.lease);
     lease.is_some() && batch.events.iter().all(|event| event.kind == EventKind::Delete && event.kv.lease == lease)
 }
 
 /// Checks real-time order: an operation follows all that completed before it started.
-fn check_real_time_order(mut placed: Vec<Placed<'_>>) -> Result<(), String> {
-    let mut ends: Vec<(Moment, Revision)> = placed.iter().filter_map(|p| Some((p.ended?, p.revision))).collect();
+fn check_real_time_order(mut ordered: Vec<OrderedOperation<'_>>) -> Result<(), String> {
+    let mut ends: Vec<(Moment, Revision)> = ordered.iter().filter_map(|p| Some((p.ended?, p.revision))).collect();
     ends.sort_unstable();
-    placed.sort_unstable_by_key(|p| p.started);
-    let (mut ends, mut floor) = (ends.into_iter().peekable(), 0);
-    for Placed { operation: what, started: begun, revision, changes, .. } in placed {
-        while let Some((_, ended)) = ends.next_if(|(moment, _)| *moment < begun) {
-            floor = floor.max(ended);
+    ordered.sort_unstable_by_key(|p| p.started);
+    let (mut ends, mut max_acknowledged) = (ends.into_iter().peekable(), 0);
+    for OrderedOperation { operation: operation, started: started, revision, is_write, .. } in ordered {
+        while let Some((_, ended)) = ends.next_if(|(moment, _)| *moment < started) {
+            max_acknowledged = max_acknowledged.max(ended);
         }
-        if revision < floor || changes && revision == floor {
+        if revision < max_acknowledged || is_write && revision == max_acknowledged {
             return Err(format!(
-                "{what:?}, begun at moment {begun}, took effect at revision {revision}, when {floor} had been acknowledged"
+                "{operation:?}, begun at moment {started}, took effect at revision {revision}, when {max_acknowledged} had been acknowledged"
             ));
         }
     }
@@ -343,56 +355,63 @@ mod tests {
         (archive, results)
     }
 
-    fn wrote(begun: Moment, ended: Option<Moment>, txn: &Txn, result: &TxnResult) -> Record {
+    fn write_record(started: Moment, ended: Option<Moment>, txn: &Txn, result: &TxnResult) -> Record {
         let outcome = ended.map(|ended| (ended, Outcome::Txn(result.clone())));
-        Record { started: begun, operation: Operation::Txn(txn.clone()), outcome }
+        Record { started: started, operation: Operation::Txn(txn.clone()), outcome }
     }
 
-    fn read(begun: Moment, ended: Moment, revision: Revision, items: Vec<Arc<KeyValue>>) -> Record {
+    fn read(started: Moment, ended: Moment, revision: Revision, items: Vec<Arc<KeyValue>>) -> Record {
         let outcome = Some((ended, Outcome::Seen { revision, items }));
-        Record { started: begun, operation: Operation::Read { linearizable: true }, outcome }
+        Record { started: started, operation: Operation::Read { linearizable: true }, outcome }
     }
 
     #[test]
-    fn known_histories() {
+    fn accepts_only_linearizable_histories() {
         let (a, b, c) = (put("k", "1"), put("k", "2"), put("k", "3"));
-        let (two, results) = archive(&[a.clone(), b.clone()]);
+        let (two_revisions, results) = archive(&[a.clone(), b.clone()]);
         let item = |n: usize| match &results[n].results[0] {
             OpResult::Put { kv, .. } => vec![kv.clone()],
             other => panic!("{other:?}"),
         };
-        let both = || vec![wrote(1, Some(2), &a, &results[0]), wrote(3, Some(4), &b, &results[1])];
-        let with = |more: Record| both().into_iter().chain([more]).collect::<Vec<_>>();
+        let sequential = || vec![write_record(1, Some(2), &a, &results[0]), write_record(3, Some(4), &b, &results[1])];
+        let with_record = |extra: Record| sequential().into_iter().chain([extra]).collect::<Vec<_>>();
         let good: [(&str, Vec<Record>); 4] = [
-            ("one after the other", both()),
-            ("side by side", vec![wrote(1, Some(4), &b, &results[1]), wrote(2, Some(3), &a, &results[0])]),
-            ("the answer got lost", vec![wrote(1, None, &a, &results[0]), wrote(3, Some(4), &b, &results[1])]),
-            ("a read beside a write may see either", with(read(2, 5, 2, item(0)))),
+            ("sequential writes", sequential()),
+            (
+                "concurrent writes",
+                vec![write_record(1, Some(4), &b, &results[1]), write_record(2, Some(3), &a, &results[0])],
+            ),
+            ("lost response", vec![write_record(1, None, &a, &results[0]), write_record(3, Some(4), &b, &results[1])]),
+            ("a read concurrent with a write may see either value", with_record(read(2, 5, 2, item(0)))),
         ];
-        for (what, records) in good {
-            assert_eq!(history(&two, &records), Ok(()), "{what}");
+        for (case, records) in good {
+            assert_eq!(history(&two_revisions, &records), Ok(()), "{case}");
         }
         let bad: [(&str, Vec<Record>, &str); 7] = [
-            ("a stale read", with(read(5, 6, 2, item(0))), "had been acknowledged"),
-            ("a read of what never was", with(read(5, 6, 3, item(0))), "a client read"),
-            ("a read from the future", with(read(5, 6, 9, item(1))), "which never existed"),
+            ("a stale read", with_record(read(5, 6, 2, item(0))), "had been acknowledged"),
+            ("a read of a state that never existed", with_record(read(5, 6, 3, item(0))), "a client read"),
+            ("a read from the future", with_record(read(5, 6, 9, item(1))), "which never existed"),
             (
-                "turned around",
-                vec![wrote(1, Some(2), &b, &results[1]), wrote(3, Some(4), &a, &results[0])],
+                "reordered writes",
+                vec![write_record(1, Some(2), &b, &results[1]), write_record(3, Some(4), &a, &results[0])],
                 "had been acknowledged",
             ),
-            ("done twice", vec![wrote(1, Some(2), &a, &results[0])], "no request explains"),
-            ("lost", with(wrote(5, Some(6), &c, &TxnResult { revision: 4, ..results[1].clone() })), "not there"),
-            ("one revision for two", with(wrote(5, Some(6), &b, &results[1])), "was given to 2"),
+            ("a write without a request", vec![write_record(1, Some(2), &a, &results[0])], "no request explains"),
+            (
+                "lost",
+                with_record(write_record(5, Some(6), &c, &TxnResult { revision: 4, ..results[1].clone() })),
+                "missing from the archive",
+            ),
+            ("two writes at one revision", with_record(write_record(5, Some(6), &b, &results[1])), "was given to 2"),
         ];
-        for (what, records, message) in bad {
-            let found = history(&two, &records).expect_err(what);
-            assert!(found.contains(message), "{what}: {found}");
+        for (case, records, message) in bad {
+            let found = history(&two_revisions, &records).expect_err(case);
+            assert!(found.contains(message), "{case}: {found}");
         }
     }
 
     #[test]
-    fn known_watches() {
+    fn detects_invalid_watch_logs() {
         let (archive, _) = archive(&[put("a", "1"), put("b", "2"), put("a", "3")]);
         let batch = |revision| WatchItem::Batch(archive.batches[&revision].clone());
         let good = WatchLog {
@@ -400,13 +419,13 @@ mod tests {
             received: vec![batch(2), WatchItem::Progress(2), batch(3), batch(4), WatchItem::Progress(4)],
         };
         assert_eq!(watches(&archive, &[good]), Ok(()));
-        for (what, received) in [
+        for (case, received) in [
             ("a gap", vec![batch(2), batch(4)]),
             ("again", vec![batch(2), batch(2)]),
             ("backwards", vec![batch(3), batch(2)]),
-            ("ahead of itself", vec![batch(2), WatchItem::Progress(3), batch(3)]),
+            ("progress ahead of events", vec![batch(2), WatchItem::Progress(3), batch(3)]),
         ] {
-            assert!(watches(&archive, &[WatchLog { from: 2, received }]).is_err(), "{what}");
+            assert!(watches(&archive, &[WatchLog { from: 2, received }]).is_err(), "{case}");
         }
     }
 
@@ -417,15 +436,16 @@ mod tests {
             then: vec![Op::Delete { start: Bytes::from_static(b"k"), end: end.map(Bytes::from_static) }],
             ..Txn::default()
         };
-        let (many, one) = (delete(Some(b"l")), delete(None));
-        let all = [put("k", "1"), one.clone(), put("k", "2"), put("k2", "3"), many.clone()];
-        let (five, results) = archive(&all);
-        let mut records = vec![wrote(1, None, &many, &results[4]), wrote(2, None, &one, &results[1])];
-        for (at, begun) in [(0, 3), (2, 5), (3, 7)] {
-            records.push(wrote(begun, Some(begun + 1), &all[at], &results[at]));
+        let (delete_range, delete_key) = (delete(Some(b"l")), delete(None));
+        let txns = [put("k", "1"), delete_key.clone(), put("k", "2"), put("k2", "3"), delete_range.clone()];
+        let (five_revisions, results) = archive(&txns);
+        let mut records =
+            vec![write_record(1, None, &delete_range, &results[4]), write_record(2, None, &delete_key, &results[1])];
+        for (index, started) in [(0, 3), (2, 5), (3, 7)] {
+            records.push(write_record(started, Some(started + 1), &txns[index], &results[index]));
         }
-        assert_eq!(history(&five, &records), Ok(()));
+        assert_eq!(history(&five_revisions, &records), Ok(()));
         records.remove(1);
-        assert!(history(&five, &records).unwrap_err().contains("no request explains"));
+        assert!(history(&five_revisions, &records).unwrap_err().contains("no request explains"));
     }
 }

@@ -71,7 +71,7 @@ pub enum WatchItem {
 
 pub struct Clients {
     clients: Vec<Client>,
-    watchers: Vec<Watching>,
+    watchers: Vec<WatcherState>,
     history: Vec<Record>,
     logs: Vec<WatchLog>,
     moment: Moment,
@@ -81,14 +81,14 @@ pub struct Clients {
 
 #[derive(Default)]
 struct Client {
-    running: Option<Running>,
+    running: Option<InFlightRequest>,
     /// When it acts again.
     due: Time,
     seen: BTreeMap<Bytes, Revision>,
     lease: Option<LeaseId>,
 }
 
-struct Running {
+struct InFlightRequest {
     record: usize,
     shared: Arc<Shared>,
     pending: Pending,
@@ -100,7 +100,7 @@ enum Pending {
 }
 
 #[derive(Default)]
-struct Watching {
+struct WatcherState {
     watcher: Option<(u64, u64, Watcher)>,
     log: Option<usize>,
     next: Revision,
@@ -111,7 +111,7 @@ impl Clients {
         let count = rng.usize(2..9);
         Clients {
             clients: (0..count).map(|_| Client { due: SECOND, ..Client::default() }).collect(),
-            watchers: (0..3).map(|_| Watching { next: 2, ..Watching::default() }).collect(),
+            watchers: (0..3).map(|_| WatcherState { next: 2, ..WatcherState::default() }).collect(),
             history: Vec::new(),
             logs: Vec::new(),
             moment: 0,
@@ -153,7 +153,7 @@ impl Clients {
                 None => summary.unknown += 1,
             }
         }
-        let batches = self.logs.iter().flat_map(|log| &log.received).filter(|told| matches!(told, WatchItem::Batch(_)));
+        let batches = self.logs.iter().flat_map(|log| &log.received).filter(|item| matches!(item, WatchItem::Batch(_)));
         summary.watched += batches.count() as u64;
     }
 
@@ -179,16 +179,16 @@ impl Clients {
     }
 
     /// Generates a typical transaction.
-    fn txn(&mut self, n: usize, rng: &mut Rng) -> Txn {
+    fn txn(&mut self, index: usize, rng: &mut Rng) -> Txn {
         let key = |rng: &mut Rng| Bytes::from(format!("k{}", rng.u64(..KEYS)));
         let put = |key, value, lease| Op::Put { key, value, lease };
         let (first, second) = (key(rng), key(rng));
-        let seen = self.clients[n].seen.get(&first).copied().unwrap_or(0);
+        let seen = self.clients[index].seen.get(&first).copied().unwrap_or(0);
         let compare = Compare::ModRevision { key: first.clone(), equals: seen };
         let mut txn = Txn::default();
         match rng.u64(..10) {
             0..=2 => txn.then.push(put(first, self.value(), None)),
-            3 => txn.then.push(put(first, self.value(), self.clients[n].lease)),
+            3 => txn.then.push(put(first, self.value(), self.clients[index].lease)),
             4 => txn.then.push(Op::Delete { start: first, end: None }),
             5 => txn.then.push(Op::Delete { start: first, end: Some(Bytes::from_static(b"k4")) }),
             6 | 7 => {
@@ -215,14 +215,14 @@ impl Clients {
 
 impl Simulation {
     /// Runs a client: abandons a request that has timed out, and starts a new one.
-    pub fn client(&mut self, n: usize) {
-        if self.clients.clients[n].due != self.now {
+    pub fn client(&mut self, index: usize) {
+        if self.clients.clients[index].due != self.now {
             return;
         }
-        self.clients.clients[n].running = None;
+        self.clients.clients[index].running = None;
         let alive: Vec<u64> = self.slots.iter().filter(|(_, slot)| slot.live.is_some()).map(|(&id, _)| id).collect();
         let timeout = 200 * MS + self.rng.u64(..4 * SECOND);
-        self.schedule_client(n, timeout);
+        self.schedule_client(index, timeout);
         if alive.is_empty() {
             return;
         }
@@ -232,73 +232,74 @@ impl Simulation {
         match self.rng.u64(..20) {
             0..=3 => {
                 let record = self.clients.begin(Operation::Read { linearizable: true });
-                let unsafe_ = self.plan.injected_bug == Some(InjectedBug::ReadWithoutConfirming);
-                if shared.gauges.is_sole_leader() || unsafe_ {
-                    return self.complete_read(n, record, &shared);
+                let skips_confirmation = self.plan.injected_bug == Some(InjectedBug::ReadWithoutConfirming);
+                if shared.gauges.is_sole_leader() || skips_confirmation {
+                    return self.complete_read(index, record, &shared);
                 }
                 let (reader, confirmed) = oneshot::channel();
                 inbox.push(Input::Read(reader));
-                self.clients.clients[n].running =
-                    Some(Running { record, shared, pending: Pending::Confirmation(confirmed) });
+                self.clients.clients[index].running =
+                    Some(InFlightRequest { record, shared, pending: Pending::Confirmation(confirmed) });
             }
             4 => {
                 let record = self.clients.begin(Operation::Read { linearizable: false });
-                return self.complete_read(n, record, &shared);
+                return self.complete_read(index, record, &shared);
             }
             choice => {
-                let (operation, command) = self.command(n, choice);
+                let (operation, command) = self.command(index, choice);
                 let record = self.clients.begin(operation);
-                let data = command::encode(&Proposal { at: self.now / 1000, command });
+                let data = command::encode(&Proposal { proposed_at: self.now / 1000, command });
                 let (reply, receiver) = oneshot::channel();
                 inbox.push(Input::Propose(Proposed {
                     data,
                     waiter: Waiter { operation: "simulated", reply_to: reply, permit: None },
                 }));
-                self.clients.clients[n].running =
-                    Some(Running { record, shared, pending: Pending::Proposal(receiver) });
+                self.clients.clients[index].running =
+                    Some(InFlightRequest { record, shared, pending: Pending::Proposal(receiver) });
             }
         }
         self.wake(id);
     }
 
-    fn command(&mut self, n: usize, choice: u64) -> (Operation, Command) {
-        let lease = self.clients.clients[n].lease;
+    fn command(&mut self, index: usize, choice: u64) -> (Operation, Command) {
+        let lease = self.clients.clients[index].lease;
         let command = match (choice, lease) {
             (5, None) => Command::LeaseGrant { id: None, ttl: Duration::from_millis(self.rng.u64(200..5200)) },
             (5, Some(id)) => Command::LeaseKeepAlive { id },
             (6, Some(id)) => Command::LeaseRevoke { id },
             (7, _) => Command::Compact { revision: self.archive.newest().saturating_sub(self.rng.u64(..60)) },
             _ => {
-                let txn = self.clients.txn(n, &mut self.rng);
+                let txn = self.clients.txn(index, &mut self.rng);
                 return (Operation::Txn(txn.clone()), Command::Txn(txn));
             }
         };
         (Operation::Other, command)
     }
 
-    fn schedule_client(&mut self, n: usize, delay: Time) {
-        self.clients.clients[n].due = self.now + delay;
-        self.after(delay, SimEvent::Client(n));
+    fn schedule_client(&mut self, index: usize, delay: Time) {
+        self.clients.clients[index].due = self.now + delay;
+        self.schedule(delay, SimEvent::Client(index));
     }
 
     /// Completes a read with the member's current state.
-    fn complete_read(&mut self, n: usize, record: usize, shared: &Shared) {
+    fn complete_read(&mut self, index: usize, record: usize, shared: &Shared) {
         let snapshot = shared.state().snapshot();
         let items: Vec<Arc<KeyValue>> = snapshot.range(b""..b"").cloned().collect();
-        self.clients.clients[n].seen = items.iter().map(|kv| (kv.key.clone(), kv.mod_revision)).collect();
+        self.clients.clients[index].seen = items.iter().map(|kv| (kv.key.clone(), kv.mod_revision)).collect();
         self.clients.end(record, Outcome::Seen { revision: snapshot.revision(), items });
-        self.think(n);
+        self.schedule_after_think_time(index);
     }
 
-    fn think(&mut self, n: usize) {
+    fn schedule_after_think_time(&mut self, index: usize) {
         let pause = 1 + self.rng.u64(..150 * MS);
-        self.schedule_client(n, pause);
+        self.schedule_client(index, pause);
     }
 
     /// Collects the responses that have arrived.
     pub fn collect_responses(&mut self) {
-        for n in 0..self.clients.count() {
-            let Some(Running { record, shared, mut pending }) = self.clients.clients[n].running.take() else {
+        for index in 0..self.clients.count() {
+            let Some(InFlightRequest { record, shared, mut pending }) = self.clients.clients[index].running.take()
+            else {
                 continue;
             };
             let outcome = match &mut pending {
@@ -306,12 +307,12 @@ impl Simulation {
                     Err(TryRecvError::Empty) => None,
                     Ok(Ok(CommandOutput::Txn(result))) => Some(Some(Outcome::Txn(result))),
                     Ok(Ok(CommandOutput::Lease { id, .. })) => {
-                        self.clients.clients[n].lease = Some(id);
+                        self.clients.clients[index].lease = Some(id);
                         Some(Some(Outcome::Done))
                     }
                     Ok(Ok(CommandOutput::Done)) => Some(Some(Outcome::Done)),
                     Ok(Err(Error::LeaseNotFound { .. })) => {
-                        self.clients.clients[n].lease = None;
+                        self.clients.clients[index].lease = None;
                         Some(Some(Outcome::Refused))
                     }
                     Ok(Err(Error::Unavailable | Error::Compacted { .. } | Error::Future { .. })) => {
@@ -323,62 +324,62 @@ impl Simulation {
                 Pending::Confirmation(confirmed) => match confirmed.try_recv() {
                     Err(TryRecvError::Empty) => None,
                     Ok(Ok(())) => {
-                        self.complete_read(n, record, &shared);
+                        self.complete_read(index, record, &shared);
                         continue;
                     }
                     Ok(Err(_)) | Err(TryRecvError::Closed) => Some(None),
                 },
             };
             match outcome {
-                None => self.clients.clients[n].running = Some(Running { record, shared, pending }),
-                Some(known) => {
-                    if let Some(outcome) = known {
+                None => self.clients.clients[index].running = Some(InFlightRequest { record, shared, pending }),
+                Some(definite) => {
+                    if let Some(outcome) = definite {
                         self.clients.end(record, outcome);
                     }
-                    self.think(n);
+                    self.schedule_after_think_time(index);
                 }
             }
         }
     }
 
     /// Polls a watcher and schedules the next poll.
-    pub fn watch(&mut self, n: usize) -> Result<(), String> {
+    pub fn watch(&mut self, index: usize) -> Result<(), String> {
         let pause = 1 + self.rng.u64(..400 * MS);
-        self.after(pause, SimEvent::Watcher(n));
-        self.poll_watcher(n)
+        self.schedule(pause, SimEvent::Watcher(index));
+        self.poll_watcher(index)
     }
 
-    fn poll_watcher(&mut self, n: usize) -> Result<(), String> {
+    fn poll_watcher(&mut self, index: usize) -> Result<(), String> {
         let alive: Vec<(u64, u64)> = self
             .slots
             .iter()
             .filter(|(_, slot)| slot.live.is_some())
             .map(|(&id, slot)| (id, slot.incarnation))
             .collect();
-        let watching = &mut self.clients.watchers[n];
-        watching.watcher.take_if(|(id, incarnation, _)| !alive.contains(&(*id, *incarnation)));
-        if watching.watcher.is_none() {
+        let watcher_state = &mut self.clients.watchers[index];
+        watcher_state.watcher.take_if(|(id, incarnation, _)| !alive.contains(&(*id, *incarnation)));
+        if watcher_state.watcher.is_none() {
             let Some(&(id, incarnation)) = self.rng.choice(&alive) else {
                 return Ok(());
             };
             let Some(live) = self.slots[&id].live.as_ref() else { return Ok(()) };
             let oldest = live.shared.state().oldest_event();
-            if watching.next < oldest {
-                (watching.next, watching.log) = (oldest, None);
+            if watcher_state.next < oldest {
+                (watcher_state.next, watcher_state.log) = (oldest, None);
             }
-            let watcher = Watcher::new(live.shared.clone(), &Bytes::new(), &Bytes::new(), watching.next);
-            watching.watcher = Some((id, incarnation, watcher));
+            let watcher = Watcher::new(live.shared.clone(), &Bytes::new(), &Bytes::new(), watcher_state.next);
+            watcher_state.watcher = Some((id, incarnation, watcher));
         }
         let logs = &mut self.clients.logs;
-        let log = *watching.log.get_or_insert_with(|| {
-            logs.push(WatchLog { from: watching.next, received: Vec::new() });
+        let log = *watcher_state.log.get_or_insert_with(|| {
+            logs.push(WatchLog { from: watcher_state.next, received: Vec::new() });
             logs.len() - 1
         });
-        let Some((_, _, watcher)) = watching.watcher.as_mut() else { return Ok(()) };
+        let Some((_, _, watcher)) = watcher_state.watcher.as_mut() else { return Ok(()) };
         loop {
             match watcher.try_next() {
                 Ok(Some(batch)) => {
-                    watching.next = batch.revision + 1;
+                    watcher_state.next = batch.revision + 1;
                     if self.plan.injected_bug != Some(InjectedBug::SkipWatchedBatch) || self.rng.u64(..50) > 0 {
                         logs[log].received.push(WatchItem::Batch(batch));
                     }
@@ -386,13 +387,13 @@ impl Simulation {
                 Ok(None) => {
                     let progress = watcher.progress();
                     logs[log].received.push(WatchItem::Progress(progress));
-                    watching.next = watching.next.max(progress + 1);
+                    watcher_state.next = watcher_state.next.max(progress + 1);
                     return Ok(());
                 }
                 Err(error) => {
-                    watching.watcher = None;
+                    watcher_state.watcher = None;
                     if matches!(error, WatchError::Slow { .. } | WatchError::Compacted { .. }) {
-                        watching.log = None;
+                        watcher_state.log = None;
                     }
                     return Ok(());
                 }
@@ -402,14 +403,14 @@ impl Simulation {
 
     /// Checks that every watcher eventually receives all events.
     pub fn finish_watchers(&mut self) -> Result<(), String> {
-        for n in 0..self.clients.watchers() {
+        for index in 0..self.clients.watchers() {
             // The first poll may end the watch and the second restarts it. That one cannot end, because nothing changes
             // any more.
-            self.poll_watcher(n)?;
-            self.poll_watcher(n)?;
-            let (next_revision, newest) = (self.clients.watchers[n].next, self.archive.newest());
+            self.poll_watcher(index)?;
+            self.poll_watcher(index)?;
+            let (next_revision, newest) = (self.clients.watchers[index].next, self.archive.newest());
             if next_revision <= newest {
-                return Err(format!("watcher {n} waits for revision {next_revision}, and the newest is {newest}"));
+                return Err(format!("watcher {index} waits for revision {next_revision}, and the newest is {newest}"));
             }
         }
         Ok(())

@@ -74,8 +74,8 @@ impl Simulation {
             4 => {
                 // A symmetric partition.
                 let split = self.rng.u64(..1 << MAX_MEMBERS);
-                let inside = |id: u64| split >> id & 1 == 1;
-                let links = pairs(&ids).filter(|&(from, to)| inside(from) != inside(to)).collect();
+                let in_first_half = |id: u64| split >> id & 1 == 1;
+                let links = pairs(&ids).filter(|&(from, to)| in_first_half(from) != in_first_half(to)).collect();
                 self.cut_links(links, duration);
             }
             5 => {
@@ -93,12 +93,12 @@ impl Simulation {
                 self.loss_percent = self.rng.u64(..60);
                 self.duplicate_percent = self.rng.u64(..30);
                 self.max_delay = 5 * MS + self.rng.u64(..300 * MS);
-                self.after(duration, SimEvent::Heal(Heal::Network));
+                self.schedule(duration, SimEvent::Heal(Heal::Network));
             }
             8 => {
                 let until = self.now + duration;
                 if let Some(slot) = self.slots.get_mut(&id) {
-                    slot.paused = until;
+                    slot.paused_until = until;
                 }
             }
             9 => {
@@ -106,7 +106,7 @@ impl Simulation {
                 if let Some(slot) = self.slots.get_mut(&id) {
                     slot.disk_delay = delay;
                 }
-                self.after(duration, SimEvent::Heal(Heal::Disk(id)));
+                self.schedule(duration, SimEvent::Heal(Heal::Disk(id)));
             }
             10 => {
                 let operations = self.rng.u64(..30);
@@ -118,12 +118,12 @@ impl Simulation {
             _ => {
                 let hours = self.rng.i64(-2..=2);
                 if let Some(slot) = self.slots.get_mut(&id) {
-                    slot.clock_ms = hours * 3_600_000 + hours;
+                    slot.clock_skew_ms = hours * 3_600_000 + hours;
                 }
             }
         }
         let pause = 100 * MS + self.rng.u64(..3 * SECOND);
-        self.after(pause, SimEvent::Fault);
+        self.schedule(pause, SimEvent::Fault);
     }
 
     /// Asks the leader to add, promote or remove a member.
@@ -147,7 +147,7 @@ impl Simulation {
             (None, 0 | 1) if members.voters.len() < 5 && self.newest_id + 1 < MAX_MEMBERS => {
                 self.newest_id += 1;
                 self.slots.insert(self.newest_id, Slot::new(false));
-                self.after(0, SimEvent::Start(self.newest_id));
+                self.schedule(0, SimEvent::Start(self.newest_id));
                 MemberChange::AddLearner(self.newest_id)
             }
             (None, _) if members.voters.len() > 1 => {
@@ -163,13 +163,13 @@ impl Simulation {
     }
 
     fn cut_links(&mut self, links: Vec<(u64, u64)>, duration: Time) {
-        self.cut.extend(links.iter().copied());
-        self.after(duration, SimEvent::Heal(Heal::Links(links)));
+        self.broken_links.extend(links.iter().copied());
+        self.schedule(duration, SimEvent::Heal(Heal::Links(links)));
     }
 
     pub fn heal(&mut self, heal: Heal) {
         match heal {
-            Heal::Links(links) => self.cut.retain(|link| !links.contains(link)),
+            Heal::Links(links) => self.broken_links.retain(|link| !links.contains(link)),
             Heal::Network => (self.loss_percent, self.duplicate_percent, self.max_delay) = (0, 0, 5 * MS),
             Heal::Disk(id) => self.slots.get_mut(&id).into_iter().for_each(|slot| slot.disk_delay = MS),
         }
@@ -177,26 +177,26 @@ impl Simulation {
 
     /// Heals all faults and starts all members.
     pub fn heal_all(&mut self) {
-        self.cut.clear();
+        self.broken_links.clear();
         self.heal(Heal::Network);
         let ids: Vec<u64> = self.slots.keys().copied().collect();
         for id in ids {
             self.heal(Heal::Disk(id));
-            self.slots.get_mut(&id).into_iter().for_each(|slot| slot.paused = 0);
+            self.slots.get_mut(&id).into_iter().for_each(|slot| slot.paused_until = 0);
             if self.slots[&id].disk.is_failing() {
                 self.power_cut(id);
             }
-            self.after(0, SimEvent::Start(id));
+            self.schedule(0, SimEvent::Start(id));
             self.wake(id);
         }
     }
 
     /// Cuts the power, possibly during a write, and schedules a restart.
     pub fn power_cut(&mut self, id: u64) {
-        let (seed, left) = (self.rng.u64(..1 << 48), self.rng.u64(..8));
+        let (seed, operations_until_failure) = (self.rng.u64(..1 << 48), self.rng.u64(..8));
         let Some(slot) = self.slots.get_mut(&id) else { return };
         if let Some(mut live) = slot.live.take() {
-            slot.disk.fail_after(left);
+            slot.disk.fail_after(operations_until_failure);
             if let Some(jobs) = live.writing.take() {
                 let _ = live.writer.process(jobs);
             }
@@ -224,7 +224,7 @@ impl Simulation {
     fn restart(&mut self, id: u64) {
         self.summary.crashes += 1;
         let pause = MS + self.rng.u64(..3 * SECOND);
-        self.after(pause, SimEvent::Start(id));
+        self.schedule(pause, SimEvent::Start(id));
     }
 
     /// Applies the injected bug to a message.
@@ -235,7 +235,7 @@ impl Simulation {
                     Message { from: message.to, to: message.from, term: message.term, ..Message::default() };
                 reply.set_msg_type(MessageType::MsgAppendResponse);
                 reply.index = message.index + message.entries.len() as u64;
-                self.after(100, SimEvent::Deliver(Box::new(reply)));
+                self.schedule(100, SimEvent::Deliver(Box::new(reply)));
             }
             (Some(InjectedBug::DropDeleteInSnapshot), MessageType::MsgSnapshot) => {
                 let Some(deleted) = self.archive.last_deleted() else { return };

@@ -86,7 +86,7 @@ impl Summary {
 #[derive(Debug)]
 pub enum SimEvent {
     Start(u64),
-    Turn {
+    Step {
         id: u64,
         incarnation: u64,
     },
@@ -114,9 +114,9 @@ pub struct Slot {
     pub live: Option<Process>,
     pub incarnation: u64,
     /// The process is suspended until this time, as by a signal or a hypervisor.
-    pub paused: Time,
+    pub paused_until: Time,
     pub disk_delay: Time,
-    pub clock_ms: i64,
+    pub clock_skew_ms: i64,
 }
 
 impl Slot {
@@ -126,9 +126,9 @@ impl Slot {
             disk: MemoryDisk::default(),
             live: None,
             incarnation: 0,
-            paused: 0,
+            paused_until: 0,
             disk_delay: MS,
-            clock_ms: 0,
+            clock_skew_ms: 0,
         }
     }
 }
@@ -152,12 +152,12 @@ pub struct Simulation {
     pub plan: Plan,
     pub rng: Rng,
     pub now: Time,
-    due: BTreeMap<(Time, u64), SimEvent>,
+    event_queue: BTreeMap<(Time, u64), SimEvent>,
     scheduled: u64,
     pub slots: BTreeMap<u64, Slot>,
     outbox: Arc<Mutex<Vec<Message>>>,
     /// Links (from, to) that drop all messages.
-    pub cut: BTreeSet<(u64, u64)>,
+    pub broken_links: BTreeSet<(u64, u64)>,
     /// Percentages of messages.
     pub loss_percent: u64,
     pub duplicate_percent: u64,
@@ -198,11 +198,11 @@ impl Simulation {
             clients: Clients::new(&mut rng),
             rng,
             now: 0,
-            due: BTreeMap::new(),
+            event_queue: BTreeMap::new(),
             scheduled: 0,
             slots,
             outbox: Arc::default(),
-            cut: BTreeSet::new(),
+            broken_links: BTreeSet::new(),
             loss_percent,
             duplicate_percent,
             max_delay: 5 * MS,
@@ -219,15 +219,15 @@ impl Simulation {
 
     pub fn run(mut self) -> Result<Summary, String> {
         for id in 1..=self.plan.members {
-            self.after(0, SimEvent::Start(id));
+            self.schedule(0, SimEvent::Start(id));
         }
         for client in 0..self.clients.count() {
-            self.after(SECOND, SimEvent::Client(client));
+            self.schedule(SECOND, SimEvent::Client(client));
         }
         for watcher in 0..self.clients.watchers() {
-            self.after(SECOND, SimEvent::Watcher(watcher));
+            self.schedule(SECOND, SimEvent::Watcher(watcher));
         }
-        self.after(2 * SECOND, SimEvent::Fault);
+        self.schedule(2 * SECOND, SimEvent::Fault);
         while self.now < FAULT_PHASE {
             self.step()?;
         }
@@ -251,17 +251,17 @@ impl Simulation {
         Ok(self.summary)
     }
 
-    pub fn after(&mut self, delay: Time, due: SimEvent) {
+    pub fn schedule(&mut self, delay: Time, event: SimEvent) {
         self.scheduled += 1;
-        self.due.insert((self.now + delay, self.scheduled), due);
+        self.event_queue.insert((self.now + delay, self.scheduled), event);
     }
 
     fn step(&mut self) -> Result<(), String> {
-        let ((at, _), due) = self.due.pop_first().ok_or("the event queue is empty")?;
-        self.now = at;
-        match due {
+        let ((time, _), event) = self.event_queue.pop_first().ok_or("the event queue is empty")?;
+        self.now = time;
+        match event {
             SimEvent::Start(id) => self.start(id),
-            SimEvent::Turn { id, incarnation } => self.step_member(id, incarnation),
+            SimEvent::Step { id, incarnation } => self.step_member(id, incarnation),
             SimEvent::Written { id, incarnation } => {
                 if let Some(live) = self.live(id, incarnation)
                     && let Some(jobs) = live.writing.take()
@@ -286,7 +286,7 @@ impl Simulation {
             }
             SimEvent::Deliver(message) => {
                 let to = message.to;
-                if !self.cut.contains(&(message.from, to))
+                if !self.broken_links.contains(&(message.from, to))
                     && let Some(live) = self.slots.get_mut(&to).and_then(|slot| slot.live.as_mut())
                 {
                     live.inbox.push(Input::Message(message));
@@ -337,7 +337,7 @@ impl Simulation {
             }
             Err(error) => return Err(format!("member {id} cannot start: {error}")),
         };
-        driver.start().map_err(|error| format!("member {id} cannot begin: {error}"))?;
+        driver.start().map_err(|error| format!("member {id} cannot start its driver: {error}"))?;
         let archived = started.shared.state().oldest();
         slot.incarnation += 1;
         slot.live = Some(Process {
@@ -354,7 +354,7 @@ impl Simulation {
             term: 0,
         });
         let incarnation = slot.incarnation;
-        self.after(0, SimEvent::Turn { id, incarnation });
+        self.schedule(0, SimEvent::Step { id, incarnation });
         Ok(())
     }
 
@@ -365,29 +365,29 @@ impl Simulation {
         let incarnation = slot.incarnation;
         let Some(live) = slot.live.as_mut().filter(|live| live.next_step > now) else { return };
         live.next_step = now;
-        self.after(0, SimEvent::Turn { id, incarnation });
+        self.schedule(0, SimEvent::Step { id, incarnation });
     }
 
     fn step_member(&mut self, id: u64, incarnation: u64) -> Result<(), String> {
         let now = self.now;
         let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.incarnation == incarnation) else { return Ok(()) };
         let Some(live) = slot.live.as_mut().filter(|live| live.next_step == now) else { return Ok(()) };
-        if slot.paused > now {
-            live.next_step = slot.paused;
-            let pause = slot.paused - now;
-            self.after(pause, SimEvent::Turn { id, incarnation });
+        if slot.paused_until > now {
+            live.next_step = slot.paused_until;
+            let pause = slot.paused_until - now;
+            self.schedule(pause, SimEvent::Step { id, incarnation });
             return Ok(());
         }
         let time = Now {
             since_start: Duration::from_micros(now - live.started),
-            unix_ms: (EPOCH_MS + now / 1000).saturating_add_signed(slot.clock_ms),
+            unix_ms: (EPOCH_MS + now / 1000).saturating_add_signed(slot.clock_skew_ms),
         };
         let inputs = live.inbox.take(Duration::ZERO);
         match live.driver.step(time, inputs) {
             Ok(StepOutcome::Wait(wait)) => {
                 let wait = wait.as_micros() as Time + 1;
                 live.next_step = now + wait;
-                self.after(wait, SimEvent::Turn { id, incarnation });
+                self.schedule(wait, SimEvent::Step { id, incarnation });
             }
             Ok(StepOutcome::Stopped) => return Err(format!("member {id} stopped unexpectedly")),
             Err(error) => return self.handle_exit(id, &error),
@@ -411,31 +411,31 @@ impl Simulation {
 
     /// Starts the disk jobs that the driver has queued.
     fn start_disk_jobs(&mut self, id: u64, incarnation: u64) {
-        let early = self.plan.injected_bug == Some(InjectedBug::AcknowledgeBeforeSync);
+        let acknowledges_early = self.plan.injected_bug == Some(InjectedBug::AcknowledgeBeforeSync);
         let Some(slot) = self.slots.get_mut(&id) else { return };
         let delay = slot.disk_delay / 2 + self.rng.u64(..slot.disk_delay + 1);
         let Some(live) = slot.live.as_mut() else { return };
-        let (mut write, mut keep) = (false, false);
+        let (mut has_log_jobs, mut has_checkpoint_jobs) = (false, false);
         if live.writing.is_none() {
             let mut jobs = live.writer.jobs.take(Duration::ZERO);
-            write = !jobs.is_empty();
-            if early {
+            has_log_jobs = !jobs.is_empty();
+            if acknowledges_early {
                 super::faults::acknowledge_early(&mut jobs, &live.inbox);
             }
-            live.writing = write.then_some(jobs);
+            live.writing = has_log_jobs.then_some(jobs);
         }
         if live.checkpointing.is_none() {
             let jobs = live.checkpointer.jobs.take(Duration::ZERO);
-            keep = !jobs.is_empty();
-            live.checkpointing = keep.then_some(jobs);
+            has_checkpoint_jobs = !jobs.is_empty();
+            live.checkpointing = has_checkpoint_jobs.then_some(jobs);
         }
-        if write {
-            self.after(delay, SimEvent::Written { id, incarnation });
+        if has_log_jobs {
+            self.schedule(delay, SimEvent::Written { id, incarnation });
         }
-        if keep {
-            self.after(2 * delay, SimEvent::Checkpointed { id, incarnation });
+        if has_checkpoint_jobs {
+            self.schedule(2 * delay, SimEvent::Checkpointed { id, incarnation });
         }
-        if early && write {
+        if acknowledges_early && has_log_jobs {
             self.wake(id);
         }
     }
@@ -455,10 +455,10 @@ impl Simulation {
             };
             if self.rng.u64(..100) < duplicate_percent {
                 let delay = self.delay();
-                self.after(delay, SimEvent::Deliver(Box::new(message.clone())));
+                self.schedule(delay, SimEvent::Deliver(Box::new(message.clone())));
             }
             let delay = self.delay();
-            self.after(delay, SimEvent::Deliver(Box::new(message)));
+            self.schedule(delay, SimEvent::Deliver(Box::new(message)));
         }
     }
 
@@ -474,7 +474,7 @@ impl Simulation {
         let state = live.shared.state();
         live.archived = live.archived.max(state.oldest());
         for batch in state.batches_after(live.archived) {
-            self.archive.add(batch).map_err(|what| format!("member {id}: {what}"))?;
+            self.archive.add(batch).map_err(|violation| format!("member {id}: {violation}"))?;
         }
         if state.revision() < live.archived {
             return Err(format!("member {id} went back from revision {} to {}", live.archived, state.revision()));
@@ -505,18 +505,18 @@ impl Simulation {
     /// Returns the removed members.
     pub fn removed(&self) -> Vec<u64> {
         let members = &self.members.1;
-        let gone = |id: &&u64| !members.voters.contains(id) && !members.learners.contains(id);
-        self.ever_members.iter().filter(gone).copied().collect()
+        let is_removed = |id: &&u64| !members.voters.contains(id) && !members.learners.contains(id);
+        self.ever_members.iter().filter(is_removed).copied().collect()
     }
 
     /// Whether a quorum of voters has applied the latest membership change.
     pub fn quorum_knows_membership(&self) -> bool {
         let (index, members) = &self.members;
-        let knows = |id: &&u64| {
+        let has_applied = |id: &&u64| {
             let live = self.slots.get(id).and_then(|slot| slot.live.as_ref());
             live.is_some_and(|live| live.shared.state().position().index >= *index)
         };
-        members.voters.iter().filter(knows).count() * 2 > members.voters.len()
+        members.voters.iter().filter(has_applied).count() * 2 > members.voters.len()
     }
 
     fn has_converged(&mut self) -> bool {
@@ -531,7 +531,7 @@ impl Simulation {
         let first = positions.next().flatten();
         // The members must have every revision that any of them ever applied.
         first.is_some_and(|(_, revision, leader)| leader != 0 && revision == self.archive.newest())
-            && positions.all(|place| place == first)
+            && positions.all(|other_position| other_position == first)
             && self.clients.are_idle()
             && self.archive.newest() >= self.clients.newest_acknowledged()
     }
@@ -539,7 +539,7 @@ impl Simulation {
     fn describe(&self) -> String {
         let slots = self.slots.iter().map(|(id, slot)| match &slot.live {
             Some(live) => format!(
-                "{id}: {:?}, revision {}, leader {}, writing: {}, keeping: {}",
+                "{id}: {:?}, revision {}, leader {}, writing: {}, checkpointing: {}",
                 live.shared.state().position(),
                 live.shared.state().revision(),
                 live.shared.gauges.leader(),
@@ -554,7 +554,7 @@ impl Simulation {
     }
 }
 
-/// A number that depends on everything in a state that must be the same everywhere.
+/// Hashes the parts of the state that must be identical on all members.
 fn digest(state: &State) -> u64 {
     let mut crc = crc32fast::Hasher::new();
     let mut sum = state.revision().wrapping_mul(0x9e37_79b9_7f4a_7c15);

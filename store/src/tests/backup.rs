@@ -20,24 +20,24 @@ async fn restores_store_from_export() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path().join("first"))).await.unwrap();
     let lease = store.lease_grant(Duration::from_secs(600)).await.unwrap();
-    let at = put(&store, "a", "1").await;
+    let exported_revision = put(&store, "a", "1").await;
     let (revision, data) = store.export();
-    assert_eq!(revision, at);
+    assert_eq!(revision, exported_revision);
     let data = Bytes::from(data);
     let later = put(&store, "b", "2").await;
     store.shutdown().await.unwrap();
-    assert_eq!(SnapshotSummary::of(data.clone()), Ok(SnapshotSummary { revision: at, keys: 1 }));
+    assert_eq!(SnapshotSummary::of(data.clone()), Ok(SnapshotSummary { revision: exported_revision, keys: 1 }));
 
     let config = Config::new(dir.path().join("second"));
-    assert_eq!(restore(&config, data.clone()).unwrap(), SnapshotSummary { revision: at, keys: 1 });
-    let again = restore(&config, data.clone());
-    assert!(matches!(&again, Err(Error::Exists { path }) if *path == config.dir), "{again:?}");
+    assert_eq!(restore(&config, data.clone()).unwrap(), SnapshotSummary { revision: exported_revision, keys: 1 });
+    let second_restore = restore(&config, data.clone());
+    assert!(matches!(&second_restore, Err(Error::Exists { path }) if *path == config.dir), "{second_restore:?}");
     // Open twice, because the second start uses a checkpoint.
     for round in 0..2 {
         let store = Store::open(config.clone()).await.unwrap();
         let snapshot = store.snapshot();
         let a = snapshot.get(b"a").unwrap();
-        assert_eq!((&a.value[..], a.mod_revision), (&b"1"[..], at), "round {round}");
+        assert_eq!((&a.value[..], a.mod_revision), (&b"1"[..], exported_revision), "round {round}");
         assert!(snapshot.get(b"b").is_none());
         let watch = store.watch(Bytes::new(), Bytes::new(), later + 1);
         assert!(matches!(watch, Err(Error::Compacted { .. })), "{watch:?}");
@@ -67,10 +67,10 @@ async fn replace_keeps_the_old_store_and_reuses_no_revision() {
         assert!(matches!(replace(&config, data.clone()), Err(Error::InUse { .. })));
         store.shutdown().await.unwrap();
         assert!(matches!(replace(&config, data.slice(1..)), Err(Error::Corrupt { .. })));
-        let (_, aside) = replace(&config, data.clone()).unwrap();
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2 + round, "no draft is left");
+        let (_, backup_dir) = replace(&config, data.clone()).unwrap();
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2 + round, "no staging directory is left");
 
-        let old = Store::open(Config::new(aside)).await.unwrap();
+        let old = Store::open(Config::new(backup_dir)).await.unwrap();
         assert!(old.snapshot().get(b"later").is_some());
         old.shutdown().await.unwrap();
         store = Store::open(config.clone()).await.unwrap();
@@ -101,17 +101,17 @@ async fn recover_keeps_data_and_drops_other_members() {
     store.shutdown().await.unwrap();
     assert_eq!(known_peers(&config).unwrap(), Some(vec![info.clone()]));
 
-    let Recovered { lost, previous_dir: before, unconfirmed, .. } = recover(&config).unwrap();
+    let Recovered { removed_members: lost, previous_dir: previous_dir, unconfirmed, .. } = recover(&config).unwrap();
     assert_eq!((lost, unconfirmed), (vec![info], 0));
-    assert!(before.join("log").exists(), "the previous store is kept");
+    assert!(previous_dir.join("log").exists(), "the previous store is kept");
     assert_eq!(known_peers(&config).unwrap(), Some(vec![]));
     for round in 0..2 {
         let store = Store::open(config.clone()).await.unwrap();
         let snapshot = store.snapshot();
         assert_eq!(&snapshot.get(b"b").unwrap().value[..], b"2", "round {round}");
         assert!(snapshot.members().is_empty() && snapshot.generation() > 0);
-        let group = store.membership().borrow().clone();
-        assert_eq!((group.voters, group.learners), (vec![1], vec![]));
+        let membership = store.membership().borrow().clone();
+        assert_eq!((membership.voters, membership.learners), (vec![1], vec![]));
         assert!(put(&store, "c", "3").await > last + 1000);
         store.shutdown().await.unwrap();
     }

@@ -62,7 +62,7 @@ impl TestCluster {
                     ..MemberParts::on_disk(id, limits, Arc::new(MemoryDisk::default()))
                 };
                 let mut member = startup::assemble(parts, id).expect("a member");
-                member.driver.start().expect("it begins");
+                member.driver.start().expect("the driver starts");
                 (id, member)
             })
             .collect();
@@ -96,7 +96,7 @@ impl TestCluster {
 
     fn propose(&self, id: u64, key: &str) -> oneshot::Receiver<Result<crate::mvcc::CommandOutput, crate::Error>> {
         let (reply_to, receiver) = oneshot::channel();
-        let data = command::encode(&Proposal { at: 1, command: Command::Txn(put(key, "v")) });
+        let data = command::encode(&Proposal { proposed_at: 1, command: Command::Txn(put(key, "v")) });
         let waiter = Waiter { operation: "test", reply_to, permit: None };
         self.enqueue(id, Input::Propose(Proposed { data, waiter }));
         receiver
@@ -121,8 +121,8 @@ impl TestCluster {
                     continue;
                 }
                 let now = Now { since_start: self.now, unix_ms: 1 };
-                let StepOutcome::Wait(wait) = member.driver.step(now, inputs).expect("a turn") else {
-                    panic!("it stopped")
+                let StepOutcome::Wait(wait) = member.driver.step(now, inputs).expect("a step") else {
+                    panic!("the driver stopped")
                 };
                 self.due.insert(*id, self.now + wait);
                 let jobs = member.writer.jobs.take(Duration::ZERO);
@@ -180,7 +180,7 @@ fn commit_index_is_piggybacked_or_sent_soon() {
     assert_eq!(cluster.revisions(&followers), before.iter().map(|revision| revision + 5).collect::<Vec<_>>());
     assert_eq!((cluster.count(MessageType::MsgAppend), cluster.count(MessageType::MsgAppendResponse)), (12, 12));
     cluster.advance(LONG_STEP);
-    assert_eq!(cluster.count(MessageType::MsgAppend), 12, "once");
+    assert_eq!(cluster.count(MessageType::MsgAppend), 12, "the commit index is sent only once");
 }
 
 #[test]

@@ -24,12 +24,12 @@ const PUTS_PER_CLIENT: usize = 25;
 /// store inline.
 async fn run(disk: &MemoryDisk) -> Vec<String> {
     let Ok(store) = Store::open_with(parts(disk)).await else { return Vec::new() };
-    let (working, work) = store.on_this_thread();
+    let (inline_store, work) = store.on_this_thread();
     let work = tokio::spawn(work);
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
     let clients: Vec<_> = (0..CLIENTS)
         .map(|client| {
-            let store = if client % 2 == 0 { store.clone() } else { working.clone() };
+            let store = if client % 2 == 0 { store.clone() } else { inline_store.clone() };
             let acknowledged = acknowledged.clone();
             tokio::spawn(async move {
                 for n in 0..PUTS_PER_CLIENT {
@@ -60,22 +60,23 @@ async fn every_acknowledged_write_survives_a_power_cut() {
     let healthy = MemoryDisk::default();
     assert_eq!(with_deadline("the run without faults", run(&healthy)).await.len(), CLIENTS * PUTS_PER_CLIENT);
     let operations = healthy.operations();
-    for fuse in (0..operations).step_by(3) {
+    for fail_after in (0..operations).step_by(3) {
         let disk = MemoryDisk::default();
-        disk.fail_after(fuse);
+        disk.fail_after(fail_after);
         let acknowledged = with_deadline("the run", run(&disk)).await;
         for seed in 0..2 {
-            let disk = disk.after_power_cut(seed * 7919 + fuse);
-            let store = Store::open_with(parts(&disk)).await.unwrap_or_else(|error| panic!("fuse {fuse}: {error}"));
+            let disk = disk.after_power_cut(seed * 7919 + fail_after);
+            let store =
+                Store::open_with(parts(&disk)).await.unwrap_or_else(|error| panic!("fuse {fail_after}: {error}"));
             let snapshot = store.snapshot();
             for key in &acknowledged {
-                let kv = snapshot.get(key.as_bytes()).unwrap_or_else(|| panic!("fuse {fuse}: {key} is lost"));
-                assert_eq!(kv.version, 1, "fuse {fuse}: {key} was written twice");
+                let kv = snapshot.get(key.as_bytes()).unwrap_or_else(|| panic!("fuse {fail_after}: {key} is lost"));
+                assert_eq!(kv.version, 1, "fuse {fail_after}: {key} was written twice");
             }
             // Each revision created one key, so there are no extra or partial writes.
-            assert_eq!(snapshot.revision(), 1 + snapshot.len() as u64, "fuse {fuse}");
-            assert!(snapshot.len() <= acknowledged.len() + CLIENTS, "fuse {fuse}: more than was in flight");
-            put_into(&store, "after", "1").await.unwrap_or_else(|error| panic!("fuse {fuse}: {error}"));
+            assert_eq!(snapshot.revision(), 1 + snapshot.len() as u64, "fuse {fail_after}");
+            assert!(snapshot.len() <= acknowledged.len() + CLIENTS, "fuse {fail_after}: more than was in flight");
+            put_into(&store, "after", "1").await.unwrap_or_else(|error| panic!("fuse {fail_after}: {error}"));
             store.shutdown().await.unwrap();
         }
     }
@@ -103,14 +104,14 @@ async fn store_on_failing_disk(disk: &MemoryDisk, store: Store) {
     disk.fail_after(0);
     let failed = with_deadline("the write", put_into(&store, "b", "1")).await;
     assert!(matches!(&failed, Err(Error::Fatal { reason }) if reason.contains("simulated disk failure")), "{failed:?}");
-    assert!(matches!(with_deadline("the end", store.stopped()).await, Error::Fatal { .. }));
-    assert!(matches!(put_into(&store, "c", "1").await, Err(Error::Fatal { .. })), "nothing is tried again");
+    assert!(matches!(with_deadline("the store stopping", store.stopped()).await, Error::Fatal { .. }));
+    assert!(matches!(put_into(&store, "c", "1").await, Err(Error::Fatal { .. })), "writes are not retried");
     assert!(matches!(store.read_barrier().await, Err(Error::Fatal { .. })));
     assert!(matches!(store.shutdown().await, Err(Error::Fatal { .. })));
     // Watchers receive the committed events, and then `Closed`.
     assert_eq!(watcher.next().await.unwrap().events[0].kv.key, "a");
     assert_eq!(with_deadline("the watcher's end", watcher.next()).await, Err(crate::WatchError::Closed));
-    assert!(store.snapshot().get(b"b").is_none(), "what was not acknowledged is not shown");
+    assert!(store.snapshot().get(b"b").is_none(), "an unacknowledged write is not visible");
 }
 
 /// No proposal is lost when several threads compete to drive the store.

@@ -88,17 +88,17 @@ async fn batch_larger_than_a_segment_uses_several_spares() {
 async fn power_cut_while_a_spare_is_taken_loses_no_acknowledged_write() {
     let value = "v".repeat(SEGMENT * 2 / 3);
     // More operations than the second put makes.
-    for fuse in 0..12 {
+    for fail_after in 0..12 {
         let disk = MemoryDisk::default();
         let store = open(&disk).await;
         put_into(&store, "first", &value).await.unwrap();
         disk.set_full(true);
-        disk.fail_after(fuse);
+        disk.fail_after(fail_after);
         let is_acknowledged = put_into(&store, "second", &value).await.is_ok();
         for seed in 0..4 {
             let snapshot = open(&disk.after_power_cut(seed)).await.snapshot();
-            assert!(snapshot.get(b"first").is_some(), "fuse {fuse}, seed {seed}");
-            assert!(!is_acknowledged || snapshot.get(b"second").is_some(), "fuse {fuse}, seed {seed}");
+            assert!(snapshot.get(b"first").is_some(), "fuse {fail_after}, seed {seed}");
+            assert!(!is_acknowledged || snapshot.get(b"second").is_some(), "fuse {fail_after}, seed {seed}");
         }
     }
 }

@@ -42,7 +42,7 @@ async fn watch_sees_delete_at_compaction_revision() {
     let mut watcher = store.watch(bytes(""), bytes(""), deleted).unwrap();
     let first = with_deadline("the delete", watcher.next()).await.unwrap();
     assert_eq!((first.revision, first.events[0].kind), (deleted, EventKind::Delete));
-    assert_eq!(with_deadline("what follows", watcher.next()).await.unwrap().revision, deleted + 1);
+    assert_eq!(with_deadline("the next event", watcher.next()).await.unwrap().revision, deleted + 1);
 }
 
 /// 17780: a crash during compaction does not decrease the revision.
@@ -65,14 +65,14 @@ async fn crash_during_compaction_keeps_revision() {
     };
     let healthy = MemoryDisk::default();
     assert_eq!(with_deadline("the run without faults", run(&healthy)).await, 61);
-    for fuse in (0..healthy.operations()).step_by(3) {
+    for fail_after in (0..healthy.operations()).step_by(3) {
         let disk = MemoryDisk::default();
-        disk.fail_after(fuse);
+        disk.fail_after(fail_after);
         let acknowledged = with_deadline("the run", run(&disk)).await;
-        let store = Store::open_with(parts(&disk.after_power_cut(fuse))).await.unwrap();
-        let now = store.snapshot().revision();
-        assert!(now >= acknowledged, "fuse {fuse}: {now} after {acknowledged}");
-        assert!(put_into(&store, "after", "1").await.unwrap().revision > now);
+        let store = Store::open_with(parts(&disk.after_power_cut(fail_after))).await.unwrap();
+        let revision = store.snapshot().revision();
+        assert!(revision >= acknowledged, "fuse {fail_after}: {revision} after {acknowledged}");
+        assert!(put_into(&store, "after", "1").await.unwrap().revision > revision);
         store.shutdown().await.unwrap();
     }
 }
@@ -80,24 +80,24 @@ async fn crash_during_compaction_keeps_revision() {
 /// 15271: a watch on a partitioned member that receives a snapshot does not go back in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_does_not_go_back_after_a_partition() {
-    let group = TestCluster::start().await;
-    let leader = group.leader(&[1, 2, 3]).await;
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader(&[1, 2, 3]).await;
     let isolated = (1..=3).find(|&id| id != leader).unwrap();
     let others: Vec<u64> = (1..=3).filter(|&id| id != isolated).collect();
-    group.put(&others, "before", "1").await;
-    group.wait_until_consistent().await;
-    let mut watcher = group.stores[&isolated].watch(bytes(""), bytes(""), 2).unwrap();
-    let mut newest = with_deadline("the first", watcher.next()).await.unwrap().revision;
-    group.network.cut(isolated);
+    cluster.put(&others, "before", "1").await;
+    cluster.wait_until_consistent().await;
+    let mut watcher = cluster.stores[&isolated].watch(bytes(""), bytes(""), 2).unwrap();
+    let mut newest = with_deadline("the first event", watcher.next()).await.unwrap().revision;
+    cluster.network.cut(isolated);
     // More than the leader retains of the log.
     for n in 0..150 {
-        group.put(&others, &format!("{n}"), &"x".repeat(300)).await;
+        cluster.put(&others, &format!("{n}"), &"x".repeat(300)).await;
     }
-    group.network.heal();
-    group.wait_until_consistent().await;
-    group.put(&[isolated], "after", "1").await;
+    cluster.network.heal();
+    cluster.wait_until_consistent().await;
+    cluster.put(&[isolated], "after", "1").await;
     // The watcher receives all events in order, or an error, after which a client relists.
-    let end = loop {
+    let watch_error = loop {
         match with_deadline("an event", watcher.next()).await {
             Ok(batch) => {
                 assert_eq!(batch.revision, newest + 1, "in order, and nothing left out");
@@ -109,39 +109,39 @@ async fn a_watch_does_not_go_back_after_a_partition() {
             Err(error) => break Some(error),
         }
     };
-    if let Some(error) = end {
-        let from = group.stores[&isolated].snapshot().revision() + 1;
-        let mut again = group.stores[&isolated].watch(bytes(""), bytes(""), from).unwrap();
-        group.put(&[isolated], "again", "1").await;
-        let next = with_deadline("what is new", again.next()).await.unwrap();
+    if let Some(error) = watch_error {
+        let from = cluster.stores[&isolated].snapshot().revision() + 1;
+        let mut new_watcher = cluster.stores[&isolated].watch(bytes(""), bytes(""), from).unwrap();
+        cluster.put(&[isolated], "again", "1").await;
+        let next = with_deadline("the next event", new_watcher.next()).await.unwrap();
         assert!(next.revision > newest, "{error}");
     }
-    group.stop().await;
+    cluster.stop().await;
 }
 
 /// 18055: a member installs snapshots in quick succession, and restarts after each.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_snapshots_in_a_short_time() {
-    let mut group = TestCluster::start().await;
-    let leader = group.leader(&[1, 2, 3]).await;
+    let mut cluster = TestCluster::start().await;
+    let leader = cluster.leader(&[1, 2, 3]).await;
     let isolated = (1..=3).find(|&id| id != leader).unwrap();
     let others: Vec<u64> = (1..=3).filter(|&id| id != isolated).collect();
     for round in 0..3 {
-        group.network.cut(isolated);
+        cluster.network.cut(isolated);
         for n in 0..120 {
-            group.put(&others, &format!("{n}"), &format!("{round} {}", "x".repeat(300))).await;
+            cluster.put(&others, &format!("{n}"), &format!("{round} {}", "x".repeat(300))).await;
         }
-        group.network.heal();
-        group.wait_until_consistent().await;
-        group.restart(isolated).await;
+        cluster.network.heal();
+        cluster.wait_until_consistent().await;
+        cluster.restart(isolated).await;
     }
-    group.wait_until_consistent().await;
-    let store = &group.stores[&isolated];
+    cluster.wait_until_consistent().await;
+    let store = &cluster.stores[&isolated];
     let values: BTreeMap<_, _> =
         store.snapshot().range(b""..b"").map(|kv| (kv.key.clone(), kv.value.clone())).collect();
     assert_eq!(values.len(), 120);
     assert!(values.values().all(|value| value.starts_with(b"2 ")));
-    group.stop().await;
+    cluster.stop().await;
 }
 
 /// 15220: a watcher's progress is never ahead of its events.

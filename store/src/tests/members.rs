@@ -127,13 +127,13 @@ impl TestCluster {
         with_deadline(&format!("a put through {ids:?}"), attempts).await;
     }
 
-    pub async fn leader(&self, among: &[u64]) -> u64 {
+    pub async fn leader(&self, ids: &[u64]) -> u64 {
         let found = async {
             loop {
-                let changed = self.next_change(among);
-                let mut leaders = among.iter().map(|id| self.stores[id].status().leader_id);
+                let changed = self.next_change(ids);
+                let mut leaders = ids.iter().map(|id| self.stores[id].status().leader_id);
                 let first = leaders.next().unwrap();
-                if first != 0 && among.contains(&first) && leaders.all(|leader| leader == first) {
+                if first != 0 && ids.contains(&first) && leaders.all(|leader| leader == first) {
                     return first;
                 }
                 changed.await;
@@ -144,8 +144,9 @@ impl TestCluster {
 
     /// Resolves at the next membership change that any of `ids` sees.
     fn next_change(&self, ids: &[u64]) -> impl Future<Output = ()> + use<> {
-        let groups: Vec<_> = ids.iter().map(|id| self.stores[id].membership()).collect();
-        let changes = groups.into_iter().map(|mut cluster| Box::pin(async move { cluster.changed().await.is_ok() }));
+        let memberships: Vec<_> = ids.iter().map(|id| self.stores[id].membership()).collect();
+        let changes =
+            memberships.into_iter().map(|mut membership| Box::pin(async move { membership.changed().await.is_ok() }));
         let changed = select_all(changes);
         async { drop(changed.await) }
     }
@@ -198,7 +199,7 @@ async fn cluster_replicates_and_survives_leader_partition() {
         matches!(write, Err(Error::LeaderChanged { .. } | Error::Timeout { .. } | Error::Unavailable)),
         "{write:?}"
     );
-    assert!(read.is_err(), "a member without a majority cannot know what is newest");
+    assert!(read.is_err(), "a linearizable read fails without a quorum");
 
     // It rejoins far behind, gets a snapshot, drops its uncommitted entry, and can restart.
     let watched = cluster.stores[&leader].watch(crate::prefix_end(b"\xff"), crate::prefix_end(b"\xff"), 2);

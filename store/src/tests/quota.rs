@@ -15,11 +15,11 @@ async fn full_store_accepts_only_deletes_until_space_is_freed() {
     let config = Config { quota_bytes: 100_000, ..Config::new(dir.path()) };
     let mut store = Store::open(config.clone()).await.unwrap();
     let value = "x".repeat(10_000);
-    let mut kept = 0;
-    while put_into(&store, &format!("{kept}"), &value).await.is_ok() {
-        kept += 1;
+    let mut accepted = 0;
+    while put_into(&store, &format!("{accepted}"), &value).await.is_ok() {
+        accepted += 1;
     }
-    assert_eq!(kept, 9, "{:?}", store.status());
+    assert_eq!(accepted, 9, "{:?}", store.status());
     assert_eq!(store.alarms(), [1]);
     let refused = store.txn(put("small", "1")).await;
     assert!(matches!(refused, Err(Error::NoSpace { quota: 100_000, .. })), "{refused:?}");

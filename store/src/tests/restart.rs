@@ -51,13 +51,13 @@ fn copy(from: &Path, to: &Path) {
 async fn restart_keeps_keys_and_history() {
     let dir = tempfile::tempdir().unwrap();
     let mut before = Vec::new();
-    for life in 0..4 {
+    for run in 0..4 {
         let store = Store::open(Config::new(dir.path())).await.unwrap();
-        assert_eq!(contents(&store), before, "life {life}");
+        assert_eq!(contents(&store), before, "life {run}");
         for n in 0..20 {
-            put_into(&store, &format!("{n}"), &format!("{life}")).await.unwrap();
+            put_into(&store, &format!("{n}"), &format!("{run}")).await.unwrap();
         }
-        assert_eq!(store.snapshot().revision(), 1 + 20 * (life + 1));
+        assert_eq!(store.snapshot().revision(), 1 + 20 * (run + 1));
         before = contents(&store);
         store.shutdown().await.unwrap();
         assert!(matches!(put_into(&store, "late", "").await, Err(Error::Closed)));
@@ -65,9 +65,9 @@ async fn restart_keeps_keys_and_history() {
     // The history survives too: a watch resumes from three restarts ago.
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     let mut watcher = store.watch(bytes("7"), bytes("8"), 10).unwrap();
-    for life in 1..4u64 {
+    for run in 1..4u64 {
         let batch = with_deadline("an old event", watcher.next()).await.unwrap();
-        assert_eq!((batch.revision, &batch.events[0].kv.value[..]), (1 + 20 * life + 8, life.to_string().as_bytes()));
+        assert_eq!((batch.revision, &batch.events[0].kv.value[..]), (1 + 20 * run + 8, run.to_string().as_bytes()));
     }
     assert_eq!(watcher.try_next(), Ok(None));
 }
@@ -100,14 +100,14 @@ async fn copy_during_writes_has_acknowledged_keys() {
     });
     for copies in 1..6u64 {
         with_deadline("writes", newest.wait_for(|&n| n > copies * 50)).await.unwrap();
-        let safe = *newest.borrow();
+        let acknowledged_count = *newest.borrow();
         let target = dir.path().join(format!("copy-{copies}"));
         for part in ["log", "snapshot", "checkpoint"] {
             copy(&dir.path().join(part), &target.join(part));
         }
         let copied = Store::open(Config::new(&target)).await.unwrap();
         let snapshot = copied.snapshot();
-        for n in 1..=safe {
+        for n in 1..=acknowledged_count {
             let kv = snapshot.get(format!("{n:06}").as_bytes()).unwrap_or_else(|| panic!("copy {copies} lost {n}"));
             assert_eq!(kv.version, 1);
         }
@@ -149,11 +149,11 @@ async fn a_lost_or_damaged_checkpoint_loses_nothing() {
             db.flush().unwrap();
         }),
     ];
-    for (what, damage) in damage {
+    for (case, damage) in damage {
         damage();
-        let store = open_short(dir.path()).await.unwrap_or_else(|error| panic!("{what}: {error}"));
-        assert_eq!(contents(&store), before, "{what}");
-        assert_eq!(store.snapshot().revision(), 301, "{what}");
+        let store = open_short(dir.path()).await.unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(contents(&store), before, "{case}");
+        assert_eq!(store.snapshot().revision(), 301, "{case}");
         store.shutdown().await.unwrap();
     }
     assert!(dir.path().join("checkpoint.damaged").exists(), "the damaged checkpoint is kept for inspection");
@@ -173,7 +173,7 @@ async fn checkpoint_tracks_history_base() {
     let (_, image) = crate::checkpoint::Checkpoint::open(&dir.path().join("checkpoint")).unwrap();
     assert_eq!(image.map(|image| image.base.revision), Some(oldest));
     let store = open_short(dir.path()).await.unwrap();
-    assert_eq!(store.status().oldest_revision, oldest, "the history begins where it began");
+    assert_eq!(store.status().oldest_revision, oldest, "the oldest revision survives the restart");
     assert!(matches!(store.watch(bytes(""), bytes(""), oldest), Err(Error::Compacted { .. })));
     let mut watcher = store.watch(bytes(""), bytes(""), oldest + 1).unwrap();
     assert_eq!(with_deadline("an old event", watcher.next()).await.unwrap().revision, oldest + 1);

@@ -35,7 +35,7 @@ async fn watchers_see_only_their_range() {
         ("a/b/", key_range("a/b/")),
         ("all", key_range("")),
         ("one key", (bytes("a/b/1"), bytes("a/b/1\0"))),
-        ("odd range", (bytes("a/b/2"), bytes("c"))),
+        ("non-prefix range", (bytes("a/b/2"), bytes("c"))),
     ];
     let mut watchers: Vec<_> =
         ranges.iter().map(|(_, (start, end))| store.watch(start.clone(), end.clone(), 0).unwrap()).collect();
@@ -44,7 +44,7 @@ async fn watchers_see_only_their_range() {
         put_into(&store, key, "v").await.unwrap();
     }
     put_into(&store, "a/b/1", "end").await.unwrap();
-    for ((what, (start, end)), watcher) in ranges.iter().zip(&mut watchers) {
+    for ((case, (start, end)), watcher) in ranges.iter().zip(&mut watchers) {
         let expected: Vec<_> = keys
             .iter()
             .chain(&["a/b/1"])
@@ -52,9 +52,9 @@ async fn watchers_see_only_their_range() {
             .filter(|(key, _)| in_range(key.as_bytes(), start, end))
             .map(|(_, revision)| revision)
             .collect();
-        assert_eq!(revisions(watcher, *expected.last().unwrap()).await, expected, "{what}");
-        assert_eq!(watcher.try_next(), Ok(None), "{what}");
-        assert_eq!(watcher.progress(), 11, "{what}");
+        assert_eq!(revisions(watcher, *expected.last().unwrap()).await, expected, "{case}");
+        assert_eq!(watcher.try_next(), Ok(None), "{case}");
+        assert_eq!(watcher.progress(), 11, "{case}");
     }
 }
 
@@ -99,7 +99,10 @@ async fn compacted_revisions_cannot_be_watched() {
     store.compact(6).await.unwrap();
     let refused = store.watch(start.clone(), end.clone(), 5).map(|_| ());
     assert!(matches!(refused, Err(Error::Compacted { requested: 5, oldest: 6 })), "{refused:?}");
-    assert_eq!(with_deadline("its end", behind.next()).await, Err(WatchError::Compacted { delivered: 2, oldest: 5 }));
+    assert_eq!(
+        with_deadline("the watch ending", behind.next()).await,
+        Err(WatchError::Compacted { delivered: 2, oldest: 5 })
+    );
     let mut first = store.watch(start, end, 6).unwrap();
     assert_eq!(revisions(&mut first, 11).await, [6, 7, 8, 9, 10, 11]);
     assert!(matches!(store.snapshot_at(5), Err(Error::Compacted { requested: 5, oldest: 6 })));
@@ -113,13 +116,13 @@ async fn slow_watcher_gets_error_and_can_resume() {
     let store = Store::open_with(MemberParts::on_disk(1, limits, Arc::new(MemoryDisk::default()))).await.unwrap();
     let (start, end) = key_range("");
     let mut slow = store.watch(start.clone(), end.clone(), 0).unwrap();
-    let mut quick = store.watch(start.clone(), end.clone(), 0).unwrap();
+    let mut fast = store.watch(start.clone(), end.clone(), 0).unwrap();
     put_into(&store, "k", "first").await.unwrap();
-    assert_eq!(with_deadline("the first", slow.next()).await.unwrap().revision, 2);
+    assert_eq!(with_deadline("the first event", slow.next()).await.unwrap().revision, 2);
     // More than the ring and the history hold.
     for n in 0..2000 {
         put_into(&store, "k", &n.to_string()).await.unwrap();
-        assert!(quick.try_next().unwrap().is_some(), "a watcher that keeps up loses nothing");
+        assert!(fast.try_next().unwrap().is_some(), "a watcher that keeps up loses nothing");
     }
     assert_eq!(slow.next().await, Err(WatchError::Slow { delivered: 2 }));
     let oldest = store.status().oldest_revision;
@@ -141,12 +144,12 @@ async fn history_expires_without_writes() {
     for value in ["first", "second"] {
         put_into(&store, "k", value).await.unwrap();
     }
-    let forgotten = async {
+    let expired = async {
         while store.snapshot_at(2).is_ok() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    with_deadline("the first value is forgotten", forgotten).await;
+    with_deadline("the first revision expiring", expired).await;
     assert_eq!(&store.snapshot_at(3).unwrap().get(b"k").unwrap().value[..], b"second");
 }
 
@@ -157,8 +160,8 @@ async fn a_watch_of_a_closed_store_ends() {
     store.shutdown().await.unwrap();
     let (start, end) = key_range("k");
     let mut watcher = store.watch(start, end, 2).unwrap();
-    assert_eq!(with_deadline("what there was", watcher.next()).await.unwrap().revision, 2);
-    assert_eq!(with_deadline("its end", watcher.next()).await, Err(WatchError::Closed));
+    assert_eq!(with_deadline("the committed event", watcher.next()).await.unwrap().revision, 2);
+    assert_eq!(with_deadline("the watch ending", watcher.next()).await, Err(WatchError::Closed));
 }
 
 /// With many writers and resuming watchers, each watcher sees every event in its range once and in order, and ends with
@@ -233,18 +236,18 @@ async fn ordered_unique_complete_and_resumable() {
 async fn expired_lease_deletes_its_keys() {
     let store = store().await;
     let lease = store.lease_grant(Duration::from_millis(50)).await.unwrap();
-    let kept = store.lease_grant(Duration::from_secs(3600)).await.unwrap();
-    for (key, lease) in [("gone", lease), ("stays", kept)] {
+    let long_lease = store.lease_grant(Duration::from_secs(3600)).await.unwrap();
+    for (key, lease) in [("gone", lease), ("stays", long_lease)] {
         let op = Op::Put { key: bytes(key), value: bytes("v"), lease: Some(lease) };
         store.txn(Txn { then: vec![op], ..Txn::default() }).await.unwrap();
     }
     let (start, end) = key_range("");
     let mut watcher = store.watch(start, end, 4).unwrap();
-    let batch = with_deadline("the lease's end", watcher.next()).await.unwrap();
+    let batch = with_deadline("the lease expiring", watcher.next()).await.unwrap();
     assert_eq!((batch.events[0].kind, batch.events[0].kv.key.clone()), (EventKind::Delete, bytes("gone")));
     assert!(matches!(store.lease_keep_alive(lease).await, Err(Error::LeaseNotFound { .. })));
-    store.lease_keep_alive(kept).await.unwrap();
-    store.lease_revoke(kept).await.unwrap();
+    store.lease_keep_alive(long_lease).await.unwrap();
+    store.lease_revoke(long_lease).await.unwrap();
     assert!(store.snapshot().is_empty());
 }
 
@@ -253,7 +256,7 @@ async fn rejects_duplicate_keys_and_oversized_transactions() {
     let store = store().await;
     let put = |key: &str| Op::Put { key: bytes(key), value: bytes("v"), lease: None };
     let delete = |start: &str, end: Option<&str>| Op::Delete { start: bytes(start), end: end.map(bytes) };
-    for (then, good) in [
+    for (then, is_valid) in [
         (vec![put("a"), put("b"), delete("c", None)], true),
         (vec![put("a"), put("a")], false),
         (vec![put("a"), delete("a", None)], false),
@@ -261,7 +264,7 @@ async fn rejects_duplicate_keys_and_oversized_transactions() {
         (vec![delete("a", Some("c")), put("c")], true),
     ] {
         let result = store.txn(Txn { then: then.clone(), ..Txn::default() }).await;
-        assert_eq!(result.is_ok(), good, "{then:?}: {result:?}");
+        assert_eq!(result.is_ok(), is_valid, "{then:?}: {result:?}");
     }
     let large = store.txn(super::put("large", &"x".repeat(9 << 20))).await;
     assert!(matches!(large, Err(Error::TooLarge { .. })), "{large:?}");

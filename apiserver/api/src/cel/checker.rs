@@ -70,9 +70,9 @@ impl fmt::Display for Type<'_> {
             Type::Named(_) => f.write_str("variables"),
             Type::Any => f.write_str("dyn"),
             Type::Param(name) => f.write_str(name),
-            Type::Concrete(name, parts) if parts.is_empty() => f.write_str(name),
-            Type::Concrete(name, parts) => {
-                write!(f, "{name}({})", parts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+            Type::Concrete(name, params) if params.is_empty() => f.write_str(name),
+            Type::Concrete(name, params) => {
+                write!(f, "{name}({})", params.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
             }
         }
     }
@@ -86,20 +86,24 @@ impl<'s> Type<'s> {
         Type::Concrete(name, Vec::new())
     }
 
-    fn list(of: Type<'s>) -> Type<'s> {
-        Type::Concrete("list", vec![of])
+    fn list(element: Type<'s>) -> Type<'s> {
+        Type::Concrete("list", vec![element])
     }
 
     /// Wraps a type in `optional_type`, unless it is optional already.
-    pub fn optional(of: Type<'s>) -> Type<'s> {
-        if matches!(of, Type::Concrete("optional_type", _)) { of } else { Type::Concrete("optional_type", vec![of]) }
+    pub fn optional(inner: Type<'s>) -> Type<'s> {
+        if matches!(inner, Type::Concrete("optional_type", _)) {
+            inner
+        } else {
+            Type::Concrete("optional_type", vec![inner])
+        }
     }
 
     /// Replaces everything below `depth` with `dyn`.
     pub fn truncated(&self, depth: usize) -> Type<'s> {
         match self {
-            Type::Concrete(name, parts) if depth > 0 => {
-                Type::Concrete(name, parts.iter().map(|part| part.truncated(depth - 1)).collect())
+            Type::Concrete(name, params) if depth > 0 => {
+                Type::Concrete(name, params.iter().map(|body_type| body_type.truncated(depth - 1)).collect())
             }
             Type::Concrete(..) | Type::Named(_) => Type::Any,
             ty => ty.clone(),
@@ -107,12 +111,12 @@ impl<'s> Type<'s> {
     }
 
     /// Returns the type of `self` for a schema node's rules.
-    pub fn of_node(schema: &'s Value, is_resource: bool) -> Type<'s> {
-        if is_resource { Type::Resource(schema) } else { Type::of_value(schema).unwrap_or(Type::Any) }
+    pub fn from_schema(schema: &'s Value, is_resource: bool) -> Type<'s> {
+        if is_resource { Type::Resource(schema) } else { Type::from_value_schema(schema).unwrap_or(Type::Any) }
     }
 
     /// Returns `None` for values that CEL cannot see, such as preserved unknown fields.
-    fn of_value(schema: &'s Value) -> Option<Type<'s>> {
+    fn from_value_schema(schema: &'s Value) -> Option<Type<'s>> {
         if is_true(schema, "x-kubernetes-int-or-string") || is_true(schema, "nullable") {
             return Some(Type::Any);
         }
@@ -126,10 +130,10 @@ impl<'s> Type<'s> {
                 Some("duration") => "duration",
                 _ => "string",
             }),
-            "array" => Type::list(Type::of_value(schema.get("items")?)?),
+            "array" => Type::list(Type::from_value_schema(schema.get("items")?)?),
             "object" if is_true(schema, "x-kubernetes-embedded-resource") => Type::Resource(schema),
             "object" => match additional_properties(schema) {
-                Some(rest) => Type::Concrete("map", vec![Type::STRING, Type::of_value(rest)?]),
+                Some(value_schema) => Type::Concrete("map", vec![Type::STRING, Type::from_value_schema(value_schema)?]),
                 None => Type::Object(schema),
             },
             _ => return None,
@@ -140,8 +144,8 @@ impl<'s> Type<'s> {
         let found = match (self, name) {
             (Type::Any, _) => Some(Type::Any),
             (Type::Named(values), _) => values.get(name).cloned(),
-            (Type::Concrete("map", parts), _) => parts.get(1).cloned(),
-            (Type::Concrete("optional_type", parts), _) => return parts[0].field(name).map(Type::optional),
+            (Type::Concrete("map", params), _) => params.get(1).cloned(),
+            (Type::Concrete("optional_type", params), _) => return params[0].field(name).map(Type::optional),
             (Type::Concrete("authorizer", _), "requestResource") => Some(Type::plain("authorizer.resource")),
             // `google.protobuf.Timestamp`
             (Type::Concrete("type", _), "protobuf" | "Duration" | "Timestamp") => Some(self.clone()),
@@ -157,16 +161,16 @@ impl<'s> Type<'s> {
                 Some(Type::Any)
             }
             (Type::Object(schema) | Type::Resource(schema), _) => {
-                property_by_cel_name(schema, name).and_then(Type::of_value)
+                property_by_cel_name(schema, name).and_then(Type::from_value_schema)
             }
         };
         found.ok_or_else(|| format!("undefined field '{name}'"))
     }
 
     /// Infers the type of an expression, or returns a type error.
-    pub fn of(expression: &IdedExpr, scope: Scope<'_, 's>) -> Result<Type<'s>, String> {
-        if let Some(naming) = MacroCall::recognize(&expression.expr) {
-            return macro_type(&naming, scope);
+    pub fn infer(expression: &IdedExpr, scope: Scope<'_, 's>) -> Result<Type<'s>, String> {
+        if let Some(macro_call) = MacroCall::recognize(&expression.expr) {
+            return macro_type(&macro_call, scope);
         }
         match &expression.expr {
             Expr::Literal(literal) => Ok(Type::plain(match literal {
@@ -178,18 +182,18 @@ impl<'s> Type<'s> {
                 LiteralValue::String(_) => "string",
                 LiteralValue::UInt(_) => "uint",
             })),
-            Expr::Ident(name) => match declared(name, scope) {
+            Expr::Ident(name) => match lookup_variable(name, scope) {
                 Err(_) if TYPES.contains(&name.as_str()) => Ok(Type::plain("type")),
                 found => found.cloned(),
             },
             Expr::Select(select) => {
-                let found = Type::of(&select.operand, scope)?.field(&select.field)?;
+                let found = Type::infer(&select.operand, scope)?.field(&select.field)?;
                 Ok(if select.test { Type::BOOL } else { found })
             }
             Expr::List(list) => {
-                let types = list.elements.iter().enumerate().map(|(at, element)| {
-                    let ty = Type::of(element, scope)?;
-                    Ok(if list.optional_indices.contains(&at) { unwrap_optional(ty) } else { ty })
+                let types = list.elements.iter().enumerate().map(|(index, element)| {
+                    let ty = Type::infer(element, scope)?;
+                    Ok(if list.optional_indices.contains(&index) { unwrap_optional(ty) } else { ty })
                 });
                 common_type(types).map(Type::list)
             }
@@ -197,14 +201,14 @@ impl<'s> Type<'s> {
                 let (mut keys, mut values) = (Vec::new(), Vec::new());
                 for entry in &map.entries {
                     if let EntryExpr::MapEntry(entry) = &entry.expr {
-                        let value = Type::of(&entry.value, scope)?;
-                        keys.push(Type::of(&entry.key, scope));
+                        let value = Type::infer(&entry.value, scope)?;
+                        keys.push(Type::infer(&entry.key, scope));
                         values.push(Ok(if entry.optional { unwrap_optional(value) } else { value }));
                     }
                 }
                 let key = match common_type(keys.into_iter())? {
                     // Keys are scalars. Otherwise the type of `{a: a}` would be twice the size of the type of `a`.
-                    Type::Concrete(_, parts) if !parts.is_empty() => Type::Any,
+                    Type::Concrete(_, params) if !params.is_empty() => Type::Any,
                     key => key,
                 };
                 Ok(Type::Concrete("map", vec![key, common_type(values.into_iter())?]))
@@ -218,44 +222,44 @@ impl<'s> Type<'s> {
 
 /// The variables in scope, innermost last.
 pub type Scope<'a, 's> = &'a [(&'a str, Type<'s>)];
-type Names<'a, 's> = Vec<(&'a str, Type<'s>)>;
+type OwnedScope<'a, 's> = Vec<(&'a str, Type<'s>)>;
 
 /// Enables `cel.bind`, which only device selectors have.
 pub(super) const BIND_NAMESPACE: &str = "cel";
 /// Enables the mutation types and `jsonpatch.escapeKey`.
 pub(super) const MUTATION_NAMES: [&str; 3] = ["Object", JSON_PATCH, "jsonpatch"];
 
-fn declared<'a, 's>(name: &str, scope: Scope<'a, 's>) -> Result<&'a Type<'s>, String> {
+fn lookup_variable<'a, 's>(name: &str, scope: Scope<'a, 's>) -> Result<&'a Type<'s>, String> {
     let found = scope.iter().rev().find(|(variable, _)| *variable == name);
     found.map(|(_, ty)| ty).ok_or_else(|| format!("undeclared reference to '{name}' (in container '')"))
 }
 
 fn unwrap_optional(ty: Type<'_>) -> Type<'_> {
     match ty {
-        Type::Concrete("optional_type", mut parts) => parts.remove(0),
+        Type::Concrete("optional_type", mut params) => params.remove(0),
         ty => ty,
     }
 }
 
 /// Returns the common type of a literal's elements.
 fn common_type<'s>(types: impl Iterator<Item = Result<Type<'s>, String>>) -> Result<Type<'s>, String> {
-    let mut all = None;
+    let mut common = None;
     for ty in types {
         let ty = ty?;
-        all = Some(match all {
-            Some(known) if !types_compatible(&known, &ty) => {
-                return Err(format!("expected type '{known}' but found '{ty}'"));
+        common = Some(match common {
+            Some(previous) if !types_compatible(&previous, &ty) => {
+                return Err(format!("expected type '{previous}' but found '{ty}'"));
             }
-            Some(known) if known != ty => Type::Any,
+            Some(previous) if previous != ty => Type::Any,
             _ => ty,
         });
     }
-    Ok(all.unwrap_or(Type::Any))
+    Ok(common.unwrap_or(Type::Any))
 }
 
 /// `Object.spec{replicas: 1}`, `JSONPatch{op: 'remove', path: '/a'}`
 fn object_type<'s>(name: &str, entries: &[IdedEntryExpr], scope: Scope<'_, 's>) -> Result<Type<'s>, String> {
-    declared(name.split('.').next().unwrap_or(name), scope)?;
+    lookup_variable(name.split('.').next().unwrap_or(name), scope)?;
     let ty = match name {
         JSON_PATCH => JSON_PATCH,
         "Object" => "Object",
@@ -264,7 +268,7 @@ fn object_type<'s>(name: &str, entries: &[IdedEntryExpr], scope: Scope<'_, 's>) 
     };
     for entry in entries {
         if let EntryExpr::StructField(field) = &entry.expr {
-            let (key, found) = (&*field.field, Type::of(&field.value, scope)?);
+            let (key, found) = (&*field.field, Type::infer(&field.value, scope)?);
             if ty == JSON_PATCH && !PATCH_FIELDS.contains(&key) {
                 return Err(format!("undefined field '{key}'"));
             }
@@ -280,27 +284,27 @@ fn call_type<'s>(call: &CallExpr, scope: Scope<'_, 's>) -> Result<Type<'s>, Stri
     if let (OPT_SELECT, [from, IdedExpr { expr: Expr::Literal(LiteralValue::String(field)), .. }]) =
         (&*call.func_name, &call.args[..])
     {
-        return Type::of(from, scope)?.field(field.inner()).map(Type::optional);
+        return Type::infer(from, scope)?.field(field.inner()).map(Type::optional);
     }
-    let whole = namespaced_function(call);
-    let target = call.target.as_deref().filter(|_| whole.is_none());
-    let name = whole.as_deref().unwrap_or(&call.func_name);
-    if let Some((space, _)) = name.split_once('.').filter(|(space, _)| MUTATION_NAMES.contains(space)) {
-        declared(space, scope)?;
+    let qualified_name = namespaced_function(call);
+    let target = call.target.as_deref().filter(|_| qualified_name.is_none());
+    let name = qualified_name.as_deref().unwrap_or(&call.func_name);
+    if let Some((namespace, _)) = name.split_once('.').filter(|(namespace, _)| MUTATION_NAMES.contains(namespace)) {
+        lookup_variable(namespace, scope)?;
     }
-    let of_arg = |arg: &IdedExpr| match &arg.expr {
+    let arg_type = |arg: &IdedExpr| match &arg.expr {
         // The only list literal that may mix types.
         Expr::List(list) if name == "format" => {
-            list.elements.iter().try_for_each(|element| Type::of(element, scope).map(drop))?;
+            list.elements.iter().try_for_each(|element| Type::infer(element, scope).map(drop))?;
             Ok(Type::list(Type::Any))
         }
-        _ => Type::of(arg, scope),
+        _ => Type::infer(arg, scope),
     };
-    let args = target.into_iter().chain(&call.args).map(of_arg).collect::<Result<Vec<_>, String>>()?;
+    let args = target.into_iter().chain(&call.args).map(arg_type).collect::<Result<Vec<_>, String>>()?;
     let found = resolve_overload(name, target.is_some(), &args)?;
     // `matches` is also a global function.
-    let at = usize::from(name == "matches" && target.is_none());
-    if let Some(IdedExpr { expr: Expr::Literal(LiteralValue::String(text)), .. }) = call.args.get(at) {
+    let index = usize::from(name == "matches" && target.is_none());
+    if let Some(IdedExpr { expr: Expr::Literal(LiteralValue::String(text)), .. }) = call.args.get(index) {
         let text = text.inner();
         let is_valid = match name {
             "matches" | "find" | "findAll" => validation::regex::is_valid_pattern(text),
@@ -316,54 +320,55 @@ fn call_type<'s>(call: &CallExpr, scope: Scope<'_, 's>) -> Result<Type<'s>, Stri
 
 /// Returns the key type and the scope of a macro's body.
 pub(super) fn macro_scope<'a, 's>(
-    it: &MacroCall<'a>,
-    of: &Type<'s>,
+    macro_call: &MacroCall<'a>,
+    target_type: &Type<'s>,
     scope: Scope<'a, 's>,
-) -> Result<(Type<'s>, Names<'a, 's>), String> {
-    let (key, item) = match (it.kind, of) {
-        (MacroKind::Bind, _) => (Type::Any, of.clone()),
+) -> Result<(Type<'s>, OwnedScope<'a, 's>), String> {
+    let (key, item) = match (macro_call.kind, target_type) {
+        (MacroKind::Bind, _) => (Type::Any, target_type.clone()),
         (MacroKind::OptMap | MacroKind::OptFlatMap, _) => {
-            resolve_overload("hasValue", true, std::slice::from_ref(of))?;
-            (Type::Any, unwrap_optional(of.clone()))
+            resolve_overload("hasValue", true, std::slice::from_ref(target_type))?;
+            (Type::Any, unwrap_optional(target_type.clone()))
         }
         (_, Type::Any) => (Type::Any, Type::Any),
-        (_, Type::Concrete("list", parts)) => (Type::plain("int"), parts[0].clone()),
-        (_, Type::Concrete("map", parts)) => (parts[0].clone(), parts[1].clone()),
+        (_, Type::Concrete("list", params)) => (Type::plain("int"), params[0].clone()),
+        (_, Type::Concrete("map", params)) => (params[0].clone(), params[1].clone()),
         _ => {
             let reason = "cannot be range of a comprehension (must be list, map, or dynamic)";
-            return Err(format!("expression of type '{of}' {reason}"));
+            return Err(format!("expression of type '{target_type}' {reason}"));
         }
     };
     let mut inner = scope.to_vec();
-    match it.second {
-        Some(second) => inner.extend([(it.name, key.clone()), (second, item)]),
-        None if matches!(of, Type::Concrete("map", _)) && it.kind != MacroKind::Bind => {
-            inner.push((it.name, key.clone()))
+    match macro_call.second_name {
+        Some(second) => inner.extend([(macro_call.name, key.clone()), (second, item)]),
+        None if matches!(target_type, Type::Concrete("map", _)) && macro_call.kind != MacroKind::Bind => {
+            inner.push((macro_call.name, key.clone()))
         }
-        None => inner.push((it.name, item)),
+        None => inner.push((macro_call.name, item)),
     }
     Ok((key, inner))
 }
 
-fn macro_type<'s>(it: &MacroCall<'_>, scope: Scope<'_, 's>) -> Result<Type<'s>, String> {
-    if it.kind == MacroKind::Bind {
-        declared(BIND_NAMESPACE, scope)?;
+fn macro_type<'s>(macro_call: &MacroCall<'_>, scope: Scope<'_, 's>) -> Result<Type<'s>, String> {
+    if macro_call.kind == MacroKind::Bind {
+        lookup_variable(BIND_NAMESPACE, scope)?;
     }
-    let of = Type::of(it.target, scope)?;
-    let (key, inner) = macro_scope(it, &of, scope)?;
-    let check_condition = |part: Type<'s>| resolve_overload(CONDITIONAL, false, &[part, Type::BOOL, Type::BOOL]);
-    if let Some(filter) = it.filter {
-        check_condition(Type::of(filter, &inner)?)?;
+    let target_type = Type::infer(macro_call.target, scope)?;
+    let (key, inner) = macro_scope(macro_call, &target_type, scope)?;
+    let check_condition =
+        |body_type: Type<'s>| resolve_overload(CONDITIONAL, false, &[body_type, Type::BOOL, Type::BOOL]);
+    if let Some(filter) = macro_call.filter {
+        check_condition(Type::infer(filter, &inner)?)?;
     }
-    let part = Type::of(it.body, &inner)?;
-    Ok(match it.kind {
-        MacroKind::Exists => resolve_overload(LOGICAL_OR, false, &[Type::BOOL, part])?,
-        MacroKind::All => resolve_overload(LOGICAL_AND, false, &[Type::BOOL, part])?,
-        MacroKind::ExistsOne => check_condition(part)?,
-        MacroKind::List => Type::list(part),
-        MacroKind::Map => Type::Concrete("map", vec![key, part]),
-        MacroKind::SortBy => resolve_overload("sort", true, &[Type::list(part)]).map(|_| of)?,
-        MacroKind::OptMap => Type::Concrete("optional_type", vec![part]),
-        MacroKind::Bind | MacroKind::Entries | MacroKind::OptFlatMap => part,
+    let body_type = Type::infer(macro_call.body, &inner)?;
+    Ok(match macro_call.kind {
+        MacroKind::Exists => resolve_overload(LOGICAL_OR, false, &[Type::BOOL, body_type])?,
+        MacroKind::All => resolve_overload(LOGICAL_AND, false, &[Type::BOOL, body_type])?,
+        MacroKind::ExistsOne => check_condition(body_type)?,
+        MacroKind::List => Type::list(body_type),
+        MacroKind::Map => Type::Concrete("map", vec![key, body_type]),
+        MacroKind::SortBy => resolve_overload("sort", true, &[Type::list(body_type)]).map(|_| target_type)?,
+        MacroKind::OptMap => Type::Concrete("optional_type", vec![body_type]),
+        MacroKind::Bind | MacroKind::Entries | MacroKind::OptFlatMap => body_type,
     })
 }

@@ -56,15 +56,15 @@ fn attribute(attribute: &DeviceAttribute) -> Cel {
     let DeviceAttribute { bool, bools, int, ints, string, strings, version, versions } = attribute;
     let semver = |version: &String| parse_with("semver", version);
     match (bool, int, string, version) {
-        (Some(is), ..) => Cel::Bool(*is),
+        (Some(value), ..) => Cel::Bool(*value),
         (_, Some(number), ..) => Cel::Int(*number),
         (.., Some(string), _) => Cel::string(string),
         (.., Some(version)) => semver(version),
         _ => match (bools, ints, strings, versions) {
-            (Some(all), ..) => Cel::list(all.iter().copied().map(Cel::Bool).collect()),
-            (_, Some(all), ..) => Cel::list(all.iter().copied().map(Cel::Int).collect()),
-            (.., Some(all), _) => Cel::list(all.iter().map(|text| Cel::string(text)).collect()),
-            (.., Some(all)) => Cel::list(all.iter().map(semver).collect()),
+            (Some(values), ..) => Cel::list(values.iter().copied().map(Cel::Bool).collect()),
+            (_, Some(values), ..) => Cel::list(values.iter().copied().map(Cel::Int).collect()),
+            (.., Some(values), _) => Cel::list(values.iter().map(|text| Cel::string(text)).collect()),
+            (.., Some(values)) => Cel::list(values.iter().map(semver).collect()),
             _ => Cel::Null,
         },
     }
@@ -138,31 +138,33 @@ mod tests {
             devices
         };
         let list = format!("[{}]", ["1"; 200].join(","));
-        let twice = |times: usize, end: &str| {
-            let next = |text: String, at: usize| format!("cel.bind(a{}, a{at} + a{at}, {text})", at + 1);
-            format!("cel.bind(a0, 'aaaaaaaa', {})", (0..times).rev().fold(end.to_owned(), next))
+        let doubled_string = |times: usize, body: &str| {
+            let next = |text: String, level: usize| format!("cel.bind(a{}, a{level} + a{level}, {text})", level + 1);
+            format!("cel.bind(a0, 'aaaaaaaa', {})", (0..times).rev().fold(body.to_owned(), next))
         };
-        let pair = |times: usize, end: &str| {
-            (0..times).rev().fold(end.to_owned(), |text, at| format!("cel.bind(a{}, [a{at}, a{at}], {text})", at + 1))
+        let nested_pairs = |times: usize, body: &str| {
+            (0..times)
+                .rev()
+                .fold(body.to_owned(), |text, level| format!("cel.bind(a{}, [a{level}, a{level}], {text})", level + 1))
         };
         for text in [
             format!("{list}.all(a, {list}.all(b, {list}.all(c, a == b)))"),
-            twice(30, "a30 == 'a'"),
-            format!("cel.bind(a0, [1], {})", pair(30, "a30 == a30")),
-            format!("cel.bind(a0, [1], {})", pair(30, "'%s'.format(a30) == ''")),
-            twice(15, "a15.replace('a', a15) == ''"),
+            doubled_string(30, "a30 == 'a'"),
+            format!("cel.bind(a0, [1], {})", nested_pairs(30, "a30 == a30")),
+            format!("cel.bind(a0, [1], {})", nested_pairs(30, "'%s'.format(a30) == ''")),
+            doubled_string(15, "a15.replace('a', a15) == ''"),
             "lists.range(100000000).size() == 1 || true".to_owned(),
             "lists.range(3000).distinct().size() == 1".to_owned(),
             "lists.range(100).all(x, !'a'.matches(string(x) + '(a{90}){90}'))".to_owned(),
             "lists.range(100).all(x, !'a'.matches(string(x) + '(a{90}){90}b{0}'))".to_owned(),
             r"lists.range(100).all(x, !'a'.matches(string(x) + '\\pL{1000}'))".to_owned(),
             format!("lists.range(1000).all(x, '{}' != '')", "a".repeat(20_000)),
-            twice(15, "lists.range(1000).all(x, a15.size() > x)"),
-            twice(15, "lists.range(1000).all(x, !(a15 in {'a': x}))"),
-            twice(15, "lists.range(1000).map(x, 'a').join(a15) == ''"),
-            twice(15, "lists.range(1000).sortBy(x, a15) == []"),
-            twice(17, "a17.split('') == []"),
-            twice(15, "cel.bind(u, url('/' + a15), lists.range(1000).all(x, u.getHost() == ''))"),
+            doubled_string(15, "lists.range(1000).all(x, a15.size() > x)"),
+            doubled_string(15, "lists.range(1000).all(x, !(a15 in {'a': x}))"),
+            doubled_string(15, "lists.range(1000).map(x, 'a').join(a15) == ''"),
+            doubled_string(15, "lists.range(1000).sortBy(x, a15) == []"),
+            doubled_string(17, "a17.split('') == []"),
+            doubled_string(15, "cel.bind(u, url('/' + a15), lists.range(1000).all(x, u.getHost() == ''))"),
             "'%.255f'.format(lists.range(20000).map(x, 1.5)) == ''".to_owned(),
             "cel.bind(m, lists.range(2000).transformMap(i, v, v), lists.range(2000).transformMapEntry(i, v, m) == m)"
                 .to_owned(),

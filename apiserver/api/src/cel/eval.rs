@@ -102,12 +102,13 @@ impl Activation {
     }
 
     pub fn eval(&self, program: &Program) -> Result<Cel, String> {
-        let left = MAX_EXPRESSION_COST.min(MAX_TOTAL_COST.saturating_sub(self.steps.get()));
-        let run = Evaluator { activation: self, left: Cell::new(left) };
+        let remaining_budget = MAX_EXPRESSION_COST.min(MAX_TOTAL_COST.saturating_sub(self.steps.get()));
+        let evaluator = Evaluator { activation: self, remaining_budget: Cell::new(remaining_budget) };
         // Charge for the result's size, since later expressions can nest it repeatedly.
-        let value =
-            run.eval(&program.0, None).and_then(|value| run.charge_size(&value, MAX_VALUE_DEPTH).map(|_| value));
-        self.steps.set(self.steps.get() + left - run.left.get());
+        let value = evaluator
+            .eval(&program.0, None)
+            .and_then(|value| evaluator.charge_size(&value, MAX_VALUE_DEPTH).map(|_| value));
+        self.steps.set(self.steps.get() + remaining_budget - evaluator.remaining_budget.get());
         value.map_err(|error| if self.has_secret { without_operands(error) } else { error })
     }
 
@@ -141,11 +142,11 @@ fn without_operands(error: String) -> String {
     format!("{class} (details are omitted because the input contains a Secret)")
 }
 
-type Outcome = Result<Cel, String>;
+type EvalResult = Result<Cel, String>;
 
 struct Evaluator<'r> {
     activation: &'r Activation,
-    left: Cell<u64>,
+    remaining_budget: Cell<u64>,
 }
 
 /// A variable bound by a macro, linked to the enclosing scope.
@@ -159,114 +160,114 @@ type Scope<'s> = Option<&'s LocalBinding<'s>>;
 
 impl Evaluator<'_> {
     /// Charges the budget. Once exhausted it always fails, so `||` and `&&` cannot absorb the error.
-    fn spend(&self, steps: usize) -> Result<(), String> {
-        let left = self.left.get().checked_sub(steps as u64);
-        self.left.set(left.unwrap_or_default());
-        left.map(drop).ok_or_else(|| COST_LIMIT_EXCEEDED.to_owned())
+    fn charge(&self, steps: usize) -> Result<(), String> {
+        let remaining_budget = self.remaining_budget.get().checked_sub(steps as u64);
+        self.remaining_budget.set(remaining_budget.unwrap_or_default());
+        remaining_budget.map(drop).ok_or_else(|| COST_LIMIT_EXCEEDED.to_owned())
     }
 
     /// Charges for traversing a whole value and returns that cost.
     fn charge_size(&self, value: &Cel, depth: usize) -> Result<usize, String> {
-        let below = depth.checked_sub(1).ok_or("value is nested too deeply")?;
-        let own = value.length() / BYTES_PER_STEP + 1;
-        self.spend(own)?;
-        let mut all = own;
+        let child_depth = depth.checked_sub(1).ok_or("value is nested too deeply")?;
+        let own_cost = value.length() / BYTES_PER_STEP + 1;
+        self.charge(own_cost)?;
+        let mut total = own_cost;
         match value {
             Cel::List(items) | Cel::Set(items, _) => {
                 for item in items.iter() {
-                    all += self.charge_size(item, below)?;
+                    total += self.charge_size(item, child_depth)?;
                 }
             }
             Cel::Map(map) => {
                 for (key, value) in map.entries() {
-                    all += self.charge_size(key, below)? + self.charge_size(value, below)?;
+                    total += self.charge_size(key, child_depth)? + self.charge_size(value, child_depth)?;
                 }
             }
-            Cel::Optional(Some(value)) => all += self.charge_size(value, below)?,
+            Cel::Optional(Some(value)) => total += self.charge_size(value, child_depth)?,
             _ => {}
         }
-        Ok(all)
+        Ok(total)
     }
 
-    fn eval(&self, expression: &Expression, scope: Scope<'_>) -> Outcome {
-        self.spend(1)?;
+    fn eval(&self, expression: &Expression, scope: Scope<'_>) -> EvalResult {
+        self.charge(1)?;
         match &expression.expr {
             Expr::Literal(literal) => {
-                let value = of_literal(literal);
-                self.spend(value.length() / BYTES_PER_STEP).map(|()| value)
+                let value = literal_value(literal);
+                self.charge(value.length() / BYTES_PER_STEP).map(|()| value)
             }
             Expr::Ident(name) => self.resolve(name, scope),
             Expr::Select(select) => {
-                let from = self.eval(&select.operand, scope)?;
+                let operand = self.eval(&select.operand, scope)?;
                 if !select.test {
-                    return field(&from, &select.field);
+                    return field(&operand, &select.field);
                 }
-                let from = if let Cel::Optional(Some(value)) = &from { &**value } else { &from };
-                match from {
-                    Cel::Map(map) => Ok(Cel::Bool(map.named(&select.field).is_some())),
+                let operand = if let Cel::Optional(Some(value)) = &operand { &**value } else { &operand };
+                match operand {
+                    Cel::Map(map) => Ok(Cel::Bool(map.get_by_name(&select.field).is_some())),
                     Cel::Optional(None) => Ok(Cel::Bool(false)),
                     _ => Err(NO_OVERLOAD.to_owned()),
                 }
             }
             Expr::List(list) => {
                 let mut items = Vec::with_capacity(list.elements.len());
-                for (at, element) in list.elements.iter().enumerate() {
-                    items.extend(unwrap_optional(self.eval(element, scope)?, list.optional_indices.contains(&at))?);
+                for (index, element) in list.elements.iter().enumerate() {
+                    items.extend(unwrap_optional(self.eval(element, scope)?, list.optional_indices.contains(&index))?);
                 }
                 Ok(Cel::list(items))
             }
             Expr::Map(map) => self.entries(&map.entries, scope),
             // `Object{a: b}` evaluates to `{'a': b}`.
-            Expr::Struct(object) => self.named_object(&object.type_name, self.entries(&object.entries, scope)?),
+            Expr::Struct(object) => self.check_type_names(&object.type_name, self.entries(&object.entries, scope)?),
             Expr::Call(call) => match MacroCall::recognize(&expression.expr) {
-                Some(naming) => self.eval_macro(&naming, scope),
+                Some(macro_call) => self.eval_macro(&macro_call, scope),
                 None => self.call(call, scope),
             },
             Expr::Comprehension(_) => {
-                let naming = MacroCall::recognize(&expression.expr).ok_or("unsupported comprehension")?;
-                self.eval_macro(&naming, scope)
+                let macro_call = MacroCall::recognize(&expression.expr).ok_or("unsupported comprehension")?;
+                self.eval_macro(&macro_call, scope)
             }
             Expr::Unspecified => Err("empty expression".to_owned()),
         }
     }
 
-    fn resolve(&self, name: &str, scope: Scope<'_>) -> Outcome {
+    fn resolve(&self, name: &str, scope: Scope<'_>) -> EvalResult {
         let mut inner = scope;
-        while let Some(named) = inner {
-            if named.name == name {
-                return Ok(named.value.clone());
+        while let Some(binding) = inner {
+            if binding.name == name {
+                return Ok(binding.value.clone());
             }
-            inner = named.outer;
+            inner = binding.outer;
         }
-        let of_type = || checker::TYPES.iter().find(|ty| **ty == name).map(|ty| Cel::Type(ty));
-        let known = self.activation.variables.get(name).cloned().or_else(of_type);
-        known.ok_or_else(|| format!("undeclared reference to '{name}'"))
+        let as_type = || checker::TYPES.iter().find(|ty| **ty == name).map(|ty| Cel::Type(ty));
+        let value = self.activation.variables.get(name).cloned().or_else(as_type);
+        value.ok_or_else(|| format!("undeclared reference to '{name}'"))
     }
 
-    fn entries(&self, entries: &[IdedEntryExpr], scope: Scope<'_>) -> Outcome {
-        let mut all = Vec::with_capacity(entries.len());
+    fn entries(&self, entries: &[IdedEntryExpr], scope: Scope<'_>) -> EvalResult {
+        let mut pairs = Vec::with_capacity(entries.len());
         for entry in entries {
             let (key, value, is_optional) = match &entry.expr {
                 EntryExpr::MapEntry(entry) => (self.eval(&entry.key, scope)?, &entry.value, entry.optional),
                 EntryExpr::StructField(field) => (Cel::string(&field.field), &field.value, field.optional),
             };
-            all.extend(unwrap_optional(self.eval(value, scope)?, is_optional)?.map(|value| (key, value)));
+            pairs.extend(unwrap_optional(self.eval(value, scope)?, is_optional)?.map(|value| (key, value)));
         }
-        self.map(all)
+        self.map(pairs)
     }
 
     /// Checks that type names match their position: objects under `spec` of an `Object`, also within lists and maps,
     /// must be `Object.spec`.
-    fn named_object(&self, name: &str, object: Cel) -> Outcome {
+    fn check_type_names(&self, name: &str, object: Cel) -> EvalResult {
         let steps = self.charge_size(&object, MAX_VALUE_DEPTH)?;
-        self.spend((name.len() / BYTES_PER_STEP).saturating_mul(steps))?;
+        self.charge((name.len() / BYTES_PER_STEP).saturating_mul(steps))?;
         if let Cel::Map(fields) = &object
             && name != checker::JSON_PATCH
         {
             for (field, value) in fields.entries() {
-                let wanted = format!("{name}.{}", field.display_string());
-                if let Some(found) = value.mismatched_type_name(&wanted) {
-                    return Err(format!("type mismatch: unexpected type name {found:?}, expected {wanted:?}"));
+                let expected = format!("{name}.{}", field.display_string());
+                if let Some(found) = value.mismatched_type_name(&expected) {
+                    return Err(format!("type mismatch: unexpected type name {found:?}, expected {expected:?}"));
                 }
             }
         }
@@ -274,45 +275,47 @@ impl Evaluator<'_> {
     }
 
     /// Builds a map, charging for sorting its keys.
-    fn map(&self, entries: Vec<(Cel, Cel)>) -> Outcome {
+    fn map(&self, entries: Vec<(Cel, Cel)>) -> EvalResult {
         entries.iter().try_for_each(|(key, _)| self.charge_size(key, MAX_VALUE_DEPTH).map(drop))?;
         Cel::map(entries)
     }
 
-    fn call(&self, call: &CallExpr, scope: Scope<'_>) -> Outcome {
+    fn call(&self, call: &CallExpr, scope: Scope<'_>) -> EvalResult {
         let name = &*call.func_name;
         match (name, &call.args[..]) {
-            (CONDITIONAL, [test, yes, no]) => match self.eval(test, scope)? {
-                Cel::Bool(is_true) => return self.eval(if is_true { yes } else { no }, scope),
+            (CONDITIONAL, [test, if_true, if_false]) => match self.eval(test, scope)? {
+                Cel::Bool(is_true) => return self.eval(if is_true { if_true } else { if_false }, scope),
                 _ => return Err(NO_OVERLOAD.to_owned()),
             },
-            (LOGICAL_OR | LOGICAL_AND, [one, other]) => {
+            (LOGICAL_OR | LOGICAL_AND, [lhs, rhs]) => {
                 return self
-                    .eval_logical(name == LOGICAL_OR, [one, other].into_iter().map(|part| self.eval(part, scope)));
+                    .eval_logical(name == LOGICAL_OR, [lhs, rhs].into_iter().map(|part| self.eval(part, scope)));
             }
-            (OPT_SELECT | OPT_INDEX, [from, key]) => {
-                let (from, key) = (self.eval(from, scope)?, self.eval(key, scope)?);
+            (OPT_SELECT | OPT_INDEX, [operand, key]) => {
+                let (operand, key) = (self.eval(operand, scope)?, self.eval(key, scope)?);
                 self.charge_size(&key, MAX_VALUE_DEPTH)?;
-                let from = match &from {
+                let operand = match &operand {
                     Cel::Optional(None) => return Ok(Cel::NONE),
                     Cel::Optional(Some(value)) => &**value,
                     value => value,
                 };
-                return match from {
-                    Cel::Map(_) | Cel::List(_) | Cel::Set(..) => Ok(from.at(&key).map_or(Cel::NONE, Cel::some)),
+                return match operand {
+                    Cel::Map(_) | Cel::List(_) | Cel::Set(..) => {
+                        Ok(operand.index_by(&key).map_or(Cel::NONE, Cel::some))
+                    }
                     _ => Err(NO_OVERLOAD.to_owned()),
                 };
             }
             _ => {}
         }
-        let space = namespaced_function(call);
+        let qualified_name = namespaced_function(call);
         let mut args = Vec::with_capacity(call.args.len() + 1);
-        if let Some(target) = call.target.as_deref().filter(|_| space.is_none()) {
+        if let Some(target) = call.target.as_deref().filter(|_| qualified_name.is_none()) {
             args.push(self.eval(target, scope)?);
         }
-        if let ("or" | "orValue", [Cel::Optional(known)], [other]) = (name, &args[..], &call.args[..]) {
-            return match known {
-                None => self.eval(other, scope),
+        if let ("or" | "orValue", [Cel::Optional(optional)], [rhs]) = (name, &args[..], &call.args[..]) {
+            return match optional {
+                None => self.eval(rhs, scope),
                 Some(value) if name == "orValue" => Ok(Cel::clone(value)),
                 Some(_) => Ok(args[0].clone()),
             };
@@ -320,11 +323,11 @@ impl Evaluator<'_> {
         for arg in &call.args {
             args.push(self.eval(arg, scope)?);
         }
-        self.apply(space.as_deref().unwrap_or(name), &args)
+        self.apply(qualified_name.as_deref().unwrap_or(name), &args)
     }
 
     /// Charges for a function call, then makes it.
-    fn apply(&self, name: &str, args: &[Cel]) -> Outcome {
+    fn apply(&self, name: &str, args: &[Cel]) -> EvalResult {
         let length = |value: &Cel| value.items().map_or(0, |items| items.len());
         match (name, args) {
             // These count characters or compare keys.
@@ -332,45 +335,41 @@ impl Evaluator<'_> {
                 self.charge_size(operand, MAX_VALUE_DEPTH)?;
             }
             ("size" | "type" | "dyn" | "first" | "last" | "value" | "hasValue" | "optional.of", _) => {}
-            (EQUALS | NOT_EQUALS, [one, other]) => {
+            (EQUALS | NOT_EQUALS, [lhs, rhs]) => {
                 // Lists of different lengths compare unequal at once.
-                if length(one) == length(other) && self.charge_size(one, MAX_VALUE_DEPTH)? > 1 {
-                    self.charge_size(other, MAX_VALUE_DEPTH)?;
+                if length(lhs) == length(rhs) && self.charge_size(lhs, MAX_VALUE_DEPTH)? > 1 {
+                    self.charge_size(rhs, MAX_VALUE_DEPTH)?;
                 }
-                return Ok(Cel::Bool((one == other) == (name == EQUALS)));
+                return Ok(Cel::Bool((lhs == rhs) == (name == EQUALS)));
             }
-            (ADD, [one, other]) if one.items().is_some() => {
-                let is_set = matches!(one, Cel::Set(..));
-                self.spend(if is_set {
-                    length(one).saturating_mul(length(other))
-                } else {
-                    length(one) + length(other)
-                })?;
+            (ADD, [lhs, rhs]) if lhs.items().is_some() => {
+                let is_set = matches!(lhs, Cel::Set(..));
+                self.charge(if is_set { length(lhs).saturating_mul(length(rhs)) } else { length(lhs) + length(rhs) })?;
             }
-            ("lists.range", [Cel::Int(count)]) => self.spend(usize::try_from(*count).unwrap_or(0))?,
+            ("lists.range", [Cel::Int(count)]) => self.charge(usize::try_from(*count).unwrap_or(0))?,
             ("matches" | "find" | "findAll", [Cel::String(text), Cel::String(pattern), ..]) => {
-                self.activation.patterns.charge(pattern, |steps| self.spend(steps))?;
-                self.spend((text.len() / BYTES_PER_STEP + 1).saturating_mul(pattern.len() / 4 + 1))?;
+                self.activation.patterns.charge(pattern, |steps| self.charge(steps))?;
+                self.charge((text.len() / BYTES_PER_STEP + 1).saturating_mul(pattern.len() / 4 + 1))?;
                 // Every character may be a separate match.
-                self.spend(if name == "findAll" { text.len() } else { 0 })?;
+                self.charge(if name == "findAll" { text.len() } else { 0 })?;
             }
-            ("replace" | "split", [Cel::String(text), Cel::String(part), more @ ..]) => {
-                self.spend(text.len() / BYTES_PER_STEP)?;
-                let new = if let [Cel::String(new), ..] = more { new.len() / BYTES_PER_STEP } else { 0 };
-                self.spend(text.matches(&**part).count().saturating_mul(new + 1))?;
+            ("replace" | "split", [Cel::String(text), Cel::String(part), rest @ ..]) => {
+                self.charge(text.len() / BYTES_PER_STEP)?;
+                let new = if let [Cel::String(new), ..] = rest { new.len() / BYTES_PER_STEP } else { 0 };
+                self.charge(text.matches(&**part).count().saturating_mul(new + 1))?;
             }
             _ => {
-                let weights =
+                let sizes =
                     args.iter().map(|arg| self.charge_size(arg, MAX_VALUE_DEPTH)).collect::<Result<Vec<_>, _>>()?;
-                self.spend(match (name, args, &weights[..]) {
+                self.charge(match (name, args, &sizes[..]) {
                     // Quadratic in the number of items.
-                    ("distinct", _, [own]) => own.saturating_mul(*own),
-                    ("sets.contains" | "sets.equivalent" | "sets.intersects", _, [one, other]) => {
-                        one.saturating_mul(*other)
+                    ("distinct", _, [own_cost]) => own_cost.saturating_mul(*own_cost),
+                    ("sets.contains" | "sets.equivalent" | "sets.intersects", _, [lhs, rhs]) => {
+                        lhs.saturating_mul(*rhs)
                     }
-                    ("join", [list, _], [_, between]) => length(list).saturating_mul(*between),
+                    ("join", [list, _], [_, separator_cost]) => length(list).saturating_mul(*separator_cost),
                     ("format", [_, values], _) => length(values).saturating_mul(FORMAT_NUMBER_COST),
-                    ("getQuery", _, [own]) => own.saturating_mul(BYTES_PER_STEP),
+                    ("getQuery", _, [own_cost]) => own_cost.saturating_mul(BYTES_PER_STEP),
                     ("check", [Cel::AuthzCheck(_), _], _) => AUTHZ_CHECK_COST,
                     _ => 0,
                 })?;
@@ -383,68 +382,76 @@ impl Evaluator<'_> {
     }
 
     /// Evaluates a logical OR or AND. A deciding operand absorbs errors in the others.
-    fn eval_logical(&self, by: bool, parts: impl Iterator<Item = Outcome>) -> Outcome {
+    fn eval_logical(&self, deciding_value: bool, parts: impl Iterator<Item = EvalResult>) -> EvalResult {
         let mut failure = None;
         for part in parts {
             match part {
-                Ok(Cel::Bool(truth)) if truth == by => return Ok(Cel::Bool(by)),
+                Ok(Cel::Bool(truth)) if truth == deciding_value => return Ok(Cel::Bool(deciding_value)),
                 Ok(Cel::Bool(_)) => {}
                 Ok(_) => failure = Some(NO_OVERLOAD.to_owned()),
                 Err(error) => failure = Some(error),
             }
         }
-        failure.map_or(Ok(Cel::Bool(!by)), Err)
+        failure.map_or(Ok(Cel::Bool(!deciding_value)), Err)
     }
 
-    fn eval_macro(&self, it: &MacroCall<'_>, scope: Scope<'_>) -> Outcome {
-        let of = self.eval(it.target, scope)?;
-        let under = |value: Cel| self.eval(it.body, Some(&LocalBinding { name: it.name, value, outer: scope }));
-        match (it.kind, &of) {
-            (MacroKind::Bind, _) => return under(of.clone()),
+    fn eval_macro(&self, macro_call: &MacroCall<'_>, scope: Scope<'_>) -> EvalResult {
+        let target = self.eval(macro_call.target, scope)?;
+        let eval_body =
+            |value: Cel| self.eval(macro_call.body, Some(&LocalBinding { name: macro_call.name, value, outer: scope }));
+        match (macro_call.kind, &target) {
+            (MacroKind::Bind, _) => return eval_body(target.clone()),
             (MacroKind::OptMap | MacroKind::OptFlatMap, Cel::Optional(None)) => return Ok(Cel::NONE),
-            (MacroKind::OptMap, Cel::Optional(Some(value))) => return under(Cel::clone(value)).map(Cel::some),
-            (MacroKind::OptFlatMap, Cel::Optional(Some(value))) => return under(Cel::clone(value)),
+            (MacroKind::OptMap, Cel::Optional(Some(value))) => return eval_body(Cel::clone(value)).map(Cel::some),
+            (MacroKind::OptFlatMap, Cel::Optional(Some(value))) => return eval_body(Cel::clone(value)),
             (MacroKind::OptMap | MacroKind::OptFlatMap, _) => return Err(NO_OVERLOAD.to_owned()),
             _ => {}
         }
-        let (entries, items) = match &of {
+        let (entries, items) = match &target {
             Cel::Map(map) => (map.entries(), &[][..]),
             list => (&[][..], &list.items().ok_or(NO_OVERLOAD)?[..]),
         };
         let entries = entries.iter().cloned();
-        let items = items.iter().enumerate().map(|(at, item)| (Cel::Int(at as i64), item.clone()));
-        let run = |part: &Expression, (key, item): &(Cel, Cel)| match it.second {
+        let items = items.iter().enumerate().map(|(index, item)| (Cel::Int(index as i64), item.clone()));
+        let eval_with_entry = |part: &Expression, (key, item): &(Cel, Cel)| match macro_call.second_name {
             None => {
-                let value = if matches!(of, Cel::Map(_)) { key } else { item }.clone();
-                self.eval(part, Some(&LocalBinding { name: it.name, value, outer: scope }))
+                let value = if matches!(target, Cel::Map(_)) { key } else { item }.clone();
+                self.eval(part, Some(&LocalBinding { name: macro_call.name, value, outer: scope }))
             }
             Some(second) => {
-                let outer = LocalBinding { name: it.name, value: key.clone(), outer: scope };
+                let outer = LocalBinding { name: macro_call.name, value: key.clone(), outer: scope };
                 self.eval(part, Some(&LocalBinding { name: second, value: item.clone(), outer: Some(&outer) }))
             }
         };
-        let truth = |part: &Expression, pair: &(Cel, Cel)| match run(part, pair)? {
+        let eval_condition = |part: &Expression, pair: &(Cel, Cel)| match eval_with_entry(part, pair)? {
             Cel::Bool(truth) => Ok(truth),
             _ => Err(NO_OVERLOAD.to_owned()),
         };
-        if let MacroKind::Exists | MacroKind::All = it.kind {
-            return self
-                .eval_logical(it.kind == MacroKind::Exists, entries.chain(items).map(|pair| run(it.body, &pair)));
+        if let MacroKind::Exists | MacroKind::All = macro_call.kind {
+            return self.eval_logical(
+                macro_call.kind == MacroKind::Exists,
+                entries.chain(items).map(|pair| eval_with_entry(macro_call.body, &pair)),
+            );
         }
         let mut results = Vec::new();
         for pair in entries.chain(items) {
-            let counts = if it.kind == MacroKind::ExistsOne { Some(it.body) } else { it.filter };
-            if counts.map_or(Ok(true), |filter| truth(filter, &pair))? {
-                let value = if it.kind == MacroKind::ExistsOne { Cel::Null } else { run(it.body, &pair)? };
+            let condition =
+                if macro_call.kind == MacroKind::ExistsOne { Some(macro_call.body) } else { macro_call.filter };
+            if condition.map_or(Ok(true), |filter| eval_condition(filter, &pair))? {
+                let value = if macro_call.kind == MacroKind::ExistsOne {
+                    Cel::Null
+                } else {
+                    eval_with_entry(macro_call.body, &pair)?
+                };
                 results.push((pair, value));
             }
         }
-        match it.kind {
+        match macro_call.kind {
             MacroKind::ExistsOne => Ok(Cel::Bool(results.len() == 1)),
             MacroKind::Map => self.map(results.into_iter().map(|((key, _), value)| (key, value)).collect()),
             MacroKind::Entries => {
                 let entries = results.iter().map(|(_, value)| match value {
-                    Cel::Map(map) => self.spend(map.entries().len()).map(|()| map.entries()),
+                    Cel::Map(map) => self.charge(map.entries().len()).map(|()| map.entries()),
                     _ => Err(NO_OVERLOAD.to_owned()),
                 });
                 self.map(entries.collect::<Result<Vec<_>, _>>()?.concat())
@@ -468,22 +475,28 @@ fn unwrap_optional(value: Cel, is_optional: bool) -> Result<Option<Cel>, String>
 }
 
 /// `from.name`
-fn field(from: &Cel, name: &str) -> Outcome {
-    match from {
-        Cel::Map(map) => map.named(name).or(map.fallback()).cloned().ok_or_else(|| format!("no such key: {name}")),
+fn field(operand: &Cel, name: &str) -> EvalResult {
+    match operand {
+        Cel::Map(map) => {
+            map.get_by_name(name).or(map.fallback()).cloned().ok_or_else(|| format!("no such key: {name}"))
+        }
         Cel::Optional(None) => Ok(Cel::NONE),
         Cel::Optional(Some(value)) => Ok(field(value, name).map_or(Cel::NONE, Cel::some)),
-        Cel::AuthzCheck(question) => question.field(name).ok_or_else(|| format!("no such key: {name}")),
+        Cel::AuthzCheck(check) => check.field(name).ok_or_else(|| format!("no such key: {name}")),
         // `google.protobuf.Timestamp`
-        Cel::Type(space) => {
-            let whole = format!("{space}.{name}");
-            checker::TYPES.iter().find(|ty| **ty == whole).map(|ty| Cel::Type(ty)).ok_or_else(|| NO_OVERLOAD.to_owned())
+        Cel::Type(qualified_name) => {
+            let full_name = format!("{qualified_name}.{name}");
+            checker::TYPES
+                .iter()
+                .find(|ty| **ty == full_name)
+                .map(|ty| Cel::Type(ty))
+                .ok_or_else(|| NO_OVERLOAD.to_owned())
         }
         _ => Err(NO_OVERLOAD.to_owned()),
     }
 }
 
-fn of_literal(literal: &LiteralValue) -> Cel {
+fn literal_value(literal: &LiteralValue) -> Cel {
     match literal {
         LiteralValue::Boolean(is_true) => Cel::Bool(*is_true.inner()),
         LiteralValue::Bytes(bytes) => Cel::Bytes(Arc::from(bytes.inner())),

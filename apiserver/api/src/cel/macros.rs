@@ -15,7 +15,7 @@ pub struct MacroCall<'e> {
     pub target: &'e Expression,
     pub name: &'e str,
     /// With a second variable, the first is the index or key.
-    pub second: Option<&'e str>,
+    pub second_name: Option<&'e str>,
     pub filter: Option<&'e Expression>,
     /// Evaluated with the variables bound.
     pub body: &'e Expression,
@@ -43,38 +43,46 @@ pub enum MacroKind {
 impl<'e> MacroCall<'e> {
     pub fn recognize(expression: &'e Expr) -> Option<MacroCall<'e>> {
         match expression {
-            Expr::Comprehension(each) => expanded_macro(each),
+            Expr::Comprehension(comprehension) => expanded_macro(comprehension),
             Expr::Call(call) => macro_of_call(call),
             _ => None,
         }
     }
 }
 
-fn expanded_macro<'e>(each: &'e ComprehensionExpr) -> Option<MacroCall<'e>> {
-    let step = |expression: &'e Expression| match &expression.expr {
+fn expanded_macro<'e>(comprehension: &'e ComprehensionExpr) -> Option<MacroCall<'e>> {
+    let as_call = |expression: &'e Expression| match &expression.expr {
         Expr::Call(call) => Some((&*call.func_name, &call.args[..])),
         _ => None,
     };
-    let gathered = |list: &'e Expression| if let Expr::List(list) = &list.expr { list.elements.first() } else { None };
-    let (kind, filter, part) = match step(&each.loop_step)? {
-        (LOGICAL_OR, [_, part]) => (MacroKind::Exists, None, part),
-        (LOGICAL_AND, [_, part]) => (MacroKind::All, None, part),
-        (ADD, [_, list]) => (MacroKind::List, None, gathered(list)?),
-        (CONDITIONAL, [filter, then, _]) => match step(then)? {
-            (ADD, [_, more]) => match gathered(more) {
-                Some(part) => (MacroKind::List, Some(filter), part),
+    let first_element =
+        |list: &'e Expression| if let Expr::List(list) = &list.expr { list.elements.first() } else { None };
+    let (kind, filter, body) = match as_call(&comprehension.loop_step)? {
+        (LOGICAL_OR, [_, body]) => (MacroKind::Exists, None, body),
+        (LOGICAL_AND, [_, body]) => (MacroKind::All, None, body),
+        (ADD, [_, list]) => (MacroKind::List, None, first_element(list)?),
+        (CONDITIONAL, [filter, then, _]) => match as_call(then)? {
+            (ADD, [_, addend]) => match first_element(addend) {
+                Some(body) => (MacroKind::List, Some(filter), body),
                 None => (MacroKind::ExistsOne, None, filter),
             },
             _ => return None,
         },
         _ => return None,
     };
-    Some(MacroCall { kind, target: &each.iter_range, name: &each.iter_var, second: None, filter, body: part })
+    Some(MacroCall {
+        kind,
+        target: &comprehension.iter_range,
+        name: &comprehension.iter_var,
+        second_name: None,
+        filter,
+        body: body,
+    })
 }
 
 fn macro_of_call<'e>(call: &'e CallExpr) -> Option<MacroCall<'e>> {
     let name = |arg: &'e Expression| if let Expr::Ident(name) = &arg.expr { Some(name.as_str()) } else { None };
-    let of = call.target.as_deref()?;
+    let target = call.target.as_deref()?;
     let kind = match &*call.func_name {
         "bind" => MacroKind::Bind,
         "optMap" => MacroKind::OptMap,
@@ -89,13 +97,17 @@ fn macro_of_call<'e>(call: &'e CallExpr) -> Option<MacroCall<'e>> {
         _ => return None,
     };
     let can_filter = matches!(kind, MacroKind::List | MacroKind::Map | MacroKind::Entries);
-    let (of, first, second, filter, part) = match (kind, &call.args[..]) {
-        (MacroKind::Bind, [first, value, part]) if name(of) == Some("cel") => (value, first, None, None, part),
-        (MacroKind::OptMap | MacroKind::OptFlatMap | MacroKind::SortBy, [first, part]) => (of, first, None, None, part),
+    let (target, first, second_name, filter, body) = match (kind, &call.args[..]) {
+        (MacroKind::Bind, [first, value, body]) if name(target) == Some("cel") => (value, first, None, None, body),
+        (MacroKind::OptMap | MacroKind::OptFlatMap | MacroKind::SortBy, [first, body]) => {
+            (target, first, None, None, body)
+        }
         (MacroKind::Bind | MacroKind::OptMap | MacroKind::OptFlatMap | MacroKind::SortBy, _) => return None,
-        (_, [first, second, part]) => (of, first, Some(name(second)?), None, part),
-        (_, [first, second, filter, part]) if can_filter => (of, first, Some(name(second)?), Some(filter), part),
+        (_, [first, second_name, body]) => (target, first, Some(name(second_name)?), None, body),
+        (_, [first, second_name, filter, body]) if can_filter => {
+            (target, first, Some(name(second_name)?), Some(filter), body)
+        }
         _ => return None,
     };
-    Some(MacroCall { kind, target: of, name: name(first)?, second, filter, body: part })
+    Some(MacroCall { kind, target: target, name: name(first)?, second_name, filter, body: body })
 }

@@ -173,12 +173,12 @@ reason authorizer.decision.() string
 errored authorizer.decision.() bool
 error authorizer.decision.() string";
 
-static ALL: LazyLock<HashMap<&str, Vec<Overload>>> = LazyLock::new(|| {
-    let mut all = HashMap::<_, Vec<Overload>>::new();
+static OVERLOADS: LazyLock<HashMap<&str, Vec<Overload>>> = LazyLock::new(|| {
+    let mut by_name = HashMap::<_, Vec<Overload>>::new();
     for (name, overloads) in SIGNATURES.lines().filter_map(|line| line.split_once(' ')) {
-        all.entry(name).or_default().extend(overloads.split(" | ").map(Overload::parse));
+        by_name.entry(name).or_default().extend(overloads.split(" | ").map(Overload::parse));
     }
-    all
+    by_name
 });
 
 struct Overload {
@@ -207,50 +207,50 @@ impl Overload {
 
 /// Consumes one type, such as `map(string, A)`, from the start of the string.
 fn take_type(text: &mut &'static str) -> Type<'static> {
-    let is_part = |char: char| char.is_alphanumeric() || "_.".contains(char);
-    let (name, rest) = text.split_at(text.find(|char| !is_part(char)).unwrap_or(text.len()));
+    let is_name_char = |char: char| char.is_alphanumeric() || "_.".contains(char);
+    let (name, rest) = text.split_at(text.find(|char| !is_name_char(char)).unwrap_or(text.len()));
     let plain = name.trim_end_matches('.');
     *text = rest;
     if plain.len() < name.len() {
         return named_type(plain, Vec::new());
     }
-    let mut parts = Vec::new();
+    let mut params = Vec::new();
     if let Some(rest) = rest.strip_prefix('(') {
         *text = rest;
         while !text.starts_with(')') {
-            parts.push(take_type(text));
+            params.push(take_type(text));
             *text = text.trim_start_matches([',', ' ']);
         }
         *text = &text[1..];
     }
-    named_type(plain, parts)
+    named_type(plain, params)
 }
 
-fn named_type(name: &'static str, parts: Vec<Type<'static>>) -> Type<'static> {
+fn named_type(name: &'static str, params: Vec<Type<'static>>) -> Type<'static> {
     match name {
         "dyn" => Type::Any,
         "A" | "B" | "C" | "M" | "N" | "S" => Type::Param(name),
-        _ => Type::Concrete(name, parts),
+        _ => Type::Concrete(name, params),
     }
 }
 
 /// Returns the name of a namespaced function such as `sets.contains`, which parses as a method call.
 pub fn namespaced_function(call: &CallExpr) -> Option<String> {
-    let Expr::Ident(space) = &call.target.as_deref()?.expr else { return None };
-    let name = format!("{space}.{}", call.func_name);
-    ALL.contains_key(&*name).then_some(name)
+    let Expr::Ident(namespace) = &call.target.as_deref()?.expr else { return None };
+    let name = format!("{namespace}.{}", call.func_name);
+    OVERLOADS.contains_key(&*name).then_some(name)
 }
 
 /// Resolves an overload and returns its result type. A method's receiver is the first argument.
 pub fn resolve_overload<'s>(name: &str, is_method: bool, args: &[Type<'s>]) -> Result<Type<'s>, String> {
-    let overloads = ALL.get(name).ok_or_else(|| format!("undeclared reference to '{name}' (in container '')"))?;
+    let overloads = OVERLOADS.get(name).ok_or_else(|| format!("undeclared reference to '{name}' (in container '')"))?;
     let mut found = None;
     for overload in overloads.iter().filter(|it| it.is_method == is_method && it.args.len() == args.len()) {
         let mut params = Params::new();
-        if overload.args.iter().zip(args).all(|(expected, actual)| fits(expected, actual, &mut params)) {
+        if overload.args.iter().zip(args).all(|(expected, actual)| unify(expected, actual, &mut params)) {
             let result = substitute(&overload.result, &params);
             // Matching overloads with different results yield `dyn`.
-            found = Some(if found.as_ref().is_none_or(|known| *known == result) { result } else { Type::Any });
+            found = Some(if found.as_ref().is_none_or(|previous| *previous == result) { result } else { Type::Any });
         }
     }
     found.ok_or_else(|| no_overload(name, is_method, args))
@@ -259,7 +259,7 @@ pub fn resolve_overload<'s>(name: &str, is_method: bool, args: &[Type<'s>]) -> R
 fn no_overload(name: &str, is_method: bool, args: &[Type<'_>]) -> String {
     let names = |args: &[Type<'_>]| args.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let args = match args.split_first().filter(|_| is_method) {
-        Some((on, args)) => format!("{on}.({})", names(args)),
+        Some((receiver, args)) => format!("{receiver}.({})", names(args)),
         None => format!("({})", names(args)),
     };
     format!("found no matching overload for '{name}' applied to '{args}'")
@@ -268,7 +268,7 @@ fn no_overload(name: &str, is_method: bool, args: &[Type<'_>]) -> String {
 /// Bindings of a signature's type parameters.
 type Params<'s> = Vec<(&'static str, Type<'s>)>;
 
-fn allows(param: &str, ty: &Type<'_>) -> bool {
+fn satisfies_constraint(param: &str, ty: &Type<'_>) -> bool {
     let names: &[&str] = match param {
         "M" | "N" => &["int", "uint", "double"],
         "C" => &["int", "uint", "double", "bool", "string", "bytes", "timestamp", "duration"],
@@ -282,44 +282,44 @@ fn allows(param: &str, ty: &Type<'_>) -> bool {
     }
 }
 
-fn fits<'s>(expected: &Type<'s>, actual: &Type<'s>, params: &mut Params<'s>) -> bool {
+fn unify<'s>(expected: &Type<'s>, actual: &Type<'s>, params: &mut Params<'s>) -> bool {
     match (expected, actual) {
-        (Type::Param(name), _) => match params.iter().find(|(known, _)| known == name) {
-            Some((_, known)) if *known == Type::Any => true,
-            Some((_, known)) => types_compatible(known, actual),
+        (Type::Param(name), _) => match params.iter().find(|(bound, _)| bound == name) {
+            Some((_, bound)) if *bound == Type::Any => true,
+            Some((_, bound)) => types_compatible(bound, actual),
             None => {
-                let is_allowed = allows(name, actual);
+                let is_allowed = satisfies_constraint(name, actual);
                 params.push((*name, actual.clone()));
                 is_allowed
             }
         },
         (Type::Any, _) | (_, Type::Any) => true,
-        (Type::Concrete(one, of_one), Type::Concrete(other, of_other)) => {
-            one == other && of_one.iter().zip(of_other).all(|(expected, actual)| fits(expected, actual, params))
+        (Type::Concrete(lhs, lhs_params), Type::Concrete(rhs, rhs_params)) => {
+            lhs == rhs && lhs_params.iter().zip(rhs_params).all(|(expected, actual)| unify(expected, actual, params))
         }
         _ => false,
     }
 }
 
 /// Checks whether two types are compatible. Null is compatible with object types.
-pub fn types_compatible(one: &Type<'_>, other: &Type<'_>) -> bool {
-    const PLAIN: [&str; 8] = ["int", "uint", "double", "bool", "string", "bytes", "list", "map"];
-    let can_be_null = |ty: &Type<'_>| !matches!(ty, Type::Concrete(name, _) if PLAIN.contains(name));
-    match (one, other) {
+pub fn types_compatible(lhs: &Type<'_>, rhs: &Type<'_>) -> bool {
+    const NON_NULLABLE: [&str; 8] = ["int", "uint", "double", "bool", "string", "bytes", "list", "map"];
+    let can_be_null = |ty: &Type<'_>| !matches!(ty, Type::Concrete(name, _) if NON_NULLABLE.contains(name));
+    match (lhs, rhs) {
         (Type::Any, _) | (_, Type::Any) => true,
         (Type::Concrete("null", _), ty) | (ty, Type::Concrete("null", _)) => can_be_null(ty),
-        (Type::Concrete(one, of_one), Type::Concrete(other, of_other)) => {
-            one == other && of_one.iter().zip(of_other).all(|(one, other)| types_compatible(one, other))
+        (Type::Concrete(lhs, lhs_params), Type::Concrete(rhs, rhs_params)) => {
+            lhs == rhs && lhs_params.iter().zip(rhs_params).all(|(lhs, rhs)| types_compatible(lhs, rhs))
         }
-        _ => one == other,
+        _ => lhs == rhs,
     }
 }
 
 fn substitute<'s>(ty: &Type<'s>, params: &Params<'s>) -> Type<'s> {
     match ty {
-        Type::Param(name) => params.iter().find(|(known, _)| known == name).map_or(Type::Any, |(_, ty)| ty.clone()),
-        Type::Concrete(name, parts) => {
-            Type::Concrete(name, parts.iter().map(|part| substitute(part, params)).collect())
+        Type::Param(name) => params.iter().find(|(bound, _)| bound == name).map_or(Type::Any, |(_, ty)| ty.clone()),
+        Type::Concrete(name, type_params) => {
+            Type::Concrete(name, type_params.iter().map(|part| substitute(part, params)).collect())
         }
         ty => ty.clone(),
     }

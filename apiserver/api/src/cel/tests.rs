@@ -7,10 +7,10 @@ fn type_checks_admission_expressions() {
     let mut env = AdmissionEnv::request();
     env.add("containers", &Type::Any);
     env.add("few", &Type::plain("int"));
-    let with_changes = env.with_mutation_types();
+    let mutation_env = env.with_mutation_types();
     let (condition, message, variable): (&[_], &[_], &[_]) = (&[Type::BOOL], &[Type::STRING], &[]);
-    let change: &[_] = &[Type::plain("Object"), Type::Concrete("list", vec![Type::plain("JSONPatch")])];
-    for (expected, expression, count) in [
+    let mutation: &[_] = &[Type::plain("Object"), Type::Concrete("list", vec![Type::plain("JSONPatch")])];
+    for (expected, expression, error_count) in [
         (condition, "object.spec.replicas <= 5", 0),
         (condition, "!has(object.metadata.labels) || object.metadata.labels.exists(key, key == 'a')", 0),
         (condition, "variables.containers.all(c, !has(c.image) || c.image.startsWith('example.com/'))", 0),
@@ -45,18 +45,18 @@ fn type_checks_admission_expressions() {
         (message, "object.spec.replicas > 5 ? 'large' : null", 1),
         (variable, "1", 0),
         (variable, "a.b/c", 1),
-        (change, "Object{spec: Object.spec{initContainers: [Object.spec.initContainers{name: 'a'}]}}", 0),
-        (change, "[JSONPatch{op: 'add', path: '/metadata/' + jsonpatch.escapeKey('a/b'), value: 'b'}]", 0),
-        (change, "[JSONPatch{op: 1, path: '/metadata'}]", 1),
-        (change, "Object.spec{replicas: 1}", 1),
-        (change, "true", 1),
+        (mutation, "Object{spec: Object.spec{initContainers: [Object.spec.initContainers{name: 'a'}]}}", 0),
+        (mutation, "[JSONPatch{op: 'add', path: '/metadata/' + jsonpatch.escapeKey('a/b'), value: 'b'}]", 0),
+        (mutation, "[JSONPatch{op: 1, path: '/metadata'}]", 1),
+        (mutation, "Object.spec{replicas: 1}", 1),
+        (mutation, "true", 1),
     ] {
         let mut errors = Errors::new();
-        let env = if expected == change { &with_changes } else { &env };
+        let env = if expected == mutation { &mutation_env } else { &env };
         env.check(&mut errors, &Path::root("x"), expression, expected);
-        assert_eq!(errors.0.len(), count, "{expression}: {:?}", errors.0);
+        assert_eq!(errors.0.len(), error_count, "{expression}: {:?}", errors.0);
     }
-    for (expression, count) in [
+    for (expression, error_count) in [
         ("device.driver == 'a.example.com' && device.attributes['a.example.com'].model == 'b'", 0),
         ("device.capacity['a.example.com'].memory.compareTo(quantity('1Gi')) >= 0", 0),
         ("cel.bind(a, device.driver, a == 'b')", 0),
@@ -67,7 +67,7 @@ fn type_checks_admission_expressions() {
     ] {
         let mut errors = Errors::new();
         validate_device_selector(&mut errors, &Path::root("x"), &expression.into());
-        assert_eq!(errors.0.len(), count, "{expression}: {:?}", errors.0);
+        assert_eq!(errors.0.len(), error_count, "{expression}: {:?}", errors.0);
     }
 }
 
@@ -76,10 +76,10 @@ fn type_checks_admission_expressions() {
 fn variable_type_depth_is_bounded() {
     let (mut env, mut errors) = (AdmissionEnv::request(), Errors::new());
     env.add("v0", &Type::plain("int"));
-    for at in 0..100 {
-        let text = format!("[variables.v{at}]");
+    for level in 0..100 {
+        let text = format!("[variables.v{level}]");
         let found = env.check(&mut errors, &Path::root("x"), &text, &[]);
-        env.add(&format!("v{}", at + 1), &found);
+        env.add(&format!("v{}", level + 1), &found);
     }
     let found = env.check(&mut errors, &Path::root("x"), "variables.v100", &[]);
     assert_eq!((found.to_string().as_str(), errors.0.len()), ("list(list(list(list(list(dyn)))))", 0));
@@ -94,7 +94,7 @@ fn evaluates_against_activation() {
         "variables",
         [("few".to_owned(), activation.eval(&program("object.spec.replicas < 5")).unwrap())].into(),
     );
-    for (text, want) in [
+    for (text, expected) in [
         ("object.spec.replicas <= 5", Ok(true)),
         ("object.metadata.labels['a-b'] == 'd'", Ok(false)),
         ("oldObject == null && variables.few", Ok(true)),
@@ -139,12 +139,12 @@ fn evaluates_against_activation() {
         ("Object{a: [{'b': Object.b{}}]} != {}", Err(())),
         ("JSONPatch{value: Object.b{}} == {'value': {}}", Ok(true)),
     ] {
-        assert_eq!(activation.eval_bool(&program(text)).map_err(drop), want, "{text}");
+        assert_eq!(activation.eval_bool(&program(text)).map_err(drop), expected, "{text}");
     }
     assert_eq!(activation.eval_string(&program("'has ' + string(object.spec.replicas)")).as_deref(), Ok("has 3"));
     let patch = "[JSONPatch{op: 'add', path: '/a/' + jsonpatch.escapeKey('b/c'), value: [1, 2.5, true, null]}]";
-    let want = json!([{"op": "add", "path": "/a/b~1c", "value": [1, 2.5, true, null]}]);
-    assert_eq!(activation.eval_json(&program(patch)), Ok(want));
+    let expected = json!([{"op": "add", "path": "/a/b~1c", "value": [1, 2.5, true, null]}]);
+    assert_eq!(activation.eval_json(&program(patch)), Ok(expected));
     assert!(activation.eval_json(&program("[duration('1s')]")).is_err());
     assert!(Program::parse("a b").is_err());
 }
@@ -293,12 +293,12 @@ fn evaluation_errors_match_cel_go() {
 #[test]
 fn repeated_nesting_hits_limits() {
     let mut activation = Activation::new([]);
-    let put = |activation: &Activation, text: &str| activation.eval(&Program::parse(text).unwrap());
+    let eval = |activation: &Activation, text: &str| activation.eval(&Program::parse(text).unwrap());
     for (text, expected) in
         [("[last, last]", "operation cancelled: actual cost limit exceeded"), ("[last]", "value is nested too deeply")]
     {
         activation.set("last", Cel::Int(1));
-        let grow = |_: usize| put(&activation, text).map(|next| activation.set("last", next)).err();
+        let grow = |_: usize| eval(&activation, text).map(|next| activation.set("last", next)).err();
         assert_eq!((0..1000).find_map(grow).as_deref(), Some(expected), "{text}");
         activation.reset_cost();
     }
@@ -321,7 +321,7 @@ fn rejects_long_operator_chains() {
     ] {
         assert_eq!(is_within_operator_limit(&text), expected, "{text:.50}");
     }
-    let twice = |text: String, at: usize| format!("cel.bind(a{}, {{a{at}: a{at}}}, {text})", at + 1);
+    let twice = |text: String, level: usize| format!("cel.bind(a{}, {{a{level}: a{level}}}, {text})", level + 1);
     let twice = (0..30).rev().fold("true".to_owned(), twice);
     assert!(program(&format!("cel.bind(a0, [1], {twice})"), DEVICE, &[Type::BOOL]).is_ok());
 }
@@ -335,7 +335,7 @@ fn reports_type_errors() {
         "list": {"type": "array", "items": {"type": "object", "properties": {"name": text}}},
         "texts": {"type": "array", "items": text}, "map": {"type": "object", "additionalProperties": {"type": "integer"}},
     }});
-    let no_overload = |of: &str| format!("found no matching overload for {of}");
+    let no_overload = |call: &str| format!("found no matching overload for {call}");
     for (rule, expected) in [
         (
             "self.n > 1 && self.n < 1.5 && self.either == 'a' && self.either == 1 && self.t > timestamp(0)",
@@ -371,7 +371,7 @@ fn reports_type_errors() {
         ("self.s.matches('[')", "invalid matches argument".to_owned()),
         ("self.s", "must evaluate to bool, not string".to_owned()),
     ] {
-        let found = compile(rule, &[("self", Type::of_node(&schema, false))], &[Type::BOOL]).map(drop);
+        let found = compile(rule, &[("self", Type::from_schema(&schema, false))], &[Type::BOOL]).map(drop);
         let expected = if expected.is_empty() { Ok(()) } else { Err(format!("compilation failed: {expected}")) };
         assert_eq!(found, expected, "{rule}");
     }

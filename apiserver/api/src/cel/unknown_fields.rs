@@ -12,39 +12,43 @@ pub fn undefined_field_errors(text: &str, scope: Scope<'_, '_>) -> impl Iterator
     if let Ok(expression) = parse_expression(text) {
         checker.visit(&expression, scope);
     }
-    checker.found.into_iter().map(move |(at, reason)| format_error(text, at, &reason))
+    checker.found.into_iter().map(move |(offset, reason)| format_error(text, offset, &reason))
 }
 
 /// A `.name` selection in the source.
 struct Selection<'t> {
     name: &'t str,
-    at: usize,
+    offset: usize,
     /// Offset of the enclosing opening parenthesis.
-    open: usize,
+    open_paren: usize,
 }
 
 /// Lists selections in source order. The AST has no positions but has the same order.
 fn selections(text: &str) -> Vec<Selection<'_>> {
     let tokens = TOKENS.find_iter(text.as_bytes()).filter_map(|token| Some((token.start(), text.get(token.range())?)));
     let tokens: Vec<_> = tokens.filter(|(_, token)| !token.starts_with("//") && !token.trim().is_empty()).collect();
-    let (mut open, mut all) = (Vec::new(), Vec::new());
-    for (index, &(at, token)) in tokens.iter().enumerate() {
+    let (mut open_paren, mut selections) = (Vec::new(), Vec::new());
+    for (index, &(offset, token)) in tokens.iter().enumerate() {
         match token {
-            "(" => open.push(at),
-            ")" => _ = open.pop(),
+            "(" => open_paren.push(offset),
+            ")" => _ = open_paren.pop(),
             "." => {
                 let mut next = tokens[index + 1..].iter().map(|(_, token)| *token).skip_while(|token| *token == "?");
                 let name = next.next().unwrap_or_default();
                 // Skip number literals and function calls.
                 let is_name = name.starts_with(|char: char| char.is_ascii_alphabetic() || "_`".contains(char));
                 if is_name && next.next() != Some("(") {
-                    all.push(Selection { name, at, open: open.last().copied().unwrap_or_default() });
+                    selections.push(Selection {
+                        name,
+                        offset,
+                        open_paren: open_paren.last().copied().unwrap_or_default(),
+                    });
                 }
             }
             _ => {}
         }
     }
-    all
+    selections
 }
 
 struct FieldChecker<'t> {
@@ -56,45 +60,48 @@ struct FieldChecker<'t> {
 impl FieldChecker<'_> {
     /// Walks an expression left to right and returns its type. An undefined field is `dyn`, to avoid follow-up errors.
     fn visit<'s>(&mut self, expression: &Expression, scope: Scope<'_, 's>) -> Type<'s> {
-        if let Some(it) = MacroCall::recognize(&expression.expr) {
-            let of = self.visit(it.target, scope);
-            let names = macro_scope(&it, &of, scope).or_else(|_| macro_scope(&it, &Type::Any, scope));
-            let Ok((_, names)) = names else { return Type::Any };
-            for part in it.filter.into_iter().chain([it.body]) {
-                self.visit(part, &names);
+        if let Some(macro_call) = MacroCall::recognize(&expression.expr) {
+            let operand_type = self.visit(macro_call.target, scope);
+            let body_scope =
+                macro_scope(&macro_call, &operand_type, scope).or_else(|_| macro_scope(&macro_call, &Type::Any, scope));
+            let Ok((_, body_scope)) = body_scope else { return Type::Any };
+            for part in macro_call.filter.into_iter().chain([macro_call.body]) {
+                self.visit(part, &body_scope);
             }
-            return Type::of(expression, scope).unwrap_or(Type::Any);
+            return Type::infer(expression, scope).unwrap_or(Type::Any);
         }
         let parts: Vec<&Expression> = match &expression.expr {
             Expr::Select(select) => {
-                let of = self.visit(&select.operand, scope);
-                return self.field(&of, &select.field, select.test);
+                let operand_type = self.visit(&select.operand, scope);
+                return self.field(&operand_type, &select.field, select.test);
             }
-            Expr::Call(call) => match optional(call) {
+            Expr::Call(call) => match as_optional_select(call) {
                 Some((from, field)) => {
-                    let of = self.visit(from, scope);
-                    return Type::optional(self.field(&of, field, false));
+                    let operand_type = self.visit(from, scope);
+                    return Type::optional(self.field(&operand_type, field, false));
                 }
                 None => call.target.as_deref().into_iter().chain(&call.args).collect(),
             },
             Expr::List(list) => list.elements.iter().collect(),
-            Expr::Map(map) => map.entries.iter().flat_map(values).collect(),
-            Expr::Struct(object) => object.entries.iter().flat_map(values).collect(),
+            Expr::Map(map) => map.entries.iter().flat_map(entry_expressions).collect(),
+            Expr::Struct(object) => object.entries.iter().flat_map(entry_expressions).collect(),
             Expr::Comprehension(_) | Expr::Ident(_) | Expr::Literal(_) | Expr::Unspecified => Vec::new(),
         };
         for part in parts {
             self.visit(part, scope);
         }
-        Type::of(expression, scope).unwrap_or(Type::Any)
+        Type::infer(expression, scope).unwrap_or(Type::Any)
     }
 
-    fn field<'s>(&mut self, of: &Type<'s>, name: &str, is_test: bool) -> Type<'s> {
+    fn field<'s>(&mut self, operand_type: &Type<'s>, name: &str, is_test: bool) -> Type<'s> {
         let selection = self.selections.next().filter(|selection| selection.name == name);
-        match of.field(name) {
+        match operand_type.field(name) {
             Ok(_) if is_test => Type::BOOL,
             Ok(found) => found,
             Err(reason) => {
-                self.found.extend(selection.map(|it| (if is_test { it.open } else { it.at }, reason)));
+                self.found.extend(
+                    selection.map(|selected| (if is_test { selected.open_paren } else { selected.offset }, reason)),
+                );
                 Type::Any
             }
         }
@@ -102,7 +109,7 @@ impl FieldChecker<'_> {
 }
 
 /// `from.?field`
-fn optional(call: &CallExpr) -> Option<(&Expression, &str)> {
+fn as_optional_select(call: &CallExpr) -> Option<(&Expression, &str)> {
     match (&*call.func_name, &call.args[..]) {
         (OPT_SELECT, [from, Expression { expr: Expr::Literal(LiteralValue::String(field)), .. }]) => {
             Some((from, field.inner()))
@@ -111,7 +118,7 @@ fn optional(call: &CallExpr) -> Option<(&Expression, &str)> {
     }
 }
 
-fn values(entry: &IdedEntryExpr) -> Vec<&Expression> {
+fn entry_expressions(entry: &IdedEntryExpr) -> Vec<&Expression> {
     match &entry.expr {
         EntryExpr::MapEntry(entry) => vec![&entry.key, &entry.value],
         EntryExpr::StructField(field) => vec![&field.value],
@@ -119,9 +126,9 @@ fn values(entry: &IdedEntryExpr) -> Vec<&Expression> {
 }
 
 /// Formats an error with the source line and a caret.
-fn format_error(text: &str, at: usize, reason: &str) -> String {
-    let start = text[..at].rfind('\n').map_or(0, |end| end + 1);
-    let (line, before) = (text[..start].matches('\n').count() + 1, &text[start..at]);
+fn format_error(text: &str, offset: usize, reason: &str) -> String {
+    let start = text[..offset].rfind('\n').map_or(0, |end| end + 1);
+    let (line, before) = (text[..start].matches('\n').count() + 1, &text[start..offset]);
     let source = text[start..].lines().next().unwrap_or_default().replace('\t', " ");
     // cel-go pads non-ASCII characters with a full-width dot.
     let dots: String = before.chars().map(|char| if char.is_ascii() { '.' } else { '．' }).collect();
@@ -140,7 +147,7 @@ mod tests {
         let spec = json!({"type": "object", "properties": {
             "replicas": {"type": "integer"}, "items": {"type": "array", "items": item}}});
         let schema = json!({"type": "object", "properties": {"spec": spec}});
-        let object = Type::of_node(&schema, false);
+        let object = Type::from_schema(&schema, false);
         let scope = [("object", object.clone()), ("oldObject", object)];
         for (text, expected) in [
             ("object.spec.replicas > 3 && has(object.spec.replicas)", vec![]),
@@ -167,9 +174,9 @@ mod tests {
             ("variables.a.b == 'x' && dyn(object).a == 1", vec![]),
         ] {
             let messages: Vec<String> = undefined_field_errors(text, &scope).collect();
-            let places =
+            let positions =
                 messages.iter().filter_map(|messages| messages.lines().next()?.strip_prefix("ERROR: <input>:"));
-            assert_eq!(places.collect::<Vec<_>>(), expected, "{text}");
+            assert_eq!(positions.collect::<Vec<_>>(), expected, "{text}");
         }
         let messages: Vec<String> = undefined_field_errors("'é' == object.a", &scope).collect();
         assert_eq!(messages, ["ERROR: <input>:1:14: undefined field 'a'\n | 'é' == object.a\n | .．...........^"]);

@@ -65,15 +65,15 @@ impl Map {
     }
 
     pub fn get(&self, key: &Cel) -> Option<&Cel> {
-        self.find(|other| by_key(other, key))
+        self.find(|rhs| compare_keys(rhs, key))
     }
 
-    pub fn named(&self, name: &str) -> Option<&Cel> {
+    pub fn get_by_name(&self, name: &str) -> Option<&Cel> {
         self.find(|key| if let Cel::String(text) = key { text[..].cmp(name) } else { Ordering::Less })
     }
 
     fn find(&self, order: impl Fn(&Cel) -> Ordering) -> Option<&Cel> {
-        self.entries.binary_search_by(|(key, _)| order(key)).ok().map(|at| &self.entries[at].1)
+        self.entries.binary_search_by(|(key, _)| order(key)).ok().map(|index| &self.entries[index].1)
     }
 
     pub fn fallback(&self) -> Option<&Cel> {
@@ -82,7 +82,7 @@ impl Map {
 }
 
 /// Orders map keys. Strings sort last.
-fn by_key(one: &Cel, other: &Cel) -> Ordering {
+fn compare_keys(lhs: &Cel, rhs: &Cel) -> Ordering {
     let rank = |key: &Cel| match key {
         Cel::Bool(_) => 0,
         Cel::String(_) => 3,
@@ -90,7 +90,7 @@ fn by_key(one: &Cel, other: &Cel) -> Ordering {
         // Not a valid key, but it may be looked up.
         _ => 2,
     };
-    one.compare(other).unwrap_or_else(|| rank(one).cmp(&rank(other)))
+    lhs.compare(rhs).unwrap_or_else(|| rank(lhs).cmp(&rank(rhs)))
 }
 
 /// Compares exactly: a float cannot represent every integer.
@@ -122,7 +122,7 @@ impl Cel {
         if !entries.iter().all(|(key, _)| key.is_key()) {
             return Err("unsupported key type".to_owned());
         }
-        entries.sort_by(|(one, _), (other, _)| by_key(one, other));
+        entries.sort_by(|(lhs, _), (rhs, _)| compare_keys(lhs, rhs));
         if let Some(pair) = entries.windows(2).find(|pair| pair[0].0 == pair[1].0) {
             return Err(format!("insert failed: key {} already exists", pair[0].0.display_string()));
         }
@@ -141,7 +141,7 @@ impl Cel {
     /// Builds an object that yields `fallback` for absent fields.
     pub fn with_fallback(fields: impl IntoIterator<Item = (String, Cel)>, fallback: Option<Cel>) -> Cel {
         let mut entries: Vec<_> = fields.into_iter().map(|(name, value)| (Cel::String(name.into()), value)).collect();
-        entries.sort_by(|(one, _), (other, _)| by_key(one, other));
+        entries.sort_by(|(lhs, _), (rhs, _)| compare_keys(lhs, rhs));
         Cel::Map(Arc::new(Map { entries, fallback, name: None }))
     }
 
@@ -212,19 +212,19 @@ impl Cel {
     }
 
     /// Numbers of all types can be compared with each other.
-    pub fn compare(&self, other: &Cel) -> Option<Ordering> {
-        Some(match (self, other) {
-            (Cel::Bool(one), Cel::Bool(other)) => one.cmp(other),
-            (Cel::Int(one), Cel::Int(other)) => one.cmp(other),
-            (Cel::String(one), Cel::String(other)) => one.cmp(other),
-            (Cel::Bytes(one), Cel::Bytes(other)) => one.cmp(other),
-            (Cel::Time(one), Cel::Time(other)) => one.cmp(other),
-            (Cel::Duration(one), Cel::Duration(other)) => one.cmp(other),
-            _ => match (self.integer(), other.integer()) {
-                (Some(one), Some(other)) => one.cmp(&other),
-                (Some(one), None) => compare_int_float(one, other.double()?)?,
-                (None, Some(other)) => compare_int_float(other, self.double()?)?.reverse(),
-                (None, None) => return self.double()?.partial_cmp(&other.double()?),
+    pub fn compare(&self, rhs: &Cel) -> Option<Ordering> {
+        Some(match (self, rhs) {
+            (Cel::Bool(lhs), Cel::Bool(rhs)) => lhs.cmp(rhs),
+            (Cel::Int(lhs), Cel::Int(rhs)) => lhs.cmp(rhs),
+            (Cel::String(lhs), Cel::String(rhs)) => lhs.cmp(rhs),
+            (Cel::Bytes(lhs), Cel::Bytes(rhs)) => lhs.cmp(rhs),
+            (Cel::Time(lhs), Cel::Time(rhs)) => lhs.cmp(rhs),
+            (Cel::Duration(lhs), Cel::Duration(rhs)) => lhs.cmp(rhs),
+            _ => match (self.integer(), rhs.integer()) {
+                (Some(lhs), Some(rhs)) => lhs.cmp(&rhs),
+                (Some(lhs), None) => compare_int_float(lhs, rhs.double()?)?,
+                (None, Some(rhs)) => compare_int_float(rhs, self.double()?)?.reverse(),
+                (None, None) => return self.double()?.partial_cmp(&rhs.double()?),
             },
         })
     }
@@ -245,49 +245,49 @@ impl Cel {
     }
 
     /// Compares lists, ignoring order if either is a set.
-    fn has_same_items(&self, other: &Cel) -> Option<bool> {
-        let (one, two) = (self.items()?, other.items()?);
-        let ((Cel::Set(_, keys), _) | (_, Cel::Set(_, keys))) = (self, other) else { return Some(one == two) };
+    fn has_same_items(&self, rhs: &Cel) -> Option<bool> {
+        let (lhs, rhs_items) = (self.items()?, rhs.items()?);
+        let ((Cel::Set(_, keys), _) | (_, Cel::Set(_, keys))) = (self, rhs) else { return Some(lhs == rhs_items) };
         let sorted = |items: &[Cel]| {
-            let mut all = items.to_vec();
-            all.sort_by_cached_key(|item| item.set_key(keys).display_string());
-            all
+            let mut result = items.to_vec();
+            result.sort_by_cached_key(|item| item.set_key(keys).display_string());
+            result
         };
-        Some(one.len() == two.len() && sorted(one) == sorted(two))
+        Some(lhs.len() == rhs_items.len() && sorted(lhs) == sorted(rhs_items))
     }
 
     /// Returns the key that identifies an item in a set.
     fn set_key(&self, keys: &[String]) -> Cel {
         Cel::list(match self {
             Cel::Map(map) if !keys.is_empty() => {
-                keys.iter().map(|key| map.named(&escaped(key)).cloned().unwrap_or(Cel::Null)).collect()
+                keys.iter().map(|key| map.get_by_name(&escaped(key)).cloned().unwrap_or(Cel::Null)).collect()
             }
             item => vec![item.clone()],
         })
     }
 
     /// Concatenates lists. In a set, an item replaces the one with the same key.
-    pub fn joined(&self, other: &Cel) -> Option<Cel> {
-        let (one, two) = (self.items()?, other.items()?);
-        let mut all = Vec::with_capacity(one.len() + two.len());
-        all.extend_from_slice(one);
+    pub fn concat(&self, rhs: &Cel) -> Option<Cel> {
+        let (lhs, rhs_items) = (self.items()?, rhs.items()?);
+        let mut result = Vec::with_capacity(lhs.len() + rhs_items.len());
+        result.extend_from_slice(lhs);
         let Cel::Set(_, keys) = self else {
-            all.extend_from_slice(two);
-            return Some(Cel::list(all));
+            result.extend_from_slice(rhs_items);
+            return Some(Cel::list(result));
         };
-        for item in two.iter() {
+        for item in rhs_items.iter() {
             let expected = item.set_key(keys);
-            match all.iter().position(|known| known.set_key(keys) == expected) {
-                Some(at) => all[at] = item.clone(),
-                None => all.push(item.clone()),
+            match result.iter().position(|existing| existing.set_key(keys) == expected) {
+                Some(index) => result[index] = item.clone(),
+                None => result.push(item.clone()),
             }
         }
-        Some(Cel::Set(Arc::new(all), Arc::clone(keys)))
+        Some(Cel::Set(Arc::new(result), Arc::clone(keys)))
     }
 
     /// Formats the value for `%s` and for error messages.
     pub fn display_string(&self) -> String {
-        let within =
+        let format_nested =
             |value: &Cel| if let Cel::String(text) = value { format!("\"{text}\"") } else { value.display_string() };
         let joined = |parts: Vec<String>| parts.join(", ");
         match self {
@@ -296,16 +296,16 @@ impl Cel {
             Cel::Int(number) => number.to_string(),
             Cel::Uint(number) => number.to_string(),
             Cel::Double(number) if number.is_infinite() => format!("{}Infinity", if *number < 0.0 { "-" } else { "" }),
-            Cel::Double(number) => double(*number),
+            Cel::Double(number) => format_double(*number),
             Cel::String(text) => text.to_string(),
             Cel::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-            Cel::List(items) | Cel::Set(items, _) => format!("[{}]", joined(items.iter().map(within).collect())),
+            Cel::List(items) | Cel::Set(items, _) => format!("[{}]", joined(items.iter().map(format_nested).collect())),
             Cel::Map(map) => {
-                let entry = |(key, value): &(Cel, Cel)| format!("{}:{}", within(key), within(value));
+                let entry = |(key, value): &(Cel, Cel)| format!("{}:{}", format_nested(key), format_nested(value));
                 format!("{{{}}}", joined(map.entries.iter().map(entry).collect()))
             }
             Cel::Time(time) => time.to_string(),
-            Cel::Duration(nanos) => seconds(*nanos),
+            Cel::Duration(nanos) => format_duration(*nanos),
             Cel::Optional(None) => "optional.none()".to_owned(),
             Cel::Optional(Some(value)) => format!("optional.of({})", value.display_string()),
             Cel::Type(name) => (*name).to_owned(),
@@ -338,34 +338,34 @@ impl Cel {
 }
 
 /// `1.5`, `1e+06`
-fn double(number: f64) -> String {
+fn format_double(number: f64) -> String {
     let text = format!("{number:e}");
-    match text.split_once('e').and_then(|(digits, power)| Some((digits, power.parse::<i32>().ok()?))) {
-        Some((digits, power)) if !(-4..6).contains(&power) => format!("{digits}e{power:+03}"),
+    match text.split_once('e').and_then(|(digits, exponent)| Some((digits, exponent.parse::<i32>().ok()?))) {
+        Some((digits, exponent)) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),
         _ => number.to_string(),
     }
 }
 
 /// `90s`, `1.5s`
-fn seconds(nanos: i64) -> String {
-    let (whole, part) = (nanos.unsigned_abs() / 1_000_000_000, nanos.unsigned_abs() % 1_000_000_000);
-    let text = format!("{}{whole}.{part:09}", if nanos < 0 { "-" } else { "" });
+fn format_duration(nanos: i64) -> String {
+    let (whole, fraction) = (nanos.unsigned_abs() / 1_000_000_000, nanos.unsigned_abs() % 1_000_000_000);
+    let text = format!("{}{whole}.{fraction:09}", if nanos < 0 { "-" } else { "" });
     format!("{}s", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
 impl PartialEq for Cel {
-    fn eq(&self, other: &Cel) -> bool {
-        match (self, other) {
+    fn eq(&self, rhs: &Cel) -> bool {
+        match (self, rhs) {
             (Cel::Null, Cel::Null) => true,
-            (Cel::Map(one), Cel::Map(other)) => Arc::ptr_eq(one, other) || one.entries == other.entries,
-            (Cel::Optional(one), Cel::Optional(other)) => one == other,
-            (Cel::Type(one), Cel::Type(other)) => one == other,
-            (Cel::Quantity(one), Cel::Quantity(other)) => one == other,
-            (Cel::Version(one), Cel::Version(other)) => one == other,
-            (Cel::Ip(one), Cel::Ip(other)) => one == other,
-            (Cel::Network(one), Cel::Network(other)) => one == other,
-            (Cel::Url(one), Cel::Url(other)) => one == other,
-            _ => self.has_same_items(other).unwrap_or_else(|| self.compare(other) == Some(Ordering::Equal)),
+            (Cel::Map(lhs), Cel::Map(rhs)) => Arc::ptr_eq(lhs, rhs) || lhs.entries == rhs.entries,
+            (Cel::Optional(lhs), Cel::Optional(rhs)) => lhs == rhs,
+            (Cel::Type(lhs), Cel::Type(rhs)) => lhs == rhs,
+            (Cel::Quantity(lhs), Cel::Quantity(rhs)) => lhs == rhs,
+            (Cel::Version(lhs), Cel::Version(rhs)) => lhs == rhs,
+            (Cel::Ip(lhs), Cel::Ip(rhs)) => lhs == rhs,
+            (Cel::Network(lhs), Cel::Network(rhs)) => lhs == rhs,
+            (Cel::Url(lhs), Cel::Url(rhs)) => lhs == rhs,
+            _ => self.has_same_items(rhs).unwrap_or_else(|| self.compare(rhs) == Some(Ordering::Equal)),
         }
     }
 }

@@ -14,27 +14,27 @@ pub fn number(object: &Value, pointer: &str) -> i64 {
 
 /// The names and the images of a template's containers, each joined by commas.
 pub fn containers_and_images(template: &Value) -> (String, String) {
-    let all =
+    let joined =
         |key| items(&template["spec"], "containers").iter().map(|c| str_field(c, key)).collect::<Vec<_>>().join(",");
-    (all("name"), all("image"))
+    (joined("name"), joined("image"))
 }
 
 /// `a=b,c=d`, or `<none>`.
 pub fn labels(value: &Value, key: &str) -> String {
-    let shown: Vec<String> = entries(value, key).map(|(key, value)| format!("{key}={value}")).collect();
-    or_none(shown.join(","))
+    let formatted: Vec<String> = entries(value, key).map(|(key, value)| format!("{key}={value}")).collect();
+    or_none(formatted.join(","))
 }
 
 /// A label selector in the form that `kubectl -l` reads.
 pub fn selector(selector: &Value) -> String {
-    let mut shown: Vec<(&str, String)> =
+    let mut formatted: Vec<(&str, String)> =
         entries(selector, "matchLabels").map(|(key, value)| (key, format!("{key}={value}"))).collect();
     for expression in items(selector, "matchExpressions") {
         let key = str_field(expression, "key");
         let mut values: Vec<&str> = items(expression, "values").iter().filter_map(Value::as_str).collect();
         values.sort_unstable();
         let values = values.join(",");
-        shown.push((
+        formatted.push((
             key,
             match str_field(expression, "operator") {
                 "In" => format!("{key} in ({values})"),
@@ -45,24 +45,24 @@ pub fn selector(selector: &Value) -> String {
             },
         ));
     }
-    shown.sort_by_key(|(key, _)| *key);
-    or_none(shown.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(","))
+    formatted.sort_by_key(|(key, _)| *key);
+    or_none(formatted.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(","))
 }
 
 /// Returns `status.loadBalancer.ingress`.
-pub fn balancers(object: &Value) -> &[Value] {
-    let points = object.pointer("/status/loadBalancer").map(|balancer| items(balancer, "ingress"));
-    points.unwrap_or_default()
+pub fn load_balancer_ingress(object: &Value) -> &[Value] {
+    let ingresses = object.pointer("/status/loadBalancer").map(|balancer| items(balancer, "ingress"));
+    ingresses.unwrap_or_default()
 }
 
 /// Returns the sorted load balancer IPs or hostnames.
 pub fn balancer_addresses(object: &Value) -> Vec<&str> {
-    let addresses = balancers(object).iter();
-    let mut all: Vec<&str> =
-        addresses.filter_map(|at| non_empty_str(at, "ip").or(non_empty_str(at, "hostname"))).collect();
-    all.sort_unstable();
-    all.dedup();
-    all
+    let addresses = load_balancer_ingress(object).iter();
+    let mut sorted: Vec<&str> =
+        addresses.filter_map(|ingress| non_empty_str(ingress, "ip").or(non_empty_str(ingress, "hostname"))).collect();
+    sorted.sort_unstable();
+    sorted.dedup();
+    sorted
 }
 
 pub fn or_none(text: String) -> String {
@@ -77,8 +77,8 @@ pub fn owner(owner: &Value) -> String {
 }
 
 /// Returns the string, or `otherwise` if it is empty.
-pub fn or_text(text: &str, otherwise: &str) -> String {
-    if text.is_empty() { otherwise.to_owned() } else { text.to_owned() }
+pub fn or_text(text: &str, fallback: &str) -> String {
+    if text.is_empty() { fallback.to_owned() } else { text.to_owned() }
 }
 
 /// The text of a field, or `<none>`.
@@ -96,8 +96,8 @@ pub fn access_modes(value: &Value) -> String {
     const SHORT: [(&str, &str); 4] =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
     let modes = items(value, "accessModes");
-    let shown = SHORT.iter().filter(|(mode, _)| modes.iter().any(|each| each == mode));
-    shown.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
+    let formatted = SHORT.iter().filter(|(mode, _)| modes.iter().any(|listed| listed == mode));
+    formatted.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -119,8 +119,8 @@ mod tests {
             ),
             (json!({}), "<none>"),
         ];
-        for (input, shown) in table {
-            assert_eq!(selector(&input), shown);
+        for (input, formatted) in table {
+            assert_eq!(selector(&input), formatted);
         }
     }
 }

@@ -15,9 +15,9 @@ pub(super) const MEMBER: &str = ".";
 
 impl FieldSet {
     /// Parses `fieldsV1`, ignoring malformed nodes.
-    pub fn read(written: Value) -> FieldSet {
-        let Value::Object(mut steps) = written else { return FieldSet::default() };
-        steps.retain(|step, place| step != MEMBER && normalize(place));
+    pub fn read(json: Value) -> FieldSet {
+        let Value::Object(mut steps) = json else { return FieldSet::default() };
+        steps.retain(|step, node| step != MEMBER && normalize(node));
         FieldSet(steps)
     }
 
@@ -26,69 +26,69 @@ impl FieldSet {
     }
 
     pub fn add(&mut self, other: FieldSet) {
-        add_below(&mut self.0, other.0);
+        add_children(&mut self.0, other.0);
     }
 
     pub fn remove(&mut self, other: &FieldSet) {
-        remove_below(&mut self.0, &other.0);
+        remove_children(&mut self.0, &other.0);
     }
 
     /// Returns whether `other` is a subset.
-    pub fn has(&self, other: &FieldSet) -> bool {
-        has_below(&self.0, &other.0)
+    pub fn is_superset(&self, other: &FieldSet) -> bool {
+        contains_children(&self.0, &other.0)
     }
 
     /// Returns the intersection.
     #[must_use]
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
-        FieldSet(common_below(&self.0, &other.0))
+        FieldSet(intersect_children(&self.0, &other.0))
     }
 
     /// Returns the members affected by `changed`. An atomic change includes everything owned below it, since a type can
     /// be granular in one API version and atomic in another.
     #[must_use]
     pub fn affected_by(&self, changed: &FieldSet) -> FieldSet {
-        FieldSet(taken_below(&self.0, &changed.0))
+        FieldSet(affected_children(&self.0, &changed.0))
     }
 
     /// Returns each member's path, such as `.spec.containers[name="a"].image`.
     pub fn paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
-        paths_below(&self.0, "", &mut paths);
+        collect_paths(&self.0, "", &mut paths);
         paths
     }
 }
 
 /// Serializes a node.
-pub(super) fn place(is_member: bool, mut below: FieldNode) -> Value {
-    mark(&mut below, is_member);
-    below.into()
+pub(super) fn new_node(is_member: bool, mut child_nodes: FieldNode) -> Value {
+    set_member(&mut child_nodes, is_member);
+    child_nodes.into()
 }
 
 /// Records whether a node is a member.
-fn mark(place: &mut FieldNode, is_member: bool) {
-    place.remove(MEMBER);
-    if is_member && !place.is_empty() {
-        place.insert(MEMBER.to_owned(), FieldNode::new().into());
+fn set_member(node: &mut FieldNode, is_member: bool) {
+    node.remove(MEMBER);
+    if is_member && !node.is_empty() {
+        node.insert(MEMBER.to_owned(), FieldNode::new().into());
     }
 }
 
-pub(super) fn is_member(place: &FieldNode) -> bool {
-    place.is_empty() || place.contains_key(MEMBER)
+pub(super) fn is_member(node: &FieldNode) -> bool {
+    node.is_empty() || node.contains_key(MEMBER)
 }
 
 /// Iterates over a node's children.
-pub(super) fn children(place: &FieldNode) -> impl Iterator<Item = (&String, &FieldNode)> {
-    place.iter().filter(|(step, _)| *step != MEMBER).filter_map(|(step, place)| Some((step, place.as_object()?)))
+pub(super) fn children(node: &FieldNode) -> impl Iterator<Item = (&String, &FieldNode)> {
+    node.iter().filter(|(step, _)| *step != MEMBER).filter_map(|(step, node)| Some((step, node.as_object()?)))
 }
 
 /// Normalizes a node. Returns whether it should be kept.
-fn normalize(place: &mut Value) -> bool {
-    let Value::Object(steps) = place else { return false };
+fn normalize(node: &mut Value) -> bool {
+    let Value::Object(steps) = node else { return false };
     if steps.is_empty() {
         return true;
     }
-    steps.retain(|_, place| normalize(place));
+    steps.retain(|_, node| normalize(node));
     if steps.len() == 1 && steps.contains_key(MEMBER) {
         steps.clear();
         return true;
@@ -96,70 +96,71 @@ fn normalize(place: &mut Value) -> bool {
     !steps.is_empty()
 }
 
-fn add_below(place: &mut FieldNode, other: FieldNode) {
-    if place.is_empty() {
-        *place = other;
+fn add_children(node: &mut FieldNode, other: FieldNode) {
+    if node.is_empty() {
+        *node = other;
         return;
     }
-    for (step, more) in other {
-        match (place.get_mut(&step), more) {
-            (Some(Value::Object(known)), Value::Object(more)) => {
-                let is_member = is_member(known) || is_member(&more);
-                add_below(known, more);
-                mark(known, is_member);
+    for (step, added) in other {
+        match (node.get_mut(&step), added) {
+            (Some(Value::Object(existing)), Value::Object(added)) => {
+                let is_member = is_member(existing) || is_member(&added);
+                add_children(existing, added);
+                set_member(existing, is_member);
             }
-            (_, more) => drop(place.insert(step, more)),
+            (_, added) => drop(node.insert(step, added)),
         }
     }
 }
 
-fn remove_below(place: &mut FieldNode, other: &FieldNode) {
-    for (step, less) in children(other) {
-        let Some(Value::Object(known)) = place.get_mut(step) else { continue };
-        let is_member = is_member(known) && !is_member(less);
-        remove_below(known, less);
-        mark(known, is_member);
-        if known.is_empty() && !is_member {
-            place.remove(step);
+fn remove_children(node: &mut FieldNode, other: &FieldNode) {
+    for (step, removed) in children(other) {
+        let Some(Value::Object(existing)) = node.get_mut(step) else { continue };
+        let is_member = is_member(existing) && !is_member(removed);
+        remove_children(existing, removed);
+        set_member(existing, is_member);
+        if existing.is_empty() && !is_member {
+            node.remove(step);
         }
     }
 }
 
-fn has_below(place: &FieldNode, other: &FieldNode) -> bool {
+fn contains_children(node: &FieldNode, other: &FieldNode) -> bool {
     children(other).all(|(step, other)| {
-        let known = place.get(step).and_then(Value::as_object);
-        known.is_some_and(|known| (is_member(known) || !is_member(other)) && has_below(known, other))
+        let existing = node.get(step).and_then(Value::as_object);
+        existing
+            .is_some_and(|existing| (is_member(existing) || !is_member(other)) && contains_children(existing, other))
     })
 }
 
-fn common_below(one: &FieldNode, other: &FieldNode) -> FieldNode {
-    let both = children(one).filter_map(|(step, one)| {
+fn intersect_children(lhs: &FieldNode, other: &FieldNode) -> FieldNode {
+    let common = children(lhs).filter_map(|(step, lhs)| {
         let other = other.get(step)?.as_object()?;
-        let (is_member, below) = (is_member(one) && is_member(other), common_below(one, other));
-        (is_member || !below.is_empty()).then(|| (step.clone(), place(is_member, below)))
+        let (is_member, child_nodes) = (is_member(lhs) && is_member(other), intersect_children(lhs, other));
+        (is_member || !child_nodes.is_empty()).then(|| (step.clone(), new_node(is_member, child_nodes)))
     });
-    both.collect()
+    common.collect()
 }
 
-fn taken_below(owned: &FieldNode, changed: &FieldNode) -> FieldNode {
+fn affected_children(owned: &FieldNode, changed: &FieldNode) -> FieldNode {
     let taken = children(owned).filter_map(|(step, owned)| {
         let changed = changed.get(step)?.as_object()?;
         if changed.is_empty() {
             return Some((step.clone(), owned.clone().into()));
         }
-        let (is_member, below) = (is_member(owned) && is_member(changed), taken_below(owned, changed));
-        (is_member || !below.is_empty()).then(|| (step.clone(), place(is_member, below)))
+        let (is_member, child_nodes) = (is_member(owned) && is_member(changed), affected_children(owned, changed));
+        (is_member || !child_nodes.is_empty()).then(|| (step.clone(), new_node(is_member, child_nodes)))
     });
     taken.collect()
 }
 
-fn paths_below(place: &FieldNode, at: &str, paths: &mut Vec<String>) {
-    for (step, place) in children(place) {
-        let at = format!("{at}{}", format_step(step));
-        if is_member(place) {
-            paths.push(at.clone());
+fn collect_paths(node: &FieldNode, prefix: &str, paths: &mut Vec<String>) {
+    for (step, node) in children(node) {
+        let prefix = format!("{prefix}{}", format_step(step));
+        if is_member(node) {
+            paths.push(prefix.clone());
         }
-        paths_below(place, &at, paths);
+        collect_paths(node, &prefix, paths);
     }
 }
 
@@ -194,7 +195,7 @@ mod tests {
         );
         let labels = FieldSet::read(json!({"f:metadata": {"f:labels": {"f:a": {}, "f:b": {}}}}));
         assert_eq!(fields.intersection(&labels).paths(), [".metadata.labels.a"]);
-        assert!(!fields.has(&labels) && fields.has(&fields.intersection(&labels)));
+        assert!(!fields.is_superset(&labels) && fields.is_superset(&fields.intersection(&labels)));
         let mut rest = fields.clone();
         rest.remove(&labels);
         assert_eq!(rest.paths(), [".metadata.labels", ".spec.containers[name=\"c\"].image", ".spec.x[=1]"]);
@@ -208,34 +209,34 @@ mod tests {
     /// Checks all pairs of subsets of four paths against bit sets.
     #[test]
     fn trees_and_sets_of_paths_agree() {
-        let places = ["f:a", "f:a/f:b", "f:a/f:c", "f:d/f:b"];
-        let tree = |which: usize| {
+        let leaf_paths = ["f:a", "f:a/f:b", "f:a/f:c", "f:d/f:b"];
+        let tree = |mask: usize| {
             let mut tree = FieldSet::default();
-            for (_, place) in places.iter().enumerate().filter(|(index, _)| (which >> index) & 1 == 1) {
-                let leaf = place.rsplit('/').fold(json!({}), |below, step| json!({ step: below }));
+            for (_, node) in leaf_paths.iter().enumerate().filter(|(index, _)| (mask >> index) & 1 == 1) {
+                let leaf = node.rsplit('/').fold(json!({}), |child_nodes, step| json!({ step: child_nodes }));
                 tree.add(FieldSet::read(leaf));
             }
             tree
         };
-        for one in 0..16 {
+        for lhs in 0..16 {
             for other in 0..16 {
-                let (a, b) = (tree(one), tree(other));
+                let (a, b) = (tree(lhs), tree(other));
                 let (mut sum, mut rest) = (a.clone(), a.clone());
                 sum.add(b.clone());
                 rest.remove(&b);
-                let actual = (sum, rest, a.intersection(&b), a.has(&b));
-                assert_eq!(actual, (tree(one | other), tree(one & !other), tree(one & other), one & other == other));
+                let actual = (sum, rest, a.intersection(&b), a.is_superset(&b));
+                assert_eq!(actual, (tree(lhs | other), tree(lhs & !other), tree(lhs & other), lhs & other == other));
             }
         }
     }
 
     #[test]
     fn ignores_malformed_nodes() {
-        for (written, read) in [
+        for (json, read) in [
             (json!(7), json!({})),
             (json!({".": {}, "f:a": {".": {}}, "f:b": 7, "f:c": {"f:d": null}}), json!({"f:a": {}})),
         ] {
-            assert_eq!(Value::from(FieldSet::read(written).0), read);
+            assert_eq!(Value::from(FieldSet::read(json).0), read);
         }
     }
 }

@@ -25,51 +25,51 @@ pub enum MergeType<'s> {
 
 /// A path element.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Step<'v> {
+pub enum PathElement<'v> {
     /// A field, or a map's entry.
     Entry(&'v str),
     /// A list item's serialized key.
     Item(String),
 }
 
-impl Step<'_> {
+impl PathElement<'_> {
     /// Serializes the element as a `fieldsV1` key.
-    pub fn text(self) -> String {
+    pub fn into_key(self) -> String {
         match self {
-            Step::Entry(name) => {
+            PathElement::Entry(name) => {
                 let mut text = String::with_capacity("f:".len() + name.len());
                 text.push_str("f:");
                 text + name
             }
-            Step::Item(text) => text,
+            PathElement::Item(text) => text,
         }
     }
 }
 
 /// A value's children, with their path elements.
-pub type Parts<'s, 'v> = Vec<(Step<'v>, Part<'s, 'v>)>;
+pub type ChildValues<'s, 'v> = Vec<(PathElement<'v>, ChildValue<'s, 'v>)>;
 
-/// A part of a value.
+/// A child of a value: a field, map entry or list item.
 #[derive(Clone, Copy)]
-pub struct Part<'s, 'v> {
-    pub shape: MergeType<'s>,
+pub struct ChildValue<'s, 'v> {
+    pub merge_type: MergeType<'s>,
     pub value: &'v Value,
     /// Typed servers always serialize it, so its appearance is not a change.
-    pub always: bool,
+    pub is_always_serialized: bool,
 }
 
 impl<'s> MergeType<'s> {
-    pub fn of_field(field: &'s Field) -> MergeType<'s> {
+    pub fn from_field(field: &'s Field) -> MergeType<'s> {
         match (&field.ty, field.list_type) {
             _ if field.atomic => MergeType::Atomic,
             (Type::Message(message), _) if field.granular => MergeType::Struct(message),
             (Type::List(inner), Some(ListType::Map)) => MergeType::Items(inner, &field.list_map_keys),
             (Type::List(_), Some(ListType::Set)) => MergeType::Set,
-            (ty, _) => MergeType::of(ty),
+            (ty, _) => MergeType::from_type(ty),
         }
     }
 
-    fn of(ty: &'s Type) -> MergeType<'s> {
+    fn from_type(ty: &'s Type) -> MergeType<'s> {
         match ty {
             Type::Message(message) if message.form == Form::Object && !message.atomic => MergeType::Struct(message),
             Type::Map(inner) => MergeType::Map(inner),
@@ -77,7 +77,7 @@ impl<'s> MergeType<'s> {
         }
     }
 
-    fn of_defined(structure: &'s StructuralSchema) -> MergeType<'s> {
+    fn from_crd_schema(structure: &'s StructuralSchema) -> MergeType<'s> {
         match structure.ownership() {
             Ownership::Atomic => MergeType::Atomic,
             Ownership::Deduced => MergeType::Deduced,
@@ -95,8 +95,8 @@ impl<'s> MergeType<'s> {
     }
 
     /// Returns a value's children in order, or `None` if it is atomic. A null granular value has no children.
-    pub fn parts<'v>(self, value: &'v Value) -> Option<Parts<'s, 'v>> {
-        let plain = |shape, value| Part { shape, value, always: false };
+    pub fn children<'v>(self, value: &'v Value) -> Option<ChildValues<'s, 'v>> {
+        let optional_child = |merge_type, value| ChildValue { merge_type, value, is_always_serialized: false };
         match (self, value) {
             (MergeType::Atomic, _) => None,
             (MergeType::Deduced, Value::Null) => None,
@@ -105,71 +105,86 @@ impl<'s> MergeType<'s> {
                 MergeType::Struct(_) | MergeType::Map(_) | MergeType::Custom(_) | MergeType::Deduced,
                 Value::Object(entries),
             ) => {
-                let part = |(name, value): (&'v String, &'v Value)| Some((Step::Entry(name), self.field(name, value)?));
+                let part =
+                    |(name, value): (&'v String, &'v Value)| Some((PathElement::Entry(name), self.field(name, value)?));
                 // Few entries are skipped, so allocate for all.
                 let mut parts = Vec::with_capacity(entries.len());
                 parts.extend(entries.iter().filter_map(part));
                 Some(parts)
             }
             (MergeType::Items(inner, keys), Value::Array(items)) => {
-                let part = |item: &'v Value| (Step::Item(key(inner, keys, item)), plain(MergeType::of(inner), item));
+                let part = |item: &'v Value| {
+                    (PathElement::Item(item_key(inner, keys, item)), optional_child(MergeType::from_type(inner), item))
+                };
                 Some(items.iter().map(part).collect())
             }
             (MergeType::Set, Value::Array(items)) => {
-                let part = |item: &'v Value| (Step::Item(format!("v:{item}")), plain(MergeType::Atomic, item));
+                let part =
+                    |item: &'v Value| (PathElement::Item(format!("v:{item}")), optional_child(MergeType::Atomic, item));
                 Some(items.iter().map(part).collect())
             }
             (MergeType::Custom(structure), Value::Array(items)) => {
-                let shape = structure.item().map_or(MergeType::Deduced, MergeType::of_defined);
+                let merge_type = structure.item().map_or(MergeType::Deduced, MergeType::from_crd_schema);
                 let step = |item: &Value| {
                     structure.item_key(item).map_or_else(|| format!("v:{item}"), |key| format!("k:{key}"))
                 };
-                Some(items.iter().map(|item| (Step::Item(step(item)), plain(shape, item))).collect())
+                Some(
+                    items
+                        .iter()
+                        .map(|item| (PathElement::Item(step(item)), optional_child(merge_type, item)))
+                        .collect(),
+                )
             }
             _ => None,
         }
     }
 
     /// Returns the key field names if the item has none of them and none is defaulted.
-    pub fn lacking_keys(self, item: &Value) -> Option<String> {
+    pub fn missing_keys(self, item: &Value) -> Option<String> {
         let MergeType::Items(Type::Message(message), keys) = self else { return None };
-        let has = |key: &CowStr| {
+        let is_present = |key: &CowStr| {
             message.may_lack_name()
                 || item.get(&**key).is_some()
                 || message.default(key).is_some()
                 || message.field(key).is_some_and(|field| field.presence == Presence::Always)
         };
-        (!keys.iter().any(has)).then(|| keys.join(" and "))
+        (!keys.iter().any(is_present)).then(|| keys.join(" and "))
     }
 
     /// Returns an object's entry as a child, or `None` for `apiVersion` and `kind`.
-    pub fn field<'v>(self, name: &str, value: &'v Value) -> Option<Part<'s, 'v>> {
-        let plain = |shape| Some(Part { shape, value, always: false });
+    pub fn field<'v>(self, name: &str, value: &'v Value) -> Option<ChildValue<'s, 'v>> {
+        let optional_child = |merge_type| Some(ChildValue { merge_type, value, is_always_serialized: false });
         match self {
             MergeType::Struct(message) => match message.field(name) {
                 Some(field) => {
-                    let shape = MergeType::of_field(field);
-                    let is_struct = matches!(shape, MergeType::Struct(_)) && field.presence != Presence::Optional;
-                    Some(Part { shape, value, always: is_struct || field.presence == Presence::Always })
+                    let merge_type = MergeType::from_field(field);
+                    let is_struct = matches!(merge_type, MergeType::Struct(_)) && field.presence != Presence::Optional;
+                    Some(ChildValue {
+                        merge_type,
+                        value,
+                        is_always_serialized: is_struct || field.presence == Presence::Always,
+                    })
                 }
                 None if message.is_kind && ["apiVersion", "kind"].contains(&name) => None,
-                None => plain(message.structure().map_or(MergeType::Deduced, |structure| of_entry(structure, name))),
+                None => optional_child(
+                    message.structure().map_or(MergeType::Deduced, |structure| entry_merge_type(structure, name)),
+                ),
             },
-            MergeType::Custom(structure) => plain(of_entry(structure, name)),
-            MergeType::Map(inner) => plain(MergeType::of(inner)),
-            _ => plain(MergeType::Deduced),
+            MergeType::Custom(structure) => optional_child(entry_merge_type(structure, name)),
+            MergeType::Map(inner) => optional_child(MergeType::from_type(inner)),
+            _ => optional_child(MergeType::Deduced),
         }
     }
 }
 
-fn of_entry<'s>(structure: &'s StructuralSchema, name: &str) -> MergeType<'s> {
-    structure.field(name).map_or(MergeType::Deduced, MergeType::of_defined)
+fn entry_merge_type<'s>(structure: &'s StructuralSchema, name: &str) -> MergeType<'s> {
+    structure.field(name).map_or(MergeType::Deduced, MergeType::from_crd_schema)
 }
 
 const KEY_CAPACITY: usize = 64;
 
 /// Returns an item's key, such as `k:{"containerPort":80,"protocol":"TCP"}`. Missing key fields take their defaults.
-fn key(ty: &Type, keys: &[CowStr], item: &Value) -> String {
+fn item_key(ty: &Type, keys: &[CowStr], item: &Value) -> String {
     let default = |name: &str| ty.message().and_then(|message| message.default(name));
     let mut keys: Vec<&str> = keys.iter().map(|key| &**key).collect();
     keys.sort_unstable();

@@ -21,21 +21,21 @@ impl VersionDiffs {
         self.0.push((str_field(old, "apiVersion").to_owned(), compare(MergeType::Struct(message), old, new)));
     }
 
-    pub(super) fn of(&self, manager: &Manager) -> Option<&Difference> {
+    pub(super) fn for_manager(&self, manager: &Manager) -> Option<&Difference> {
         self.0.iter().find(|(version, _)| *version == manager.api_version).map(|(_, difference)| difference)
     }
 }
 
 /// Iterates over the managers' versions that differ from the object's.
 pub fn other_versions(object: &Value) -> impl Iterator<Item = &str> {
-    let all = raw_entries(object).iter().map(|entry| str_field(entry, "apiVersion"));
-    all.filter(|version| *version != str_field(object, "apiVersion"))
+    let versions = raw_entries(object).iter().map(|entry| str_field(entry, "apiVersion"));
+    versions.filter(|version| *version != str_field(object, "apiVersion"))
 }
 
-/// Returns `left` plus the owned fields of `whole`.
-pub fn restore(message: &Message, mut whole: Value, left: &Value, mut owned: FieldSet) -> Value {
-    let all = all_fields(message, &whole);
-    owned.add(all_fields(message, left));
-    prune(MergeType::Struct(message), &mut whole, &all, &owned);
-    whole
+/// Returns `pruned` plus the owned fields of `full`.
+pub fn restore(message: &Message, mut full: Value, pruned: &Value, mut owned: FieldSet) -> Value {
+    let full_fields = all_fields(message, &full);
+    owned.add(all_fields(message, pruned));
+    prune(MergeType::Struct(message), &mut full, &full_fields, &owned);
+    full
 }

@@ -89,7 +89,7 @@ impl Column {
     pub fn json_path_cell(&self, path: &JsonPath, object: &Value, now: i64) -> Value {
         let Some(value) = path.find(object).into_iter().next() else { return Value::Null };
         match &*self.kind {
-            "string" => printed(value).into(),
+            "string" => format_value(value).into(),
             "date" => match value.as_str() {
                 Some(text) if !text.is_empty() && time::parse(text).is_none() => "<invalid>".into(),
                 Some(text) => time::age(text, now).into(),
@@ -109,7 +109,7 @@ impl Column {
 }
 
 /// Prints a string as it is, and other values as HTML-escaped JSON.
-fn printed(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => "<nil>".to_owned(),

@@ -8,24 +8,25 @@ pub struct GroupResource<'a> {
     pub resource: &'a str,
 }
 
-const fn of(group: &'static str, resource: &'static str) -> GroupResource<'static> {
+const fn group_resource(group: &'static str, resource: &'static str) -> GroupResource<'static> {
     GroupResource { group, resource }
 }
 
-pub const BINDINGS: GroupResource<'static> = of("", "bindings");
+pub const BINDINGS: GroupResource<'static> = group_resource("", "bindings");
 pub const CERTIFICATE_SIGNING_REQUESTS: GroupResource<'static> =
-    of("certificates.k8s.io", "certificatesigningrequests");
-pub const CLUSTER_TRUST_BUNDLES: GroupResource<'static> = of("certificates.k8s.io", "clustertrustbundles");
-pub const CORE_EVENTS: GroupResource<'static> = of("", "events");
-pub const CSI_NODES: GroupResource<'static> = of("storage.k8s.io", "csinodes");
-pub const EVENTS: GroupResource<'static> = of("events.k8s.io", "events");
-pub const LEASES: GroupResource<'static> = of("coordination.k8s.io", "leases");
-pub const NAMESPACES: GroupResource<'static> = of("", "namespaces");
-pub const NODES: GroupResource<'static> = of("", "nodes");
-pub const PERSISTENT_VOLUME_CLAIMS: GroupResource<'static> = of("", "persistentvolumeclaims");
-pub const PERSISTENT_VOLUMES: GroupResource<'static> = of("", "persistentvolumes");
-pub const POD_CERTIFICATE_REQUESTS: GroupResource<'static> = of("certificates.k8s.io", "podcertificaterequests");
-pub const PODS: GroupResource<'static> = of("", "pods");
-pub const RESOURCE_SLICES: GroupResource<'static> = of("resource.k8s.io", "resourceslices");
-pub const SECRETS: GroupResource<'static> = of("", "secrets");
-pub const SERVICES: GroupResource<'static> = of("", "services");
+    group_resource("certificates.k8s.io", "certificatesigningrequests");
+pub const CLUSTER_TRUST_BUNDLES: GroupResource<'static> = group_resource("certificates.k8s.io", "clustertrustbundles");
+pub const CORE_EVENTS: GroupResource<'static> = group_resource("", "events");
+pub const CSI_NODES: GroupResource<'static> = group_resource("storage.k8s.io", "csinodes");
+pub const EVENTS: GroupResource<'static> = group_resource("events.k8s.io", "events");
+pub const LEASES: GroupResource<'static> = group_resource("coordination.k8s.io", "leases");
+pub const NAMESPACES: GroupResource<'static> = group_resource("", "namespaces");
+pub const NODES: GroupResource<'static> = group_resource("", "nodes");
+pub const PERSISTENT_VOLUME_CLAIMS: GroupResource<'static> = group_resource("", "persistentvolumeclaims");
+pub const PERSISTENT_VOLUMES: GroupResource<'static> = group_resource("", "persistentvolumes");
+pub const POD_CERTIFICATE_REQUESTS: GroupResource<'static> =
+    group_resource("certificates.k8s.io", "podcertificaterequests");
+pub const PODS: GroupResource<'static> = group_resource("", "pods");
+pub const RESOURCE_SLICES: GroupResource<'static> = group_resource("resource.k8s.io", "resourceslices");
+pub const SECRETS: GroupResource<'static> = group_resource("", "secrets");
+pub const SERVICES: GroupResource<'static> = group_resource("", "services");

@@ -114,7 +114,7 @@ impl std::ops::Sub for Quantity {
 
 impl std::iter::Sum for Quantity {
     fn sum<I: Iterator<Item = Self>>(iter: I) -> Self {
-        iter.fold(Self::ZERO, |sum, each| sum + each)
+        iter.fold(Self::ZERO, |sum, quantity| sum + quantity)
     }
 }
 
@@ -162,8 +162,8 @@ pub fn divided(
 ) -> i64 {
     let nanos =
         |q: &k8s_openapi::apimachinery::pkg::api::resource::Quantity| q.0.parse::<Quantity>().unwrap_or_default().nanos;
-    let by = Some(nanos(divisor)).filter(|by| *by > 0).unwrap_or(NANO);
-    round_up(nanos(quantity), by)
+    let divisor_nanos = Some(nanos(divisor)).filter(|divisor_nanos| *divisor_nanos > 0).unwrap_or(NANO);
+    round_up(nanos(quantity), divisor_nanos)
 }
 
 impl FromStr for Quantity {
@@ -182,7 +182,7 @@ impl FromStr for Quantity {
         if fraction.contains('.') || (whole.is_empty() && fraction.is_empty()) {
             return Err(invalid());
         }
-        let (scale, notation) = Scale::of(suffix).ok_or_else(invalid)?;
+        let (scale, notation) = Scale::from_suffix(suffix).ok_or_else(invalid)?;
         let nanos = scale.nanos(whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
         Ok(Self { nanos: if negative { -nanos } else { nanos }, notation }.capped())
     }
@@ -196,7 +196,7 @@ enum Scale {
 }
 
 impl Scale {
-    fn of(suffix: &str) -> Option<(Self, Notation)> {
+    fn from_suffix(suffix: &str) -> Option<(Self, Notation)> {
         let decimal = |power| Some((Self::Decimal(power), Notation::Decimal));
         let binary = |power| Some((Self::Binary(power), Notation::Binary));
         match suffix {
@@ -231,7 +231,7 @@ impl Scale {
         if whole.len() > WHOLE_DIGITS {
             return LIMIT;
         }
-        let lost = fraction.len() > FRACTION_DIGITS;
+        let is_truncated = fraction.len() > FRACTION_DIGITS;
         let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS)];
         let places = i32::try_from(fraction.len()).unwrap_or(i32::MAX);
         let number = |digits: &str| digits.bytes().fold(0, |number, digit| number * 10 + i128::from(digit - b'0'));
@@ -246,7 +246,7 @@ impl Scale {
                 whole.saturating_add(shift(number(fraction) * unit, 9 - places))
             }
         };
-        nanos.saturating_add(i128::from(lost)).min(LIMIT)
+        nanos.saturating_add(i128::from(is_truncated)).min(LIMIT)
     }
 }
 
@@ -263,9 +263,9 @@ fn shift(value: i128, power: i32) -> i128 {
 }
 
 /// Division that rounds away from zero.
-fn div_up(value: i128, by: i128) -> i128 {
-    let rest = value % by;
-    value / by + if rest == 0 { 0 } else { value.signum() }
+fn div_up(value: i128, divisor: i128) -> i128 {
+    let rest = value % divisor;
+    value / divisor + if rest == 0 { 0 } else { value.signum() }
 }
 
 fn round_up(nanos: i128, unit: i128) -> i64 {
@@ -276,9 +276,9 @@ fn round_up(nanos: i128, unit: i128) -> i64 {
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Below 1024 a binary suffix never fits.
-        let small = self.nanos.abs() < 1024 * NANO;
+        let is_small = self.nanos.abs() < 1024 * NANO;
         match self.notation {
-            Notation::Binary if !small => {
+            Notation::Binary if !is_small => {
                 let (number, power) = reduce(div_up(self.nanos, NANO), 1024, 6);
                 write!(f, "{number}{}", ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][power])
             }
@@ -321,9 +321,9 @@ mod tests {
     fn a_quantity_is_divided_and_rounded_up() {
         use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
         let table = [("1500m", "1", 2), ("64Mi", "1Mi", 64), ("250m", "1m", 250), ("3", "0", 3), ("nonsense", "1", 0)];
-        for (quantity, divisor, times) in table {
+        for (quantity, divisor, quotient) in table {
             let got = divided(&Typed(quantity.to_owned()), &Typed(divisor.to_owned()));
-            assert_eq!(got, times, "{quantity} / {divisor}");
+            assert_eq!(got, quotient, "{quantity} / {divisor}");
         }
     }
 

@@ -16,8 +16,8 @@ pub type Labels = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("unable to parse selector {selector:?}: {why}")]
-    Syntax { selector: String, why: String },
+    #[error("unable to parse selector {selector:?}: {reason}")]
+    Syntax { selector: String, reason: String },
     #[error("field label not supported: {path}")]
     UnknownField { path: String },
 }
@@ -44,8 +44,8 @@ impl Requirement {
     fn matches(&self, value: Option<&str>) -> bool {
         let number = || value.and_then(|value| value.parse::<i64>().ok());
         match &self.operator {
-            Operator::In(values) => value.is_some_and(|value| values.iter().any(|each| each == value)),
-            Operator::NotIn(values) => value.is_none_or(|value| values.iter().all(|each| each != value)),
+            Operator::In(values) => value.is_some_and(|value| values.iter().any(|candidate| candidate == value)),
+            Operator::NotIn(values) => value.is_none_or(|value| values.iter().all(|candidate| candidate != value)),
             Operator::Exists => value.is_some(),
             Operator::DoesNotExist => value.is_none(),
             Operator::GreaterThan(bound) => number().is_some_and(|number| number > *bound),
@@ -58,22 +58,22 @@ impl Requirement {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Selector {
     requirements: Vec<Requirement>,
-    nothing: bool,
+    matches_nothing: bool,
 }
 
 impl Selector {
     /// Matches every object.
     pub const fn everything() -> Self {
-        Self { requirements: Vec::new(), nothing: false }
+        Self { requirements: Vec::new(), matches_nothing: false }
     }
 
     /// Matches no object: what an absent selector means.
     pub const fn nothing() -> Self {
-        Self { requirements: Vec::new(), nothing: true }
+        Self { requirements: Vec::new(), matches_nothing: true }
     }
 
     pub fn is_everything(&self) -> bool {
-        !self.nothing && self.requirements.is_empty()
+        !self.matches_nothing && self.requirements.is_empty()
     }
 
     /// Returns a label that every match must have, for index lookups.
@@ -91,8 +91,8 @@ impl Selector {
     /// `a=b,c!=d,e in (x,y),f notin (z),g,!h,i>1`
     pub fn parse(text: &str) -> Result<Self, Error> {
         let parsed = Parser { rest: text }.requirements();
-        let requirements = parsed.map_err(|why| Error::Syntax { selector: text.to_owned(), why })?;
-        Ok(Self { requirements, nothing: false })
+        let requirements = parsed.map_err(|reason| Error::Syntax { selector: text.to_owned(), reason })?;
+        Ok(Self { requirements, matches_nothing: false })
     }
 
     /// A `metav1.LabelSelector` as JSON. Null matches nothing, `{}` everything.
@@ -111,7 +111,7 @@ impl Selector {
                 values,
             )?);
         }
-        Ok(Self { requirements, nothing: false })
+        Ok(Self { requirements, matches_nothing: false })
     }
 
     /// Converts a typed `metav1.LabelSelector`. An invalid one matches nothing.
@@ -122,14 +122,14 @@ impl Selector {
             expression_requirement(&expression.key, &expression.operator, values)
         });
         let requirements: Result<_, Error> = pairs.chain(expressions).collect();
-        requirements.map_or(Self::nothing(), |requirements| Self { requirements, nothing: false })
+        requirements.map_or(Self::nothing(), |requirements| Self { requirements, matches_nothing: false })
     }
 
     /// The same as [`Selector::from_map`], of pairs that are read from JSON.
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let requirements: Vec<_> = pairs.into_iter().map(|(key, value)| equals(key, value)).collect();
-        let nothing = requirements.is_empty();
-        Self { requirements, nothing }
+        let matches_nothing = requirements.is_empty();
+        Self { requirements, matches_nothing }
     }
 
     /// A plain map, as services and replication controllers have it. An empty map matches nothing there.
@@ -151,7 +151,8 @@ impl Selector {
     }
 
     fn matches_with<'v>(&self, value: impl Fn(&str) -> Option<&'v str>) -> bool {
-        !self.nothing && self.requirements.iter().all(|each| each.matches(value(&each.key)))
+        !self.matches_nothing
+            && self.requirements.iter().all(|requirement| requirement.matches(value(&requirement.key)))
     }
 }
 
@@ -187,8 +188,8 @@ fn expression_requirement(key: &str, operator: &str, values: Vec<String>) -> Res
         "Exists" => Operator::Exists,
         "DoesNotExist" => Operator::DoesNotExist,
         other => {
-            let why = format!("{other:?} is not a valid label selector operator");
-            return Err(Error::Syntax { selector: key.to_owned(), why });
+            let reason = format!("{other:?} is not a valid label selector operator");
+            return Err(Error::Syntax { selector: key.to_owned(), reason });
         }
     };
     Ok(Requirement { key: key.to_owned(), operator })
@@ -201,13 +202,13 @@ struct Parser<'a> {
 impl<'a> Parser<'a> {
     fn requirements(mut self) -> Result<Vec<Requirement>, String> {
         let mut out = Vec::new();
-        self.space();
+        self.skip_whitespace();
         if self.rest.is_empty() {
             return Ok(out);
         }
         loop {
             out.push(self.requirement()?);
-            self.space();
+            self.skip_whitespace();
             if self.rest.is_empty() {
                 return Ok(out);
             }
@@ -218,9 +219,9 @@ impl<'a> Parser<'a> {
     }
 
     fn requirement(&mut self) -> Result<Requirement, String> {
-        self.space();
+        self.skip_whitespace();
         let absent = self.eat("!");
-        let key = self.word();
+        let key = self.take_token();
         if let Some(message) = names::qualified_name(key).into_iter().next() {
             return Err(format!("invalid label key {key:?}: {message}"));
         }
@@ -229,7 +230,7 @@ impl<'a> Parser<'a> {
     }
 
     fn operator(&mut self) -> Result<Operator, String> {
-        self.space();
+        self.skip_whitespace();
         if self.rest.is_empty() || self.rest.starts_with(',') {
             return Ok(Operator::Exists);
         }
@@ -245,7 +246,7 @@ impl<'a> Parser<'a> {
         if self.eat("<") {
             return Ok(Operator::LessThan(self.number()?));
         }
-        match self.word() {
+        match self.take_token() {
             "in" => Ok(Operator::In(self.values()?)),
             "notin" => Ok(Operator::NotIn(self.values()?)),
             _ => Err(format!("found {:?}, expected one of: =, ==, !=, in, notin, <, >", self.rest)),
@@ -253,14 +254,14 @@ impl<'a> Parser<'a> {
     }
 
     fn values(&mut self) -> Result<Vec<String>, String> {
-        self.space();
+        self.skip_whitespace();
         if !self.eat("(") {
             return Err(format!("found {:?}, expected '('", self.rest));
         }
         let mut out = Vec::new();
         loop {
             out.push(self.value()?);
-            self.space();
+            self.skip_whitespace();
             if self.eat(")") {
                 return Ok(out);
             }
@@ -271,8 +272,8 @@ impl<'a> Parser<'a> {
     }
 
     fn value(&mut self) -> Result<String, String> {
-        self.space();
-        let value = self.word();
+        self.skip_whitespace();
+        let value = self.take_token();
         match names::label_value(value).into_iter().next() {
             Some(message) => Err(format!("invalid label value {value:?}: {message}")),
             None => Ok(value.to_owned()),
@@ -280,12 +281,12 @@ impl<'a> Parser<'a> {
     }
 
     fn number(&mut self) -> Result<i64, String> {
-        self.space();
-        let word = self.word();
+        self.skip_whitespace();
+        let word = self.take_token();
         word.parse().map_err(|_| format!("{word:?} must be an integer to compare with '<' or '>'"))
     }
 
-    fn word(&mut self) -> &'a str {
+    fn take_token(&mut self) -> &'a str {
         let end = self.rest.find([' ', '\t', ',', '(', ')', '=', '!', '<', '>']).unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
@@ -302,7 +303,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn space(&mut self) {
+    fn skip_whitespace(&mut self) {
         self.rest = self.rest.trim_start();
     }
 }
@@ -334,8 +335,8 @@ impl FieldSelector {
             } else if let Some((path, value)) = term.split_once("==").or_else(|| term.split_once('=')) {
                 (path, value, false)
             } else {
-                let why = format!("{term:?} has no '=', '==' or '!='");
-                return Err(Error::Syntax { selector: text.to_owned(), why });
+                let reason = format!("{term:?} has no '=', '==' or '!='");
+                return Err(Error::Syntax { selector: text.to_owned(), reason });
             };
             terms.push(FieldTerm { path: path.to_owned(), value: unescape(value), negated });
         }
@@ -437,8 +438,8 @@ mod tests {
         for text in ["a b", "=b", "a=b c", "a in b", "a in (b", "a>x", ",", "a=b,", "A/b/c=d", "a=-", "!", "a(b)"] {
             assert!(Selector::parse(text).is_err(), "{text}");
         }
-        for endless in ["a(", "a in (", "!", "a"] {
-            assert!(Selector::parse(&endless.repeat(100_000)).is_err(), "{endless}");
+        for repeated in ["a(", "a in (", "!", "a"] {
+            assert!(Selector::parse(&repeated.repeat(100_000)).is_err(), "{repeated}");
         }
         assert!(Selector::parse(&vec!["a"; 100_000].join(",")).is_ok(), "a long list of terms must not recurse");
     }

@@ -86,7 +86,7 @@ pub struct Details {
 }
 
 impl Details {
-    fn of(kind: &Kind, name: &str) -> Self {
+    fn for_object(kind: &Kind, name: &str) -> Self {
         Self { name: name.to_owned(), group: kind.group.to_string(), kind: kind.plural.to_string(), ..Self::default() }
     }
 
@@ -123,7 +123,7 @@ impl Status {
     }
 
     fn for_object(reason: Reason, kind: &Kind, name: &str, message: String) -> Self {
-        Self { details: Box::new(Details::of(kind, name)), ..Self::new(reason, message) }
+        Self { details: Box::new(Details::for_object(kind, name)), ..Self::new(reason, message) }
     }
 
     pub fn not_found(kind: &Kind, name: &str) -> Self {
@@ -156,12 +156,12 @@ impl Status {
         let subject =
             if kind.group.is_empty() { kind.kind.to_string() } else { format!("{}.{}", kind.kind, kind.group) };
         let mut message = format!("{subject} \"{name}\" is invalid");
-        let mut known = HashSet::new();
-        causes.retain(|cause| known.insert(cause.to_string()));
+        let mut seen = HashSet::new();
+        causes.retain(|cause| seen.insert(cause.to_string()));
         let messages: Vec<String> = causes.iter().map(Cause::to_string).collect();
         match messages.as_slice() {
             [] => {}
-            [one] => message += &format!(": {one}"),
+            [only] => message += &format!(": {only}"),
             many => message += &format!(": [{}]", many.join(", ")),
         }
         let mut status = Self::for_object(Reason::Invalid, kind, name, message);
@@ -273,7 +273,7 @@ impl Serialize for Status {
 
 /// Returns the response to a delete that removed the object at once.
 pub fn deleted(kind: &Kind, name: &str, uid: &str) -> Value {
-    let details = Details { uid: uid.to_owned(), ..Details::of(kind, name) };
+    let details = Details { uid: uid.to_owned(), ..Details::for_object(kind, name) };
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details.to_json()})
 }
 
@@ -344,13 +344,13 @@ mod tests {
     fn json_carries_the_details() {
         let pods = built_in().by_plural("", "v1", "pods").expect("pods are served");
         let causes = vec![cause(CauseReason::FieldValueRequired, "spec.a", "Required value")];
-        let shown = Status::invalid(pods, "x", causes).to_json();
+        let status = Status::invalid(pods, "x", causes).to_json();
         assert_eq!(
-            shown["details"],
+            status["details"],
             json!({"name": "x", "kind": "Pod", "causes": [
                 {"reason": "FieldValueRequired", "message": "Required value", "field": "spec.a"}]})
         );
-        assert_eq!(shown["reason"], "Invalid");
+        assert_eq!(status["reason"], "Invalid");
         let busy = Status::too_many_requests("busy", 3).to_json();
         assert_eq!(busy["details"], json!({"retryAfterSeconds": 3}));
         assert_eq!(deleted(pods, "x", "u")["details"]["uid"], "u");

@@ -77,12 +77,12 @@ pub fn table<'v>(
 /// Builds one row: the cells and the requested form of the object.
 pub fn row(kind: &Kind, object: &Value, now: i64, include: IncludeObject) -> Value {
     let cells = cells(kind, object, now);
-    let shown = match include {
+    let included = match include {
         IncludeObject::None => Value::Null,
         IncludeObject::Metadata => partial_object_metadata(object),
         IncludeObject::Object => object.clone(),
     };
-    json!({"cells": cells, "object": shown})
+    json!({"cells": cells, "object": included})
 }
 
 /// An object stripped of all but its metadata.
@@ -109,16 +109,16 @@ mod tests {
     fn rows_honor_include_object() {
         let kind = built_in().by_plural("", "v1", "configmaps").expect("config maps are served");
         let object = json!({"kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"x": "y"}});
-        let shown = |include, header| table(kind, [&object], 0, include, json!({"resourceVersion": "7"}), header);
-        let full = shown(IncludeObject::Object, Header::Show);
+        let build_table = |include, header| table(kind, [&object], 0, include, json!({"resourceVersion": "7"}), header);
+        let full = build_table(IncludeObject::Object, Header::Show);
         assert_eq!(full["rows"][0]["object"], object);
         assert_eq!(full["columnDefinitions"][0]["name"], "Name");
         assert_eq!(full["metadata"]["resourceVersion"], "7");
-        let partial = shown(IncludeObject::Metadata, Header::Omit);
+        let partial = build_table(IncludeObject::Metadata, Header::Omit);
         assert_eq!(partial["rows"][0]["object"]["kind"], "PartialObjectMetadata");
         assert_eq!(partial["rows"][0]["object"].get("data"), None);
         assert_eq!(partial["columnDefinitions"], json!([]));
-        assert_eq!(shown(IncludeObject::None, Header::Omit)["rows"][0]["object"], Value::Null);
+        assert_eq!(build_table(IncludeObject::None, Header::Omit)["rows"][0]["object"], Value::Null);
         assert_eq!(full["rows"][0]["cells"], json!(["a", 1, "<unknown>"]));
     }
 }

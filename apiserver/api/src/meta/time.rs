@@ -29,7 +29,7 @@ const YEAR: i64 = 365 * DAY;
 
 /// A duration with two or three significant digits, such as `3d4h`.
 pub fn human_duration(seconds: i64) -> String {
-    let two = |value: i64, unit: &str, rest: i64, rest_unit: &str| match rest {
+    let two_units = |value: i64, unit: &str, rest: i64, rest_unit: &str| match rest {
         0 => format!("{value}{unit}"),
         rest => format!("{value}{unit}{rest}{rest_unit}"),
     };
@@ -37,13 +37,13 @@ pub fn human_duration(seconds: i64) -> String {
         i64::MIN..=-2 => "<invalid>".to_owned(),
         -1 => "0s".to_owned(),
         s if s < 2 * MINUTE => format!("{s}s"),
-        s if s < 10 * MINUTE => two(s / MINUTE, "m", s % MINUTE, "s"),
+        s if s < 10 * MINUTE => two_units(s / MINUTE, "m", s % MINUTE, "s"),
         s if s < 3 * HOUR => format!("{}m", s / MINUTE),
-        s if s < 8 * HOUR => two(s / HOUR, "h", s % HOUR / MINUTE, "m"),
+        s if s < 8 * HOUR => two_units(s / HOUR, "h", s % HOUR / MINUTE, "m"),
         s if s < 2 * DAY => format!("{}h", s / HOUR),
-        s if s < 8 * DAY => two(s / DAY, "d", s % DAY / HOUR, "h"),
+        s if s < 8 * DAY => two_units(s / DAY, "d", s % DAY / HOUR, "h"),
         s if s < 2 * YEAR => format!("{}d", s / DAY),
-        s if s < 8 * YEAR => two(s / YEAR, "y", s % YEAR / DAY, "d"),
+        s if s < 8 * YEAR => two_units(s / YEAR, "y", s % YEAR / DAY, "d"),
         s => format!("{}y", s / YEAR),
     }
 }
@@ -81,12 +81,12 @@ pub fn duration(text: &str) -> Option<i64> {
         let end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
         let (unit, next) = after.split_at(end);
         let (_, nanos) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        let (whole, part) = amount.split_once('.').unwrap_or((amount, ""));
-        if amount.matches('.').count() > 1 || whole.is_empty() && part.is_empty() {
+        let (whole, fraction) = amount.split_once('.').unwrap_or((amount, ""));
+        if amount.matches('.').count() > 1 || whole.is_empty() && fraction.is_empty() {
             return None;
         }
-        let part = format!("{part:0<DECIMALS$.DECIMALS$}").parse::<i128>().ok()?;
-        sum += format!("0{whole}").parse::<u64>().ok().map(i128::from)? * nanos + part * nanos / 10_i128.pow(18);
+        let fraction = format!("{fraction:0<DECIMALS$.DECIMALS$}").parse::<i128>().ok()?;
+        sum += format!("0{whole}").parse::<u64>().ok().map(i128::from)? * nanos + fraction * nanos / 10_i128.pow(18);
         rest = next;
     }
     i64::try_from(sign * sum).ok()
@@ -117,8 +117,8 @@ mod tests {
             (3 * YEAR + 5 * DAY, "3y5d"),
             (9 * YEAR + 5 * DAY, "9y"),
         ];
-        for (seconds, shown) in table {
-            assert_eq!(human_duration(seconds), shown, "{seconds}");
+        for (seconds, expected) in table {
+            assert_eq!(human_duration(seconds), expected, "{seconds}");
         }
     }
 

@@ -60,20 +60,20 @@ pub fn annotations(errors: &mut Errors, path: &Path<'_>, meta: &Value) {
 }
 
 fn finalizers(errors: &mut Errors, path: &Path<'_>, meta: &Value, rule: FinalizerNames) {
-    let all = items(meta, "finalizers");
-    for (index, finalizer) in all.iter().enumerate() {
+    let names_list = items(meta, "finalizers");
+    for (index, finalizer) in names_list.iter().enumerate() {
         let finalizer = finalizer.as_str().unwrap_or_default();
-        let at = path.index(index);
+        let item_path = path.index(index);
         let messages = names::qualified_name(finalizer);
         let is_prefixed = finalizer.contains('/') || STANDARD_FINALIZERS.contains(&finalizer);
         if rule == FinalizerNames::Prefixed && messages.is_empty() && !is_prefixed {
-            errors.invalid_str(&at, finalizer, "must be a standard finalizer or have a prefix before a '/'");
+            errors.invalid_str(&item_path, finalizer, "must be a standard finalizer or have a prefix before a '/'");
         }
-        errors.invalid_each(&at, finalizer, messages);
+        errors.invalid_each(&item_path, finalizer, messages);
     }
-    let has = |name: &str| all.iter().any(|finalizer| finalizer == name);
-    if has("orphan") && has("foregroundDeletion") {
-        let value = Value::from(all.to_vec());
+    let has_finalizer = |name: &str| names_list.iter().any(|finalizer| finalizer == name);
+    if has_finalizer("orphan") && has_finalizer("foregroundDeletion") {
+        let value = Value::from(names_list.to_vec());
         errors.invalid(path, &value, "orphan and foregroundDeletion exclude each other");
     }
 }
@@ -81,19 +81,19 @@ fn finalizers(errors: &mut Errors, path: &Path<'_>, meta: &Value, rule: Finalize
 fn owner_references(errors: &mut Errors, path: &Path<'_>, meta: &Value) {
     let mut controllers = 0;
     for (index, owner) in items(meta, "ownerReferences").iter().enumerate() {
-        let at = path.index(index);
+        let item_path = path.index(index);
         for key in ["apiVersion", "kind", "name", "uid"] {
             if non_empty_str(owner, key).is_none() {
-                errors.required(&at.child(key), "");
+                errors.required(&item_path.child(key), "");
             }
         }
         if let Some(version) = non_empty_str(owner, "apiVersion")
             && version.matches('/').count() > 1
         {
-            errors.invalid_str(&at.child("apiVersion"), version, "must be a version, or a group and a version");
+            errors.invalid_str(&item_path.child("apiVersion"), version, "must be a version, or a group and a version");
         }
         if str_field(owner, "kind") == "Event" && str_field(owner, "apiVersion") == "v1" {
-            errors.invalid(&at, owner, "v1 Event may not own anything");
+            errors.invalid(&item_path, owner, "v1 Event may not own anything");
         }
         controllers += usize::from(is_true(owner, "controller"));
     }
@@ -112,9 +112,12 @@ pub fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     }
     // A terminating object may only lose finalizers: a new one might never be removed.
     if non_empty_str(old, "deletionTimestamp").is_some() {
-        let before = items(old, "finalizers");
-        let added: Vec<&str> =
-            items(new, "finalizers").iter().filter(|each| !before.contains(each)).filter_map(Value::as_str).collect();
+        let old_finalizers = items(old, "finalizers");
+        let added: Vec<&str> = items(new, "finalizers")
+            .iter()
+            .filter(|finalizer| !old_finalizers.contains(finalizer))
+            .filter_map(Value::as_str)
+            .collect();
         if !added.is_empty() {
             let detail = format!(
                 "no new finalizers can be added if the object is being deleted, found new finalizers: {}",
@@ -133,13 +136,13 @@ mod tests {
     use crate::catalog::built_in;
 
     fn errors_of(meta: Value, plural: &str) -> Vec<String> {
-        let kind = built_in().by_plural("", "v1", plural).expect("it is served");
+        let kind = built_in().by_plural("", "v1", plural).expect("a built-in resource");
         let causes = kind.validate(&json!({"metadata": meta}));
         causes.iter().map(|cause| format!("{} {:?}", cause.field, cause.reason)).collect()
     }
 
     #[test]
-    fn metadata_is_checked() {
+    fn validates_metadata() {
         let none: &[&str] = &[];
         let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
         let table = [
@@ -185,16 +188,16 @@ mod tests {
     }
 
     #[test]
-    fn identity_does_not_change() {
+    fn rejects_immutable_metadata_changes() {
         let old = json!({"metadata": {"name": "a", "uid": "u", "deletionTimestamp": "t", "finalizers": ["x/a"]}});
         let mut new = old.clone();
         new["metadata"]["uid"] = "v".into();
         new["metadata"]["finalizers"] = json!(["x/a", "x/b"]);
         let mut errors = Errors::new();
         validate_update(&mut errors, &new, &old);
-        let shown: Vec<String> = errors.0.iter().map(ToString::to_string).collect();
+        let messages: Vec<String> = errors.0.iter().map(ToString::to_string).collect();
         assert_eq!(
-            shown,
+            messages,
             [
                 "metadata.uid: Invalid value: \"v\": field is immutable",
                 "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers: x/b",

@@ -33,11 +33,11 @@ impl Histogram {
         }
     }
 
-    pub fn observe(&self, took: Duration) {
-        let bucket = self.bounds.partition_point(|bound| *bound < took.as_secs_f64());
+    pub fn observe(&self, duration: Duration) {
+        let bucket = self.bounds.partition_point(|bound| *bound < duration.as_secs_f64());
         let mut observations = self.observations.lock().unwrap_or_else(PoisonError::into_inner);
         observations.counts[bucket] += 1;
-        observations.sum += took;
+        observations.sum += duration;
     }
 
     pub fn write(&self, page: &mut MetricsPage, name: &str, help: &str, labels: Labels<'_>) {

@@ -9,7 +9,7 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::net::ip_family::{Family, OfFamily};
+use crate::net::ip_family::{Family, HasIpFamily};
 
 /// A network in CIDR form. Invariant: `base` has no bit set beyond the prefix, which is no longer than the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -27,8 +27,8 @@ impl Cidr {
     /// Returns the network containing an address, or `None` for an invalid prefix length.
     pub fn containing(ip: impl Into<IpAddr>, prefix: u8) -> Option<Cidr> {
         let ip = ip.into();
-        let hosts = host_mask(Family::of(ip), prefix)?;
-        Some(Cidr { base: address(Family::of(ip), number(ip) & !hosts)?, prefix })
+        let host_bits = host_mask(Family::of(ip), prefix)?;
+        Some(Cidr { base: address(Family::of(ip), number(ip) & !host_bits)?, prefix })
     }
 
     pub fn base(self) -> IpAddr {
@@ -67,9 +67,10 @@ impl Cidr {
     /// Iterates over the subnets with this prefix length, in ascending order.
     pub fn subnets(self, prefix: u8) -> impl Iterator<Item = Cidr> {
         let first = Cidr::containing(self.base, prefix).filter(|_| prefix >= self.prefix);
-        let next =
-            move |at: &Cidr| Cidr::containing(address(self.family(), number(at.last()).checked_add(1)?)?, prefix);
-        std::iter::successors(first, next).take_while(move |at| self.contains(at.base))
+        let next = move |subnet: &Cidr| {
+            Cidr::containing(address(self.family(), number(subnet.last()).checked_add(1)?)?, prefix)
+        };
+        std::iter::successors(first, next).take_while(move |subnet| self.contains(subnet.base))
     }
 
     /// Returns the number of addresses, saturating at `u32::MAX`.
@@ -77,14 +78,14 @@ impl Cidr {
         1u32.checked_shl((self.family().bits() - self.prefix).into()).unwrap_or(u32::MAX)
     }
 
-    /// Never: the smallest network has one address.
+    /// Always false: the smallest network has one address.
     pub fn is_empty(self) -> bool {
         false
     }
 }
 
-impl OfFamily for Cidr {
-    const SUCH_AS: &'static str =
+impl HasIpFamily for Cidr {
+    const EXPECTED_SYNTAX: &'static str =
         "a network such as 10.244.0.0/16, or one of each family, such as 10.244.0.0/16,fd00:10:244::/56";
 
     fn family(&self) -> Family {
@@ -169,17 +170,17 @@ mod tests {
         assert_eq!(cidr.nth(256), None);
         assert_eq!(cidr.len(), 256);
         assert_eq!(cidr.last(), IpAddr::from([10, 244, 3, 255]));
-        let all: Cidr = "0.0.0.0/0".parse().unwrap();
-        assert_eq!(all.last(), Ipv4Addr::BROADCAST);
-        assert!(all.contains(Ipv4Addr::BROADCAST));
+        let default_route: Cidr = "0.0.0.0/0".parse().unwrap();
+        assert_eq!(default_route.last(), Ipv4Addr::BROADCAST);
+        assert!(default_route.contains(Ipv4Addr::BROADCAST));
         let host: Cidr = "1.2.3.4/32".parse().unwrap();
         assert_eq!((host.len(), host.nth(1)), (1, None));
-        let parts = |cidr: Cidr, prefix| cidr.subnets(prefix).map(|part| part.to_string()).collect::<Vec<_>>();
-        assert_eq!(parts(cidr, 25), ["10.244.3.0/25", "10.244.3.128/25"]);
-        assert_eq!(parts(cidr, 24), ["10.244.3.0/24"]);
-        assert_eq!((parts(cidr, 23).len(), parts(all, 1).len()), (0, 2));
-        for bad in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0/8", "fd00::/129", "fd00/8", "10.0.0.0/x"] {
-            assert_eq!(bad.parse::<Cidr>(), Err(InvalidCidr(bad.to_owned())));
+        let subnets = |cidr: Cidr, prefix| cidr.subnets(prefix).map(|part| part.to_string()).collect::<Vec<_>>();
+        assert_eq!(subnets(cidr, 25), ["10.244.3.0/25", "10.244.3.128/25"]);
+        assert_eq!(subnets(cidr, 24), ["10.244.3.0/24"]);
+        assert_eq!((subnets(cidr, 23).len(), subnets(default_route, 1).len()), (0, 2));
+        for invalid in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0/8", "fd00::/129", "fd00/8", "10.0.0.0/x"] {
+            assert_eq!(invalid.parse::<Cidr>(), Err(InvalidCidr(invalid.to_owned())));
         }
     }
 
@@ -193,8 +194,11 @@ mod tests {
         assert_eq!(cidr.subnets(64).nth(255).map(|last| last.to_string()).as_deref(), Some("fd00:1:2:3ff::/64"));
         assert_eq!(cidr.subnets(64).count(), 256);
         assert!(!cidr.contains(ip("10.0.0.1")) && !cidr.overlaps("0.0.0.0/0".parse().unwrap()));
-        let all: Cidr = "::/0".parse().unwrap();
-        assert!(all.overlaps(cidr) && !all.contains(ip("10.0.0.1")));
-        assert_eq!((all.last(), all.subnets(1).count()), (Ipv6Addr::from_bits(u128::MAX).into(), 2));
+        let default_route: Cidr = "::/0".parse().unwrap();
+        assert!(default_route.overlaps(cidr) && !default_route.contains(ip("10.0.0.1")));
+        assert_eq!(
+            (default_route.last(), default_route.subnets(1).count()),
+            (Ipv6Addr::from_bits(u128::MAX).into(), 2)
+        );
     }
 }

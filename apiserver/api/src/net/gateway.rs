@@ -44,7 +44,7 @@ const KINDS: [(&str, &str, &str); 7] = [
     ("BackendTLSPolicy", "backendtlspolicies", "v1"),
 ];
 
-static ALL: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| {
+static KIND_DESCRIPTORS: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| {
     let kind = |(kind, plural, version): (&'static str, &'static str, &'static str)| {
         let schema = Message::for_crd(&format!("{GROUP}/{version}"), kind, CrdSchema::new(Bytes::new(), version));
         let scope = if kind == "GatewayClass" { Scope::Cluster } else { Scope::Namespaced };
@@ -55,11 +55,11 @@ static ALL: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| {
 
 /// Returns minimal descriptors of the Gateway API kinds, enough to list and watch them.
 pub fn kinds() -> &'static [Arc<Kind>] {
-    &ALL
+    &KIND_DESCRIPTORS
 }
 
 pub fn kind(plural: &str) -> &'static Arc<Kind> {
-    let found = ALL.iter().find(|kind| kind.plural == plural);
+    let found = KIND_DESCRIPTORS.iter().find(|kind| kind.plural == plural);
     found.unwrap_or_else(|| panic!("{plural} is not a Gateway API resource"))
 }
 
@@ -120,39 +120,40 @@ fn precedence(object: &Value) -> (&str, &str, &str) {
 
 impl<'a> GatewayGraph<'a> {
     /// Lists the objects not being deleted, oldest first, since the oldest wins a conflict.
-    pub fn all(self, plural: &str) -> Vec<&'a Value> {
-        let all = self.objects.get(plural).into_iter().flatten().map(|(_, object)| &**object);
-        let mut all: Vec<&'a Value> = all.filter(|object| meta::deletion_timestamp(object).is_none()).collect();
-        all.sort_by(|a, b| precedence(a).cmp(&precedence(b)));
-        all
+    pub fn list_objects(self, plural: &str) -> Vec<&'a Value> {
+        let entries = self.objects.get(plural).into_iter().flatten().map(|(_, object)| &**object);
+        let mut entries: Vec<&'a Value> = entries.filter(|object| meta::deletion_timestamp(object).is_none()).collect();
+        entries.sort_by(|a, b| precedence(a).cmp(&precedence(b)));
+        entries
     }
 
     /// The gateways that the nodes serve.
     pub fn gateways(self) -> Vec<&'a Value> {
-        self.all("gateways").into_iter().filter(|gateway| self.is_ours(gateway)).collect()
+        self.list_objects("gateways").into_iter().filter(|gateway| self.is_built_in(gateway)).collect()
     }
 
-    fn is_ours(self, gateway: &Value) -> bool {
+    fn is_built_in(self, gateway: &Value) -> bool {
         let class = (String::new(), str_field(&gateway["spec"], "gatewayClassName").to_owned());
-        let class = self.objects.get("gatewayclasses").and_then(|all| all.get(&class));
+        let class = self.objects.get("gatewayclasses").and_then(|entries| entries.get(&class));
         class.is_some_and(|class| str_field(&class["spec"], "controllerName") == CONTROLLER)
     }
 
     pub fn routes(self) -> Vec<Route<'a>> {
         let kinds = kinds().iter().filter(|kind| kind.kind.ends_with("Route"));
-        let all = kinds.flat_map(|kind| self.all(&kind.plural).into_iter().map(move |object| Route { kind, object }));
-        let mut all: Vec<Route<'a>> = all.collect();
-        all.sort_by(|a, b| precedence(a.object).cmp(&precedence(b.object)));
-        all
+        let entries = kinds
+            .flat_map(|kind| self.list_objects(&kind.plural).into_iter().map(move |object| Route { kind, object }));
+        let mut entries: Vec<Route<'a>> = entries.collect();
+        entries.sort_by(|a, b| precedence(a.object).cmp(&precedence(b.object)));
+        entries
     }
 
     /// Returns a route's `parentRefs` to built-in gateways, each with its Gateway.
     pub fn parents(self, route: Route<'a>) -> Vec<(&'a Value, &'a Value)> {
         let gateways = self.objects.get("gateways");
         let parent = |parent: &'a Value| {
-            let to = Reference::of(parent, (GROUP, "Gateway"), route.namespace());
+            let to = Reference::parse(parent, (GROUP, "Gateway"), route.namespace());
             let gateway = gateways?.get(&(to.namespace.to_owned(), to.name.to_owned()))?;
-            ((to.group, to.kind) == (GROUP, "Gateway") && self.is_ours(gateway)).then_some((parent, &**gateway))
+            ((to.group, to.kind) == (GROUP, "Gateway") && self.is_built_in(gateway)).then_some((parent, &**gateway))
         };
         items(&route.object["spec"], "parentRefs").iter().filter_map(parent).collect()
     }
@@ -167,29 +168,29 @@ impl<'a> GatewayGraph<'a> {
             return Err("UnsupportedValue");
         }
         let (section, port, hosts) = (non_empty_str(parent, "sectionName"), int(parent, "port"), route.hosts());
-        let mut left = listeners(gateway);
-        left.retain(|listener| {
+        let mut candidates = listeners(gateway);
+        candidates.retain(|listener| {
             section.is_none_or(|name| name == listener.name) && port.is_none_or(|port| port == i64::from(listener.port))
         });
-        if left.is_empty() {
+        if candidates.is_empty() {
             return Err("NoMatchingParent");
         }
-        left.retain(|listener| {
+        candidates.retain(|listener| {
             listener.kinds().iter().any(|kind| *kind == route.kind.kind) && self.allows(listener, route.namespace())
         });
-        if left.is_empty() {
+        if candidates.is_empty() {
             return Err("NotAllowedByListeners");
         }
-        left.retain(|listener| hosts.iter().any(|host| hostnames_intersect(host, listener.host)));
+        candidates.retain(|listener| hosts.iter().any(|host| hostnames_intersect(host, listener.host)));
         let matches: usize = route.rules().iter().map(|rule| items(rule, "matches").len().max(1)).sum();
-        let pairs = left
+        let pairs = candidates
             .iter()
             .flat_map(|listener| hosts.iter().filter(|host| hostnames_intersect(host, listener.host)))
             .count();
         if items(&route.object["spec"], "parentRefs").len() * pairs * matches > MAX_ROUTE_ENTRIES {
             return Err("UnsupportedValue");
         }
-        if left.is_empty() { Err("NoMatchingListenerHostname") } else { Ok(left) }
+        if candidates.is_empty() { Err("NoMatchingListenerHostname") } else { Ok(candidates) }
     }
 
     /// Whether routes of a namespace may be attached to a listener.
@@ -199,7 +200,8 @@ impl<'a> GatewayGraph<'a> {
             "All" => true,
             "Selector" => {
                 let selector = Selector::from_json(&from["selector"]).unwrap_or(Selector::nothing());
-                let found = self.namespaces.iter().find(|known| known.metadata.name.as_deref() == Some(namespace));
+                let found =
+                    self.namespaces.iter().find(|candidate| candidate.metadata.name.as_deref() == Some(namespace));
                 found.is_some_and(|found| selector.matches(found.metadata.labels.as_ref()))
             }
             _ => meta::namespace(listener.gateway) == namespace,
@@ -214,22 +216,23 @@ impl<'a> GatewayGraph<'a> {
             (str_field(target, "group"), str_field(target, "kind")) == (to.group, to.kind)
                 && name.is_none_or(|name| name == to.name)
         };
-        let grants = |grant: &Value| {
+        let is_granting = |grant: &Value| {
             let spec = &grant["spec"];
             meta::deletion_timestamp(grant).is_none()
                 && items(spec, "from").iter().any(is_from)
                 && items(spec, "to").iter().any(is_to)
         };
         // Called for every route, so scan only the target namespace's grants.
-        let all = self.objects.get("referencegrants").into_iter();
-        let from_there = all.flat_map(|all| all.range((to.namespace.to_owned(), String::new())..));
-        let mut there = from_there.take_while(|((namespace, _), _)| namespace == to.namespace);
-        to.namespace == namespace || there.any(|(_, grant)| grants(grant))
+        let entries = self.objects.get("referencegrants").into_iter();
+        let from_target_namespace =
+            entries.flat_map(|entries| entries.range((to.namespace.to_owned(), String::new())..));
+        let mut target_grants = from_target_namespace.take_while(|((namespace, _), _)| namespace == to.namespace);
+        to.namespace == namespace || target_grants.any(|(_, grant)| is_granting(grant))
     }
 
     /// Resolves a `backendRef` to a Service and port, or returns the reason for failing.
     pub fn service(self, route: Route<'a>, raw: &'a Value) -> Result<(Reference<'a>, i32), &'static str> {
-        let to = Reference::of(raw, ("", "Service"), route.namespace());
+        let to = Reference::parse(raw, ("", "Service"), route.namespace());
         if (to.group, to.kind) != ("", "Service") {
             return Err("InvalidKind");
         }
@@ -242,9 +245,9 @@ impl<'a> GatewayGraph<'a> {
 
     /// Resolves a listener's certificate Secrets, or returns the reason for failing.
     pub fn certificates(self, listener: &Listener<'a>) -> Result<Vec<Reference<'a>>, &'static str> {
-        let own = meta::namespace(listener.gateway);
+        let default_namespace = meta::namespace(listener.gateway);
         let check = |to: Reference<'a>| match (to.group, to.kind) {
-            ("", "Secret") if self.permits("Gateway", own, &to) => Ok(to),
+            ("", "Secret") if self.permits("Gateway", default_namespace, &to) => Ok(to),
             ("", "Secret") => Err("RefNotPermitted"),
             _ => Err("InvalidCertificateRef"),
         };
@@ -259,8 +262,8 @@ impl<'a> Route<'a> {
 
     /// Returns the route's hostnames. An empty one matches any host.
     pub fn hosts(self) -> Vec<&'a str> {
-        let named: Vec<&str> = items(&self.object["spec"], "hostnames").iter().filter_map(Value::as_str).collect();
-        if named.is_empty() { vec![""] } else { named }
+        let references: Vec<&str> = items(&self.object["spec"], "hostnames").iter().filter_map(Value::as_str).collect();
+        if references.is_empty() { vec![""] } else { references }
     }
 
     pub fn rules(self) -> &'a [Value] {
@@ -274,11 +277,11 @@ impl<'a> Route<'a> {
     /// Whether all its regular expressions compile within the budget.
     fn has_valid_patterns(self) -> bool {
         let budget = self.pattern_budget();
-        self.pattern_matches().all(|part| {
-            budget.compile(&anchored_pattern(part)).is_some()
+        self.pattern_matches().all(|matcher| {
+            budget.compile(&anchored_pattern(matcher)).is_some()
                 && ["value", "service", "method"]
                     .iter()
-                    .all(|key| validation::regex::is_valid_pattern(str_field(part, key)))
+                    .all(|key| validation::regex::is_valid_pattern(str_field(matcher, key)))
         })
     }
 
@@ -289,34 +292,34 @@ impl<'a> Route<'a> {
             let single = [&route_match["path"], &route_match["method"]];
             single.into_iter().chain(items(route_match, "headers")).chain(items(route_match, "queryParams"))
         });
-        parts.filter(|part| str_field(part, "type") == "RegularExpression")
+        parts.filter(|matcher| str_field(matcher, "type") == "RegularExpression")
     }
 }
 
 /// The pattern for the whole text that a match of the type `RegularExpression` accepts. A gRPC method is a path.
-pub fn anchored_pattern(part: &Value) -> String {
+pub fn anchored_pattern(matcher: &Value) -> String {
     const ANY: &str = "[^/]+";
-    match (non_empty_str(part, "service"), non_empty_str(part, "method")) {
-        (None, None) => format!("^(?:{})$", str_field(part, "value")),
+    match (non_empty_str(matcher, "service"), non_empty_str(matcher, "method")) {
+        (None, None) => format!("^(?:{})$", str_field(matcher, "value")),
         (service, method) => format!("^/(?:{})/(?:{})$", service.unwrap_or(ANY), method.unwrap_or(ANY)),
     }
 }
 
 impl<'a> Reference<'a> {
     /// Parses a reference, with defaults for its group, kind and namespace.
-    pub fn of(raw: &'a Value, defaults: (&'a str, &'a str), own: &'a str) -> Reference<'a> {
+    pub fn parse(raw: &'a Value, defaults: (&'a str, &'a str), default_namespace: &'a str) -> Reference<'a> {
         let optional = |key: &str| raw.get(key).and_then(Value::as_str);
         Reference {
             group: optional("group").unwrap_or(defaults.0),
             kind: optional("kind").unwrap_or(defaults.1),
-            namespace: non_empty_str(raw, "namespace").unwrap_or(own),
+            namespace: non_empty_str(raw, "namespace").unwrap_or(default_namespace),
             name: str_field(raw, "name"),
         }
     }
 }
 
 impl Protocol {
-    fn of(listener: &Value) -> Option<Protocol> {
+    fn from_listener(listener: &Value) -> Option<Protocol> {
         match (str_field(listener, "protocol"), str_field(&listener["tls"], "mode")) {
             ("HTTP", _) => Some(Protocol::Http),
             ("HTTPS", "" | "Terminate") => Some(Protocol::Https),
@@ -340,7 +343,7 @@ impl Protocol {
 
 impl<'a> Listener<'a> {
     /// Returns why a listener is not accepted, given all listeners of its Gateway.
-    fn rejection_reason(&self, all: &[Listener<'_>]) -> Option<&'static str> {
+    fn rejection_reason(&self, entries: &[Listener<'_>]) -> Option<&'static str> {
         let Some(protocol) = self.protocol else { return Some("UnsupportedProtocol") };
         // Client certificate validation is not implemented; reject the listener instead of admitting every client.
         if protocol == Protocol::Https && self.gateway["spec"]["tls"]["frontend"].is_object() {
@@ -350,9 +353,9 @@ impl<'a> Listener<'a> {
         if self.raw["tls"]["frontendValidation"].is_object() {
             return Some("UnsupportedValue");
         }
-        let mut same_port = all.iter().filter(|other| other.port == self.port && other.name != self.name);
+        let mut same_port = entries.iter().filter(|other| other.port == self.port && other.name != self.name);
         same_port.find_map(|other| match other.protocol {
-            Some(theirs) if theirs.is_secure() != protocol.is_secure() => Some("ProtocolConflict"),
+            Some(other_protocol) if other_protocol.is_secure() != protocol.is_secure() => Some("ProtocolConflict"),
             Some(_) if other.host == self.host => Some("HostnameConflict"),
             _ => None,
         })
@@ -360,24 +363,26 @@ impl<'a> Listener<'a> {
 
     /// The kinds of routes that can be attached to it.
     pub fn kinds(&self) -> Vec<&'static str> {
-        let known = self.protocol.filter(|_| self.rejection.is_none()).map(Protocol::kinds).unwrap_or_default();
+        let supported = self.protocol.filter(|_| self.rejection.is_none()).map(Protocol::kinds).unwrap_or_default();
         let requested = items(&self.raw["allowedRoutes"], "kinds");
         let is_requested =
             |kind: &&'static str| requested.is_empty() || requested.iter().any(|requested| is_kind(requested, kind));
-        known.iter().copied().filter(is_requested).collect()
+        supported.iter().copied().filter(is_requested).collect()
     }
 
     /// Returns whether `allowedRoutes` lists an unsupported route kind.
     pub fn has_invalid_route_kinds(&self) -> bool {
-        let known = self.protocol.map(Protocol::kinds).unwrap_or_default();
-        let is_known = |requested: &Value| known.iter().any(|kind| is_kind(requested, kind));
-        !known.is_empty() && !items(&self.raw["allowedRoutes"], "kinds").iter().all(is_known)
+        let supported = self.protocol.map(Protocol::kinds).unwrap_or_default();
+        let is_known = |requested: &Value| supported.iter().any(|kind| is_kind(requested, kind));
+        !supported.is_empty() && !items(&self.raw["allowedRoutes"], "kinds").iter().all(is_known)
     }
 
     /// Iterates over the `certificateRefs`, permitted or not.
     pub fn certificate_refs(&self) -> impl Iterator<Item = Reference<'a>> {
-        let (raw, own) = (self.raw, meta::namespace(self.gateway));
-        items(&raw["tls"], "certificateRefs").iter().map(move |named| Reference::of(named, ("", "Secret"), own))
+        let (raw, default_namespace) = (self.raw, meta::namespace(self.gateway));
+        items(&raw["tls"], "certificateRefs")
+            .iter()
+            .map(move |references| Reference::parse(references, ("", "Secret"), default_namespace))
     }
 }
 
@@ -391,13 +396,13 @@ pub fn listeners(gateway: &Value) -> Vec<Listener<'_>> {
         name: str_field(raw, "name"),
         port: int(raw, "port").and_then(|port| u16::try_from(port).ok()).unwrap_or_default(),
         host: str_field(raw, "hostname"),
-        protocol: Protocol::of(raw),
+        protocol: Protocol::from_listener(raw),
         rejection: None,
         raw,
         gateway,
     };
-    let all: Vec<Listener<'_>> = items(&gateway["spec"], "listeners").iter().map(listener).collect();
-    all.iter().map(|listener| Listener { rejection: listener.rejection_reason(&all), ..*listener }).collect()
+    let entries: Vec<Listener<'_>> = items(&gateway["spec"], "listeners").iter().map(listener).collect();
+    entries.iter().map(|listener| Listener { rejection: listener.rejection_reason(&entries), ..*listener }).collect()
 }
 
 /// Returns whether two hostnames intersect. `*.a` matches by suffix, and an empty one matches any.
@@ -405,8 +410,8 @@ pub fn hostnames_intersect(a: &str, b: &str) -> bool {
     match (a.strip_prefix('*'), b.strip_prefix('*')) {
         _ if a.is_empty() || b.is_empty() => true,
         (None, None) => a == b,
-        (Some(end), None) => b.ends_with(end),
-        (None, Some(end)) => a.ends_with(end),
+        (Some(suffix), None) => b.ends_with(suffix),
+        (None, Some(suffix)) => a.ends_with(suffix),
         (Some(a), Some(b)) => a.ends_with(b) || b.ends_with(a),
     }
 }
@@ -420,12 +425,12 @@ pub fn targets(policy: &Value) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns the names of a policy's CA ConfigMaps, or the reason for failing.
 pub fn ca_config_maps(policy: &Value) -> Result<Vec<&str>, &'static str> {
-    let named = items(&policy["spec"]["validation"], "caCertificateRefs").iter();
+    let references = items(&policy["spec"]["validation"], "caCertificateRefs").iter();
     let check = |to| match (str_field(to, "group"), str_field(to, "kind")) {
         ("", "ConfigMap") => Ok(str_field(to, "name")),
         _ => Err("InvalidKind"),
     };
-    named.map(check).collect()
+    references.map(check).collect()
 }
 
 #[cfg(test)]
@@ -435,12 +440,13 @@ mod tests {
     use super::*;
 
     /// Builds `Objects` that include a built-in class.
-    fn objects(all: Value) -> Objects {
+    fn objects(entries: Value) -> Objects {
         let mut objects = Objects::new();
         let class = json!({"metadata": {"name": "own"}, "spec": {"controllerName": CONTROLLER}});
-        let raw = all.as_object().expect("kinds").iter();
-        let raw =
-            raw.flat_map(|(plural, all)| all.as_array().expect("objects").iter().map(move |one| (&**plural, one)));
+        let raw = entries.as_object().expect("kinds").iter();
+        let raw = raw.flat_map(|(plural, entries)| {
+            entries.as_array().expect("objects").iter().map(move |item| (&**plural, item))
+        });
         for (plural, object) in raw.chain([("gatewayclasses", &class)]) {
             let key = (meta::namespace(object).to_owned(), meta::name(object).to_owned());
             objects.entry(plural.to_owned()).or_default().insert(key, Arc::new(object.clone()));
@@ -458,13 +464,13 @@ mod tests {
             json!({"name": name, "port": port,
             "protocol": "HTTP", "hostname": host, "allowedRoutes": allowed})
         };
-        let all = json!({"from": "All"});
+        let entries = json!({"from": "All"});
         let selector = json!({"from": "Selector", "selector": {"matchLabels": {"team": "a"}}});
         let gateway = json!({"metadata": {"name": "g", "namespace": "n"}, "spec": {"gatewayClassName": "own", "listeners": [
             listener("same", 80, "", json!({})),
-            listener("all", 81, "*.example.com", json!({"namespaces": all})),
+            listener("all", 81, "*.example.com", json!({"namespaces": entries})),
             listener("team", 82, "a.org", json!({"namespaces": selector})),
-            listener("grpc", 83, "", json!({"namespaces": all, "kinds": [{"kind": "GRPCRoute"}]})),
+            listener("grpc", 83, "", json!({"namespaces": entries, "kinds": [{"kind": "GRPCRoute"}]})),
         ]}});
         let namespaces = [namespace("n", "b"), namespace("a", "a")];
         for (from, parent, hosts, expected) in [
@@ -480,22 +486,23 @@ mod tests {
             ("a", json!({"port": 81}), json!(["example.com", "*.org"]), Err("NoMatchingListenerHostname")),
         ] {
             let mut to = json!({"name": "g", "namespace": "n"});
-            to.as_object_mut().expect("a parent").extend(parent.as_object().expect("words").clone());
+            to.as_object_mut().expect("a parent").extend(parent.as_object().expect("an object").clone());
             let route =
                 json!({"metadata": {"name": "r", "namespace": from}, "spec": {"parentRefs": [to], "hostnames": hosts}});
             let objects = objects(json!({"gateways": [gateway], "httproutes": [route]}));
             let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
             let route = graph.routes()[0];
             let attached = graph.attach(route, graph.parents(route)[0]);
-            let names = attached.map(|all| all.iter().map(|listener| listener.name).collect::<Vec<_>>().join(" "));
+            let names =
+                attached.map(|entries| entries.iter().map(|listener| listener.name).collect::<Vec<_>>().join(" "));
             assert_eq!(names.as_deref().map_err(|reason| *reason), expected, "{from} {parent} {hosts}");
         }
         let invalid = json!([{"matches": [{"headers": [{"type": "RegularExpression", "value": "("}]}]}]);
         let route = json!({"metadata": {"name": "r", "namespace": "n"}, "spec": {"parentRefs": [{"name": "g"}], "rules": invalid}});
-        let all = objects(json!({"gateways": [gateway], "httproutes": [route]}));
-        let graph = GatewayGraph { objects: &all, namespaces: &namespaces };
+        let entries = objects(json!({"gateways": [gateway], "httproutes": [route]}));
+        let graph = GatewayGraph { objects: &entries, namespaces: &namespaces };
         let parents = graph.parents(graph.routes()[0]);
-        assert_eq!(graph.attach(graph.routes()[0], parents[0]).map(|all| all.len()), Err("UnsupportedValue"));
+        assert_eq!(graph.attach(graph.routes()[0], parents[0]).map(|entries| entries.len()), Err("UnsupportedValue"));
         let other = json!({"metadata": {"name": "g", "namespace": "n"}, "spec": {"gatewayClassName": "nginx"}});
         let objects = objects(json!({"gateways": [other]}));
         assert!(

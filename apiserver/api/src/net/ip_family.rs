@@ -80,15 +80,16 @@ impl Family {
 }
 
 /// A value that belongs to one IP family.
-pub trait OfFamily: Copy + fmt::Display + FromStr {
+pub trait HasIpFamily: Copy + fmt::Display + FromStr {
     /// Describes the expected syntax in error messages.
-    const SUCH_AS: &'static str;
+    const EXPECTED_SYNTAX: &'static str;
 
     fn family(&self) -> Family;
 }
 
-impl OfFamily for IpAddr {
-    const SUCH_AS: &'static str = "an address such as 10.0.0.1, or one of each family, such as 10.0.0.1,fd00::1";
+impl HasIpFamily for IpAddr {
+    const EXPECTED_SYNTAX: &'static str =
+        "an address such as 10.0.0.1, or one of each family, such as 10.0.0.1,fd00::1";
 
     fn family(&self) -> Family {
         Family::of(*self)
@@ -105,18 +106,18 @@ pub struct Dual<T> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not {such_as}")]
+#[error("{text:?} is not {expected}")]
 pub struct InvalidDual {
     text: String,
-    such_as: &'static str,
+    expected: &'static str,
 }
 
-impl<T: OfFamily> Dual<T> {
+impl<T: HasIpFamily> Dual<T> {
     /// Returns `None` unless there is one value, or one of each family.
-    pub fn of(all: impl IntoIterator<Item = T>) -> Option<Dual<T>> {
-        let mut all = all.into_iter();
-        let (first, second) = (all.next()?, all.next());
-        let is_valid = all.next().is_none() && second.is_none_or(|second| second.family() != first.family());
+    pub fn from_values(values: impl IntoIterator<Item = T>) -> Option<Dual<T>> {
+        let mut values = values.into_iter();
+        let (first, second) = (values.next()?, values.next());
+        let is_valid = values.next().is_none() && second.is_none_or(|second| second.family() != first.family());
         is_valid.then_some(Dual { first, second })
     }
 
@@ -129,42 +130,45 @@ impl<T: OfFamily> Dual<T> {
     }
 
     pub fn families(self) -> impl Iterator<Item = Family> + Clone {
-        self.iter().map(|it| it.family())
+        self.iter().map(|value| value.family())
     }
 
     /// Maps both values. The function must preserve the family.
-    pub fn map<U: OfFamily>(self, other: impl Fn(T) -> U) -> Dual<U> {
-        Dual { first: other(self.first), second: self.second.map(other) }
+    pub fn map<U: HasIpFamily>(self, transform: impl Fn(T) -> U) -> Dual<U> {
+        Dual { first: transform(self.first), second: self.second.map(transform) }
     }
 
     pub fn get(self, family: Family) -> Option<T> {
-        self.iter().find(|it| it.family() == family)
+        self.iter().find(|value| value.family() == family)
     }
 }
 
-impl<T: OfFamily> From<T> for Dual<T> {
+impl<T: HasIpFamily> From<T> for Dual<T> {
     fn from(first: T) -> Dual<T> {
         Dual { first, second: None }
     }
 }
 
-impl<T: OfFamily> fmt::Display for Dual<T> {
+impl<T: HasIpFamily> fmt::Display for Dual<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.first)?;
         self.second.iter().try_for_each(|second| write!(f, ",{second}"))
     }
 }
 
-impl<T: OfFamily> FromStr for Dual<T> {
+impl<T: HasIpFamily> FromStr for Dual<T> {
     type Err = InvalidDual;
 
     fn from_str(text: &str) -> Result<Dual<T>, InvalidDual> {
-        let all: Result<Vec<T>, _> = text.split(',').map(|part| part.trim().parse()).collect();
-        all.ok().and_then(Dual::of).ok_or_else(|| InvalidDual { text: text.to_owned(), such_as: T::SUCH_AS })
+        let values: Result<Vec<T>, _> = text.split(',').map(|part| part.trim().parse()).collect();
+        values
+            .ok()
+            .and_then(Dual::from_values)
+            .ok_or_else(|| InvalidDual { text: text.to_owned(), expected: T::EXPECTED_SYNTAX })
     }
 }
 
-impl<T: OfFamily> TryFrom<String> for Dual<T> {
+impl<T: HasIpFamily> TryFrom<String> for Dual<T> {
     type Error = InvalidDual;
 
     fn try_from(text: String) -> Result<Dual<T>, InvalidDual> {
@@ -172,7 +176,7 @@ impl<T: OfFamily> TryFrom<String> for Dual<T> {
     }
 }
 
-impl<T: OfFamily> From<Dual<T>> for String {
+impl<T: HasIpFamily> From<Dual<T>> for String {
     fn from(dual: Dual<T>) -> String {
         dual.to_string()
     }

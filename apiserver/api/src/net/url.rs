@@ -32,15 +32,16 @@ impl Url {
             None => return None,
         };
         let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let is_user = user.chars().all(|char| char.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(char));
-        let is_valid = is_user && [user, path].into_iter().all(|part| escapes(part).all(|byte| byte.is_some()));
+        let is_valid_user =
+            user.chars().all(|char| char.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(char));
+        let is_valid = is_valid_user && [user, path].into_iter().all(|part| escapes(part).all(|byte| byte.is_some()));
         let is_valid = is_valid && is_host(host, matches!(&*scheme, "http" | "https"));
         let [host, path, query] = [host, path, query].map(str::to_owned);
         is_valid.then_some(Url { scheme, host, path, query })
     }
 
     pub fn name_and_port(&self) -> (&str, &str) {
-        let end = self.host.rfind(':').filter(|at| !self.host[*at..].contains(']')).unwrap_or(self.host.len());
+        let end = self.host.rfind(':').filter(|index| !self.host[*index..].contains(']')).unwrap_or(self.host.len());
         let (name, port) = self.host.split_at(end);
         (name.trim_matches(['[', ']']), port.trim_start_matches(':'))
     }
@@ -53,16 +54,16 @@ fn is_scheme(text: &str) -> bool {
 
 /// Accepts a bracketed IPv6 address with an optional zone, or a name. Outside HTTP it may list several hosts, as in
 /// `postgres://a:1,b:2`.
-fn is_host(text: &str, is_web: bool) -> bool {
+fn is_host(text: &str, is_http: bool) -> bool {
     if text.contains([' ', '\\', '^', '`', '{', '|', '}']) {
         return false;
     }
     if let Some((address, port)) = text.strip_prefix('[').map(|rest| rest.rsplit_once(']').unwrap_or_default()) {
         let (ip, zone) = address.split_once("%25").unwrap_or((address, "0"));
-        let is_zone = !zone.is_empty() && escapes(zone).all(|byte| byte.is_some());
-        return ip.parse::<Ipv6Addr>().is_ok() && is_zone && is_port(port);
+        let is_valid_zone = !zone.is_empty() && escapes(zone).all(|byte| byte.is_some());
+        return ip.parse::<Ipv6Addr>().is_ok() && is_valid_zone && is_port(port);
     }
-    let end = if is_web { text.find(':') } else { text.rfind(':') };
+    let end = if is_http { text.find(':') } else { text.rfind(':') };
     let (name, port) = text.split_at(end.unwrap_or(text.len()));
     // ASCII characters must not be percent-encoded.
     !name.contains('[') && escapes(name).all(|byte| byte.is_some_and(|byte| !byte.is_ascii())) && is_port(port)

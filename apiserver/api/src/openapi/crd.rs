@@ -1,7 +1,7 @@
 //! Publishes a CRD's schema in OpenAPI, with `apiVersion`, `kind` and `metadata` added.
 //!
 //! OpenAPI v2 cannot express all of it, and v2 clients reject objects that seem invalid, so anything misleading is
-//! [left out](loosen) there.
+//! [left out](downgrade_to_v2) there.
 
 use serde_json::{Map, Value, json};
 
@@ -24,17 +24,22 @@ const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 
 /// Informational keywords that are not published.
-const NOTES: [&str; 4] = ["$schema", "example", "externalDocs", "id"];
+const UNPUBLISHED_KEYWORDS: [&str; 4] = ["$schema", "example", "externalDocs", "id"];
 
 /// Returns the published schema of a custom resource.
-pub fn schema(kind: &Kind, defined: &CrdSchema, openapi_version: OpenApiVersion, meta_schemas: &MetaSchemas) -> Value {
-    let mut schema = defined.schema();
+pub fn schema(
+    kind: &Kind,
+    crd_schema: &CrdSchema,
+    openapi_version: OpenApiVersion,
+    meta_schemas: &MetaSchemas,
+) -> Value {
+    let mut schema = crd_schema.schema();
     // v2 clients would reject fields that are not listed.
     if schema.is_null() || openapi_version == OpenApiVersion::V2 && is_true(&schema, PRESERVE_UNKNOWN) {
         schema = json!({ "type": "object" });
     } else {
         publish(&mut schema, openapi_version, meta_schemas);
-        add(meta_schemas, &mut schema);
+        add_meta_fields(meta_schemas, &mut schema);
     }
     schema["x-kubernetes-group-version-kind"] = json!([group_version_kind(&kind.api_version(), &kind.kind)]);
     if !kind.selectable.is_empty() {
@@ -49,11 +54,11 @@ fn publish(schema: &mut Value, openapi_version: OpenApiVersion, meta_schemas: &M
     let Value::Object(fields) = schema else { return };
     // False flags are omitted.
     fields.retain(|name, value| {
-        !NOTES.contains(&name.as_str()) && !value.is_null() && (*value != false || name == "default")
+        !UNPUBLISHED_KEYWORDS.contains(&name.as_str()) && !value.is_null() && (*value != false || name == "default")
     });
     match openapi_version {
-        OpenApiVersion::V2 => loosen(fields),
-        OpenApiVersion::V3 => unfold(fields),
+        OpenApiVersion::V2 => downgrade_to_v2(fields),
+        OpenApiVersion::V3 => expand_int_or_string(fields),
     }
     for (name, value) in fields.iter_mut() {
         match (name.as_str(), value) {
@@ -69,22 +74,22 @@ fn publish(schema: &mut Value, openapi_version: OpenApiVersion, meta_schemas: &M
     }
     // If v2 dropped the type, it lists no properties either.
     if fields.contains_key(EMBEDDED) && fields.contains_key("type") {
-        add(meta_schemas, schema);
-        require(schema, &["kind", "apiVersion"]);
+        add_meta_fields(meta_schemas, schema);
+        add_required(schema, &["kind", "apiVersion"]);
     }
 }
 
 /// Adds `apiVersion`, `kind` and `metadata`, replacing the CRD's own.
-fn add(meta_schemas: &MetaSchemas, schema: &mut Value) {
+fn add_meta_fields(meta_schemas: &MetaSchemas, schema: &mut Value) {
     for (name, ty) in meta_schemas {
         schema["properties"][name] = ty.clone();
     }
 }
 
-fn require(schema: &mut Value, names: &[&str]) {
+fn add_required(schema: &mut Value, names: &[&str]) {
     let mut required = schema["required"].as_array().cloned().unwrap_or_default();
     for name in names {
-        if !required.iter().any(|known| known == name) {
+        if !required.iter().any(|existing| existing == name) {
             required.push((*name).into());
         }
     }
@@ -92,24 +97,24 @@ fn require(schema: &mut Value, names: &[&str]) {
 }
 
 /// Expresses `x-kubernetes-int-or-string` in standard OpenAPI too.
-fn unfold(fields: &mut Object) {
+fn expand_int_or_string(fields: &mut Object) {
     if !fields.contains_key(INT_OR_STRING) {
         return;
     }
-    let either = json!([{ "type": "integer" }, { "type": "string" }]);
+    let int_or_string = json!([{ "type": "integer" }, { "type": "string" }]);
     let any_of = fields.get("anyOf");
-    if any_of == Some(&either) || fields.get("allOf").is_some_and(|all| all[0]["anyOf"] == either) {
+    if any_of == Some(&int_or_string) || fields.get("allOf").is_some_and(|all_of| all_of[0]["anyOf"] == int_or_string) {
         return;
     }
     if any_of.is_none() {
-        fields.insert("anyOf".to_owned(), either);
-    } else if let Value::Array(all) = fields.entry("allOf").or_insert_with(|| json!([])) {
-        all.insert(0, json!({ "anyOf": either }));
+        fields.insert("anyOf".to_owned(), int_or_string);
+    } else if let Value::Array(all_of) = fields.entry("allOf").or_insert_with(|| json!([])) {
+        all_of.insert(0, json!({ "anyOf": int_or_string }));
     }
 }
 
 /// Removes what OpenAPI v2 lacks, and whatever would then make its clients too strict.
-fn loosen(fields: &mut Object) {
+fn downgrade_to_v2(fields: &mut Object) {
     for name in ["allOf", "anyOf", "default", "not", "oneOf"] {
         fields.remove(name);
     }
@@ -122,18 +127,18 @@ fn loosen(fields: &mut Object) {
         }
     }
     let is_nullable = fields.remove("nullable").is_some();
-    let is_open = fields.contains_key(PRESERVE_UNKNOWN);
-    if is_nullable || is_open {
+    let preserves_unknown = fields.contains_key(PRESERVE_UNKNOWN);
+    if is_nullable || preserves_unknown {
         fields.remove("items");
         fields.remove("properties");
     }
     // An untyped schema accepts anything; an array must have `items`.
-    let is_free = match fields.get("type").and_then(Value::as_str) {
-        Some("object") => is_open,
+    let drops_type = match fields.get("type").and_then(Value::as_str) {
+        Some("object") => preserves_unknown,
         Some("array") => !fields.contains_key("items"),
         _ => false,
     };
-    if is_nullable || is_free {
+    if is_nullable || drops_type {
         fields.remove("type");
     }
 }
@@ -166,15 +171,15 @@ mod tests {
         if let Some(schema) = schema {
             version["schema"] = json!({"openAPIV3Schema": schema});
         }
-        let definition = json!({
+        let crd = json!({
             "spec": {"group": "example.org", "scope": "Namespaced", "names": names, "versions": [version]},
             "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]},
         });
-        ServedCrd::read(&Bytes::from(definition.to_string())).kinds.remove(0)
+        ServedCrd::read(&Bytes::from(crd.to_string())).kinds.remove(0)
     }
 
     fn catalog(schema: Option<&Value>) -> Catalog {
-        built_in().with([widget(schema)])
+        built_in().with_crd_kinds([widget(schema)])
     }
 
     /// In v3 and in v2.
@@ -195,8 +200,8 @@ mod tests {
     fn converts_each_keyword() {
         let cases: BTreeMap<String, Case> =
             serde_json::from_str(include_str!("../../testdata/openapi/defined.json")).unwrap();
-        let given: Object = cases.iter().map(|(name, case)| (name.clone(), case.given.clone())).collect();
-        let [v3, v2] = published(Some(&json!({"type": "object", "properties": given})));
+        let inputs: Object = cases.iter().map(|(name, case)| (name.clone(), case.given.clone())).collect();
+        let [v3, v2] = published(Some(&json!({"type": "object", "properties": inputs})));
         for (name, case) in cases {
             assert_eq!(v3["properties"][&name], case.v3, "{name} in v3");
             assert_eq!(v2["properties"][&name], case.v2, "{name} in v2");
@@ -212,7 +217,7 @@ mod tests {
         let schema =
             json!({"type": "object", "description": "A thing.", "properties": {"spec": spec, "metadata": metadata}});
         let [mut v3, mut v2] = published(Some(&schema));
-        let own = json!({
+        let expected = json!({
             "type": "object", "description": "A thing.", "properties": {"spec": spec},
             "x-kubernetes-group-version-kind": [{"group": "example.org", "version": "v1", "kind": "Widget"}],
             "x-kubernetes-selectable-fields": [{"fieldPath": "spec.color"}],
@@ -233,17 +238,17 @@ mod tests {
                 rest["description"] = ty["description"].clone();
                 assert_eq!(ty, rest);
             }
-            assert_eq!(*schema, own);
+            assert_eq!(*schema, expected);
         }
     }
 
     #[test]
     fn publishes_embedded_resources() {
-        let of = |schema: Value| json!({"type": "object", "properties": {"template": schema}});
+        let with_template = |schema: Value| json!({"type": "object", "properties": {"template": schema}});
         let spec = json!({"type": "object"});
         let template =
             json!({"type": "object", EMBEDDED: true, "required": ["spec", "kind"], "properties": {"spec": spec}});
-        for kind in published(Some(&of(template))) {
+        for kind in published(Some(&with_template(template))) {
             let template = &kind["properties"]["template"];
             assert_eq!(template["required"], json!(["spec", "kind", "apiVersion"]));
             for name in ["apiVersion", "kind", "metadata"] {
@@ -251,7 +256,8 @@ mod tests {
             }
             assert_eq!(template["properties"]["spec"], spec);
         }
-        let [v3, v2] = published(Some(&of(json!({"type": "object", EMBEDDED: true, PRESERVE_UNKNOWN: true}))));
+        let [v3, v2] =
+            published(Some(&with_template(json!({"type": "object", EMBEDDED: true, PRESERVE_UNKNOWN: true}))));
         assert_eq!(v3["properties"]["template"]["required"], json!(["kind", "apiVersion"]));
         assert_eq!(v2["properties"]["template"], json!({EMBEDDED: true, PRESERVE_UNKNOWN: true}));
     }
@@ -293,10 +299,14 @@ mod tests {
         for path in [object.to_owned(), format!("{object}/status"), format!("{object}/scale")] {
             let patch = &v3["paths"][&path]["patch"];
             let media_types: Vec<&String> = patch["requestBody"]["content"].as_object().unwrap().keys().collect();
-            let known = ["application/apply-patch+yaml", "application/json-patch+json", "application/merge-patch+json"];
-            assert_eq!(media_types, known, "{path}");
+            let expected =
+                ["application/apply-patch+yaml", "application/json-patch+json", "application/merge-patch+json"];
+            assert_eq!(media_types, expected, "{path}");
             for name in ["dryRun", "fieldManager", "fieldValidation", "force"] {
-                assert!(patch["parameters"].as_array().unwrap().iter().any(|it| it["name"] == name), "{path}: {name}");
+                assert!(
+                    patch["parameters"].as_array().unwrap().iter().any(|parameter| parameter["name"] == name),
+                    "{path}: {name}"
+                );
             }
             let response = patch["responses"]["200"]["content"].as_object().unwrap();
             assert!(!response.contains_key("application/vnd.kubernetes.protobuf"), "{path}");

@@ -12,52 +12,54 @@ use crate::protobuf::encode;
 /// Encodes a document. Keys missing from the tables are a bug, and are omitted.
 pub fn encode(document: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    message(&mut out, &DOCUMENT, document);
+    encode_message(&mut out, &DOCUMENT, document);
     out
 }
 
 /// Maps JSON keys to a message's fields.
 struct Message {
-    fields: &'static [(&'static str, u32, Shape)],
+    fields: &'static [(&'static str, u32, FieldEncoding)],
     /// The field number for `x-` extensions.
     extensions: u32,
 }
 
 /// How a JSON value becomes a field.
-enum Shape {
+enum FieldEncoding {
     Text,
-    Flag,
+    Bool,
     Integer,
     Number,
     /// Any value at all, as YAML.
     Any,
     Message(&'static Message),
     /// A list: one field for each item.
-    Each(&'static Shape),
+    Repeated(&'static FieldEncoding),
     /// A map: for each entry one message of a name and a value.
-    Named(&'static Shape),
+    NamedEntries(&'static FieldEncoding),
     /// A wrapper message with no JSON counterpart, and the value's field number in it.
-    Inside(u32, &'static Shape),
+    Wrapped(u32, &'static FieldEncoding),
     /// A parameter or a reference to one. The message type depends on its location.
     Parameter,
     /// The target of such a reference.
     SharedParameter,
     /// `additionalProperties`: a schema or a bool.
-    SchemaOrFlag,
+    SchemaOrBool,
 }
 
-use Shape::{Any, Each, Flag, Inside, Integer, Named, Number, Parameter, SchemaOrFlag, SharedParameter, Text};
+use FieldEncoding::{
+    Any, Bool, Integer, NamedEntries, Number, Parameter, Repeated, SchemaOrBool, SharedParameter, Text, Wrapped,
+};
 
 static DOCUMENT: Message = Message {
     fields: &[
         ("swagger", 1, Text),
-        ("info", 2, Shape::Message(&INFO)),
-        ("schemes", 5, Each(&Text)),
-        ("paths", 8, Inside(2, &Named(&Shape::Message(&PATH_ITEM)))),
-        ("definitions", 9, Inside(1, &Named(&Shape::Message(&SCHEMA)))),
-        ("parameters", 10, Inside(1, &Named(&SharedParameter))),
-        ("security", 12, Each(&Inside(1, &Named(&Inside(1, &Each(&Text)))))),
-        ("securityDefinitions", 13, Inside(1, &Named(&Inside(2, &Shape::Message(&KEY))))),
+        ("info", 2, FieldEncoding::Message(&INFO)),
+        ("schemes", 5, Repeated(&Text)),
+        ("paths", 8, Wrapped(2, &NamedEntries(&FieldEncoding::Message(&PATH_ITEM)))),
+        ("definitions", 9, Wrapped(1, &NamedEntries(&FieldEncoding::Message(&SCHEMA)))),
+        ("parameters", 10, Wrapped(1, &NamedEntries(&SharedParameter))),
+        ("security", 12, Repeated(&Wrapped(1, &NamedEntries(&Wrapped(1, &Repeated(&Text)))))),
+        ("securityDefinitions", 13, Wrapped(1, &NamedEntries(&Wrapped(2, &FieldEncoding::Message(&API_KEY))))),
     ],
     extensions: 16,
 };
@@ -66,56 +68,58 @@ static INFO: Message =
     Message { fields: &[("title", 1, Text), ("version", 2, Text), ("description", 3, Text)], extensions: 7 };
 
 /// An API key security scheme.
-static KEY: Message = Message {
+static API_KEY: Message = Message {
     fields: &[("type", 1, Text), ("name", 2, Text), ("in", 3, Text), ("description", 4, Text)],
     extensions: 5,
 };
 
 static PATH_ITEM: Message = Message {
     fields: &[
-        ("get", 2, Shape::Message(&OPERATION)),
-        ("put", 3, Shape::Message(&OPERATION)),
-        ("post", 4, Shape::Message(&OPERATION)),
-        ("delete", 5, Shape::Message(&OPERATION)),
-        ("options", 6, Shape::Message(&OPERATION)),
-        ("head", 7, Shape::Message(&OPERATION)),
-        ("patch", 8, Shape::Message(&OPERATION)),
-        ("parameters", 9, Each(&Parameter)),
+        ("get", 2, FieldEncoding::Message(&OPERATION)),
+        ("put", 3, FieldEncoding::Message(&OPERATION)),
+        ("post", 4, FieldEncoding::Message(&OPERATION)),
+        ("delete", 5, FieldEncoding::Message(&OPERATION)),
+        ("options", 6, FieldEncoding::Message(&OPERATION)),
+        ("head", 7, FieldEncoding::Message(&OPERATION)),
+        ("patch", 8, FieldEncoding::Message(&OPERATION)),
+        ("parameters", 9, Repeated(&Parameter)),
     ],
     extensions: 10,
 };
 
 static OPERATION: Message = Message {
     fields: &[
-        ("tags", 1, Each(&Text)),
+        ("tags", 1, Repeated(&Text)),
         ("operationId", 5, Text),
-        ("produces", 6, Each(&Text)),
-        ("consumes", 7, Each(&Text)),
-        ("parameters", 8, Each(&Parameter)),
-        ("responses", 9, Inside(1, &Named(&Inside(1, &Shape::Message(&RESPONSE))))),
+        ("produces", 6, Repeated(&Text)),
+        ("consumes", 7, Repeated(&Text)),
+        ("parameters", 8, Repeated(&Parameter)),
+        ("responses", 9, Wrapped(1, &NamedEntries(&Wrapped(1, &FieldEncoding::Message(&RESPONSE))))),
     ],
     extensions: 13,
 };
 
-static RESPONSE: Message =
-    Message { fields: &[("description", 1, Text), ("schema", 2, Inside(1, &Shape::Message(&SCHEMA)))], extensions: 5 };
+static RESPONSE: Message = Message {
+    fields: &[("description", 1, Text), ("schema", 2, Wrapped(1, &FieldEncoding::Message(&SCHEMA)))],
+    extensions: 5,
+};
 
 static BODY_PARAMETER: Message = Message {
     fields: &[
         ("description", 1, Text),
         ("name", 2, Text),
         ("in", 3, Text),
-        ("required", 4, Flag),
-        ("schema", 5, Shape::Message(&SCHEMA)),
+        ("required", 4, Bool),
+        ("schema", 5, FieldEncoding::Message(&SCHEMA)),
     ],
     extensions: 6,
 };
 
 static QUERY_PARAMETER: Message =
-    Message { fields: &[("required", 1, Flag), ("in", 2, Text), ("name", 4, Text), ("type", 6, Text)], extensions: 23 };
+    Message { fields: &[("required", 1, Bool), ("in", 2, Text), ("name", 4, Text), ("type", 6, Text)], extensions: 23 };
 
 static PATH_PARAMETER: Message =
-    Message { fields: &[("required", 1, Flag), ("in", 2, Text), ("name", 4, Text), ("type", 5, Text)], extensions: 22 };
+    Message { fields: &[("required", 1, Bool), ("in", 2, Text), ("name", 4, Text), ("type", 5, Text)], extensions: 22 };
 
 static REFERENCE: Message = Message { fields: &[("$ref", 1, Text)], extensions: 0 };
 
@@ -128,89 +132,97 @@ static SCHEMA: Message = Message {
         ("default", 5, Any),
         ("multipleOf", 6, Number),
         ("maximum", 7, Number),
-        ("exclusiveMaximum", 8, Flag),
+        ("exclusiveMaximum", 8, Bool),
         ("minimum", 9, Number),
-        ("exclusiveMinimum", 10, Flag),
+        ("exclusiveMinimum", 10, Bool),
         ("maxLength", 11, Integer),
         ("minLength", 12, Integer),
         ("pattern", 13, Text),
         ("maxItems", 14, Integer),
         ("minItems", 15, Integer),
-        ("uniqueItems", 16, Flag),
+        ("uniqueItems", 16, Bool),
         ("maxProperties", 17, Integer),
         ("minProperties", 18, Integer),
-        ("required", 19, Each(&Text)),
-        ("enum", 20, Each(&Any)),
-        ("additionalProperties", 21, SchemaOrFlag),
-        ("type", 22, Inside(1, &Text)),
-        ("items", 23, Inside(1, &Shape::Message(&SCHEMA))),
-        ("properties", 25, Inside(1, &Named(&Shape::Message(&SCHEMA)))),
+        ("required", 19, Repeated(&Text)),
+        ("enum", 20, Repeated(&Any)),
+        ("additionalProperties", 21, SchemaOrBool),
+        ("type", 22, Wrapped(1, &Text)),
+        ("items", 23, Wrapped(1, &FieldEncoding::Message(&SCHEMA))),
+        ("properties", 25, Wrapped(1, &NamedEntries(&FieldEncoding::Message(&SCHEMA)))),
     ],
     extensions: 31,
 };
 
-fn message(out: &mut Vec<u8>, message: &Message, value: &Value) {
+fn encode_message(out: &mut Vec<u8>, message: &Message, value: &Value) {
     let Some(object) = value.as_object() else { return };
-    for (key, number, shape) in message.fields {
+    for (key, number, encoding) in message.fields {
         if let Some(value) = object.get(*key) {
-            field(out, *number, shape, value);
+            encode_field(out, *number, encoding, value);
         }
     }
     for (key, value) in object.iter().filter(|(key, _)| key.starts_with("x-")) {
-        named(out, message.extensions, key, &Any, value);
+        encode_named(out, message.extensions, key, &Any, value);
     }
-    let known = |key: &String| key.starts_with("x-") || message.fields.iter().any(|(name, ..)| name == key);
-    debug_assert!(object.keys().all(known), "no table has all of {:?}", object.keys());
+    let is_known = |key: &String| key.starts_with("x-") || message.fields.iter().any(|(name, ..)| name == key);
+    debug_assert!(object.keys().all(is_known), "no table has all of {:?}", object.keys());
 }
 
-fn field(out: &mut Vec<u8>, number: u32, shape: &Shape, value: &Value) {
-    match shape {
+fn encode_field(out: &mut Vec<u8>, number: u32, encoding: &FieldEncoding, value: &Value) {
+    match encoding {
         Text => encode::bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
-        Flag => encode::varint(out, number, value.as_bool().unwrap_or_default().into()),
+        Bool => encode::varint(out, number, value.as_bool().unwrap_or_default().into()),
         // Lengths and counts: never negative.
         Integer => encode::varint(out, number, value.as_u64().unwrap_or_default()),
         Number => encode::double(out, number, value.as_f64().unwrap_or_default()),
         // JSON is YAML.
         Any => encode::nested(out, number, |out| encode::bytes(out, 2, value.to_string().as_bytes())),
-        Shape::Message(of) => encode::nested(out, number, |out| message(out, of, value)),
-        Each(shape) => value.as_array().into_iter().flatten().for_each(|item| field(out, number, shape, item)),
-        Named(shape) => {
-            value.as_object().into_iter().flatten().for_each(|(name, value)| named(out, number, name, shape, value));
+        FieldEncoding::Message(message_type) => {
+            encode::nested(out, number, |out| encode_message(out, message_type, value))
         }
-        Inside(inner, shape) => encode::nested(out, number, |out| field(out, *inner, shape, value)),
+        Repeated(encoding) => {
+            value.as_array().into_iter().flatten().for_each(|item| encode_field(out, number, encoding, item))
+        }
+        NamedEntries(encoding) => {
+            value
+                .as_object()
+                .into_iter()
+                .flatten()
+                .for_each(|(name, value)| encode_named(out, number, name, encoding, value));
+        }
+        Wrapped(inner, encoding) => encode::nested(out, number, |out| encode_field(out, *inner, encoding, value)),
         Parameter if value["$ref"].is_string() => {
-            encode::nested(out, number, |out| field(out, 2, &Shape::Message(&REFERENCE), value));
+            encode::nested(out, number, |out| encode_field(out, 2, &FieldEncoding::Message(&REFERENCE), value));
         }
-        Parameter => encode::nested(out, number, |out| field(out, 1, &SharedParameter, value)),
-        SharedParameter => encode::nested(out, number, |out| parameter(out, value)),
-        SchemaOrFlag => {
-            let (inner, shape) = if value.is_boolean() { (2, Flag) } else { (1, Shape::Message(&SCHEMA)) };
-            encode::nested(out, number, |out| field(out, inner, &shape, value));
+        Parameter => encode::nested(out, number, |out| encode_field(out, 1, &SharedParameter, value)),
+        SharedParameter => encode::nested(out, number, |out| encode_parameter(out, value)),
+        SchemaOrBool => {
+            let (inner, encoding) = if value.is_boolean() { (2, Bool) } else { (1, FieldEncoding::Message(&SCHEMA)) };
+            encode::nested(out, number, |out| encode_field(out, inner, &encoding, value));
         }
     }
 }
 
-fn named(out: &mut Vec<u8>, number: u32, name: &str, shape: &Shape, value: &Value) {
+fn encode_named(out: &mut Vec<u8>, number: u32, name: &str, encoding: &FieldEncoding, value: &Value) {
     encode::nested(out, number, |out| {
         encode::bytes(out, 1, name.as_bytes());
-        field(out, 2, shape, value);
+        encode_field(out, 2, encoding, value);
     });
 }
 
 /// Wraps a parameter in the one or two `oneof` messages for its location.
-fn parameter(out: &mut Vec<u8>, value: &Value) {
-    let (path, of): (&[u32], _) = match value["in"].as_str() {
+fn encode_parameter(out: &mut Vec<u8>, value: &Value) {
+    let (path, message_type): (&[u32], _) = match value["in"].as_str() {
         Some("body") => (&[1], &BODY_PARAMETER),
         Some("path") => (&[2, 4], &PATH_PARAMETER),
         _ => (&[2, 3], &QUERY_PARAMETER),
     };
-    within(out, path, &|out| message(out, of, value));
+    encode_nested(out, path, &|out| encode_message(out, message_type, value));
 }
 
-fn within(out: &mut Vec<u8>, path: &[u32], fill: &dyn Fn(&mut Vec<u8>)) {
+fn encode_nested(out: &mut Vec<u8>, path: &[u32], fill: &dyn Fn(&mut Vec<u8>)) {
     match path {
         [] => fill(out),
-        [number, rest @ ..] => encode::nested(out, *number, |out| within(out, rest, fill)),
+        [number, rest @ ..] => encode::nested(out, *number, |out| encode_nested(out, rest, fill)),
     }
 }
 
@@ -222,39 +234,39 @@ mod tests {
     use crate::{openapi::swagger, protobuf::wire::Reader};
 
     /// The contents of all fields that are reached by these numbers.
-    fn at<'a>(bytes: &'a [u8], path: &[u32]) -> Vec<&'a [u8]> {
+    fn fields_at<'a>(bytes: &'a [u8], path: &[u32]) -> Vec<&'a [u8]> {
         let [number, rest @ ..] = path else { return vec![bytes] };
         let (mut reader, mut found) = (Reader::new(bytes), Vec::new());
         while let Some((n, wire)) = reader.next().unwrap() {
             if n == *number {
-                found.extend(at(wire.bytes().unwrap(), rest));
+                found.extend(fields_at(wire.bytes().unwrap(), rest));
             }
         }
         found
     }
 
-    fn texts(bytes: &[u8], path: &[u32]) -> Vec<String> {
-        at(bytes, path).into_iter().map(|text| String::from_utf8(text.to_vec()).unwrap()).collect()
+    fn strings_at(bytes: &[u8], path: &[u32]) -> Vec<String> {
+        fields_at(bytes, path).into_iter().map(|text| String::from_utf8(text.to_vec()).unwrap()).collect()
     }
 
     #[test]
     fn encodes_whole_document() {
         let document = swagger::document(crate::catalog::built_in());
         let bytes = encode(&document);
-        assert_eq!(texts(&bytes, &[1]), ["2.0"]);
-        assert_eq!(texts(&bytes, &[2, 1]), ["Kubernetes"]);
+        assert_eq!(strings_at(&bytes, &[1]), ["2.0"]);
+        assert_eq!(strings_at(&bytes, &[2, 1]), ["Kubernetes"]);
         let keys = |v: &Value| -> Vec<String> { v.as_object().unwrap().keys().cloned().collect() };
-        assert_eq!(texts(&bytes, &[8, 2, 1]), keys(&document["paths"]));
-        assert_eq!(texts(&bytes, &[9, 1, 1]), keys(&document["definitions"]));
+        assert_eq!(strings_at(&bytes, &[8, 2, 1]), keys(&document["paths"]));
+        assert_eq!(strings_at(&bytes, &[9, 1, 1]), keys(&document["definitions"]));
         // Names of the query parameters of all PATCH operations, and those that they share with others.
-        let names = texts(&bytes, &[8, 2, 2, 8, 8, 1, 2, 3, 4]);
+        let names = strings_at(&bytes, &[8, 2, 2, 8, 8, 1, 2, 3, 4]);
         let patches = document["paths"].as_object().unwrap().values().map(|path| &path["patch"]);
         let patches = patches.filter(|patch| patch["x-kubernetes-action"] == "patch").count();
         assert_eq!(names.iter().filter(|n| *n == "dryRun").count(), patches);
-        let references = texts(&bytes, &[8, 2, 2, 8, 8, 2, 1]);
+        let references = strings_at(&bytes, &[8, 2, 2, 8, 8, 2, 1]);
         assert_eq!(references.iter().filter(|reference| *reference == "#/parameters/force").count(), patches);
-        assert_eq!(texts(&bytes, &[10, 1, 1]), keys(&document["parameters"]));
-        assert_eq!(texts(&bytes, &[12, 1, 1]), texts(&bytes, &[13, 1, 1]), "security schemes");
+        assert_eq!(strings_at(&bytes, &[10, 1, 1]), keys(&document["parameters"]));
+        assert_eq!(strings_at(&bytes, &[12, 1, 1]), strings_at(&bytes, &[13, 1, 1]), "security schemes");
     }
 
     #[test]
@@ -274,7 +286,7 @@ mod tests {
         ] {
             // Document.definitions, Definitions.additional_properties, NamedSchema.value
             let bytes = encode(&json!({ "definitions": { "d": property } }));
-            assert_eq!(at(&bytes, &[9, 1, 2]), [&want[..]], "{property}");
+            assert_eq!(fields_at(&bytes, &[9, 1, 2]), [&want[..]], "{property}");
         }
     }
 }

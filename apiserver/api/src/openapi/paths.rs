@@ -56,36 +56,42 @@ const WATCH_OPTIONS: [&str; 2] = ["allowWatchBookmarks", "watch"];
 const METHODS: &[&str] = &["get", "post", "delete", "head", "options", "patch", "put"];
 
 /// Custom resources support neither protobuf nor strategic merge patch.
-const OBJECTS: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
-const EVENTS: &[&str] = &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
-const PATCHES: &[&str] = &[
+const OBJECT_MEDIA_TYPES: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
+const WATCH_MEDIA_TYPES: &[&str] =
+    &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
+const PATCH_MEDIA_TYPES: &[&str] = &[
     "application/apply-patch+yaml",
     "application/json-patch+json",
     "application/merge-patch+json",
     "application/strategic-merge-patch+json",
 ];
-const ANYTHING: &[&str] = &["*/*"];
+const ANY_MEDIA_TYPE: &[&str] = &["*/*"];
 
 /// Returns a document's paths: its discovery endpoint and the operations of these kinds.
-pub fn of(document: &str, kinds: &[&Arc<Kind>]) -> Map<String, Value> {
-    let (word, tag) = names(document);
-    let mut builder = PathsBuilder { word, tag, paths: BTreeMap::new() };
-    let (what, schema, media_type) = discovery_operation(document);
+pub fn build_paths(document: &str, kinds: &[&Arc<Kind>]) -> Map<String, Value> {
+    let (id_part, tag) = id_part_and_tag(document);
+    let mut builder = PathsBuilder { id_part, tag, paths: BTreeMap::new() };
+    let (operation_name, schema, media_type) = discovery_operation(document);
     let content = content(schema.as_deref(), media_type);
     let fields = json!({ "responses": responses(&[], &content) });
-    builder.add(format!("/{document}/"), Operation { method: "get", parameters: BTreeSet::new(), fields }, "get", what);
+    builder.add(
+        format!("/{document}/"),
+        Operation { method: "get", parameters: BTreeSet::new(), fields },
+        "get",
+        operation_name,
+    );
     kinds.iter().for_each(|kind| builder.add_kind(kind));
-    builder.paths.into_iter().map(|(path, operations)| (path, item(operations))).collect()
+    builder.paths.into_iter().map(|(path, operations)| (path, path_item(operations))).collect()
 }
 
 /// Returns a document's discovery operation: its name, response type and media types.
 fn discovery_operation(document: &str) -> (&'static str, Option<String>, &'static [&'static str]) {
     let meta = |name: &str| Some(format!("{META}.{name}"));
     match document.split('/').collect::<Vec<_>>()[..] {
-        ["api"] => ("APIVersions", meta("APIVersions"), OBJECTS),
-        ["apis"] => ("APIVersions", meta("APIGroupList"), OBJECTS),
-        ["apis", _] => ("APIGroup", meta("APIGroup"), OBJECTS),
-        ["api" | "apis", ..] => ("APIResources", meta("APIResourceList"), OBJECTS),
+        ["api"] => ("APIVersions", meta("APIVersions"), OBJECT_MEDIA_TYPES),
+        ["apis"] => ("APIVersions", meta("APIGroupList"), OBJECT_MEDIA_TYPES),
+        ["apis", _] => ("APIGroup", meta("APIGroup"), OBJECT_MEDIA_TYPES),
+        ["api" | "apis", ..] => ("APIResources", meta("APIResourceList"), OBJECT_MEDIA_TYPES),
         ["version"] => ("CodeVersion", Some("io.k8s.apimachinery.pkg.version.Info".to_owned()), &["application/json"]),
         ["openid", ..] => ("ServiceAccountIssuerOpenIDKeyset", None, &["application/jwk-set+json"]),
         _ => ("ServiceAccountIssuerOpenIDConfiguration", None, &["application/json"]),
@@ -93,28 +99,28 @@ fn discovery_operation(document: &str) -> (&'static str, Option<String>, &'stati
 }
 
 /// Returns a group version's part of operation IDs, and its tag: `AppsV1`, `apps_v1`.
-fn names(document: &str) -> (String, String) {
+fn id_part_and_tag(document: &str) -> (String, String) {
     let parts: Vec<&str> = document.split('/').collect();
     let (group, version) = match parts[..] {
         ["api", ..] => ("core", parts.get(1)),
         ["apis", group, ..] => (group.strip_suffix(".k8s.io").unwrap_or(group), parts.get(2)),
         _ => return (String::new(), identifier(parts[0], false)),
     };
-    let (mut word, mut tag) = (identifier(group, true), identifier(group, false));
+    let (mut id_part, mut tag) = (identifier(group, true), identifier(group, false));
     if let Some(version) = version {
-        word += &identifier(version, true);
+        id_part += &identifier(version, true);
         tag += &format!("_{}", identifier(version, false));
     }
-    (word, tag)
+    (id_part, tag)
 }
 
 /// Converts a string to a camel-case identifier.
-fn identifier(text: &str, mut is_capital: bool) -> String {
+fn identifier(text: &str, mut capitalize_next: bool) -> String {
     let mut name = String::new();
-    for (at, letter) in text.char_indices() {
-        if !(letter.is_alphabetic() || letter == '_' || at > 0 && letter.is_numeric()) {
-            is_capital = true;
-        } else if std::mem::take(&mut is_capital) {
+    for (index, letter) in text.char_indices() {
+        if !(letter.is_alphabetic() || letter == '_' || index > 0 && letter.is_numeric()) {
+            capitalize_next = true;
+        } else if std::mem::take(&mut capitalize_next) {
             name.extend(letter.to_uppercase());
         } else {
             name.push(letter);
@@ -133,15 +139,15 @@ struct Operation {
     fields: Value,
 }
 
-/// Collects a document's paths, with its [`names`].
+/// Collects a document's paths, with its [`id_part_and_tag`].
 struct PathsBuilder {
-    word: String,
+    id_part: String,
     tag: String,
     paths: BTreeMap<String, Vec<Operation>>,
 }
 
 /// The resource or subresource that an operation acts on.
-struct Subject<'a> {
+struct OperationTarget<'a> {
     kind: &'a Kind,
     /// Its name in operation IDs, such as `PodStatus`.
     id_name: String,
@@ -153,7 +159,7 @@ struct Subject<'a> {
 impl PathsBuilder {
     /// Adds an operation whose ID is the prefix, the group version and the suffix.
     fn add(&mut self, path: String, mut operation: Operation, prefix: &str, suffix: &str) {
-        operation.fields["operationId"] = format!("{prefix}{}{suffix}", self.word).into();
+        operation.fields["operationId"] = format!("{prefix}{}{suffix}", self.id_part).into();
         operation.fields["tags"] = json!([self.tag]);
         let in_path = ["name", "namespace", "path"].into_iter().filter(|name| path.contains(&format!("{{{name}}}")));
         operation.parameters.extend(in_path.map(|name| (name, "path", "string")));
@@ -162,8 +168,8 @@ impl PathsBuilder {
 
     fn add_kind(&mut self, kind: &Kind) {
         let root = format!("/{}", group_path(kind));
-        let space = if kind.namespaced() { "/namespaces/{namespace}" } else { "" };
-        let subject = Subject {
+        let namespace_segment = if kind.namespaced() { "/namespaces/{namespace}" } else { "" };
+        let target = OperationTarget {
             kind,
             id_name: kind.kind.to_string(),
             schema: Some(kind.schema.name()),
@@ -177,14 +183,14 @@ impl PathsBuilder {
             }
             let root = if is_watch { format!("{root}/watch") } else { root.clone() };
             let name = if COLLECTION_ACTIONS.contains(&action.name) { "" } else { "/{name}" };
-            self.add_action(format!("{root}{space}/{}{name}", kind.plural), &subject, action);
+            self.add_action(format!("{root}{namespace_segment}/{}{name}", kind.plural), &target, action);
             if kind.namespaced() && ["list", "watchlist"].contains(&action.name) {
-                self.add_action(format!("{root}/{}", kind.plural), &subject, action);
+                self.add_action(format!("{root}/{}", kind.plural), &target, action);
             }
         }
         for subresource in &kind.subresources {
             self.add_subresource(
-                format!("{root}{space}/{}/{{name}}/{}", kind.plural, subresource.name),
+                format!("{root}{namespace_segment}/{}/{{name}}/{}", kind.plural, subresource.name),
                 kind,
                 subresource,
             );
@@ -193,7 +199,7 @@ impl PathsBuilder {
 
     fn add_subresource(&mut self, path: String, kind: &Kind, subresource: &Subresource) {
         let (group, version, body_kind) = subresource.body_gvk(kind);
-        let subject = Subject {
+        let target = OperationTarget {
             kind,
             id_name: format!("{}{}", kind.kind, identifier(&subresource.name, true)),
             schema: subresource_schema(kind, subresource),
@@ -206,82 +212,82 @@ impl PathsBuilder {
             }
             _ => {
                 for action in ACTIONS.iter().filter(|action| subresource.verbs.contains(&action.verb)) {
-                    self.add_action(path.clone(), &subject, action);
+                    self.add_action(path.clone(), &target, action);
                 }
                 return;
             }
         };
         for &method in methods {
-            self.connect(path.clone(), &subject, method, body_kind);
+            self.connect(path.clone(), &target, method, body_kind);
             if is_proxy {
-                self.connect(format!("{path}/{{path}}"), &subject, method, body_kind);
+                self.connect(format!("{path}/{{path}}"), &target, method, body_kind);
             }
         }
     }
 
     /// Adds a connect operation with the parameters of `options`.
-    fn connect(&mut self, path: String, subject: &Subject<'_>, method: &'static str, options: &str) {
+    fn connect(&mut self, path: String, target: &OperationTarget<'_>, method: &'static str, options: &str) {
         let fields = json!({
-            "responses": responses(&[], &content(None, ANYTHING)),
+            "responses": responses(&[], &content(None, ANY_MEDIA_TYPE)),
             "x-kubernetes-action": "connect",
-            "x-kubernetes-group-version-kind": subject.group_version_kind,
+            "x-kubernetes-group-version-kind": target.group_version_kind,
         });
-        let scope = if subject.kind.namespaced() { "Namespaced" } else { "" };
-        let below = if path.ends_with("{path}") { "WithPath" } else { "" };
-        let end = format!("{}{scope}{}{below}", identifier(method, true), subject.id_name);
-        self.add(path, Operation { method, parameters: parameters(options).collect(), fields }, "connect", &end);
+        let scope = if target.kind.namespaced() { "Namespaced" } else { "" };
+        let path_suffix = if path.ends_with("{path}") { "WithPath" } else { "" };
+        let suffix = format!("{}{scope}{}{path_suffix}", identifier(method, true), target.id_name);
+        self.add(path, Operation { method, parameters: parameters(options).collect(), fields }, "connect", &suffix);
     }
 
-    fn add_action(&mut self, path: String, subject: &Subject<'_>, action: &Action) {
-        let (takes, gives) = subject.body_types(action);
-        let mut media_types = subject.supported(OBJECTS);
+    fn add_action(&mut self, path: String, target: &OperationTarget<'_>, action: &Action) {
+        let (request_type, response_type) = target.body_types(action);
+        let mut media_types = target.supported(OBJECT_MEDIA_TYPES);
         if action.options == ["ListOptions"] {
-            media_types.extend(subject.supported(EVENTS));
+            media_types.extend(target.supported(WATCH_MEDIA_TYPES));
         }
-        if subject.schema.is_none() {
+        if target.schema.is_none() {
             media_types.push("text/plain");
         }
-        let more: &[(&str, &str)] = match action.name {
+        let extra_responses: &[(&str, &str)] = match action.name {
             "post" => &[("201", "Created"), ("202", "Accepted")],
             "put" | "patch" => &[("201", "Created")],
             "delete" => &[("202", "Accepted")],
             _ => &[],
         };
         let mut fields = json!({
-            "responses": responses(more, &content(gives.as_deref(), &media_types)),
+            "responses": responses(extra_responses, &content(response_type.as_deref(), &media_types)),
             "x-kubernetes-action": action.name,
-            "x-kubernetes-group-version-kind": subject.group_version_kind,
+            "x-kubernetes-group-version-kind": target.group_version_kind,
         });
-        if takes.is_some() {
+        if request_type.is_some() {
             let media_types = match action.name {
-                "patch" => subject.supported(PATCHES),
-                _ if subject.kind.schema.crd_schema.is_some() => subject.supported(OBJECTS),
-                _ => ANYTHING.to_vec(),
+                "patch" => target.supported(PATCH_MEDIA_TYPES),
+                _ if target.kind.schema.crd_schema.is_some() => target.supported(OBJECT_MEDIA_TYPES),
+                _ => ANY_MEDIA_TYPE.to_vec(),
             };
-            fields["requestBody"] = json!({ "content": content(takes.as_deref(), &media_types) });
+            fields["requestBody"] = json!({ "content": content(request_type.as_deref(), &media_types) });
             // A delete's body is optional.
             if action.method != "delete" {
                 fields["requestBody"]["required"] = true.into();
             }
         }
-        let end = subject.id_suffix(action, &path);
-        let operation = Operation { method: action.method, parameters: subject.parameters(action), fields };
-        self.add(path, operation, action.id_prefix, &end);
+        let suffix = target.id_suffix(action, &path);
+        let operation = Operation { method: action.method, parameters: target.parameters(action), fields };
+        self.add(path, operation, action.id_prefix, &suffix);
     }
 }
 
-impl Subject<'_> {
+impl OperationTarget<'_> {
     /// Returns an action's request and response types.
     fn body_types(&self, action: &Action) -> (Option<String>, Option<String>) {
-        let (own, meta) = (|| self.schema.clone(), |name: &str| Some(format!("{META}.{name}")));
+        let (subject_type, meta) = (|| self.schema.clone(), |name: &str| Some(format!("{META}.{name}")));
         match action.name {
             "list" => (None, Some(list_name(self.kind))),
             "watch" | "watchlist" => (None, meta("WatchEvent")),
-            "delete" if self.kind.returns_deleted_object => (meta("DeleteOptions"), own()),
+            "delete" if self.kind.returns_deleted_object => (meta("DeleteOptions"), subject_type()),
             "delete" | "deletecollection" => (meta("DeleteOptions"), meta("Status")),
-            "patch" => (meta("Patch"), own()),
-            "post" | "put" => (own(), own()),
-            _ => (None, own()),
+            "patch" => (meta("Patch"), subject_type()),
+            "post" | "put" => (subject_type(), subject_type()),
+            _ => (None, subject_type()),
         }
     }
 
@@ -293,43 +299,44 @@ impl Subject<'_> {
 
     fn parameters(&self, action: &Action) -> BTreeSet<Parameter> {
         let options: &[&str] = if self.schema.is_none() { &["PodLogOptions"] } else { action.options };
-        let mut all: BTreeSet<Parameter> = options.iter().flat_map(|options| parameters(options)).collect();
-        all.insert(("pretty", "query", "string"));
+        let mut query_parameters: BTreeSet<Parameter> =
+            options.iter().flat_map(|options| parameters(options)).collect();
+        query_parameters.insert(("pretty", "query", "string"));
         if action.name == "deletecollection" {
-            all.retain(|(name, ..)| !WATCH_OPTIONS.contains(name));
+            query_parameters.retain(|(name, ..)| !WATCH_OPTIONS.contains(name));
         }
-        all
+        query_parameters
     }
 
     /// `CollectionNamespacedPod`, `PodListForAllNamespaces`
     fn id_suffix(&self, action: &Action, path: &str) -> String {
-        let (begin, end) = match action.name {
+        let (prefix, suffix) = match action.name {
             "deletecollection" => ("Collection", ""),
             "watchlist" => ("", "List"),
             _ => ("", ""),
         };
-        let (scope, all) = match (self.kind.namespaced(), path.contains("{namespace}")) {
+        let (scope, all_namespaces) = match (self.kind.namespaced(), path.contains("{namespace}")) {
             (true, true) => ("Namespaced", ""),
             (true, false) => ("", "ForAllNamespaces"),
             (false, _) => ("", ""),
         };
-        format!("{begin}{scope}{}{end}{all}", self.id_name)
+        format!("{prefix}{scope}{}{suffix}{all_namespaces}", self.id_name)
     }
 }
 
 /// Returns the fields of an options type that can be query parameters.
 fn parameters(options: &str) -> impl Iterator<Item = Parameter> {
-    fn plain(ty: &Type) -> Option<&'static str> {
+    fn scalar_type(ty: &Type) -> Option<&'static str> {
         match ty {
             Type::String => Some("string"),
             Type::Int32 | Type::Int64 => Some("integer"),
             Type::Bool => Some("boolean"),
-            Type::List(inner) => plain(inner),
+            Type::List(inner) => scalar_type(inner),
             _ => None,
         }
     }
     let fields = schema::by_kind("v1", options).into_iter().flat_map(|message| message.fields());
-    fields.filter_map(|field| Some((&*field.name, "query", plain(&field.ty)?)))
+    fields.filter_map(|field| Some((&*field.name, "query", scalar_type(&field.ty)?)))
 }
 
 /// Builds `content` for these media types. Without a schema it is a string.
@@ -339,25 +346,25 @@ fn content(schema: Option<&str>, media_types: &[&str]) -> Value {
 }
 
 /// Builds `responses`. All successful ones have the same content.
-fn responses(more: &[(&str, &str)], content: &Value) -> Value {
+fn responses(extra_responses: &[(&str, &str)], content: &Value) -> Value {
     let success = |(code, description): &(&str, &str)| {
         ((*code).to_owned(), json!({ "description": description, "content": content }))
     };
     let unauthorized = ("401".to_owned(), json!({ "description": "Unauthorized" }));
-    [("200", "OK")].iter().chain(more).map(success).chain([unauthorized]).collect()
+    [("200", "OK")].iter().chain(extra_responses).map(success).chain([unauthorized]).collect()
 }
 
 /// Builds a path item, hoisting the parameters that all operations share.
-fn item(operations: Vec<Operation>) -> Value {
+fn path_item(operations: Vec<Operation>) -> Value {
     let mut shared = operations.first().map(|first| first.parameters.clone()).unwrap_or_default();
     for operation in &operations {
         shared.retain(|parameter| operation.parameters.contains(parameter));
     }
     let mut item = Map::new();
     for Operation { method, parameters, mut fields } in operations {
-        let own: Vec<Value> = parameters.difference(&shared).map(parameter).collect();
-        if !own.is_empty() {
-            fields["parameters"] = own.into();
+        let specific: Vec<Value> = parameters.difference(&shared).map(parameter).collect();
+        if !specific.is_empty() {
+            fields["parameters"] = specific.into();
         }
         item.insert(method.to_owned(), fields);
     }
@@ -367,9 +374,9 @@ fn item(operations: Vec<Operation>) -> Value {
     item.into()
 }
 
-fn parameter((name, place, ty): &Parameter) -> Value {
-    let mut parameter = json!({ "name": name, "in": place, "schema": { "type": ty } });
-    if *place == "path" {
+fn parameter((name, location, ty): &Parameter) -> Value {
+    let mut parameter = json!({ "name": name, "in": location, "schema": { "type": ty } });
+    if *location == "path" {
         parameter["required"] = true.into();
     }
     parameter

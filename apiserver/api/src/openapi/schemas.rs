@@ -20,23 +20,27 @@ use crate::{
 };
 
 /// Deflated lines of type name and schema, common types first. Written by `build/`.
-const KNOWN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/schemas"));
+const EMBEDDED_SCHEMAS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/schemas"));
 
 /// The type that supplies generic `apiVersion`, `kind` and `metadata` schemas.
-const PLAIN: &str = "io.k8s.api.core.v1.ConfigMap";
+const META_SCHEMA_SOURCE: &str = "io.k8s.api.core.v1.ConfigMap";
 
 /// Returns the named schemas and all they reference, for a document about these kinds.
-pub fn of(mut pending: BTreeSet<String>, kinds: &[&Arc<Kind>], openapi_version: OpenApiVersion) -> Map<String, Value> {
-    let mut known = EmbeddedSchemas::new();
-    let mut plain = known.schema(PLAIN).unwrap_or_default();
-    let meta_schemas = ["apiVersion", "kind", "metadata"].map(|name| (name, plain["properties"][name].take()));
+pub fn build_schemas(
+    mut pending: BTreeSet<String>,
+    kinds: &[&Arc<Kind>],
+    openapi_version: OpenApiVersion,
+) -> Map<String, Value> {
+    let mut embedded = EmbeddedSchemas::new();
+    let mut meta_source = embedded.schema(META_SCHEMA_SOURCE).unwrap_or_default();
+    let meta_schemas = ["apiVersion", "kind", "metadata"].map(|name| (name, meta_source["properties"][name].take()));
     let mut schemas = Map::new();
     for kind in kinds {
-        if let Some(defined) = &kind.schema.crd_schema {
-            schemas.insert(kind.schema.name(), crd::schema(kind, defined, openapi_version, &meta_schemas));
+        if let Some(crd_schema) = &kind.schema.crd_schema {
+            schemas.insert(kind.schema.name(), crd::schema(kind, crd_schema, openapi_version, &meta_schemas));
         }
         if kind.verbs.contains(&"list") {
-            schemas.insert(list_name(kind), list(kind, openapi_version, &meta_schemas));
+            schemas.insert(list_name(kind), list_schema(kind, openapi_version, &meta_schemas));
         }
     }
     schemas.values().for_each(|schema| collect_refs(schema, &mut pending));
@@ -44,7 +48,7 @@ pub fn of(mut pending: BTreeSet<String>, kinds: &[&Arc<Kind>], openapi_version: 
         if schemas.contains_key(&name) {
             continue;
         }
-        let Some(mut schema) = known.schema(&name) else { continue };
+        let Some(mut schema) = embedded.schema(&name) else { continue };
         collect_refs(&schema, &mut pending);
         if let (Some(message), Some(schema)) = (schema::message(&name), schema.as_object_mut()) {
             annotate(message, schema, kinds, openapi_version);
@@ -57,21 +61,21 @@ pub fn of(mut pending: BTreeSet<String>, kinds: &[&Arc<Kind>], openapi_version: 
 /// The `k8s-openapi` schemas, inflated lazily.
 struct EmbeddedSchemas {
     lines: Lines<BufReader<DeflateDecoder<&'static [u8]>>>,
-    read: HashMap<String, String>,
+    cache: HashMap<String, String>,
 }
 
 impl EmbeddedSchemas {
     fn new() -> EmbeddedSchemas {
-        EmbeddedSchemas { lines: BufReader::new(DeflateDecoder::new(KNOWN)).lines(), read: HashMap::new() }
+        EmbeddedSchemas { lines: BufReader::new(DeflateDecoder::new(EMBEDDED_SCHEMAS)).lines(), cache: HashMap::new() }
     }
 
     fn schema(&mut self, name: &str) -> Option<Value> {
-        while !self.read.contains_key(name) {
+        while !self.cache.contains_key(name) {
             let line = self.lines.next()?.expect("the embedded schemas inflate");
             let (name, schema) = line.split_once(' ')?;
-            self.read.insert(name.to_owned(), schema.to_owned());
+            self.cache.insert(name.to_owned(), schema.to_owned());
         }
-        Some(serde_json::from_str(&self.read[name]).expect("the embedded schemas are valid JSON"))
+        Some(serde_json::from_str(&self.cache[name]).expect("the embedded schemas are valid JSON"))
     }
 }
 
@@ -116,7 +120,7 @@ pub fn list_name(kind: &Kind) -> String {
     format!("{package}.{}", kind.list_kind())
 }
 
-fn list(kind: &Kind, openapi_version: OpenApiVersion, meta_schemas: &MetaSchemas) -> Value {
+fn list_schema(kind: &Kind, openapi_version: OpenApiVersion, meta_schemas: &MetaSchemas) -> Value {
     let name = kind.list_kind();
     let [(_, api_version), (_, kind_schema), _] = meta_schemas;
     let mut list = json!({
@@ -139,8 +143,8 @@ fn list(kind: &Kind, openapi_version: OpenApiVersion, meta_schemas: &MetaSchemas
 
 /// Adds the extensions and defaults from the field table.
 fn annotate(message: &Message, schema: &mut Map<String, Value>, kinds: &[&Arc<Kind>], openapi_version: OpenApiVersion) {
-    if message.is_kind || EVERYWHERE.contains(&&*message.short_name) {
-        schema.insert("x-kubernetes-group-version-kind".to_owned(), kinds_of(message, kinds));
+    if message.is_kind || TYPES_IN_ALL_GROUPS.contains(&&*message.short_name) {
+        schema.insert("x-kubernetes-group-version-kind".to_owned(), group_version_kinds(message, kinds));
     }
     // The typed structs insist on some fields that clients may leave out.
     if let Some(Value::Array(required)) = schema.get_mut("required") {
@@ -154,8 +158,8 @@ fn annotate(message: &Message, schema: &mut Map<String, Value>, kinds: &[&Arc<Ki
     if message.atomic {
         schema.insert("x-kubernetes-map-type".to_owned(), json!("atomic"));
     }
-    if let Some(choice) = choice(message) {
-        schema.insert("x-kubernetes-unions".to_owned(), json!([choice]));
+    if let Some(union_entry) = union_extension(message) {
+        schema.insert("x-kubernetes-unions".to_owned(), json!([union_entry]));
     }
     let Some(Value::Object(properties)) = schema.get_mut("properties") else { return };
     for field in message.json_fields() {
@@ -174,19 +178,18 @@ fn annotate(message: &Message, schema: &mut Map<String, Value>, kinds: &[&Arc<Ki
 }
 
 /// Builds an `x-kubernetes-unions` entry: the discriminator and its members.
-fn choice(message: &Message) -> Option<Value> {
+fn union_extension(message: &Message) -> Option<Value> {
     let fields = message.json_fields();
-    let of = |choice: UnionRole| {
-        fields.iter().filter(move |field| field.union_role() == Some(choice)).map(|field| &*field.name)
-    };
+    let fields_with_role =
+        |role: UnionRole| fields.iter().filter(move |field| field.union_role() == Some(role)).map(|field| &*field.name);
     let capitalized = |name: &str| name[..1].to_uppercase() + &name[1..];
-    let by: Map<String, Value> =
-        of(UnionRole::Member).map(|name| (name.to_owned(), capitalized(name).into())).collect();
-    let mut choice = json!({ "fields-to-discriminateBy": by });
-    if let Some(name) = of(UnionRole::Discriminator).next() {
-        choice["discriminator"] = name.into();
+    let members: Map<String, Value> =
+        fields_with_role(UnionRole::Member).map(|name| (name.to_owned(), capitalized(name).into())).collect();
+    let mut union_entry = json!({ "fields-to-discriminateBy": members });
+    if let Some(name) = fields_with_role(UnionRole::Discriminator).next() {
+        union_entry["discriminator"] = name.into();
     }
-    (!by.is_empty()).then_some(choice)
+    (!members.is_empty()).then_some(union_entry)
 }
 
 /// Returns a field's default: the declared one, or the zero value of a field that is always serialized.
@@ -203,9 +206,9 @@ fn annotate_field(field: &Field, property: &mut Map<String, Value>) {
     let mut add = |name: &str, value: Value| {
         property.insert(format!("x-kubernetes-{name}"), value);
     };
-    let s = field.patch_strategies;
-    let strategies = [(s.merge, "merge"), (s.replace, "replace"), (s.retain_keys, "retainKeys")];
-    let strategies: Vec<&str> = strategies.iter().filter(|(on, _)| *on).map(|(_, name)| *name).collect();
+    let declared = field.patch_strategies;
+    let strategies = [(declared.merge, "merge"), (declared.replace, "replace"), (declared.retain_keys, "retainKeys")];
+    let strategies: Vec<&str> = strategies.iter().filter(|(enabled, _)| *enabled).map(|(_, name)| *name).collect();
     if !strategies.is_empty() {
         add("patch-strategy", json!(strategies.join(",")));
     }
@@ -242,16 +245,16 @@ fn element_schema(property: &mut Map<String, Value>) -> &mut Map<String, Value> 
 }
 
 /// Types registered under every built-in group version.
-const EVERYWHERE: [&str; 2] = ["DeleteOptions", "WatchEvent"];
+const TYPES_IN_ALL_GROUPS: [&str; 2] = ["DeleteOptions", "WatchEvent"];
 
-fn kinds_of(message: &Message, kinds: &[&Arc<Kind>]) -> Value {
+fn group_version_kinds(message: &Message, kinds: &[&Arc<Kind>]) -> Value {
     if !message.name().starts_with(META) {
         return json!([group_version_kind(message.api_version(), &message.short_name)]);
     }
     let mut versions = vec!["v1".to_owned()];
-    let is_everywhere = EVERYWHERE.contains(&&*message.short_name);
+    let is_in_all_groups = TYPES_IN_ALL_GROUPS.contains(&&*message.short_name);
     for version in kinds.iter().filter(|kind| kind.schema.crd_schema.is_none()).map(|kind| kind.api_version()) {
-        if is_everywhere && !versions.contains(&version) {
+        if is_in_all_groups && !versions.contains(&version) {
             versions.push(version);
         }
     }

@@ -13,24 +13,24 @@ type Object = Map<String, Value>;
 
 /// Builds the `/openapi/v2` document. It is large, so drop it once encoded.
 pub fn document(catalog: &Catalog) -> Value {
-    let (mut all, mut shared, mut wanted) = (Object::new(), Object::new(), BTreeSet::new());
+    let (mut all_paths, mut shared, mut referenced) = (Object::new(), Object::new(), BTreeSet::new());
     // v3 paths are several times larger, so convert one document at a time.
     for (document, kinds) in documents(catalog) {
-        for (path, mut item) in paths::of(&document, &kinds) {
-            schemas::collect_refs(&item, &mut wanted);
+        for (path, mut item) in paths::build_paths(&document, &kinds) {
+            schemas::collect_refs(&item, &mut referenced);
             item.as_object_mut().into_iter().for_each(|item| path_item(item, &mut shared));
-            all.insert(path, item);
+            all_paths.insert(path, item);
         }
     }
     let kinds: Vec<_> = catalog.served().collect();
-    let mut definitions = schemas::of(wanted, &kinds, OpenApiVersion::V2);
+    let mut definitions = schemas::build_schemas(referenced, &kinds, OpenApiVersion::V2);
     definitions.values_mut().for_each(schema);
     let mut document = json!({
         "swagger": "2.0", "info": info(), "schemes": ["https"],
         "security": [{ TOKEN: [] }], "securityDefinitions": security_schemes(),
     });
     // Assigned separately, because `json!` would copy these large values.
-    for (name, part) in [("definitions", definitions), ("parameters", shared), ("paths", all)] {
+    for (name, part) in [("definitions", definitions), ("parameters", shared), ("paths", all_paths)] {
         document[name] = part.into();
     }
     document
@@ -105,8 +105,8 @@ fn parameter(param: &mut Value, shared: &mut Object) {
         return;
     }
     let mut names = (1..).map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
-    let is_like = |known: &String| shared.get(known).is_none_or(|known| known == param);
-    if let Some(name) = names.find(is_like) {
+    let is_free_or_equal = |existing: &String| shared.get(existing).is_none_or(|existing| existing == param);
+    if let Some(name) = names.find(is_free_or_equal) {
         let reference = json!({ "$ref": format!("#/parameters/{name}") });
         shared.insert(name, std::mem::replace(param, reference));
     }
@@ -131,9 +131,9 @@ fn schema_object(fields: &mut Object) {
     }
     // Undo v3's `allOf` wrapper; v2 clients expect a plain `$ref`.
     if fields.get("allOf").is_some_and(Value::is_array)
-        && let Some(mut all) = fields.remove("allOf")
+        && let Some(mut all_of) = fields.remove("allOf")
     {
-        fields.insert("$ref".to_owned(), all[0]["$ref"].take());
+        fields.insert("$ref".to_owned(), all_of[0]["$ref"].take());
     }
     // v2 has no `oneOf`. Use `string`; clients go by the format, if any.
     if fields.get("oneOf").is_some_and(Value::is_array) {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_is_closed_and_plain_swagger() {
+    fn document_is_self_contained_swagger_v2() {
         let document = document(built_in());
         let definitions = &document["definitions"];
         assert!(check(&document, &document) > 500);
@@ -203,18 +203,22 @@ mod tests {
         let shared = |reference: &str| &document["parameters"][reference.trim_start_matches("#/parameters/")];
         let names = |parameters: &Value| -> Vec<String> {
             let parameters = parameters.as_array().unwrap().iter();
-            let resolved = parameters.map(|param| param["$ref"].as_str().map_or(param, |at| shared(at)));
+            let resolved = parameters.map(|param| param["$ref"].as_str().map_or(param, |pointer| shared(pointer)));
             resolved.map(|resolved| format!("{} {}", resolved["in"], resolved["name"]).replace('"', "")).collect()
         };
         assert_eq!(names(&path["parameters"]), ["path name", "path namespace", "query pretty"]);
         assert_eq!(document["parameters"]["namespace"]["type"], "string");
         let patch = &path["patch"];
         assert_eq!(patch["operationId"], "patchAppsV1NamespacedDeployment");
-        let has = |name: &str| patch["parameters"].as_array().unwrap().iter().any(|param| param["name"] == name);
-        assert!(has("dryRun") && has("fieldValidation") && !has("force"), "old clients look for them here");
+        let has_parameter =
+            |name: &str| patch["parameters"].as_array().unwrap().iter().any(|param| param["name"] == name);
+        assert!(
+            has_parameter("dryRun") && has_parameter("fieldValidation") && !has_parameter("force"),
+            "old clients look for them here"
+        );
         let parameters = names(&patch["parameters"]);
-        for wanted in ["query dryRun", "query fieldValidation", "query force", "body body"] {
-            assert!(parameters.iter().any(|p| p == wanted), "{wanted}: {parameters:?}");
+        for expected in ["query dryRun", "query fieldValidation", "query force", "body body"] {
+            assert!(parameters.iter().any(|p| p == expected), "{expected}: {parameters:?}");
         }
         assert!(patch["consumes"].as_array().unwrap().contains(&json!("application/strategic-merge-patch+json")));
         assert_eq!(patch["x-kubernetes-action"], "patch");

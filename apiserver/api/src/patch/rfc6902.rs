@@ -54,80 +54,84 @@ pub fn apply(mut document: Value, patch: &Value) -> Result<Value, Error> {
         _ => return Err(malformed("(root)", "a JSON patch must be an array of operations")),
     };
     if operations.len() > MAX_OPERATIONS {
-        return Err(Error::TooLarge { what: "operations", limit: MAX_OPERATIONS });
+        return Err(Error::TooLarge { detail: "operations", limit: MAX_OPERATIONS });
     }
     let (mut copied, mut shifted) = (0, 0);
     for (index, operation) in operations.iter().enumerate() {
-        let at = format!("[{index}]");
-        let operation = Operation::deserialize(operation).map_err(|_| malformed(&at, INVALID_OPERATION))?;
-        let read = |pointer: &str| tokens(pointer).ok_or_else(|| malformed(&at, "a path must begin with a slash"));
-        let path = read(&operation.path)?;
-        let from = match (&operation.from, operation.op) {
-            (None, Op::Copy | Op::Move) => return Err(malformed(&at, "missing field `from`")),
-            (from, _) => read(from.as_deref().unwrap_or_default())?,
+        let location = format!("[{index}]");
+        let operation = Operation::deserialize(operation).map_err(|_| malformed(&location, INVALID_OPERATION))?;
+        let parse_pointer = |pointer: &str| {
+            pointer_tokens(pointer).ok_or_else(|| malformed(&location, "a path must begin with a slash"))
         };
-        let not_applicable =
-            |what: OperationError| Error::NotApplicable { path: format!("{at} {}", operation.path), what: what.into() };
+        let path = parse_pointer(&operation.path)?;
+        let from = match (&operation.from, operation.op) {
+            (None, Op::Copy | Op::Move) => return Err(malformed(&location, "missing field `from`")),
+            (from, _) => parse_pointer(from.as_deref().unwrap_or_default())?,
+        };
+        let not_applicable = |detail: OperationError| Error::NotApplicable {
+            path: format!("{location} {}", operation.path),
+            detail: detail.into(),
+        };
         let value = match operation.op {
             Op::Copy | Op::Move => {
                 let value = find(&document, &from).ok_or_else(|| not_applicable(INVALID_FROM))?.clone();
                 copied += size(&value);
                 if copied > MAX_COPIED_BYTES {
-                    return Err(Error::TooLarge { what: "copied bytes", limit: MAX_COPIED_BYTES });
+                    return Err(Error::TooLarge { detail: "copied bytes", limit: MAX_COPIED_BYTES });
                 }
                 value
             }
             _ => operation.value,
         };
         if path.len() + depth(&value, MAX_DEPTH + 1) > MAX_DEPTH {
-            return Err(Error::TooLarge { what: "levels", limit: MAX_DEPTH });
+            return Err(Error::TooLarge { detail: "levels", limit: MAX_DEPTH });
         }
         if operation.op == Op::Move {
             shifted += remove(&mut document, &from).map_err(|_| not_applicable(INVALID_FROM))?;
         }
-        let done = match operation.op {
+        let result = match operation.op {
             Op::Add | Op::Copy | Op::Move => add(&mut document, &path, value),
             Op::Replace => replace(&mut document, &path, value).map(|()| 0),
             Op::Remove => remove(&mut document, &path),
             Op::Test if find(&document, &path).ok_or_else(|| not_applicable(INVALID_PATH))? == &value => Ok(0),
             Op::Test => Err(TEST_FAILED),
         };
-        shifted += done.map_err(not_applicable)?;
+        shifted += result.map_err(not_applicable)?;
         if shifted > MAX_SHIFTED {
-            return Err(Error::TooLarge { what: "shifted items", limit: MAX_SHIFTED });
+            return Err(Error::TooLarge { detail: "shifted items", limit: MAX_SHIFTED });
         }
     }
     Ok(document)
 }
 
-fn malformed(path: &str, what: &str) -> Error {
-    Error::Malformed { path: path.to_owned(), what: what.to_owned() }
+fn malformed(path: &str, detail: &str) -> Error {
+    Error::Malformed { path: path.to_owned(), detail: detail.to_owned() }
 }
 
 /// Splits a JSON pointer. Returns `None` if it is invalid.
-fn tokens(pointer: &str) -> Option<Vec<String>> {
+fn pointer_tokens(pointer: &str) -> Option<Vec<String>> {
     if pointer.is_empty() {
         return Some(Vec::new());
     }
-    Some(pointer.strip_prefix('/')?.split('/').map(|step| step.replace("~1", "/").replace("~0", "~")).collect())
+    Some(pointer.strip_prefix('/')?.split('/').map(|token| token.replace("~1", "/").replace("~0", "~")).collect())
 }
 
 /// Resolves a list index; `-1` is the last item.
-fn list_index(step: &str, length: usize) -> Option<usize> {
-    let index: isize = step.parse().ok()?;
+fn list_index(token: &str, length: usize) -> Option<usize> {
+    let index: isize = token.parse().ok()?;
     let index = if index < 0 { length.checked_add_signed(index)? } else { index.unsigned_abs() };
     (index < length).then_some(index)
 }
 
 /// Looks up a path. A missing object field is null.
 fn find<'v>(document: &'v Value, path: &[String]) -> Option<&'v Value> {
-    let Some((last, above)) = path.split_last() else { return Some(document) };
-    let above = above.iter().try_fold(document, |value, step| match value {
-        Value::Object(fields) => fields.get(step),
-        Value::Array(items) => items.get(list_index(step, items.len())?),
+    let Some((last, parent)) = path.split_last() else { return Some(document) };
+    let parent = parent.iter().try_fold(document, |value, token| match value {
+        Value::Object(fields) => fields.get(token),
+        Value::Array(items) => items.get(list_index(token, items.len())?),
         _ => None,
     })?;
-    match above {
+    match parent {
         Value::Object(fields) => Some(fields.get(last).unwrap_or(&Value::Null)),
         Value::Array(items) => items.get(list_index(last, items.len())?),
         _ => None,
@@ -141,20 +145,20 @@ enum Parent<'v> {
 }
 
 fn parent_mut<'v, 'p>(document: &'v mut Value, path: &'p [String]) -> Result<(Parent<'v>, &'p String), OperationError> {
-    let (last, above) = path.split_last().ok_or(INVALID_PATH)?;
-    let above = above.iter().try_fold(document, |value, step| match value {
-        Value::Object(fields) => fields.get_mut(step),
-        Value::Array(items) => list_index(step, items.len()).and_then(|index| items.get_mut(index)),
+    let (last, parent) = path.split_last().ok_or(INVALID_PATH)?;
+    let parent = parent.iter().try_fold(document, |value, token| match value {
+        Value::Object(fields) => fields.get_mut(token),
+        Value::Array(items) => list_index(token, items.len()).and_then(|index| items.get_mut(index)),
         _ => None,
     });
-    match above {
+    match parent {
         Some(Value::Object(fields)) => Ok((Parent::Object(fields), last)),
         Some(Value::Array(items)) => Ok((Parent::List(items), last)),
         _ => Err(INVALID_PATH),
     }
 }
 
-/// Returns how many items of a list it has moved.
+/// Returns the number of list items shifted.
 fn add(document: &mut Value, path: &[String], value: Value) -> Result<usize, OperationError> {
     if path.is_empty() {
         *document = value;
@@ -162,9 +166,9 @@ fn add(document: &mut Value, path: &[String], value: Value) -> Result<usize, Ope
     }
     match parent_mut(document, path)? {
         (Parent::Object(fields), name) => drop(fields.insert(name.clone(), value)),
-        (Parent::List(items), step) if step == "-" => items.push(value),
-        (Parent::List(items), step) => {
-            let index = list_index(step, items.len() + 1).ok_or(INVALID_PATH)?;
+        (Parent::List(items), token) if token == "-" => items.push(value),
+        (Parent::List(items), token) => {
+            let index = list_index(token, items.len() + 1).ok_or(INVALID_PATH)?;
             items.insert(index, value);
             return Ok(items.len() - index);
         }
@@ -179,20 +183,20 @@ fn replace(document: &mut Value, path: &[String], value: Value) -> Result<(), Op
     }
     match parent_mut(document, path)? {
         (Parent::Object(fields), name) => drop(fields.insert(name.clone(), value)),
-        (Parent::List(items), step) => {
-            let index = list_index(step, items.len()).ok_or(INVALID_PATH)?;
+        (Parent::List(items), token) => {
+            let index = list_index(token, items.len()).ok_or(INVALID_PATH)?;
             items[index] = value;
         }
     }
     Ok(())
 }
 
-/// Returns how many items of a list it has moved.
+/// Returns the number of list items shifted.
 fn remove(document: &mut Value, path: &[String]) -> Result<usize, OperationError> {
     match parent_mut(document, path)? {
         (Parent::Object(fields), name) => fields.remove(name).map(|_| 0).ok_or(INVALID_PATH),
-        (Parent::List(items), step) => {
-            let index = list_index(step, items.len()).ok_or(INVALID_PATH)?;
+        (Parent::List(items), token) => {
+            let index = list_index(token, items.len()).ok_or(INVALID_PATH)?;
             items.remove(index);
             Ok(items.len() - index)
         }
@@ -219,36 +223,36 @@ mod tests {
     #[test]
     fn operations_match_kubernetes() {
         let document = json!({"a": [1, 2], "m": {"x/y": "1"}});
-        let one = |op: &str, path: &str, value: Value| json!([{"op": op, "path": path, "value": value}]);
-        let with = |list: Value| Some(json!({"a": list, "m": {"x/y": "1"}}));
-        let same = with(json!([1, 2]));
+        let single_op = |op: &str, path: &str, value: Value| json!([{"op": op, "path": path, "value": value}]);
+        let with_list = |list: Value| Some(json!({"a": list, "m": {"x/y": "1"}}));
+        let unchanged = with_list(json!([1, 2]));
         for (patch, expected) in [
-            (one("add", "/a/-", json!(3)), with(json!([1, 2, 3]))),
-            (one("add", "/a/2", json!(3)), with(json!([1, 2, 3]))),
-            (one("add", "/a/-1", json!(3)), with(json!([1, 2, 3]))),
-            (one("add", "/a/-3", json!(3)), with(json!([3, 1, 2]))),
-            (one("add", "/a/3", json!(3)), None),
-            (one("add", "/z/b", json!(3)), None),
-            (one("replace", "/a/-1", json!(3)), with(json!([1, 3]))),
-            (one("replace", "/a/2", json!(3)), None),
-            (one("replace", "/m/x~1y", json!("2")), Some(json!({"a": [1, 2], "m": {"x/y": "2"}}))),
-            (one("replace", "/m/n", json!("2")), Some(json!({"a": [1, 2], "m": {"x/y": "1", "n": "2"}}))),
-            (one("remove", "/a/-1", Value::Null), with(json!([1]))),
-            (one("remove", "/m/n", Value::Null), None),
-            (one("remove", "", Value::Null), None),
-            (one("test", "/a/0", json!(1)), same.clone()),
-            (one("test", "/a/0", json!(2)), None),
-            (one("test", "/m/n", Value::Null), same.clone()),
-            (one("test", "/m/n", json!(1)), None),
-            (one("test", "/a/2", Value::Null), None),
-            (one("test", "/z/n", Value::Null), None),
+            (single_op("add", "/a/-", json!(3)), with_list(json!([1, 2, 3]))),
+            (single_op("add", "/a/2", json!(3)), with_list(json!([1, 2, 3]))),
+            (single_op("add", "/a/-1", json!(3)), with_list(json!([1, 2, 3]))),
+            (single_op("add", "/a/-3", json!(3)), with_list(json!([3, 1, 2]))),
+            (single_op("add", "/a/3", json!(3)), None),
+            (single_op("add", "/z/b", json!(3)), None),
+            (single_op("replace", "/a/-1", json!(3)), with_list(json!([1, 3]))),
+            (single_op("replace", "/a/2", json!(3)), None),
+            (single_op("replace", "/m/x~1y", json!("2")), Some(json!({"a": [1, 2], "m": {"x/y": "2"}}))),
+            (single_op("replace", "/m/n", json!("2")), Some(json!({"a": [1, 2], "m": {"x/y": "1", "n": "2"}}))),
+            (single_op("remove", "/a/-1", Value::Null), with_list(json!([1]))),
+            (single_op("remove", "/m/n", Value::Null), None),
+            (single_op("remove", "", Value::Null), None),
+            (single_op("test", "/a/0", json!(1)), unchanged.clone()),
+            (single_op("test", "/a/0", json!(2)), None),
+            (single_op("test", "/m/n", Value::Null), unchanged.clone()),
+            (single_op("test", "/m/n", json!(1)), None),
+            (single_op("test", "/a/2", Value::Null), None),
+            (single_op("test", "/z/n", Value::Null), None),
             (json!([{"op": "test", "path": "/m/n"}, {"op": "remove", "path": "/m"}]), Some(json!({"a": [1, 2]}))),
             (json!([{"op": "move", "from": "/m", "path": "/n"}]), Some(json!({"a": [1, 2], "n": {"x/y": "1"}}))),
             (json!([{"op": "move", "from": "/z", "path": "/n"}]), None),
-            (json!([{"op": "copy", "from": "/a/1", "path": "/a/0"}]), with(json!([2, 1, 2]))),
-            (json!([{"op": "copy", "from": "/z", "path": "/a/0"}]), with(json!([null, 1, 2]))),
+            (json!([{"op": "copy", "from": "/a/1", "path": "/a/0"}]), with_list(json!([2, 1, 2]))),
+            (json!([{"op": "copy", "from": "/z", "path": "/a/0"}]), with_list(json!([null, 1, 2]))),
             (json!([{"op": "copy", "path": "/a/0"}]), None),
-            (json!(null), same),
+            (json!(null), unchanged),
         ] {
             assert_eq!(apply(document.clone(), &patch).ok(), expected, "{patch}");
         }

@@ -27,7 +27,7 @@ pub fn apply(message: &Message, current: Value, patch: &Value) -> Result<Value, 
     let (Value::Object(current), Value::Object(patch)) = (current, patch) else {
         return Err(merge.malformed("a strategic merge patch must be an object"));
     };
-    merge.object(Some(message), current, patch).map(Value::Object)
+    merge.merge_object(Some(message), current, patch).map(Value::Object)
 }
 
 /// A `$patch` directive.
@@ -43,7 +43,12 @@ struct Merge {
 }
 
 impl Merge {
-    fn object(&mut self, message: Option<&Message>, mut current: Object, patch: &Object) -> Result<Object, Error> {
+    fn merge_object(
+        &mut self,
+        message: Option<&Message>,
+        mut current: Object,
+        patch: &Object,
+    ) -> Result<Object, Error> {
         match self.directive(patch)? {
             Directive::Merge => {}
             Directive::Replace => return Ok(new_object(patch)),
@@ -52,30 +57,38 @@ impl Merge {
         self.retain_keys(&mut current, patch)?;
         for (name, order) in patch {
             if let Some(list) = name.strip_prefix(SET_ORDER) {
-                self.within(list, |this| this.ordered_list(message, &mut current, patch, list, order))?;
+                self.with_path_segment(list, |this| {
+                    this.merge_ordered_list(message, &mut current, patch, list, order)
+                })?;
             }
         }
         for (name, value) in patch {
             if let Some(list) = name.strip_prefix(DELETE_VALUES) {
-                self.within(list, |this| this.delete_values(&mut current, list, value))?;
+                self.with_path_segment(list, |this| this.delete_values(&mut current, list, value))?;
             } else if !is_directive(name) && !patch.contains_key(&format!("{SET_ORDER}{name}")) {
                 let field = message.and_then(|m| m.field(name));
-                self.within(name, |this| this.field(field, &mut current, name, value))?;
+                self.with_path_segment(name, |this| this.merge_field(field, &mut current, name, value))?;
             }
         }
         Ok(current)
     }
 
-    fn field(&mut self, field: Option<&Field>, current: &mut Object, name: &str, patch: &Value) -> Result<(), Error> {
+    fn merge_field(
+        &mut self,
+        field: Option<&Field>,
+        current: &mut Object,
+        name: &str,
+        patch: &Value,
+    ) -> Result<(), Error> {
         let old = current.remove(name);
         let new = match (old, patch) {
             (_, Value::Null) => return Ok(()),
             (Some(Value::Object(old)), Value::Object(patch)) if !replaces(field) => {
                 let message = field.and_then(|f| object_type(&f.ty));
-                Value::Object(self.object(message, old, patch)?)
+                Value::Object(self.merge_object(message, old, patch)?)
             }
             (Some(Value::Array(old)), Value::Array(patch)) if merges(field) => {
-                Value::Array(self.list(field, old, patch)?)
+                Value::Array(self.merge_list(field, old, patch)?)
             }
             // There is nothing to delete or replace.
             (_, patch) if deletes_or_replaces(patch) => return Ok(()),
@@ -87,8 +100,8 @@ impl Merge {
         Ok(())
     }
 
-    /// A list whose order the patch gives; the patch may also change its elements.
-    fn ordered_list(
+    /// Merges a list that has a `$setElementOrder` directive.
+    fn merge_ordered_list(
         &mut self,
         message: Option<&Message>,
         current: &mut Object,
@@ -119,10 +132,10 @@ impl Merge {
         let merged = match (old.clone(), changes) {
             (None, None) => return Ok(()),
             (Some(old), None) => old,
-            (old, Some(changes)) if merges(field) => self.list(field, old.unwrap_or_default(), changes)?,
+            (old, Some(changes)) if merges(field) => self.merge_list(field, old.unwrap_or_default(), changes)?,
             (_, Some(changes)) => changes.iter().map(new_value).collect(),
         };
-        let sorted = in_order(key, merged, order, &old.unwrap_or_default());
+        let sorted = sort_by_patch_order(key, merged, order, &old.unwrap_or_default());
         current.insert(name.to_owned(), Value::Array(sorted));
         Ok(())
     }
@@ -141,9 +154,9 @@ impl Merge {
         Ok(())
     }
 
-    fn list(&mut self, field: Option<&Field>, mut old: Vec<Value>, patch: &[Value]) -> Result<Vec<Value>, Error> {
+    fn merge_list(&mut self, field: Option<&Field>, mut old: Vec<Value>, patch: &[Value]) -> Result<Vec<Value>, Error> {
         let Some(key) = field.and_then(|f| f.patch_merge_key.as_deref()) else {
-            return self.values(old, patch);
+            return self.merge_primitive_list(old, patch);
         };
         let message = field.and_then(|f| f.ty.message());
         let mut replace = false;
@@ -178,7 +191,9 @@ impl Merge {
             let position = positions.get(*id).copied();
             match position.map(|i| (i, merged[i].take())) {
                 Some((i, Value::Object(old))) => {
-                    let new = self.within(&element(key, id), |this| this.object(message, old, change))?;
+                    let new = self.with_path_segment(&element_path_segment(key, id), |this| {
+                        this.merge_object(message, old, change)
+                    })?;
                     merged[i] = Value::Object(new);
                 }
                 _ => {
@@ -188,17 +203,17 @@ impl Merge {
             }
         }
         let order: Vec<Value> = changes.iter().map(|(_, change)| Value::Object((*change).clone())).collect();
-        Ok(in_order(Some(key), merged, &order, &old))
+        Ok(sort_by_patch_order(Some(key), merged, &order, &old))
     }
 
-    /// A list of plain values is a set.
-    fn values(&mut self, old: Vec<Value>, patch: &[Value]) -> Result<Vec<Value>, Error> {
+    /// Merges a list of primitives as a set.
+    fn merge_primitive_list(&mut self, old: Vec<Value>, patch: &[Value]) -> Result<Vec<Value>, Error> {
         if patch.iter().any(|v| v.is_object() || v.is_array()) {
             return Err(self.malformed("the list's elements must be plain values"));
         }
         let mut seen = HashSet::new();
         let merged = old.iter().chain(patch).filter(|v| seen.insert(*v)).cloned().collect();
-        Ok(in_order(None, merged, patch, &old))
+        Ok(sort_by_patch_order(None, merged, patch, &old))
     }
 
     fn delete_values(&mut self, current: &mut Object, name: &str, values: &Value) -> Result<(), Error> {
@@ -216,11 +231,11 @@ impl Merge {
         let Some(keys) = patch.get(RETAIN_KEYS) else { return Ok(()) };
         let Value::Array(keys) = keys else { return Err(self.malformed("$retainKeys must be a list")) };
         let keys: HashSet<&str> = keys.iter().filter_map(Value::as_str).collect();
-        let kept = |name: &str| keys.contains(name);
-        if let Some((name, _)) = patch.iter().find(|(n, v)| !v.is_null() && !is_directive(n) && !kept(n)) {
+        let is_retained = |name: &str| keys.contains(name);
+        if let Some((name, _)) = patch.iter().find(|(n, v)| !v.is_null() && !is_directive(n) && !is_retained(n)) {
             return Err(self.malformed(format!("field {name:?} is set, but not in $retainKeys")));
         }
-        current.retain(|name, _| kept(name));
+        current.retain(|name, _| is_retained(name));
         Ok(())
     }
 
@@ -234,7 +249,7 @@ impl Merge {
         }
     }
 
-    fn within<T>(&mut self, name: &str, f: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+    fn with_path_segment<T>(&mut self, name: &str, f: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         let length = self.path.len();
         if length > 0 && !name.starts_with('[') {
             self.path.push('.');
@@ -245,9 +260,9 @@ impl Merge {
         Ok(result)
     }
 
-    fn malformed(&self, what: impl Into<String>) -> Error {
+    fn malformed(&self, detail: impl Into<String>) -> Error {
         let path = if self.path.is_empty() { "(root)".to_owned() } else { self.path.clone() };
-        Error::Malformed { path, what: what.into() }
+        Error::Malformed { path, detail: detail.into() }
     }
 }
 
@@ -270,7 +285,7 @@ fn object_type(ty: &Type) -> Option<&Message> {
 
 /// Returns whether a value is a `$patch: delete` or `$patch: replace`.
 fn deletes_or_replaces(patch: &Value) -> bool {
-    patch.get(PATCH).is_some_and(|order| order != "merge")
+    patch.get(PATCH).is_some_and(|directive| directive != "merge")
 }
 
 /// Converts a patch value for a new field, dropping nulls and directives.
@@ -283,9 +298,9 @@ fn new_value(patch: &Value) -> Value {
 }
 
 fn new_object(patch: &Object) -> Object {
-    let kept =
+    let fields =
         patch.iter().filter(|(name, value)| !value.is_null() && !is_directive(name) && !deletes_or_replaces(value));
-    kept.map(|(name, value)| (name.clone(), new_value(value))).collect()
+    fields.map(|(name, value)| (name.clone(), new_value(value))).collect()
 }
 
 /// Returns a list element's identity: its merge key, or the whole value.
@@ -305,8 +320,8 @@ fn positions<'a>(key: Option<&str>, list: &'a [Value]) -> HashMap<Option<&'a Val
     positions
 }
 
-/// `[name=web]`
-fn element(key: &str, id: &Value) -> String {
+/// Formats a list element's path segment, such as `[name=web]`.
+fn element_path_segment(key: &str, id: &Value) -> String {
     let mut text = format!("[{key}=");
     let _ = match id {
         Value::String(s) => text.write_str(s),
@@ -317,7 +332,7 @@ fn element(key: &str, id: &Value) -> String {
 }
 
 /// Sorts a merged list in the patch's order, keeping other elements in their old relative positions where possible.
-fn in_order(key: Option<&str>, merged: Vec<Value>, order: &[Value], old: &[Value]) -> Vec<Value> {
+fn sort_by_patch_order(key: Option<&str>, merged: Vec<Value>, order: &[Value], old: &[Value]) -> Vec<Value> {
     let (order, old) = (positions(key, order), positions(key, old));
     let position = |list: &HashMap<_, usize>, v: &Value| list.get(&identity(key, v)).copied();
     let (mut ordered, mut others): (Vec<_>, Vec<_>) = merged.into_iter().partition(|v| position(&order, v).is_some());

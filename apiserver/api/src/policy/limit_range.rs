@@ -8,7 +8,7 @@ use crate::{
     kind::Kind,
     kinds::core::resource_names::amounts,
     meta::{self, quantity::Quantity},
-    policy::quota::{self, Amounts, compute},
+    policy::quota::{self, Amounts, pod_totals},
     validation::field::{items, items_mut, object_mut, set_default, str_field},
 };
 
@@ -16,8 +16,11 @@ use crate::{
 const LIMIT_RANGER_ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Iterates over the limit items of one type.
-fn limits<'r>(ranges: &'r [Value], of: &'static str) -> impl Iterator<Item = &'r Value> {
-    ranges.iter().flat_map(|range| items(&range["spec"], "limits")).filter(move |limit| str_field(limit, "type") == of)
+fn limits<'r>(ranges: &'r [Value], limit_type: &'static str) -> impl Iterator<Item = &'r Value> {
+    ranges
+        .iter()
+        .flat_map(|range| items(&range["spec"], "limits"))
+        .filter(move |limit| str_field(limit, "type") == limit_type)
 }
 
 /// Applies default requests and limits to a new pod's containers.
@@ -25,34 +28,38 @@ pub fn apply_defaults(ranges: &[Value], pod: &mut Value) {
     if ranges.is_empty() {
         return;
     }
-    let defaults = [("requests", "defaultRequest"), ("limits", "default")].map(|(part, from)| {
-        let mut all: BTreeMap<&str, &Value> = BTreeMap::new();
+    let defaults = [("requests", "defaultRequest"), ("limits", "default")].map(|(section, default_key)| {
+        let mut merged: BTreeMap<&str, &Value> = BTreeMap::new();
         // Within a range the last item wins; across ranges, the first.
         for range in ranges {
-            let declared =
-                limits(std::slice::from_ref(range), "Container").filter_map(|limit| limit.get(from)?.as_object());
-            let own: BTreeMap<&str, &Value> =
+            let declared = limits(std::slice::from_ref(range), "Container")
+                .filter_map(|limit| limit.get(default_key)?.as_object());
+            let range_defaults: BTreeMap<&str, &Value> =
                 declared.flatten().map(|(name, amount)| (name.as_str(), amount)).collect();
-            for (name, amount) in own {
-                all.entry(name).or_insert(amount);
+            for (name, amount) in range_defaults {
+                merged.entry(name).or_insert(amount);
             }
         }
-        (part, all)
+        (section, merged)
     });
     let mut applied = Vec::new();
-    for (list, what) in [("containers", "container"), ("initContainers", "init container")] {
+    for (list, container_kind) in [("containers", "container"), ("initContainers", "init container")] {
         for container in items_mut(&mut pod["spec"], list) {
-            for (part, defaults) in &defaults {
-                let has = |name: &str| container["resources"][part].get(name).is_some();
+            for (section, defaults) in &defaults {
+                let is_set = |name: &str| container["resources"][section].get(name).is_some();
                 let missing: Vec<(&str, &Value)> =
-                    defaults.iter().filter(|(name, _)| !has(name)).map(|(name, amount)| (*name, *amount)).collect();
+                    defaults.iter().filter(|(name, _)| !is_set(name)).map(|(name, amount)| (*name, *amount)).collect();
                 if missing.is_empty() {
                     continue;
                 }
                 let names: Vec<&str> = missing.iter().map(|(name, _)| *name).collect();
-                let kind = part.trim_end_matches('s');
-                applied.push(format!("{} {kind} for {what} {}", names.join(", "), str_field(container, "name")));
-                let resources = object_mut(object_mut(container, "resources"), part);
+                let kind = section.trim_end_matches('s');
+                applied.push(format!(
+                    "{} {kind} for {container_kind} {}",
+                    names.join(", "),
+                    str_field(container, "name")
+                ));
+                let resources = object_mut(object_mut(container, "resources"), section);
                 missing.into_iter().for_each(|(name, amount)| set_default(resources, name, amount.clone()));
             }
         }
@@ -70,12 +77,13 @@ pub fn limit_violations(ranges: &[Value], kind: &Kind, object: &Value) -> Vec<St
         ("", "pods") => {
             for limit in limits(ranges, "Container") {
                 for container in items(spec, "containers").iter().chain(items(spec, "initContainers")) {
-                    let requested = ["requests", "limits"].map(|part| quota::amounts(&container["resources"], part));
+                    let requested =
+                        ["requests", "limits"].map(|section| quota::amounts(&container["resources"], section));
                     check(&mut violations, limit, &requested);
                 }
             }
             for limit in limits(ranges, "Pod") {
-                check(&mut violations, limit, &["requests", "limits"].map(|part| compute(spec, part)));
+                check(&mut violations, limit, &["requests", "limits"].map(|section| pod_totals(spec, section)));
             }
         }
         ("", "persistentvolumeclaims") => {
@@ -91,10 +99,10 @@ pub fn limit_violations(ranges: &[Value], kind: &Kind, object: &Value) -> Vec<St
 }
 
 fn check(violations: &mut Vec<String>, limit: &Value, [requests, limits]: &[Amounts; 2]) {
-    let of = str_field(limit, "type");
-    let is_claim = of == "PersistentVolumeClaim";
+    let limit_type = str_field(limit, "type");
+    let is_claim = limit_type == "PersistentVolumeClaim";
     for (name, min) in amounts(limit, "min") {
-        let prefix = format!("minimum {name} usage per {of} is {min}");
+        let prefix = format!("minimum {name} usage per {limit_type} is {min}");
         match (requests.get(name), limits.get(name)) {
             (None, _) => violations.push(format!("{prefix}.  No request is specified")),
             (Some(request), _) if *request < min => violations.push(format!("{prefix}, but request is {request}")),
@@ -103,7 +111,7 @@ fn check(violations: &mut Vec<String>, limit: &Value, [requests, limits]: &[Amou
         }
     }
     for (name, max) in amounts(limit, "max") {
-        let prefix = format!("maximum {name} usage per {of} is {max}");
+        let prefix = format!("maximum {name} usage per {limit_type} is {max}");
         match (requests.get(name), limits.get(name)) {
             (Some(request), _) if is_claim && *request > max => {
                 violations.push(format!("{prefix}, but request is {request}"))
@@ -116,13 +124,13 @@ fn check(violations: &mut Vec<String>, limit: &Value, [requests, limits]: &[Amou
         }
     }
     for (name, ratio) in amounts(limit, "maxLimitRequestRatio") {
-        let prefix = format!("{name} max limit to request ratio per {of} is {ratio}, but");
-        let part = |amounts: &Amounts| amounts.get(name).copied().filter(|amount| *amount > Quantity::ZERO);
-        match (part(requests), part(limits)) {
+        let prefix = format!("{name} max limit to request ratio per {limit_type} is {ratio}, but");
+        let positive_amount = |amounts: &Amounts| amounts.get(name).copied().filter(|amount| *amount > Quantity::ZERO);
+        match (positive_amount(requests), positive_amount(limits)) {
             (Some(request), Some(limit)) => {
-                let found = limit.milli() as f64 / request.milli() as f64;
-                if found > ratio.milli() as f64 / 1000.0 {
-                    violations.push(format!("{prefix} provided ratio is {found:.6}"));
+                let actual_ratio = limit.milli() as f64 / request.milli() as f64;
+                if actual_ratio > ratio.milli() as f64 / 1000.0 {
+                    violations.push(format!("{prefix} provided ratio is {actual_ratio:.6}"));
                 }
             }
             (None, _) => violations.push(format!("{prefix} no request is specified or request is 0")),
@@ -154,14 +162,14 @@ mod tests {
         let mut pod = json!({"metadata": {}, "spec": {"containers": [{"name": "a"},
             {"name": "b", "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "1", "memory": "1Mi"}}}]}});
         apply_defaults(&ranges, &mut pod);
-        let all = pod["spec"]["containers"].as_array().expect("a list");
+        let containers = pod["spec"]["containers"].as_array().expect("a list");
         assert_eq!(
-            all[0]["resources"],
+            containers[0]["resources"],
             json!({"requests": {"cpu": "100m"}, "limits": {"cpu": "500m", "memory": "1Gi"}})
         );
-        assert_eq!(all[1]["resources"]["limits"], json!({"cpu": "1", "memory": "1Mi"}));
-        let declared = "LimitRanger plugin set: cpu request for container a; cpu, memory limit for container a";
-        assert_eq!(meta::annotation(&pod, LIMIT_RANGER_ANNOTATION), Some(declared));
+        assert_eq!(containers[1]["resources"]["limits"], json!({"cpu": "1", "memory": "1Mi"}));
+        let expected = "LimitRanger plugin set: cpu request for container a; cpu, memory limit for container a";
+        assert_eq!(meta::annotation(&pod, LIMIT_RANGER_ANNOTATION), Some(expected));
     }
 
     #[test]

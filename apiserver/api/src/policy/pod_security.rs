@@ -13,7 +13,7 @@ use crate::{
     validation::field::{Errors, Path, is_true, items, str_field},
 };
 
-const LABEL: &str = "pod-security.kubernetes.io/";
+const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
@@ -74,10 +74,10 @@ impl Display for Standard {
 impl Standard {
     /// Returns a namespace's standard for a mode, from its labels or the defaults. Without a `warn` label, warnings
     /// follow a stricter `enforce` label.
-    pub fn of(namespace: &Value, mode: Mode, defaults: &DefaultStandards) -> Standard {
+    pub fn for_namespace(namespace: &Value, mode: Mode, defaults: &DefaultStandards) -> Standard {
         let labels = meta::labels(namespace);
         let label_value =
-            |key: &str| labels?.iter().find(|(label, _)| label.strip_prefix(LABEL) == Some(key))?.1.as_str();
+            |key: &str| labels?.iter().find(|(label, _)| label.strip_prefix(LABEL_PREFIX) == Some(key))?.1.as_str();
         let enforced = Standard {
             // An invalid level fails closed.
             level: label_value("enforce")
@@ -111,9 +111,9 @@ impl Standard {
 
     /// Parses a level and version, which default to privileged and latest. An error is a suffix for the field's name.
     pub fn parse(name: &str, version: &str) -> Result<Standard, String> {
-        let known = if name.is_empty() { Some(Level::Privileged) } else { level(name) };
-        let since = if version.is_empty() { Some(LATEST) } else { minor(version) };
-        match (known, since) {
+        let parsed_level = if name.is_empty() { Some(Level::Privileged) } else { level(name) };
+        let parsed_minor = if version.is_empty() { Some(LATEST) } else { minor(version) };
+        match (parsed_level, parsed_minor) {
             (Some(level), Some(minor)) => Ok(Standard { level, minor }),
             (None, _) => Err(format!(": {name:?} must be one of privileged, baseline, restricted")),
             (_, None) => Err(format!("-version: {version:?} must be \"latest\" or \"v1.x\"")),
@@ -126,19 +126,19 @@ impl Standard {
             return Vec::new();
         }
         let subject = PodUnderCheck { metadata: &pod["metadata"], spec: &pod["spec"], standard: self };
-        let of = |rules: &'static [Rule], level| {
-            let holds = move |rule: &&Rule| self.level >= level && self.minor >= rule.since;
-            rules.iter().filter(holds)
+        let rules_for = |rules: &'static [Rule], level| {
+            let applies = move |rule: &&Rule| self.level >= level && self.minor >= rule.since;
+            rules.iter().filter(applies)
         };
-        let strict = of(&RESTRICTED, Level::Restricted);
+        let strict = rules_for(&RESTRICTED, Level::Restricted);
         let is_replaced = |rule: &&Rule| !strict.clone().any(|strict| strict.overrides == rule.name);
-        let all = of(&BASELINE, Level::Baseline).filter(is_replaced).chain(strict.clone());
-        all.filter_map(|rule| Some(Violation { name: rule.name, why: (rule.check)(&subject)? })).collect()
+        let applicable = rules_for(&BASELINE, Level::Baseline).filter(is_replaced).chain(strict.clone());
+        applicable.filter_map(|rule| Some(Violation { name: rule.name, detail: (rule.check)(&subject)? })).collect()
     }
 }
 
 fn level(name: &str) -> Option<Level> {
-    LEVELS.into_iter().find_map(|(known, level)| (known == name).then_some(level))
+    LEVELS.into_iter().find_map(|(level_name, level)| (level_name == name).then_some(level))
 }
 
 fn minor(version: &str) -> Option<u32> {
@@ -150,15 +150,15 @@ fn minor(version: &str) -> Option<u32> {
 
 /// Validates a namespace's new or changed Pod Security labels.
 pub fn check_labels(errors: &mut Errors, namespace: &Value, old: &Value) {
-    let at = Path::root("metadata.labels");
+    let path = Path::root("metadata.labels");
     for mode in ["audit", "enforce", "warn"] {
-        let (level_key, version_key) = (format!("{LABEL}{mode}"), format!("{LABEL}{mode}-version"));
+        let (level_key, version_key) = (format!("{LABEL_PREFIX}{mode}"), format!("{LABEL_PREFIX}{mode}-version"));
         let new = |key: &str| meta::label(namespace, key).filter(|value| meta::label(old, key) != Some(*value));
         if let Some(value) = new(&version_key).filter(|value| minor(value).is_none()) {
-            errors.invalid_str(&at.key(&version_key), value, "must be \"latest\" or \"v1.x\"");
+            errors.invalid_str(&path.key(&version_key), value, "must be \"latest\" or \"v1.x\"");
         }
         if let Some(value) = new(&level_key).filter(|value| level(value).is_none()) {
-            errors.invalid_str(&at.key(&level_key), value, "must be one of privileged, baseline, restricted");
+            errors.invalid_str(&path.key(&level_key), value, "must be one of privileged, baseline, restricted");
         }
     }
 }
@@ -166,12 +166,12 @@ pub fn check_labels(errors: &mut Errors, namespace: &Value, old: &Value) {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Violation {
     pub name: &'static str,
-    why: String,
+    detail: String,
 }
 
 impl Display for Violation {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} ({})", self.name, self.why)
+        write!(f, "{} ({})", self.name, self.detail)
     }
 }
 
@@ -230,8 +230,11 @@ impl<'v> PodUnderCheck<'v> {
     }
 
     /// Returns the names of the containers whose security context matches.
-    fn having(&self, predicate: impl Fn(&Value) -> bool) -> Vec<&'v str> {
-        self.containers().filter(|it| predicate(&it["securityContext"])).map(|it| str_field(it, "name")).collect()
+    fn containers_matching(&self, predicate: impl Fn(&Value) -> bool) -> Vec<&'v str> {
+        self.containers()
+            .filter(|item| predicate(&item["securityContext"]))
+            .map(|item| str_field(item, "name"))
+            .collect()
     }
 
     fn pod_context(&self) -> &'v Value {
@@ -240,13 +243,13 @@ impl<'v> PodUnderCheck<'v> {
 
     /// Reports the containers whose security context is forbidden.
     fn check_containers(&self, detail: &str, is_forbidden: impl Fn(&Value) -> bool) -> Option<String> {
-        describe(None, &self.having(is_forbidden), detail)
+        describe(None, &self.containers_matching(is_forbidden), detail)
     }
 
     /// Reports the pod and containers whose security context is forbidden.
     fn check_pod_and_containers(&self, detail: &str, is_forbidden: impl Fn(&Value) -> bool) -> Option<String> {
         let pod_context = is_forbidden(self.pod_context()).then_some("and");
-        describe(pod_context, &self.having(is_forbidden), detail)
+        describe(pod_context, &self.containers_matching(is_forbidden), detail)
     }
 
     fn is_windows(&self) -> bool {
@@ -264,22 +267,24 @@ fn describe(pod: Option<&str>, containers: &[&str], detail: &str) -> Option<Stri
     match (pod, containers) {
         (None, []) => None,
         (Some(_), []) => Some(format!("pod {detail}")),
-        (None, names) => Some(format!("{} {detail}", named("container", names))),
-        (Some(word), names) => Some(format!("pod {word} {} {detail}", named("container", names))),
+        (None, names) => Some(format!("{} {detail}", quoted_with_noun("container", names))),
+        (Some(conjunction), names) => {
+            Some(format!("pod {conjunction} {} {detail}", quoted_with_noun("container", names)))
+        }
     }
 }
 
 /// `volume "a"`, or `volumes "a", "b"`
-fn named<T: Display>(what: &str, names: &[T]) -> String {
+fn quoted_with_noun<T: Display>(noun: &str, names: &[T]) -> String {
     let quoted: Vec<String> = names.iter().map(|name| format!("\"{name}\"")).collect();
-    format!("{what}{} {}", plural(names.len()), quoted.join(", "))
+    format!("{noun}{} {}", plural(names.len()), quoted.join(", "))
 }
 
 fn plural(count: usize) -> &'static str {
     if count == 1 { "" } else { "s" }
 }
 
-fn listed(names: &BTreeSet<&str>) -> String {
+fn quoted_list(names: &BTreeSet<&str>) -> String {
     names.iter().map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ")
 }
 
@@ -316,20 +321,21 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 ];
 
 /// Reports added capabilities other than the allowed ones.
-fn added(pod: &PodUnderCheck<'_>, allowed: &[&str]) -> Option<String> {
-    let of = |security: &Value| {
+fn check_added_capabilities(pod: &PodUnderCheck<'_>, allowed: &[&str]) -> Option<String> {
+    let forbidden_capabilities = |security: &Value| {
         let names = items(&security["capabilities"], "add").iter().filter_map(Value::as_str);
         names.filter(|name| !allowed.contains(name)).map(str::to_owned).collect::<Vec<String>>()
     };
-    let invalid: Vec<String> = pod.containers().flat_map(|it| of(&it["securityContext"])).collect();
-    let invalid = listed(&invalid.iter().map(String::as_str).collect());
+    let invalid: Vec<String> =
+        pod.containers().flat_map(|item| forbidden_capabilities(&item["securityContext"])).collect();
+    let invalid = quoted_list(&invalid.iter().map(String::as_str).collect());
     pod.check_containers(&format!("must not include {invalid} in securityContext.capabilities.add"), |security| {
-        !of(security).is_empty()
+        !forbidden_capabilities(security).is_empty()
     })
 }
 
 fn non_default_capabilities(pod: &PodUnderCheck<'_>) -> Option<String> {
-    added(pod, &DEFAULT_CAPABILITIES)
+    check_added_capabilities(pod, &DEFAULT_CAPABILITIES)
 }
 
 fn capabilities(pod: &PodUnderCheck<'_>) -> Option<String> {
@@ -337,20 +343,21 @@ fn capabilities(pod: &PodUnderCheck<'_>) -> Option<String> {
         return None;
     }
     let drops_all = |security: &Value| items(&security["capabilities"], "drop").iter().any(|name| name == "ALL");
-    let kept =
+    let missing_drop =
         pod.check_containers("must set securityContext.capabilities.drop=[\"ALL\"]", |security| !drops_all(security));
-    let found: Vec<String> = [kept, added(pod, &["NET_BIND_SERVICE"])].into_iter().flatten().collect();
+    let found: Vec<String> =
+        [missing_drop, check_added_capabilities(pod, &["NET_BIND_SERVICE"])].into_iter().flatten().collect();
     (!found.is_empty()).then(|| found.join("; "))
 }
 
 fn host_paths(pod: &PodUnderCheck<'_>) -> Option<String> {
     let volumes = items(pod.spec, "volumes").iter().filter(|volume| volume.get("hostPath").is_some());
     let names: Vec<&str> = volumes.map(|volume| str_field(volume, "name")).collect();
-    (!names.is_empty()).then(|| named("volume", &names))
+    (!names.is_empty()).then(|| quoted_with_noun("volume", &names))
 }
 
 fn volume_types(pod: &PodUnderCheck<'_>) -> Option<String> {
-    const KNOWN: [&str; 10] = [
+    const ALLOWED_VOLUME_KEYS: [&str; 10] = [
         "name",
         "configMap",
         "csi",
@@ -363,44 +370,46 @@ fn volume_types(pod: &PodUnderCheck<'_>) -> Option<String> {
         "secret",
     ];
     let kind = |volume: &'_ Value| {
-        let kind = volume.as_object()?.keys().find(|key| !KNOWN.contains(&key.as_str()))?;
+        let kind = volume.as_object()?.keys().find(|key| !ALLOWED_VOLUME_KEYS.contains(&key.as_str()))?;
         Some((str_field(volume, "name").to_owned(), kind.clone()))
     };
     let (names, kinds): (Vec<String>, BTreeSet<String>) = items(pod.spec, "volumes").iter().filter_map(kind).unzip();
-    let (does, kinds) = (if names.len() == 1 { "uses" } else { "use" }, Vec::from_iter(kinds));
-    (!names.is_empty())
-        .then(|| format!("{} {does} {}", named("volume", &names), named("restricted volume type", &kinds)))
+    let (verb, kinds) = (if names.len() == 1 { "uses" } else { "use" }, Vec::from_iter(kinds));
+    (!names.is_empty()).then(|| {
+        format!("{} {verb} {}", quoted_with_noun("volume", &names), quoted_with_noun("restricted volume type", &kinds))
+    })
 }
 
 fn host_ports(pod: &PodUnderCheck<'_>) -> Option<String> {
-    let of = |container: &Value| {
+    let host_ports_of = |container: &Value| {
         let ports = items(container, "ports").iter().filter_map(|port| port["hostPort"].as_i64());
         ports.filter(|port| *port != 0).collect::<BTreeSet<i64>>()
     };
-    let offenders: Vec<&Value> = pod.containers().filter(|container| !of(container).is_empty()).collect();
-    let ports: BTreeSet<i64> = offenders.iter().flat_map(|container| of(container)).collect();
-    let shown: Vec<String> = ports.iter().map(i64::to_string).collect();
-    describe_usage(&offenders, &format!("hostPort{} {}", plural(ports.len()), shown.join(", ")))
+    let offenders: Vec<&Value> = pod.containers().filter(|container| !host_ports_of(container).is_empty()).collect();
+    let ports: BTreeSet<i64> = offenders.iter().flat_map(|container| host_ports_of(container)).collect();
+    let port_strings: Vec<String> = ports.iter().map(i64::to_string).collect();
+    describe_usage(&offenders, &format!("hostPort{} {}", plural(ports.len()), port_strings.join(", ")))
 }
 
 /// Formats `containers "a", "b" use …`.
-fn describe_usage(containers: &[&Value], what: &str) -> Option<String> {
+fn describe_usage(containers: &[&Value], usage: &str) -> Option<String> {
     let names: Vec<&str> = containers.iter().map(|container| str_field(container, "name")).collect();
-    describe(None, &names, &format!("{} {what}", if names.len() == 1 { "uses" } else { "use" }))
+    describe(None, &names, &format!("{} {usage}", if names.len() == 1 { "uses" } else { "use" }))
 }
 
 /// Rejects probes and hooks that make the kubelet contact another host.
 fn probe_hosts(pod: &PodUnderCheck<'_>) -> Option<String> {
-    const PLACES: [&str; 5] =
+    const HANDLER_PATHS: [&str; 5] =
         ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
-    let of = |container: &Value| {
-        let handlers = PLACES.iter().filter_map(|place| container.pointer(place));
-        let hosts = handlers.flat_map(|it| [str_field(&it["httpGet"], "host"), str_field(&it["tcpSocket"], "host")]);
+    let hosts_of = |container: &Value| {
+        let handlers = HANDLER_PATHS.iter().filter_map(|pointer| container.pointer(pointer));
+        let hosts =
+            handlers.flat_map(|item| [str_field(&item["httpGet"], "host"), str_field(&item["tcpSocket"], "host")]);
         hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect::<Vec<String>>()
     };
-    let offenders: Vec<&Value> = pod.containers().filter(|container| !of(container).is_empty()).collect();
-    let hosts: BTreeSet<String> = offenders.iter().flat_map(|container| of(container)).collect();
-    describe_usage(&offenders, &named("probe or lifecycle host", &Vec::from_iter(hosts)))
+    let offenders: Vec<&Value> = pod.containers().filter(|container| !hosts_of(container).is_empty()).collect();
+    let hosts: BTreeSet<String> = offenders.iter().flat_map(|container| hosts_of(container)).collect();
+    describe_usage(&offenders, &quoted_with_noun("probe or lifecycle host", &Vec::from_iter(hosts)))
 }
 
 fn unconfined_by_apparmor(pod: &PodUnderCheck<'_>) -> Option<String> {
@@ -411,8 +420,8 @@ fn unconfined_by_apparmor(pod: &PodUnderCheck<'_>) -> Option<String> {
         pod.metadata["annotations"].get(key).is_some_and(|profile| profile == "unconfined")
     };
     let offenders =
-        pod.containers().filter(|it| is_forbidden(&it["securityContext"]) || annotation(str_field(it, "name")));
-    let names: Vec<&str> = offenders.map(|it| str_field(it, "name")).collect();
+        pod.containers().filter(|item| is_forbidden(&item["securityContext"]) || annotation(str_field(item, "name")));
+    let names: Vec<&str> = offenders.map(|item| str_field(item, "name")).collect();
     describe(is_forbidden(pod.pod_context()).then_some("and"), &names, detail)
 }
 
@@ -425,17 +434,20 @@ fn selinux(pod: &PodUnderCheck<'_>) -> Option<String> {
         let value = |key| str_field(&security["seLinuxOptions"], key).to_owned();
         (Some(value("type")).filter(|kind| !is_allowed(kind)), !value("user").is_empty(), !value("role").is_empty())
     };
-    let all: Vec<_> =
-        [pod.pod_context()].into_iter().chain(pod.containers().map(|it| &it["securityContext"])).map(options).collect();
-    let kinds: BTreeSet<&str> = all.iter().filter_map(|(kind, ..)| kind.as_deref()).collect();
+    let all_options: Vec<_> = [pod.pod_context()]
+        .into_iter()
+        .chain(pod.containers().map(|item| &item["securityContext"]))
+        .map(options)
+        .collect();
+    let kinds: BTreeSet<&str> = all_options.iter().filter_map(|(kind, ..)| kind.as_deref()).collect();
     let mut details = Vec::new();
     if !kinds.is_empty() {
-        details.push(format!("type{} {}", plural(kinds.len()), listed(&kinds)));
+        details.push(format!("type{} {}", plural(kinds.len()), quoted_list(&kinds)));
     }
-    if all.iter().any(|(_, user, _)| *user) {
+    if all_options.iter().any(|(_, user, _)| *user) {
         details.push("user may not be set".to_owned());
     }
-    if all.iter().any(|(.., role)| *role) {
+    if all_options.iter().any(|(.., role)| *role) {
         details.push("role may not be set".to_owned());
     }
     pod.check_pod_and_containers(
@@ -465,17 +477,19 @@ fn unconfined_by_seccomp(pod: &PodUnderCheck<'_>) -> Option<String> {
 
 fn without_seccomp(pod: &PodUnderCheck<'_>) -> Option<String> {
     let detail = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
-    let is_open = seccomp(pod.pod_context()).is_empty() && !pod.is_windows();
-    let open = || if is_open { pod.having(|security| seccomp(security).is_empty()) } else { Vec::new() };
+    let pod_profile_unset = seccomp(pod.pod_context()).is_empty() && !pod.is_windows();
+    let unset_containers = || {
+        if pod_profile_unset { pod.containers_matching(|security| seccomp(security).is_empty()) } else { Vec::new() }
+    };
     unconfined_by_seccomp(pod).or_else(|| {
-        let open = open();
-        describe((!open.is_empty()).then_some("or"), &open, detail)
+        let unset_containers = unset_containers();
+        describe((!unset_containers.is_empty()).then_some("or"), &unset_containers, detail)
     })
 }
 
 fn sysctls(pod: &PodUnderCheck<'_>) -> Option<String> {
     /// Each with the minor version since which it is safe.
-    const SAFE: [(&str, u32); 12] = [
+    const SAFE_SYSCTLS: [(&str, u32); 12] = [
         ("kernel.shm_rmid_forced", 0),
         ("net.ipv4.ip_local_port_range", 0),
         ("net.ipv4.ip_unprivileged_port_start", 0),
@@ -489,8 +503,8 @@ fn sysctls(pod: &PodUnderCheck<'_>) -> Option<String> {
         ("net.ipv4.tcp_rmem", 32),
         ("net.ipv4.tcp_wmem", 32),
     ];
-    let is_safe = |name: &str| SAFE.iter().any(|(safe, since)| *safe == name && pod.standard.minor >= *since);
-    let names = items(pod.pod_context(), "sysctls").iter().map(|it| str_field(it, "name"));
+    let is_safe = |name: &str| SAFE_SYSCTLS.iter().any(|(safe, since)| *safe == name && pod.standard.minor >= *since);
+    let names = items(pod.pod_context(), "sysctls").iter().map(|item| str_field(item, "name"));
     let found: Vec<&str> = names.filter(|name| !is_safe(name)).collect();
     (!found.is_empty()).then(|| found.join(", "))
 }
@@ -509,12 +523,16 @@ fn run_as_non_root_rule(pod: &PodUnderCheck<'_>) -> Option<String> {
         run_as_non_root(security) == Some(false)
     });
     explicit.or_else(|| {
-        let open = if run_as_non_root(pod.pod_context()).is_none() {
-            pod.having(|it| run_as_non_root(it).is_none())
+        let unset_containers = if run_as_non_root(pod.pod_context()).is_none() {
+            pod.containers_matching(|item| run_as_non_root(item).is_none())
         } else {
             Vec::new()
         };
-        describe((!open.is_empty()).then_some("or"), &open, "must set securityContext.runAsNonRoot=true")
+        describe(
+            (!unset_containers.is_empty()).then_some("or"),
+            &unset_containers,
+            "must set securityContext.runAsNonRoot=true",
+        )
     })
 }
 
@@ -531,34 +549,34 @@ mod tests {
     use super::*;
 
     fn names(level: Level, minor: u32, spec: &Value) -> Vec<&'static str> {
-        let all = Standard { level, minor }.violations(&json!({"spec": spec}));
-        all.iter().map(|violation| violation.name).collect()
+        let violations = Standard { level, minor }.violations(&json!({"spec": spec}));
+        violations.iter().map(|violation| violation.name).collect()
     }
 
     #[test]
     fn levels_are_cumulative() {
-        let plain = json!({"containers": [{"name": "c"}]});
-        let good = json!({"securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
+        let minimal = json!({"containers": [{"name": "c"}]});
+        let compliant = json!({"securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
             "containers": [{"name": "c", "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}}],
             "volumes": [{"name": "v", "emptyDir": {}}]});
-        let bad = json!({"hostNetwork": true, "volumes": [{"name": "v", "hostPath": {"path": "/"}}], "containers": [
+        let violating = json!({"hostNetwork": true, "volumes": [{"name": "v", "hostPath": {"path": "/"}}], "containers": [
             {"name": "c", "ports": [{"hostPort": 80}], "securityContext": {"privileged": true, "capabilities": {"add": ["NET_ADMIN"]}}}]});
-        assert!(names(Level::Privileged, LATEST, &bad).is_empty());
-        assert!(names(Level::Baseline, LATEST, &plain).is_empty());
-        assert!(names(Level::Restricted, LATEST, &good).is_empty());
-        let mut four = vec![
+        assert!(names(Level::Privileged, LATEST, &violating).is_empty());
+        assert!(names(Level::Baseline, LATEST, &minimal).is_empty());
+        assert!(names(Level::Restricted, LATEST, &compliant).is_empty());
+        let mut restricted_violations = vec![
             "allowPrivilegeEscalation != false",
             "unrestricted capabilities",
             "runAsNonRoot != true",
             "seccompProfile",
         ];
-        assert_eq!(names(Level::Restricted, LATEST, &plain), four);
-        four.remove(1);
-        assert_eq!(names(Level::Restricted, 20, &plain), four);
-        let five = [NON_DEFAULT_CAPABILITIES, "host namespaces", HOST_PATHS, "hostPort", "privileged"];
-        assert_eq!(names(Level::Baseline, LATEST, &bad), five);
+        assert_eq!(names(Level::Restricted, LATEST, &minimal), restricted_violations);
+        restricted_violations.remove(1);
+        assert_eq!(names(Level::Restricted, 20, &minimal), restricted_violations);
+        let baseline_violations = [NON_DEFAULT_CAPABILITIES, "host namespaces", HOST_PATHS, "hostPort", "privileged"];
+        assert_eq!(names(Level::Baseline, LATEST, &violating), baseline_violations);
         assert!(
-            names(Level::Restricted, LATEST, &bad)
+            names(Level::Restricted, LATEST, &violating)
                 .iter()
                 .all(|name| ![NON_DEFAULT_CAPABILITIES, HOST_PATHS].contains(name))
         );
@@ -597,18 +615,18 @@ mod tests {
             (&labelled(json!({})), strict, "restricted:latest", "privileged:latest"),
         ] {
             let standards =
-                [Mode::Enforce, Mode::Warn].map(|mode| Standard::of(namespace, mode, &defaults).to_string());
+                [Mode::Enforce, Mode::Warn].map(|mode| Standard::for_namespace(namespace, mode, &defaults).to_string());
             assert_eq!(standards, [enforced, warns], "{namespace}");
         }
         let standard = |level, version| Standard::parse(level, version).unwrap();
-        for (before, now, may_reject) in [
+        for (before, after, may_reject) in [
             (standard("baseline", ""), standard("restricted", ""), true),
             (standard("restricted", ""), standard("baseline", ""), false),
             (standard("restricted", "v1.20"), standard("baseline", ""), true),
             (standard("baseline", ""), standard("baseline", ""), false),
             (standard("baseline", "v1.20"), standard("privileged", ""), false),
         ] {
-            assert_eq!(now.may_reject_after(&before), may_reject, "{before} {now}");
+            assert_eq!(after.may_reject_after(&before), may_reject, "{before} {after}");
         }
         let invalid = labelled(
             json!({"pod-security.kubernetes.io/warn": "odd", "pod-security.kubernetes.io/audit-version": "1.2"}),

@@ -23,12 +23,12 @@ use crate::{
 /// Quantities by quota resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
-const COUNTED: &str = "count/";
+const COUNT_PREFIX: &str = "count/";
 /// Core resources that also have a legacy count name.
-const PLAIN: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
+const LEGACY_COUNT_RESOURCES: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
 /// The infix of per-class names such as `gold.storageclass.storage.k8s.io/requests.storage`.
-const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
-const COMPUTE: [&str; 2] = ["cpu", "memory"];
+const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
+const COMPUTE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 fn count_quantity(count: usize) -> Quantity {
     Quantity::from_units(i64::try_from(count).unwrap_or(i64::MAX), Notation::Decimal)
@@ -36,15 +36,15 @@ fn count_quantity(count: usize) -> Quantity {
 
 /// Returns the group and resource whose objects consume a quota resource.
 pub fn consumer_of(resource: &str) -> (&str, &str) {
-    if let Some(counted) = resource.strip_prefix(COUNTED) {
+    if let Some(counted) = resource.strip_prefix(COUNT_PREFIX) {
         let (plural, group) = counted.split_once('.').unwrap_or((counted, ""));
         return (group, plural);
     }
     let plural = match resource {
         "services" | "services.loadbalancers" | "services.nodeports" => "services",
         "persistentvolumeclaims" | "requests.storage" => "persistentvolumeclaims",
-        _ if resource.contains(OF_CLASS) => "persistentvolumeclaims",
-        _ if PLAIN.contains(&resource) => resource,
+        _ if resource.contains(STORAGE_CLASS_INFIX) => "persistentvolumeclaims",
+        _ if LEGACY_COUNT_RESOURCES.contains(&resource) => resource,
         _ => "pods",
     };
     ("", plural)
@@ -52,16 +52,16 @@ pub fn consumer_of(resource: &str) -> (&str, &str) {
 
 /// Returns an object's quota usage. `now` is in seconds since the epoch.
 pub fn usage(kind: &Kind, object: &Value, now: i64) -> Amounts {
-    let mut used = Amounts::from([(format!("{COUNTED}{}", kind.resource()), count_quantity(1))]);
+    let mut used = Amounts::from([(format!("{COUNT_PREFIX}{}", kind.resource()), count_quantity(1))]);
     if !kind.group.is_empty() {
         return used;
     }
     let spec = &object["spec"];
     match &*kind.plural {
-        "pods" if !is_terminal(object, now) => pod(&mut used, object),
-        "services" => service(&mut used, spec),
-        "persistentvolumeclaims" => claim(&mut used, object),
-        plural if PLAIN.contains(&plural) => drop(used.insert(plural.to_owned(), count_quantity(1))),
+        "pods" if !is_terminal(object, now) => add_pod_usage(&mut used, object),
+        "services" => add_service_usage(&mut used, spec),
+        "persistentvolumeclaims" => add_claim_usage(&mut used, object),
+        plural if LEGACY_COUNT_RESOURCES.contains(&plural) => drop(used.insert(plural.to_owned(), count_quantity(1))),
         _ => {}
     }
     used
@@ -78,7 +78,7 @@ pub fn grace_period_end(pod: &Value) -> Option<i64> {
     Some(deleted.saturating_add(meta::deletion_grace_period(pod)?).saturating_add(1))
 }
 
-fn pod(used: &mut Amounts, pod: &Value) {
+fn add_pod_usage(used: &mut Amounts, pod: &Value) {
     used.insert("pods".to_owned(), count_quantity(1));
     for (name, amount) in effective_resources(pod, "requests") {
         // Extended resources are counted only with the `requests.` prefix.
@@ -100,29 +100,29 @@ pub fn amounts(value: &Value, key: &str) -> Amounts {
 }
 
 /// Returns a pod's total requests or limits. Pod-level resources override the containers'.
-pub fn compute(spec: &Value, part: &str) -> Amounts {
-    let mut all = container_totals(spec, part);
-    all.extend(amounts(&spec["resources"], part));
-    all
+pub fn pod_totals(spec: &Value, section: &str) -> Amounts {
+    let mut totals = container_totals(spec, section);
+    totals.extend(amounts(&spec["resources"], section));
+    totals
 }
 
 /// Returns the larger of a pod's spec and what its node still holds after a resize, plus overhead.
-pub fn effective_resources(pod: &Value, part: &str) -> Amounts {
+pub fn effective_resources(pod: &Value, section: &str) -> Amounts {
     let (spec, status) = (&pod["spec"], &pod["status"]);
-    let mut all = compute(spec, part);
-    all.raise_to(&amounts(&status["resources"], part));
-    if part == "requests" {
-        all.raise_to(&amounts(status, "allocatedResources"));
+    let mut totals = pod_totals(spec, section);
+    totals.raise_to(&amounts(&status["resources"], section));
+    if section == "requests" {
+        totals.raise_to(&amounts(status, "allocatedResources"));
     }
     let mut overhead = amounts(spec, "overhead");
-    overhead.retain(|name, _| part == "requests" || all.contains_key(name));
-    all.add(&overhead);
-    all
+    overhead.retain(|name, _| section == "requests" || totals.contains_key(name));
+    totals.add(&overhead);
+    totals
 }
 
-fn service(used: &mut Amounts, spec: &Value) {
+fn add_service_usage(used: &mut Amounts, spec: &Value) {
     let ports = items(spec, "ports");
-    let on_nodes = match str_field(spec, "type") {
+    let node_ports = match str_field(spec, "type") {
         "NodePort" => ports.len(),
         "LoadBalancer" if spec["allocateLoadBalancerNodePorts"] == false => {
             ports.iter().filter(|port| int(port, "nodePort").is_some_and(|port| port != 0)).count()
@@ -130,19 +130,21 @@ fn service(used: &mut Amounts, spec: &Value) {
         "LoadBalancer" => ports.len(),
         _ => 0,
     };
-    let balancers = usize::from(str_field(spec, "type") == "LoadBalancer");
-    for (name, count) in [("services", 1), ("services.loadbalancers", balancers), ("services.nodeports", on_nodes)] {
+    let load_balancers = usize::from(str_field(spec, "type") == "LoadBalancer");
+    for (name, count) in
+        [("services", 1), ("services.loadbalancers", load_balancers), ("services.nodeports", node_ports)]
+    {
         used.insert(name.to_owned(), count_quantity(count));
     }
 }
 
-fn claim(used: &mut Amounts, claim: &Value) {
+fn add_claim_usage(used: &mut Amounts, claim: &Value) {
     let class = non_empty_str(&claim["spec"], "storageClassName").or_else(|| meta::annotation(claim, CLASS_ANNOTATION));
     let storage = amounts(&claim["spec"]["resources"], "requests").get("storage").copied().unwrap_or_default();
     for (name, amount) in [("persistentvolumeclaims", count_quantity(1)), ("requests.storage", storage)] {
         used.insert(name.to_owned(), amount);
         if let Some(class) = class {
-            used.insert(format!("{class}{OF_CLASS}{name}"), amount);
+            used.insert(format!("{class}{STORAGE_CLASS_INFIX}{name}"), amount);
         }
     }
 }
@@ -152,9 +154,9 @@ pub fn matches_scopes(spec: &Value, kind: &Kind, object: &Value) -> bool {
     let scopes = items(spec, "scopes").iter().filter_map(Value::as_str).map(|scope| (scope, "Exists", [].as_slice()));
     let selected = items(&spec["scopeSelector"], "matchExpressions").iter();
     let selected =
-        selected.map(|each| (str_field(each, "scopeName"), str_field(each, "operator"), items(each, "values")));
+        selected.map(|item| (str_field(item, "scopeName"), str_field(item, "operator"), items(item, "values")));
     scopes.chain(selected).all(|(scope, operator, values)| {
-        let names = |name: &str| match operator {
+        let matches_name = |name: &str| match operator {
             "In" => values.iter().any(|value| value == name),
             "NotIn" => !values.iter().any(|value| value == name),
             "DoesNotExist" => name.is_empty(),
@@ -167,9 +169,11 @@ pub fn matches_scopes(spec: &Value, kind: &Kind, object: &Value) -> bool {
             ("pods", "NotTerminating") => spec.get("activeDeadlineSeconds").is_none(),
             ("pods", "BestEffort") => qos_class(spec) == "BestEffort",
             ("pods", "NotBestEffort") => qos_class(spec) != "BestEffort",
-            ("pods", "PriorityClass") => names(str_field(spec, "priorityClassName")),
+            ("pods", "PriorityClass") => matches_name(str_field(spec, "priorityClassName")),
             ("pods", "CrossNamespacePodAffinity") => has_cross_namespace_affinity(spec),
-            ("persistentvolumeclaims", "VolumeAttributesClass") => names(str_field(spec, "volumeAttributesClassName")),
+            ("persistentvolumeclaims", "VolumeAttributesClass") => {
+                matches_name(str_field(spec, "volumeAttributesClassName"))
+            }
             _ => false,
         }
     })
@@ -192,19 +196,19 @@ fn has_cross_namespace_affinity(spec: &Value) -> bool {
 pub fn missing_compute_resources<'n>(limited: impl Iterator<Item = &'n str>, pod: &Value) -> Option<String> {
     let spec = &pod["spec"];
     let missing = |resource: &str| {
-        let (part, name) = resource.split_once('.').unwrap_or(("requests", resource));
-        let specifies = |value: &Value| value["resources"][part].get(name).is_some();
-        if !COMPUTE.contains(&name) || specifies(spec) {
+        let (section, name) = resource.split_once('.').unwrap_or(("requests", resource));
+        let specifies = |value: &Value| value["resources"][section].get(name).is_some();
+        if !COMPUTE_RESOURCES.contains(&name) || specifies(spec) {
             return None;
         }
-        let all = items(spec, "containers").iter().chain(items(spec, "initContainers"));
+        let containers = items(spec, "containers").iter().chain(items(spec, "initContainers"));
         let lacking: BTreeSet<&str> =
-            all.filter(|container| !specifies(container)).map(|each| str_field(each, "name")).collect();
+            containers.filter(|container| !specifies(container)).map(|item| str_field(item, "name")).collect();
         let lacking: Vec<&str> = lacking.into_iter().collect();
         (!lacking.is_empty()).then(|| format!("{resource} for: {}", lacking.join(",")))
     };
-    let all: BTreeSet<String> = limited.filter_map(missing).collect();
-    (!all.is_empty()).then(|| all.into_iter().collect::<Vec<_>>().join("; "))
+    let messages: BTreeSet<String> = limited.filter_map(missing).collect();
+    (!messages.is_empty()).then(|| messages.into_iter().collect::<Vec<_>>().join("; "))
 }
 
 #[cfg(test)]
@@ -216,7 +220,7 @@ mod tests {
 
     const NOW: i64 = 1_700_000_000;
 
-    fn shown(amounts: &Amounts) -> String {
+    fn format_amounts(amounts: &Amounts) -> String {
         amounts.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
     }
 
@@ -233,11 +237,11 @@ mod tests {
         let mut shrinking = json!({"spec": {"overhead": {"cpu": "1"}, "containers": [container("500m")]}});
         shrinking["status"] = json!({"allocatedResources": {"cpu": "700m"},
             "resources": {"requests": {"cpu": "3"}, "limits": {"cpu": "4"}}});
-        let all = "count/pods=1 cpu=2 limits.cpu=4 pods=1 requests.cpu=2 requests.x.io/gpu=2";
+        let pod_usage = "count/pods=1 cpu=2 limits.cpu=4 pods=1 requests.cpu=2 requests.x.io/gpu=2";
         let service = |kind: &str| json!({"spec": {"type": kind, "ports": [{"port": 1}, {"port": 2}]}});
         let claim = json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1Gi"}}}});
         for (plural, object, expected) in [
-            ("pods", pod, all),
+            ("pods", pod, pod_usage),
             ("pods", ended, "count/pods=1"),
             ("pods", lost, "count/pods=1"),
             ("pods", shrinking, "count/pods=1 cpu=4 limits.cpu=5 pods=1 requests.cpu=4 requests.x.io/gpu=1"),
@@ -261,12 +265,12 @@ mod tests {
             ("events", json!({}), "count/events=1"),
         ] {
             let used = usage(core(plural), &object, NOW);
-            assert_eq!(shown(&used), expected, "{object}");
+            assert_eq!(format_amounts(&used), expected, "{object}");
             assert!(used.keys().all(|resource| consumer_of(resource) == ("", plural)), "{plural}");
         }
-        let sets = built_in().by_plural("apps", "v1", "replicasets").expect("built in");
-        let used = usage(sets, &json!({}), NOW);
-        assert_eq!(shown(&used), "count/replicasets.apps=1");
+        let replica_sets = built_in().by_plural("apps", "v1", "replicasets").expect("built in");
+        let used = usage(replica_sets, &json!({}), NOW);
+        assert_eq!(format_amounts(&used), "count/replicasets.apps=1");
         assert_eq!(consumer_of("count/replicasets.apps"), ("apps", "replicasets"));
     }
 
@@ -276,28 +280,28 @@ mod tests {
         let urgent = json!({"spec": {"priorityClassName": "high", "activeDeadlineSeconds": 1,
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]}});
         let scope = |scope: &str| json!({"scopes": [scope]});
-        let of_class = |operator: &str, values: Value| {
+        let class_selector = |operator: &str, values: Value| {
             json!({"scopeSelector": {"matchExpressions": [
             {"scopeName": "PriorityClass", "operator": operator, "values": values}]}})
         };
-        for (spec, concerned) in [
+        for (spec, expected) in [
             (json!({}), [true, true]),
             (scope("BestEffort"), [true, false]),
             (scope("NotBestEffort"), [false, true]),
             (scope("Terminating"), [false, true]),
             (scope("NotTerminating"), [true, false]),
             (scope("PriorityClass"), [false, true]),
-            (of_class("In", json!(["high"])), [false, true]),
-            (of_class("NotIn", json!(["high"])), [true, false]),
-            (of_class("DoesNotExist", json!([])), [true, false]),
+            (class_selector("In", json!(["high"])), [false, true]),
+            (class_selector("NotIn", json!(["high"])), [true, false]),
+            (class_selector("DoesNotExist", json!([])), [true, false]),
         ] {
             let found = [&plain, &urgent].map(|pod| matches_scopes(&spec, core("pods"), pod));
-            assert_eq!(found, concerned, "{spec}");
+            assert_eq!(found, expected, "{spec}");
         }
         assert!(!matches_scopes(&scope("BestEffort"), core("services"), &json!({})));
-        let near = json!({"spec": {"affinity": {"podAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
+        let cross_namespace = json!({"spec": {"affinity": {"podAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
             {"podAffinityTerm": {"namespaceSelector": {}}}]}}}});
-        assert!(matches_scopes(&scope("CrossNamespacePodAffinity"), core("pods"), &near));
+        assert!(matches_scopes(&scope("CrossNamespacePodAffinity"), core("pods"), &cross_namespace));
     }
 
     #[test]
@@ -307,8 +311,8 @@ mod tests {
         let message = missing_compute_resources(["pods", "cpu", "limits.memory", "requests.storage"].into_iter(), &pod);
         assert_eq!(message.as_deref(), Some("cpu for: b; limits.memory for: a,b"));
         assert_eq!(missing_compute_resources(["pods"].into_iter(), &pod), None);
-        let whole = json!({"spec": {"containers": [{"name": "a"}], "resources": {"requests": {"cpu": "1"}}}});
-        assert_eq!(missing_compute_resources(["requests.cpu"].into_iter(), &whole), None);
+        let pod_level = json!({"spec": {"containers": [{"name": "a"}], "resources": {"requests": {"cpu": "1"}}}});
+        assert_eq!(missing_compute_resources(["requests.cpu"].into_iter(), &pod_level), None);
     }
 
     #[test]

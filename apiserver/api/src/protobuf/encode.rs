@@ -3,7 +3,7 @@
 #[inline]
 pub fn varint(out: &mut Vec<u8>, number: u32, value: u64) {
     tag(out, number, 0);
-    raw(out, value);
+    raw_varint(out, value);
 }
 
 #[inline]
@@ -15,7 +15,7 @@ pub fn double(out: &mut Vec<u8>, number: u32, value: f64) {
 /// A string, bytes or an encoded message.
 #[inline]
 pub fn bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
-    head(out, number, value.len());
+    length_prefix(out, number, value.len());
     out.extend_from_slice(value);
 }
 
@@ -23,23 +23,23 @@ pub fn bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
 #[inline]
 pub fn wrapped(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     let length_of_length = (value.len() | 1).ilog2() as usize / 7 + 1;
-    head(out, number, 1 + length_of_length + value.len());
+    length_prefix(out, number, 1 + length_of_length + value.len());
     bytes(out, 1, value);
 }
 
 /// Writes the tag and length of a string or message.
 #[inline]
-pub fn head(out: &mut Vec<u8>, number: u32, length: usize) {
+pub fn length_prefix(out: &mut Vec<u8>, number: u32, length: usize) {
     tag(out, number, 2);
-    raw(out, length as u64);
+    raw_varint(out, length as u64);
 }
 
 /// A message that `fill` writes.
 #[inline]
 pub fn nested(out: &mut Vec<u8>, number: u32, fill: impl FnOnce(&mut Vec<u8>)) {
-    let at = begin(out, number);
+    let start = begin(out, number);
     fill(out);
-    end(out, at);
+    end(out, start);
 }
 
 /// Starts a message of unknown length. Returns the offset to pass to [`end`].
@@ -52,17 +52,17 @@ pub fn begin(out: &mut Vec<u8>, number: u32) -> usize {
 }
 
 #[inline]
-pub fn end(out: &mut Vec<u8>, at: usize) {
-    let length = out.len() - at;
+pub fn end(out: &mut Vec<u8>, start: usize) {
+    let length = out.len() - start;
     if length < 0x80 {
-        out[at - 1] = length as u8;
+        out[start - 1] = length as u8;
         return;
     }
     // Shift the content to make space for a longer length.
-    let more = (length.ilog2() / 7) as usize;
-    out.resize(out.len() + more, 0);
-    out.copy_within(at..at + length, at + more);
-    for (index, byte) in out[at - 1..at + more].iter_mut().enumerate() {
+    let extra_bytes = (length.ilog2() / 7) as usize;
+    out.resize(out.len() + extra_bytes, 0);
+    out.copy_within(start..start + length, start + extra_bytes);
+    for (index, byte) in out[start - 1..start + extra_bytes].iter_mut().enumerate() {
         let rest = length >> (7 * index);
         *byte = if rest >= 0x80 { rest as u8 | 0x80 } else { rest as u8 };
     }
@@ -70,11 +70,11 @@ pub fn end(out: &mut Vec<u8>, at: usize) {
 
 #[inline]
 fn tag(out: &mut Vec<u8>, number: u32, wire_type: u64) {
-    raw(out, u64::from(number) << 3 | wire_type);
+    raw_varint(out, u64::from(number) << 3 | wire_type);
 }
 
 #[inline]
-fn raw(out: &mut Vec<u8>, mut value: u64) {
+fn raw_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;

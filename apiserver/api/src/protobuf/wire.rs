@@ -5,8 +5,8 @@
 pub struct Error(pub &'static str);
 
 impl Error {
-    pub fn at(self, at: impl Into<String>) -> super::Error {
-        super::Error::Malformed { at: at.into(), what: self.0 }
+    pub fn with_location(self, at: impl Into<String>) -> super::Error {
+        super::Error::Malformed { location: at.into(), detail: self.0 }
     }
 }
 

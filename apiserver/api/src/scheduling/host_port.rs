@@ -11,7 +11,7 @@ pub struct HostPort {
 
 impl HostPort {
     /// Returns a container port's host port, if it has one.
-    pub fn of(port: &ContainerPort) -> Option<HostPort> {
+    pub fn from_container_port(port: &ContainerPort) -> Option<HostPort> {
         Some(HostPort {
             ip: port.host_ip.clone().unwrap_or_default(),
             protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
@@ -20,8 +20,8 @@ impl HostPort {
     }
 
     pub fn conflicts(&self, other: &HostPort) -> bool {
-        let any = |ip: &str| ip.is_empty() || ip == "0.0.0.0";
-        let same_ip = self.ip == other.ip || any(&self.ip) || any(&other.ip);
+        let is_wildcard = |ip: &str| ip.is_empty() || ip == "0.0.0.0";
+        let same_ip = self.ip == other.ip || is_wildcard(&self.ip) || is_wildcard(&other.ip);
         self.port == other.port && self.protocol == other.protocol && same_ip
     }
 }

@@ -30,20 +30,20 @@ impl Node<'_> {
         if expressions.is_empty() && fields.is_empty() {
             return false;
         }
-        let named = |key: &str| (key == "metadata.name").then_some(self.name);
+        let field_value = |key: &str| (key == "metadata.name").then_some(self.name);
         expressions.iter().all(|r| requirement_matches(r, self.labels.get(&r.key).map(String::as_str)))
-            && fields.iter().all(|r| requirement_matches(r, named(&r.key)))
+            && fields.iter().all(|r| requirement_matches(r, field_value(&r.key)))
     }
 }
 
 fn requirement_matches(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
-    let listed = value.is_some_and(|v| values.iter().any(|w| w == v));
+    let is_listed = value.is_some_and(|v| values.iter().any(|w| w == v));
     let number = |text: &str| text.parse::<i64>().ok();
     let bound = values.first().and_then(|v| number(v));
     match requirement.operator.as_str() {
-        "In" => listed,
-        "NotIn" => !listed,
+        "In" => is_listed,
+        "NotIn" => !is_listed,
         "Exists" => value.is_some(),
         "DoesNotExist" => value.is_none(),
         "Gt" => value.and_then(number).zip(bound).is_some_and(|(v, b)| v > b),

@@ -15,15 +15,15 @@ pub trait Amounts: Clone + Default {
 impl Amounts for BTreeMap<String, Quantity> {
     fn add(&mut self, other: &Self) {
         for (name, amount) in other {
-            let mine = self.entry(name.clone()).or_default();
-            *mine = *mine + *amount;
+            let current = self.entry(name.clone()).or_default();
+            *current = *current + *amount;
         }
     }
 
     fn raise_to(&mut self, other: &Self) {
         for (name, amount) in other {
-            let mine = self.entry(name.clone()).or_default();
-            *mine = (*mine).max(*amount);
+            let current = self.entry(name.clone()).or_default();
+            *current = (*current).max(*amount);
         }
     }
 }
@@ -52,10 +52,10 @@ pub fn pod_total<A: Amounts>(
         amounts.add(&sidecars);
         peak.raise_to(&amounts);
     }
-    let mut together = sidecars;
-    containers.for_each(|container| together.add(&container.amounts));
-    together.raise_to(&peak);
-    together.raise_to(pod_level);
-    together.add(overhead);
-    together
+    let mut total = sidecars;
+    containers.for_each(|container| total.add(&container.amounts));
+    total.raise_to(&peak);
+    total.raise_to(pod_level);
+    total.add(overhead);
+    total
 }

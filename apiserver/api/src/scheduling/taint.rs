@@ -28,7 +28,7 @@ mod tests {
     #[test]
     fn tolerations() {
         let taint: Taint = from_value(json!({"key": "k", "value": "v", "effect": "NoExecute"})).expect("a taint");
-        let bare: Taint = from_value(json!({"key": "k", "effect": "NoExecute"})).expect("a taint");
+        let valueless_taint: Taint = from_value(json!({"key": "k", "effect": "NoExecute"})).expect("a taint");
         // (toleration, tolerates the taint with a value, tolerates the one without)
         let table = [
             (json!({"operator": "Exists"}), true, true),
@@ -42,9 +42,13 @@ mod tests {
             (json!({}), false, false),
             (json!({"key": "k", "operator": "Near", "value": "v"}), false, false),
         ];
-        for (toleration, valued, plain) in table {
+        for (toleration, tolerates_valued, tolerates_valueless) in table {
             let typed: Toleration = from_value(toleration.clone()).expect("a toleration");
-            assert_eq!((tolerates(&typed, &taint), tolerates(&typed, &bare)), (valued, plain), "{toleration}");
+            assert_eq!(
+                (tolerates(&typed, &taint), tolerates(&typed, &valueless_taint)),
+                (tolerates_valued, tolerates_valueless),
+                "{toleration}"
+            );
         }
     }
 }

@@ -5,23 +5,26 @@ use serde_json::{Map, Value, json};
 use super::{Form, Message, Type};
 
 pub fn cel_schema(message: &Message) -> Value {
-    object(message, &[])
+    object_schema(message, &[])
 }
 
 /// Recursive types become `dyn`.
-fn object<'m>(message: &'m Message, ancestors: &[&'m str]) -> Value {
+fn object_schema<'m>(message: &'m Message, ancestors: &[&'m str]) -> Value {
     let mut ancestors = ancestors.to_vec();
     ancestors.push(&message.short_name);
     let field = |name: &str, value: Value| (name.to_owned(), value);
-    let mut fields: Map<String, Value> =
-        message.json_fields().into_iter().map(|it| field(&it.name, value(&it.ty, &ancestors))).collect();
+    let mut fields: Map<String, Value> = message
+        .json_fields()
+        .into_iter()
+        .map(|json_field| field(&json_field.name, type_schema(&json_field.ty, &ancestors)))
+        .collect();
     if message.is_kind {
-        fields.extend(["apiVersion", "kind"].map(|name| field(name, value(&Type::String, &ancestors))));
+        fields.extend(["apiVersion", "kind"].map(|name| field(name, type_schema(&Type::String, &ancestors))));
     }
     json!({"type": "object", "properties": fields})
 }
 
-fn value<'m>(ty: &'m Type, ancestors: &[&'m str]) -> Value {
+fn type_schema<'m>(ty: &'m Type, ancestors: &[&'m str]) -> Value {
     match ty {
         Type::String => json!({"type": "string"}),
         Type::Int32 | Type::Int64 => json!({"type": "integer"}),
@@ -29,10 +32,10 @@ fn value<'m>(ty: &'m Type, ancestors: &[&'m str]) -> Value {
         Type::Bool => json!({"type": "boolean"}),
         Type::Bytes => json!({"type": "string", "format": "byte"}),
         Type::Time | Type::MicroTime => json!({"type": "string", "format": "date-time"}),
-        Type::List(item) => json!({"type": "array", "items": value(item, ancestors)}),
-        Type::Map(item) => json!({"type": "object", "additionalProperties": value(item, ancestors)}),
+        Type::List(item) => json!({"type": "array", "items": type_schema(item, ancestors)}),
+        Type::Map(item) => json!({"type": "object", "additionalProperties": type_schema(item, ancestors)}),
         Type::Message(message) if message.form == Form::Object && !ancestors.contains(&&*message.short_name) => {
-            object(message, ancestors)
+            object_schema(message, ancestors)
         }
         Type::Message(_) | Type::Duration | Type::Quantity | Type::IntOrString | Type::Raw => {
             json!({"x-kubernetes-int-or-string": true})
@@ -49,7 +52,7 @@ mod tests {
     fn converts_built_in_types() {
         let container = "/spec/properties/containers/items/properties";
         let pod = cel_schema(by_kind("v1", "Pod").expect("a kind"));
-        for (place, expected) in [
+        for (pointer, expected) in [
             ("/kind", json!({"type": "string"})),
             ("/metadata/properties/creationTimestamp", json!({"type": "string", "format": "date-time"})),
             ("/metadata/properties/labels", json!({"type": "object", "additionalProperties": {"type": "string"}})),
@@ -60,8 +63,8 @@ mod tests {
             ),
             ("/spec/properties/container", Value::Null),
         ] {
-            let found = pod.pointer(&format!("/properties{place}")).unwrap_or(&Value::Null);
-            assert_eq!(*found, expected, "{place}");
+            let found = pod.pointer(&format!("/properties{pointer}")).unwrap_or(&Value::Null);
+            assert_eq!(*found, expected, "{pointer}");
         }
         let schemas = cel_schema(by_kind("apiextensions.k8s.io/v1", "CustomResourceDefinition").expect("a kind"));
         assert!(schemas.to_string().len() < 100_000, "recursive types are cut off");

@@ -36,10 +36,10 @@ impl PartialEq for ServedCrd {
 
 impl ServedCrd {
     pub fn read(stored: &Bytes) -> ServedCrd {
-        let definition: Value = serde_json::from_slice(stored).unwrap_or_default();
-        let (mut hasher, kinds) = (DefaultHasher::new(), kinds(stored, &definition));
-        let names = &definition["status"]["acceptedNames"];
-        (&definition["spec"], names, kinds.len()).hash(&mut hasher);
+        let crd: Value = serde_json::from_slice(stored).unwrap_or_default();
+        let (mut hasher, kinds) = (DefaultHasher::new(), kinds(stored, &crd));
+        let names = &crd["status"]["acceptedNames"];
+        (&crd["spec"], names, kinds.len()).hash(&mut hasher);
         ServedCrd { kinds, fingerprint: hasher.finish() }
     }
 }
@@ -50,7 +50,7 @@ pub fn version_priority(version: &str) -> impl Ord + use<> {
     let parsed = version.strip_prefix('v').and_then(|rest| {
         let (major, rest) = rest.split_at(digits(rest));
         let (stage, minor) = rest.split_at(rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len()));
-        let stage = ["alpha", "beta", ""].iter().position(|known| *known == stage)?;
+        let stage = ["alpha", "beta", ""].iter().position(|candidate| *candidate == stage)?;
         let minor = if minor.is_empty() { 0 } else { minor.parse::<u32>().ok()? };
         Some((stage, major.parse::<u32>().ok()?, minor))
     });
@@ -58,55 +58,57 @@ pub fn version_priority(version: &str) -> impl Ord + use<> {
     (parsed, Reverse(version.to_owned()))
 }
 
-fn is_established(definition: &Value) -> bool {
-    let mut conditions = items(&definition["status"], "conditions").iter();
-    conditions.any(|it| str_field(it, "type") == "Established" && str_field(it, "status") == "True")
+fn is_established(crd: &Value) -> bool {
+    let mut conditions = items(&crd["status"], "conditions").iter();
+    conditions
+        .any(|condition| str_field(condition, "type") == "Established" && str_field(condition, "status") == "True")
 }
 
-fn kinds(stored: &Bytes, definition: &Value) -> Vec<Arc<Kind>> {
-    if !is_established(definition) {
+fn kinds(stored: &Bytes, crd: &Value) -> Vec<Arc<Kind>> {
+    if !is_established(crd) {
         return Vec::new();
     }
-    let versions = items(&definition["spec"], "versions");
-    let stored_as =
+    let versions = items(&crd["spec"], "versions");
+    let storage_version =
         versions.iter().find(|version| is_true(version, "storage")).map(|version| str_field(version, "name"));
-    let converter = converter(&definition["spec"]["conversion"]).map(Arc::new);
+    let converter = converter(&crd["spec"]["conversion"]).map(Arc::new);
     // Deleting a CRD deletes its objects, which needs a served version.
-    let is_terminating = meta::deletion_timestamp(definition).is_some();
-    let is_hidden = !versions.iter().any(|version| is_true(version, "served"));
+    let is_terminating = meta::deletion_timestamp(crd).is_some();
+    let none_served = !versions.iter().any(|version| is_true(version, "served"));
     let served = versions
         .iter()
-        .filter(|version| is_true(version, if is_terminating && is_hidden { "storage" } else { "served" }));
+        .filter(|version| is_true(version, if is_terminating && none_served { "storage" } else { "served" }));
     let kind = |version| {
-        let kind = kind(stored, definition, version, stored_as.unwrap_or_default());
+        let kind = kind(stored, crd, version, storage_version.unwrap_or_default());
         Arc::new(Kind { converter: converter.clone(), ..kind })
     };
     served.map(kind).collect()
 }
 
 /// The supported ConversionReview versions.
-const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
+const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 fn converter(conversion: &Value) -> Option<ConversionWebhook> {
     let webhook = conversion.get("webhook").filter(|_| str_field(conversion, "strategy") == "Webhook")?;
     let accepted = items(webhook, "conversionReviewVersions").iter().filter_map(Value::as_str);
-    let review_version = accepted.filter_map(|version| REVIEWS.into_iter().find(|known| *known == version)).next();
+    let review_version =
+        accepted.filter_map(|version| REVIEW_VERSIONS.into_iter().find(|candidate| *candidate == version)).next();
     Some(ConversionWebhook {
         client: webhook["clientConfig"].clone(),
-        review_version: review_version.unwrap_or(REVIEWS[0]),
+        review_version: review_version.unwrap_or(REVIEW_VERSIONS[0]),
     })
 }
 
-fn kind(stored: &Bytes, definition: &Value, version: &Value, stored_as: &str) -> Kind {
-    let (spec, names) = (&definition["spec"], &definition["status"]["acceptedNames"]);
+fn kind(stored: &Bytes, crd: &Value, version: &Value, storage_version: &str) -> Kind {
+    let (spec, names) = (&crd["spec"], &crd["status"]["acceptedNames"]);
     let (group, name) = (str_field(spec, "group").to_owned(), str_field(version, "name").to_owned());
     let api_version = format!("{group}/{name}");
     let kind = str_field(names, "kind").to_owned();
-    let all = |key: &str| {
+    let name_list = |key: &str| {
         items(names, key).iter().filter_map(Value::as_str).map(|name| CowStr::from(name.to_owned())).collect()
     };
-    let published = format!("{}.{name}.{kind}", group.rsplit('.').collect::<Vec<_>>().join("."));
-    let schema = Message::for_crd(&api_version, &published, CrdSchema::new(stored.clone(), &name));
+    let openapi_name = format!("{}.{name}.{kind}", group.rsplit('.').collect::<Vec<_>>().join("."));
+    let schema = Message::for_crd(&api_version, &openapi_name, CrdSchema::new(stored.clone(), &name));
     let deprecated = is_true(version, "deprecated").then(|| match non_empty_str(version, "deprecationWarning") {
         Some(warning) => warning.to_owned(),
         None => format!("{api_version} {kind} is deprecated"),
@@ -115,13 +117,13 @@ fn kind(stored: &Bytes, definition: &Value, version: &Value, stored_as: &str) ->
         version: name.into(),
         singular: str_field(names, "singular").to_owned().into(),
         list_kind: non_empty_str(names, "listKind").map(|name| name.to_owned().into()),
-        short_names: all("shortNames"),
-        categories: all("categories"),
+        short_names: name_list("shortNames"),
+        categories: name_list("categories"),
         scope: if str_field(spec, "scope") == "Cluster" { Scope::Cluster } else { Scope::Namespaced },
         subresources: parse_subresources(&version["subresources"]),
         columns: columns(items(version, "additionalPrinterColumns")),
         selectable: items(version, "selectableFields").iter().filter_map(selectable).collect(),
-        stored_as: Some(format!("{group}/{stored_as}").into()),
+        stored_as: Some(format!("{group}/{storage_version}").into()),
         deprecated: deprecated.unwrap_or_default().into(),
         requires_resource_version: true,
         generate_name_check: GenerateNameCheck::OnCreate,
@@ -133,18 +135,18 @@ fn kind(stored: &Bytes, definition: &Value, version: &Value, stored_as: &str) ->
 fn parse_subresources(subresources: &Value) -> Vec<Arc<Subresource>> {
     let status = subresources.get("status").map(|_| Subresource::status());
     let scale = subresources.get("scale").map(|scale| {
-        let at = |key: &str| non_empty_str(scale, key).and_then(pointer).unwrap_or_default();
+        let pointer_at = |key: &str| non_empty_str(scale, key).and_then(json_pointer).unwrap_or_default();
         Subresource::scale(Scale {
-            replicas: at("specReplicasPath"),
-            status_replicas: at("statusReplicasPath"),
-            selector: at("labelSelectorPath"),
+            replicas: pointer_at("specReplicasPath"),
+            status_replicas: pointer_at("statusReplicasPath"),
+            selector: pointer_at("labelSelectorPath"),
         })
     });
     status.into_iter().chain(scale).collect()
 }
 
 /// `/spec/replicas` for `.spec.replicas`.
-fn pointer(path: &str) -> Option<CowStr> {
+fn json_pointer(path: &str) -> Option<CowStr> {
     let path = JsonPath::parse(path)?;
     Some(path.fields()?.iter().map(|name| format!("/{}", name.replace('~', "~0").replace('/', "~1"))).collect())
 }
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
 
     fn stored(changes: Value) -> Bytes {
-        let mut definition = json!({
+        let mut crd = json!({
             "metadata": {"name": "crontabs.stable.example.com"},
             "spec": {"group": "stable.example.com", "scope": "Namespaced", "versions": [
                 {"name": "v1beta1", "served": true, "storage": false, "deprecated": true},
@@ -186,14 +188,14 @@ mod tests {
                 {"name": "v0", "served": false, "storage": false}]},
             "status": {"conditions": [{"type": "Established", "status": "True"}],
                 "acceptedNames": {"plural": "crontabs", "kind": "CronTab", "shortNames": ["ct"]}}});
-        json_patch::merge(&mut definition, &changes);
-        definition.to_string().into()
+        json_patch::merge(&mut crd, &changes);
+        crd.to_string().into()
     }
 
     #[test]
     fn each_served_version_is_a_kind() {
-        let definition = ServedCrd::read(&stored(json!({})));
-        let [beta, v1] = &*definition.kinds else { panic!("two are served") };
+        let crd = ServedCrd::read(&stored(json!({})));
+        let [beta, v1] = &*crd.kinds else { panic!("expected two served versions") };
         assert_eq!(v1.schema.name(), "com.example.stable.v1.CronTab");
         assert_eq!((&*v1.resource(), v1.short_names.as_slice()), ("crontabs.stable.example.com", &["ct".into()][..]));
         assert_eq!(
@@ -209,7 +211,7 @@ mod tests {
         let webhook = json!({"conversionReviewVersions": ["v7", "v1beta1"], "clientConfig": {"url": "https://a"}});
         let conversion = json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": webhook}}});
         let converted = ServedCrd::read(&stored(conversion));
-        let [beta, _] = &*converted.kinds else { panic!("two are served") };
+        let [beta, _] = &*converted.kinds else { panic!("expected two served versions") };
         assert_eq!(beta.converter.as_ref().map(|converter| converter.review_version), Some("v1beta1"));
         beta.to_stored(&mut object);
         assert_eq!(object["apiVersion"], "stable.example.com/v1beta1", "only the webhook converts versions");
@@ -217,11 +219,9 @@ mod tests {
         assert!(ServedCrd::read(&stored(hidden.clone())).kinds.is_empty());
         let terminating = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": hidden["spec"]});
         assert_eq!(ServedCrd::read(&stored(terminating)).kinds.len(), 1, "remaining objects can be deleted");
-        assert!(definition == ServedCrd::read(&stored(json!({"metadata": {"labels": {"a": "b"}}}))));
-        assert!(
-            definition == ServedCrd::read(&stored(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})))
-        );
-        assert!(definition != ServedCrd::read(&stored(json!({"spec": {"scope": "Cluster"}}))));
+        assert!(crd == ServedCrd::read(&stored(json!({"metadata": {"labels": {"a": "b"}}}))));
+        assert!(crd == ServedCrd::read(&stored(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}))));
+        assert!(crd != ServedCrd::read(&stored(json!({"spec": {"scope": "Cluster"}}))));
     }
 
     #[test]

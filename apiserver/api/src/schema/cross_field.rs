@@ -14,10 +14,10 @@ use crate::{
 
 pub type Check = fn(&mut Errors, &Path<'_>, &Value);
 
-pub const ALL: &[(&str, Check)] = &[
+pub const CHECKS: &[(&str, Check)] = &[
     ("access-modes", access_modes),
     ("claim", claim),
-    ("selective", selective),
+    ("selective", non_empty_selector),
     ("label-requirement", label_requirement),
     ("node-selector", node_selector),
     ("node-requirement", node_requirement),
@@ -38,40 +38,46 @@ pub const ALL: &[(&str, Check)] = &[
     ("device-expression", cel::validate_device_selector),
     ("gate", gate),
     ("os", os),
-    ("deployment-strategy", |errors, at, strategy| named(errors, at, strategy, "type", &["Recreate", "RollingUpdate"])),
-    ("daemon-set-strategy", |errors, at, strategy| named(errors, at, strategy, "type", &["OnDelete", "RollingUpdate"])),
+    ("deployment-strategy", |errors, field_path, strategy| {
+        check_enum_at_parent(errors, field_path, strategy, "type", &["Recreate", "RollingUpdate"])
+    }),
+    ("daemon-set-strategy", |errors, field_path, strategy| {
+        check_enum_at_parent(errors, field_path, strategy, "type", &["OnDelete", "RollingUpdate"])
+    }),
 ];
 
 /// Checks an enum field, and reports the error at the parent's path.
-fn named(errors: &mut Errors, at: &Path<'_>, value: &Value, key: &str, known: &[&str]) {
-    errors.one_of(at, non_empty_str(value, key), known);
+fn check_enum_at_parent(errors: &mut Errors, field_path: &Path<'_>, value: &Value, key: &str, supported: &[&str]) {
+    errors.one_of(field_path, non_empty_str(value, key), supported);
 }
 
-fn os(errors: &mut Errors, at: &Path<'_>, os: &Value) {
-    named(errors, at, os, "name", &["linux", "windows"]);
+fn os(errors: &mut Errors, field_path: &Path<'_>, os: &Value) {
+    check_enum_at_parent(errors, field_path, os, "name", &["linux", "windows"]);
 }
 
-fn gate(errors: &mut Errors, at: &Path<'_>, gate: &Value) {
+fn gate(errors: &mut Errors, field_path: &Path<'_>, gate: &Value) {
     let name = str_field(gate, "name");
-    errors.invalid_each(at, name, names::qualified_name(name));
+    errors.invalid_each(field_path, name, names::qualified_name(name));
 }
 
-const ONE_POD: &str = "ReadWriteOncePod";
-const ACCESS_MODES: [&str; 4] = ["ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", ONE_POD];
+const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
+const ACCESS_MODES: [&str; 4] = ["ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", READ_WRITE_ONCE_POD];
 
-fn access_modes(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
-    let at = at.child("accessModes");
+fn access_modes(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
+    let field_path = field_path.child("accessModes");
     let modes = || items(spec, "accessModes").iter().filter_map(Value::as_str);
-    modes().for_each(|mode| errors.one_of(&at, Some(mode), &ACCESS_MODES));
-    if modes().any(|mode| mode == ONE_POD) && modes().any(|mode| mode != ONE_POD && ACCESS_MODES.contains(&mode)) {
-        errors.forbidden(&at, "may not use ReadWriteOncePod with other access modes");
+    modes().for_each(|mode| errors.one_of(&field_path, Some(mode), &ACCESS_MODES));
+    if modes().any(|mode| mode == READ_WRITE_ONCE_POD)
+        && modes().any(|mode| mode != READ_WRITE_ONCE_POD && ACCESS_MODES.contains(&mode))
+    {
+        errors.forbidden(&field_path, "may not use ReadWriteOncePod with other access modes");
     }
 }
 
 /// Validates a PersistentVolumeClaimSpec, in a claim or a template.
-fn claim(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
-    access_modes(errors, at, spec);
-    let resources = at.child("resources");
+fn claim(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
+    access_modes(errors, field_path, spec);
+    let resources = field_path.child("resources");
     let path = resources.key("storage");
     match spec.pointer("/resources/requests/storage").map(|size| (size, Quantity::from_value(size))) {
         None => errors.required(&path, ""),
@@ -82,80 +88,84 @@ fn claim(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
     }
     for key in ["storageClassName", "volumeAttributesClassName"] {
         if let Some(class) = non_empty_str(spec, key) {
-            errors.invalid_each(&at.child(key), class, names::dns1123_subdomain(class));
+            errors.invalid_each(&field_path.child(key), class, names::dns1123_subdomain(class));
         }
     }
     let (source, reference) = (spec.get("dataSource"), spec.get("dataSourceRef"));
     for (key, source) in [("dataSource", source), ("dataSourceRef", reference)] {
         if let Some(source) = source {
-            data_source(errors, &at.child(key), source);
+            data_source(errors, &field_path.child(key), source);
         }
     }
     if let (Some(source), Some(reference)) = (source, reference)
         && (["apiGroup", "kind", "name"].iter().any(|key| source.get(key) != reference.get(key))
             || non_empty_str(reference, "namespace").is_some())
     {
-        errors.invalid(at, source, "`dataSource` and `dataSourceRef` must be the same");
+        errors.invalid(field_path, source, "`dataSource` and `dataSourceRef` must be the same");
     }
 }
 
 /// Validates `dataSource` or `dataSourceRef`.
-fn data_source(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn data_source(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     for key in ["name", "kind"] {
         if str_field(source, key).is_empty() {
-            errors.required(&at.child(key), "");
+            errors.required(&field_path.child(key), "");
         }
     }
     if let Some(namespace) = non_empty_str(source, "namespace") {
-        errors.invalid_each(&at.child("namespace"), namespace, names::dns1123_label(namespace));
+        errors.invalid_each(&field_path.child("namespace"), namespace, names::dns1123_label(namespace));
     }
     match (non_empty_str(source, "apiGroup"), str_field(source, "kind")) {
-        (Some(group), _) => errors.invalid_each(&at.child("apiGroup"), group, names::dns1123_subdomain(group)),
+        (Some(group), _) => errors.invalid_each(&field_path.child("apiGroup"), group, names::dns1123_subdomain(group)),
         (None, "PersistentVolumeClaim") => {}
-        (None, kind) => {
-            errors.invalid_str(at, kind, "must be 'PersistentVolumeClaim' when referencing the default apiGroup")
-        }
+        (None, kind) => errors.invalid_str(
+            field_path,
+            kind,
+            "must be 'PersistentVolumeClaim' when referencing the default apiGroup",
+        ),
     }
 }
 
 /// The size limit of opaque parameters, in bytes.
-const DATA_LIMIT: usize = 10 * 1024;
+const MAX_PARAMETER_BYTES: usize = 10 * 1024;
 
 /// Rejects an empty label selector.
-fn selective(errors: &mut Errors, at: &Path<'_>, selector: &Value) {
+fn non_empty_selector(errors: &mut Errors, field_path: &Path<'_>, selector: &Value) {
     if items(selector, "matchExpressions").is_empty() && entries(selector, "matchLabels").next().is_none() {
-        errors.invalid(at, selector, "empty selector is invalid");
+        errors.invalid(field_path, selector, "empty selector is invalid");
     }
 }
 
-fn toleration(errors: &mut Errors, at: &Path<'_>, toleration: &Value) {
+fn toleration(errors: &mut Errors, field_path: &Path<'_>, toleration: &Value) {
     let operator = str_field(toleration, "operator");
     if str_field(toleration, "key").is_empty() && operator != "Exists" {
         let detail = "operator must be Exists when `key` is empty, which matches all taints";
-        errors.invalid_str(&at.child("operator"), operator, detail);
+        errors.invalid_str(&field_path.child("operator"), operator, detail);
     }
     let effect = str_field(toleration, "effect");
     if toleration.get("tolerationSeconds").is_some() && effect != "NoExecute" {
-        errors.invalid_str(&at.child("effect"), effect, "must be NoExecute when `tolerationSeconds` is set");
+        errors.invalid_str(&field_path.child("effect"), effect, "must be NoExecute when `tolerationSeconds` is set");
     }
     match (operator, non_empty_str(toleration, "value")) {
-        ("" | "Equal", Some(value)) => errors.invalid_each(&at.child("value"), value, names::label_value(value)),
+        ("" | "Equal", Some(value)) => {
+            errors.invalid_each(&field_path.child("value"), value, names::label_value(value))
+        }
         ("Exists", Some(value)) => {
-            errors.invalid_str(&at.child("operator"), value, "value must be empty when `operator` is Exists");
+            errors.invalid_str(&field_path.child("operator"), value, "value must be empty when `operator` is Exists");
         }
         _ => {}
     }
 }
 
 /// Required node affinity, unlike preferred, must use valid label values.
-fn node_selector(errors: &mut Errors, at: &Path<'_>, selector: &Value) {
-    let terms = at.child("nodeSelectorTerms");
+fn node_selector(errors: &mut Errors, field_path: &Path<'_>, selector: &Value) {
+    let terms = field_path.child("nodeSelectorTerms");
     for (index, term) in items(selector, "nodeSelectorTerms").iter().enumerate() {
-        let at = terms.index(index);
-        let list = at.child("matchExpressions");
+        let field_path = terms.index(index);
+        let list = field_path.child("matchExpressions");
         for (index, requirement) in items(term, "matchExpressions").iter().enumerate() {
-            let at = list.index(index);
-            let list = at.child("values");
+            let field_path = list.index(index);
+            let list = field_path.child("values");
             for (index, value) in items(requirement, "values").iter().filter_map(Value::as_str).enumerate() {
                 errors.invalid_each(&list.index(index), value, names::label_value(value));
             }
@@ -163,55 +173,59 @@ fn node_selector(errors: &mut Errors, at: &Path<'_>, selector: &Value) {
     }
 }
 
-fn node_requirement(errors: &mut Errors, at: &Path<'_>, requirement: &Value) {
+fn node_requirement(errors: &mut Errors, field_path: &Path<'_>, requirement: &Value) {
     let key = str_field(requirement, "key");
-    errors.invalid_each(&at.child("key"), key, names::qualified_name(key));
+    errors.invalid_each(&field_path.child("key"), key, names::qualified_name(key));
     match str_field(requirement, "operator") {
         "Gt" | "Lt" if items(requirement, "values").len() != 1 => {
-            errors.required(&at.child("values"), "Gt and Lt need exactly one value");
+            errors.required(&field_path.child("values"), "Gt and Lt need exactly one value");
         }
         "Gt" | "Lt" => {}
-        _ => label_requirement(errors, at, requirement),
+        _ => label_requirement(errors, field_path, requirement),
     }
 }
 
 /// Only `metadata.name` can be selected.
-fn node_field(errors: &mut Errors, at: &Path<'_>, requirement: &Value) {
+fn node_field(errors: &mut Errors, field_path: &Path<'_>, requirement: &Value) {
     if str_field(requirement, "key") != "metadata.name" {
-        errors.invalid_str(&at.child("key"), str_field(requirement, "key"), "must be metadata.name");
+        errors.invalid_str(&field_path.child("key"), str_field(requirement, "key"), "must be metadata.name");
     }
     match str_field(requirement, "operator") {
         "In" | "NotIn" if items(requirement, "values").len() == 1 => {}
         "In" | "NotIn" => errors.required(
-            &at.child("values"),
+            &field_path.child("values"),
             "must be only one value when `operator` is 'In' or 'NotIn' for node field selector",
         ),
-        other => errors.invalid_str(&at.child("operator"), other, "must be In or NotIn"),
+        other => errors.invalid_str(&field_path.child("operator"), other, "must be In or NotIn"),
     }
 }
 
-fn label_requirement(errors: &mut Errors, at: &Path<'_>, requirement: &Value) {
+fn label_requirement(errors: &mut Errors, field_path: &Path<'_>, requirement: &Value) {
     match str_field(requirement, "operator") {
-        "In" | "NotIn" | "Exists" | "DoesNotExist" => values(errors, &at.child("values"), requirement),
-        other => errors.invalid_str(&at.child("operator"), other, "not a valid selector operator"),
+        "In" | "NotIn" | "Exists" | "DoesNotExist" => {
+            check_operator_values(errors, &field_path.child("values"), requirement)
+        }
+        other => errors.invalid_str(&field_path.child("operator"), other, "not a valid selector operator"),
     }
 }
 
 /// Validates opaque JSON parameters.
-fn json_object(errors: &mut Errors, at: &Path<'_>, data: &Value) {
+fn json_object(errors: &mut Errors, field_path: &Path<'_>, data: &Value) {
     match data {
-        Value::Object(_) if data.to_string().len() > DATA_LIMIT => errors.too_long(at, DATA_LIMIT),
+        Value::Object(_) if data.to_string().len() > MAX_PARAMETER_BYTES => {
+            errors.too_long(field_path, MAX_PARAMETER_BYTES)
+        }
         Value::Object(_) => {}
-        Value::Null => errors.required(at, ""),
-        _ => errors.invalid_str(at, "<value omitted>", "must be a JSON object"),
+        Value::Null => errors.required(field_path, ""),
+        _ => errors.invalid_str(field_path, "<value omitted>", "must be a JSON object"),
     }
 }
 
 /// Checks that a requirement has values exactly if its operator needs them.
-fn values(errors: &mut Errors, at: &Path<'_>, requirement: &Value) {
+fn check_operator_values(errors: &mut Errors, field_path: &Path<'_>, requirement: &Value) {
     match (str_field(requirement, "operator"), items(requirement, "values").is_empty()) {
-        ("In" | "NotIn", true) => errors.required(at, "In and NotIn need values"),
-        ("Exists" | "DoesNotExist", false) => errors.forbidden(at, "Exists and DoesNotExist take no values"),
+        ("In" | "NotIn", true) => errors.required(field_path, "In and NotIn need values"),
+        ("Exists" | "DoesNotExist", false) => errors.forbidden(field_path, "Exists and DoesNotExist take no values"),
         _ => {}
     }
 }

@@ -55,50 +55,55 @@ struct Decoder {
 }
 
 impl Decoder {
-    fn message(&mut self, at: &Path<'_>, message: &Message, value: &mut Value) -> Result<(), Mismatch> {
+    fn message(&mut self, field_path: &Path<'_>, message: &Message, value: &mut Value) -> Result<(), Mismatch> {
         match message.form {
-            Form::List => self.value(at, &message.fields()[0].ty, value),
+            Form::List => self.value(field_path, &message.fields()[0].ty, value),
             Form::Union => match message.fields().iter().find(|f| f.name == "schema") {
-                Some(f) if value.is_object() => self.value(at, &f.ty, value),
+                Some(f) if value.is_object() => self.value(field_path, &f.ty, value),
                 _ => Ok(()),
             },
             Form::Object => {
-                let Value::Object(object) = value else { return Err(mismatch(at, "object", value)) };
-                self.object(at, message, object)
+                let Value::Object(object) = value else { return Err(mismatch(field_path, "object", value)) };
+                self.object(field_path, message, object)
             }
         }
     }
 
-    fn object(&mut self, at: &Path<'_>, message: &Message, object: &mut Map<String, Value>) -> Result<(), Mismatch> {
-        let mut drop = Vec::new();
+    fn object(
+        &mut self,
+        field_path: &Path<'_>,
+        message: &Message,
+        object: &mut Map<String, Value>,
+    ) -> Result<(), Mismatch> {
+        let mut to_remove = Vec::new();
         for (name, value) in object.iter_mut() {
             let Some(field) = message.field(name) else {
                 if message.crd_schema.is_some() || message.is_kind && (name == "apiVersion" || name == "kind") {
                     continue;
                 }
                 if self.can_record() {
-                    self.unknown.push(at.child(name).to_string());
+                    self.unknown.push(field_path.child(name).to_string());
                 }
-                drop.push(name.clone());
+                to_remove.push(name.clone());
                 continue;
             };
             if !value.is_null() {
-                self.value(&at.child(name), &field.ty, value)?;
+                self.value(&field_path.child(name), &field.ty, value)?;
             }
             let is_omitted = field.presence == Presence::UnlessEmpty && is_empty(&field.ty, value);
             // Keep an empty required list, so that validation rejects it instead of defaulting filling it in.
             if value.is_null() || is_omitted && !(value.is_array() && message.requires(name)) {
-                drop.push(name.clone());
+                to_remove.push(name.clone());
             }
         }
-        for name in drop {
+        for name in to_remove {
             object.remove(&name);
         }
         if let Some(structure) = message.structure() {
             structure.prune(object, self);
             object.iter_mut().filter(|(name, _)| *name != "metadata").for_each(|(_, value)| normalize_numbers(value));
         }
-        for (name, value) in message.always() {
+        for (name, value) in message.always_serialized() {
             if !object.contains_key(&**name) {
                 object.insert(name.to_string(), value.clone());
             }
@@ -106,24 +111,24 @@ impl Decoder {
         Ok(())
     }
 
-    fn value(&mut self, at: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
+    fn value(&mut self, field_path: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
         match ty {
-            Type::Message(message) => self.message(at, message, value),
+            Type::Message(message) => self.message(field_path, message, value),
             Type::List(inner) => {
-                let Value::Array(items) = value else { return Err(mismatch(at, "array", value)) };
+                let Value::Array(items) = value else { return Err(mismatch(field_path, "array", value)) };
                 for (i, item) in items.iter_mut().enumerate() {
-                    self.element(&at.index(i), inner, item)?;
+                    self.element(&field_path.index(i), inner, item)?;
                 }
                 Ok(())
             }
             Type::Map(inner) => {
-                let Value::Object(entries) = value else { return Err(mismatch(at, "map", value)) };
+                let Value::Object(entries) = value else { return Err(mismatch(field_path, "map", value)) };
                 for (name, item) in entries {
-                    self.element(&at.child(name), inner, item)?;
+                    self.element(&field_path.child(name), inner, item)?;
                 }
                 Ok(())
             }
-            _ => self.scalar(at, ty, value),
+            _ => self.scalar(field_path, ty, value),
         }
     }
 
@@ -132,15 +137,15 @@ impl Decoder {
     }
 
     /// A null within a list or map is its type's empty value.
-    fn element(&mut self, at: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
+    fn element(&mut self, field_path: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
         if value.is_null() {
             *value = zero(ty);
             return Ok(());
         }
-        self.value(at, ty, value)
+        self.value(field_path, ty, value)
     }
 
-    fn scalar(&mut self, at: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
+    fn scalar(&mut self, field_path: &Path<'_>, ty: &Type, value: &mut Value) -> Result<(), Mismatch> {
         let expected = match (ty, &*value) {
             (Type::String, Value::String(_)) | (Type::Bool, Value::Bool(_)) | (Type::Double, Value::Number(_)) => {
                 return Ok(());
@@ -157,7 +162,7 @@ impl Decoder {
             (Type::Bytes, Value::String(s)) if s.contains(['\r', '\n']) => {
                 // Line breaks in base64 are ignored.
                 *value = s.replace(['\r', '\n'], "").into();
-                return self.scalar(at, ty, value);
+                return self.scalar(field_path, ty, value);
             }
             (Type::Time | Type::MicroTime, Value::String(s)) => match s.parse::<Timestamp>() {
                 // Typed clients send the zero time for an unset one.
@@ -165,9 +170,9 @@ impl Decoder {
                     *value = Value::Null;
                     return Ok(());
                 }
-                Ok(_) if matches!(ty, Type::Time) && is_plain_time(s) => return Ok(()),
+                Ok(_) if matches!(ty, Type::Time) && is_canonical_time(s) => return Ok(()),
                 // MicroTime needs exactly six decimals, including trailing zeros.
-                Ok(_) if matches!(ty, Type::MicroTime) && fraction(s) != 6 => "RFC 3339 time with six decimals",
+                Ok(_) if matches!(ty, Type::MicroTime) && decimal_places(s) != 6 => "RFC 3339 time with six decimals",
                 Ok(time) => {
                     *value = Value::String(write_time(ty, time));
                     return Ok(());
@@ -184,12 +189,12 @@ impl Decoder {
             (Type::Bytes, _) => "base64 string",
             _ => "string",
         };
-        Err(mismatch(at, expected, value))
+        Err(mismatch(field_path, expected, value))
     }
 }
 
 #[cold]
-fn mismatch(at: &Path<'_>, expected: &'static str, value: &Value) -> Mismatch {
+fn mismatch(field_path: &Path<'_>, expected: &'static str, value: &Value) -> Mismatch {
     let found = match value {
         Value::Null => "null".to_owned(),
         Value::Bool(b) => format!("bool {b}"),
@@ -199,7 +204,7 @@ fn mismatch(at: &Path<'_>, expected: &'static str, value: &Value) -> Mismatch {
         Value::Array(_) => "array".to_owned(),
         Value::Object(_) => "object".to_owned(),
     };
-    let path = if at.is_whole() { "(root)".to_owned() } else { at.to_string() };
+    let path = if field_path.is_whole() { "(root)".to_owned() } else { field_path.to_string() };
     Mismatch { path, expected, found }
 }
 
@@ -225,7 +230,7 @@ pub(crate) fn write_time(ty: &Type, time: Timestamp) -> String {
     time.strftime(format).to_string()
 }
 
-/// Empty in the sense of Go's `omitempty`, and with it the two structs that stand for "unset" when they are zero.
+/// Returns whether a value is empty in the sense of Go's `omitempty`.
 pub(crate) fn is_empty(ty: &Type, value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -263,36 +268,36 @@ fn value_struct(ty: &Type, presence: Presence) -> Option<&Message> {
 }
 
 impl Message {
-    fn always(&self) -> &[(CowStr, Value)] {
+    fn always_serialized(&self) -> &[(CowStr, Value)] {
         let value = |field: &Field| match &field.ty {
             // Kubernetes writes an unset required time as null.
             Type::Time => (field.presence == Presence::Always).then_some(Value::Null),
             Type::String | Type::Bool | Type::Int32 | Type::Int64 => {
                 (field.presence == Presence::Always).then(|| zero(&field.ty))
             }
-            ty => value_struct(ty, field.presence).map(blank),
+            ty => value_struct(ty, field.presence).map(zero_object),
         };
-        let named = |field: &Field| Some((field.name.clone(), value(field)?));
-        self.always.get_or_init(|| self.json_fields().into_iter().filter_map(named).collect())
+        let entry = |field: &Field| Some((field.name.clone(), value(field)?));
+        self.always_serialized.get_or_init(|| self.json_fields().into_iter().filter_map(entry).collect())
     }
 }
 
 /// Returns a type's zero value: the fields that are always serialized.
-pub fn blank(message: &Message) -> Value {
-    let always = |field: &Field| match value_struct(&field.ty, field.presence) {
-        Some(inner) => Some(blank(inner)),
+pub fn zero_object(message: &Message) -> Value {
+    let zero_value = |field: &Field| match value_struct(&field.ty, field.presence) {
+        Some(inner) => Some(zero_object(inner)),
         None => (field.presence == Presence::Always).then(|| zero(&field.ty)),
     };
-    message.json_fields().into_iter().filter_map(|field| Some((&*field.name, always(field)?))).collect()
+    message.json_fields().into_iter().filter_map(|field| Some((&*field.name, zero_value(field)?))).collect()
 }
 
 /// Returns whether a valid time is already as [`write_time`] writes it: UTC, whole seconds, no leap second.
-fn is_plain_time(time: &str) -> bool {
+fn is_canonical_time(time: &str) -> bool {
     matches!(time.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'T', _, _, b':', _, _, b':', b'0'..=b'5', _, b'Z'])
 }
 
 /// How many decimals the seconds of a time have.
-fn fraction(time: &str) -> usize {
+fn decimal_places(time: &str) -> usize {
     let decimals = time.split_once('.').map_or("", |(_, rest)| rest);
     decimals.bytes().take_while(u8::is_ascii_digit).count()
 }
@@ -300,15 +305,15 @@ fn fraction(time: &str) -> usize {
 /// Returns a value's nesting depth. Stops just past `limit`, which bounds the recursion.
 pub fn depth(value: &Value, limit: usize) -> usize {
     let Some(limit) = limit.checked_sub(1) else { return 1 };
-    let deeper = |deepest: usize, inner: &Value| match inner {
+    let max_depth = |deepest: usize, inner: &Value| match inner {
         // Fast path for `managedFields`.
         Value::Object(fields) if fields.is_empty() => deepest.max(1),
         Value::Array(_) | Value::Object(_) => deepest.max(depth(inner, limit)),
         _ => deepest,
     };
     match value {
-        Value::Array(items) => 1 + items.iter().fold(0, deeper),
-        Value::Object(fields) => 1 + fields.values().fold(0, deeper),
+        Value::Array(items) => 1 + items.iter().fold(0, max_depth),
+        Value::Object(fields) => 1 + fields.values().fold(0, max_depth),
         _ => 0,
     }
 }
@@ -357,14 +362,14 @@ mod tests {
         let mut meta = json!({"creationTimestamp": "2024-01-02T04:04:05.9+01:00", "labels": {"a": null}});
         decode(schema::message("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").unwrap(), &mut meta).unwrap();
         assert_eq!(meta, json!({"creationTimestamp": "2024-01-02T03:04:05Z", "labels": {"a": ""}}));
-        for (raw, kept) in [
+        for (raw, expected) in [
             ("2024-01-02T03:04:05Z", "2024-01-02T03:04:05Z"),
             ("2024-01-02T03:04:05.5Z", "2024-01-02T03:04:05Z"),
             ("2024-01-02T03:04:05+00:00", "2024-01-02T03:04:05Z"),
         ] {
             let mut meta = json!({"creationTimestamp": raw});
             decode(schema::message("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").unwrap(), &mut meta).unwrap();
-            assert_eq!(meta, json!({"creationTimestamp": kept}));
+            assert_eq!(meta, json!({"creationTimestamp": expected}));
         }
         let mut rules = json!({"policies": [], "selectPolicy": null});
         decode(schema::message("io.k8s.api.autoscaling.v2.HPAScalingRules").unwrap(), &mut rules).unwrap();

@@ -12,8 +12,8 @@ const FREE: u16 = u16::MAX;
 impl FieldIndex {
     pub fn new(fields: &[Field]) -> FieldIndex {
         let mut names = FieldIndex(vec![FREE; (4 * fields.len()).next_power_of_two()].into());
-        for (field, nth) in fields.iter().zip(0..).filter(|(field, _)| !field.is_inline()) {
-            names.0[names.slot(fields, field.name.as_bytes())] = nth;
+        for (field, position) in fields.iter().zip(0..).filter(|(field, _)| !field.is_inline()) {
+            names.0[names.slot(fields, field.name.as_bytes())] = position;
         }
         names
     }
@@ -27,8 +27,8 @@ impl FieldIndex {
     /// Returns the slot that holds a name, or the free slot for it.
     #[inline]
     fn slot(&self, fields: &[Field], name: &[u8]) -> usize {
-        let end = |byte: Option<&u8>| usize::from(*byte.unwrap_or(&0));
-        let mut index = name.len() * 29 + end(name.first()) * 11 + end(name.last());
+        let byte_value = |byte: Option<&u8>| usize::from(*byte.unwrap_or(&0));
+        let mut index = name.len() * 29 + byte_value(name.first()) * 11 + byte_value(name.last());
         loop {
             index &= self.0.len() - 1;
             if fields.get(usize::from(self.0[index])).is_none_or(|field| field.name.as_bytes() == name) {

@@ -11,17 +11,17 @@ pub const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 /// Wrongly typed values are left alone.
 pub fn normalize_nulls(message: &Message, value: &mut Value) {
     match (message.form, value) {
-        (Form::Object, Value::Object(object)) => fields(message, object),
-        (Form::List, value) => of_type(&message.fields()[0].ty, value),
+        (Form::Object, Value::Object(object)) => normalize_fields(message, object),
+        (Form::List, value) => normalize_value(&message.fields()[0].ty, value),
         _ => {}
     }
 }
 
-fn fields(message: &Message, object: &mut Map<String, Value>) {
+fn normalize_fields(message: &Message, object: &mut Map<String, Value>) {
     object.retain(|_, value| !value.is_null());
     for field in message.json_fields() {
         match (object.get_mut(&*field.name), &field.ty) {
-            (Some(value), ty) => of_type(ty, value),
+            (Some(value), ty) => normalize_value(ty, value),
             (None, Type::Time | Type::MicroTime) if field.presence == Presence::Always => {
                 object.insert(field.name.to_string(), ZERO_TIME.into());
             }
@@ -30,13 +30,13 @@ fn fields(message: &Message, object: &mut Map<String, Value>) {
     }
 }
 
-fn of_type(ty: &Type, value: &mut Value) {
+fn normalize_value(ty: &Type, value: &mut Value) {
     let element = |inner: &Type, item: &mut Value| {
         if item.is_null() {
             let is_time = matches!(inner, Type::Time | Type::MicroTime);
             *item = if is_time { ZERO_TIME.into() } else { zero(inner) };
         }
-        of_type(inner, item);
+        normalize_value(inner, item);
     };
     match (ty, value) {
         (Type::Message(message), value) => normalize_nulls(message, value),

@@ -31,7 +31,7 @@ const FORMATS: &[(&str, names::Rule)] = &[
     ("endpoint-ip", names::endpoint_ip),
     ("cidr", names::cidr),
     ("file-path", names::file_path),
-    ("descending", names::descending),
+    ("descending", names::no_backsteps),
     ("header", names::header),
     ("percentage", names::percentage),
     ("dns-name", names::dns_name),
@@ -68,15 +68,15 @@ pub struct Rules {
     /// Exactly one of the fields with this mark is set.
     pub exactly_one: bool,
     /// Published in OpenAPI, but not enforced.
-    pub choice: Option<UnionRole>,
+    pub union_role: Option<UnionRole>,
     /// A map of labels.
     pub labels: bool,
     /// Forbidden if this other field has this value.
-    pub not: Option<(&'static str, &'static str)>,
+    pub forbidden_if: Option<(&'static str, &'static str)>,
     /// The values that its type names.
     pub values: Box<[&'static str]>,
     /// Other values are rejected.
-    pub closed: bool,
+    pub is_closed_enum: bool,
     pub min: Option<i64>,
     pub max: Option<i64>,
     pub max_bytes: Option<usize>,
@@ -95,12 +95,12 @@ pub struct Rules {
 
 /// A field with rules, or with some below it.
 #[derive(Debug)]
-pub struct RuledField {
+pub struct FieldRules {
     pub name: CowStr,
     /// [`hint`] of the name.
     pub hint: u64,
     /// Validation must run even if the field is absent.
-    pub counts_unset: bool,
+    pub check_when_absent: bool,
     pub ty: Type,
     pub presence: Presence,
     pub rules: Rules,
@@ -108,24 +108,24 @@ pub struct RuledField {
 
 impl Rules {
     /// Applies one mark. Returns `None` if it is invalid.
-    pub fn mark(&mut self, word: &'static str, ty: &Type) -> Option<()> {
+    pub fn apply_mark(&mut self, word: &'static str, ty: &Type) -> Option<()> {
         let (mark, value) = word.split_once(':').unwrap_or((word, ""));
         match mark {
             "required" => self.required = true,
             "cel" => (self.cel, self.required) = (true, true),
-            "filled" => self.non_empty = true,
-            "anyway" => self.validate_if_unset = true,
+            "nonempty" => self.non_empty = true,
+            "check-unset" => self.validate_if_unset = true,
             "off" => self.disabled = true,
             "immutable" => self.immutable = true,
-            "free" => self.skip_type_rules = true,
+            "skip-type-rules" => self.skip_type_rules = true,
             "one" => self.exactly_one = true,
-            "chooses" => self.choice = Some(UnionRole::Discriminator),
-            "chosen" => self.choice = Some(UnionRole::Member),
+            "discriminator" => self.union_role = Some(UnionRole::Discriminator),
+            "union-member" => self.union_role = Some(UnionRole::Member),
             "labels" => self.labels = true,
-            "not" => self.not = Some(value.split_once('=')?),
+            "not" => self.forbidden_if = Some(value.split_once('=')?),
             "v" => self.values = value.split(',').collect(),
             "enum" => {
-                self.closed = true;
+                self.is_closed_enum = true;
                 if !value.is_empty() {
                     self.values = value.split(',').collect();
                 }
@@ -134,9 +134,9 @@ impl Rules {
             "max" => self.max = Some(value.parse().ok()?),
             "bytes" => self.max_bytes = Some(value.parse().ok()?),
             "items" => self.max_items = Some(value.parse().ok()?),
-            "format" => self.format = Some(format(value)?),
-            "keys" => self.keys = Some(format(value)?),
-            "check" => self.check = Some(cross_field::ALL.iter().find(|(name, _)| *name == value)?.1),
+            "format" => self.format = Some(format_by_name(value)?),
+            "keys" => self.keys = Some(format_by_name(value)?),
+            "check" => self.check = Some(cross_field::CHECKS.iter().find(|(name, _)| *name == value)?.1),
             "unique" => self.unique = value.split(',').collect(),
             "distinct" => (self.unique, self.report_item) = (value.split(',').collect(), true),
             "default" => self.default = Some(read_default(value, ty)?),
@@ -153,11 +153,11 @@ impl Rules {
             || self.immutable
             || self.exactly_one
             || self.labels
-            || self.closed;
+            || self.is_closed_enum;
         let limits = self.min.is_some() || self.max.is_some() || self.max_bytes.is_some() || self.max_items.is_some();
         flags
             || limits
-            || self.not.is_some()
+            || self.forbidden_if.is_some()
             || self.format.is_some()
             || self.keys.is_some()
             || self.check.is_some()
@@ -166,7 +166,7 @@ impl Rules {
     }
 }
 
-fn format(name: &str) -> Option<names::Rule> {
+fn format_by_name(name: &str) -> Option<names::Rule> {
     FORMATS.iter().find(|(format, _)| *format == name).map(|(_, rule)| *rule)
 }
 
@@ -179,27 +179,30 @@ fn read_default(text: &'static str, ty: &Type) -> Option<Value> {
 }
 
 /// Returns the fields that validation and defaulting must visit.
-pub fn ruled(message: &Message) -> Box<[RuledField]> {
-    let fields = all(message).into_iter();
-    let below = |ruled: &RuledField| !ruled.rules.skip_type_rules && has_rules_below(&ruled.ty, &mut Vec::new());
-    fields.filter(|ruled| ruled.rules.has_effect() || below(ruled)).collect()
+pub fn fields_with_rules(message: &Message) -> Box<[FieldRules]> {
+    let fields = all_field_rules(message).into_iter();
+    let has_nested_rules = |field_rules: &FieldRules| {
+        !field_rules.rules.skip_type_rules && has_rules_below(&field_rules.ty, &mut Vec::new())
+    };
+    fields.filter(|field_rules| field_rules.rules.has_effect() || has_nested_rules(field_rules)).collect()
 }
 
 /// Returns all JSON fields with their rules. `rules.txt` lists an inline type's fields under the containing type.
-fn all(message: &Message) -> Vec<RuledField> {
-    let own = BY_TYPE.get(&*format!("{}.{}", message.alias, message.short_name)).copied().unwrap_or_default();
-    let lines = || own.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '));
+fn all_field_rules(message: &Message) -> Vec<FieldRules> {
+    let type_lines = BY_TYPE.get(&*format!("{}.{}", message.alias, message.short_name)).copied().unwrap_or_default();
+    let lines = || type_lines.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '));
     let fields = message.json_fields().into_iter().map(|field| {
         let mut rules = field.rules.as_deref().cloned().unwrap_or_default();
         for (_, marks) in lines().filter(|(name, _)| *name == field.name) {
             for mark in marks.split(' ') {
-                rules.mark(mark, &field.ty).unwrap_or_else(|| panic!("rules.txt: {} {mark:?}", field.name));
+                rules.apply_mark(mark, &field.ty).unwrap_or_else(|| panic!("rules.txt: {} {mark:?}", field.name));
             }
         }
         let (name, hint) = (field.name.clone(), hint(&field.name));
-        let is_held = field.presence == Presence::UnlessEmpty && matches!(field.ty, Type::Message(_));
-        let counts_unset = rules.required || rules.validate_if_unset || field.presence == Presence::Always || is_held;
-        RuledField { name, hint, counts_unset, ty: field.ty.clone(), presence: field.presence, rules }
+        let is_value_struct = field.presence == Presence::UnlessEmpty && matches!(field.ty, Type::Message(_));
+        let check_when_absent =
+            rules.required || rules.validate_if_unset || field.presence == Presence::Always || is_value_struct;
+        FieldRules { name, hint, check_when_absent, ty: field.ty.clone(), presence: field.presence, rules }
     });
     fields.collect()
 }
@@ -207,9 +210,9 @@ fn all(message: &Message) -> Vec<RuledField> {
 /// Hashes a name to one of 64 bits, by its length and its first and last byte. Most fields with rules are absent, and
 /// this filter skips their lookups.
 pub fn hint(name: &str) -> u64 {
-    let end = |byte: Option<&u8>| byte.map_or(0, |byte| usize::from(*byte));
+    let byte_value = |byte: Option<&u8>| byte.map_or(0, |byte| usize::from(*byte));
     let name = name.as_bytes();
-    1 << ((3 * name.len() + 5 * end(name.first()) + 13 * end(name.last())) % 64)
+    1 << ((3 * name.len() + 5 * byte_value(name.first()) + 13 * byte_value(name.last())) % 64)
 }
 
 /// Types can be recursive; `seen` holds those already visited.
@@ -219,7 +222,9 @@ fn has_rules_below(ty: &Type, seen: &mut Vec<*const Message>) -> bool {
         return false;
     }
     seen.push(message);
-    all(message).iter().any(|ruled| ruled.rules.has_effect() || has_rules_below(&ruled.ty, seen))
+    all_field_rules(message)
+        .iter()
+        .any(|field_rules| field_rules.rules.has_effect() || has_rules_below(&field_rules.ty, seen))
 }
 
 #[cfg(test)]
@@ -240,7 +245,7 @@ mod tests {
                 assert!(message.field(field).is_some(), "{name} has no {field}");
                 count += 1;
             }
-            assert!(!ruled(message).is_empty() || lines.ends_with(" free"), "{name}");
+            assert!(!fields_with_rules(message).is_empty() || lines.ends_with(" free"), "{name}");
         }
         assert_eq!(RULES_TEXT.matches("\n= ").count(), BY_TYPE.len(), "a type is listed twice");
         assert!(count > 50, "{count}");

@@ -28,7 +28,7 @@ mod validate;
 /// A node of a structural schema.
 #[derive(Debug, Default)]
 pub struct StructuralSchema {
-    ty: Option<Json>,
+    ty: Option<JsonType>,
     int_or_string: bool,
     nullable: bool,
     /// Unknown fields are preserved.
@@ -47,7 +47,7 @@ pub struct StructuralSchema {
     keys: Arc<[String]>,
     /// Server-side apply takes the whole of it as one.
     atomic: bool,
-    limits: Option<Box<Constraints>>,
+    constraints: Option<Box<Constraints>>,
     rules: Option<Box<Rules>>,
     /// Has rules, in itself or below.
     has_rules: bool,
@@ -55,7 +55,7 @@ pub struct StructuralSchema {
 
 /// A JSON type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Json {
+enum JsonType {
     Object,
     Array,
     String,
@@ -64,18 +64,18 @@ enum Json {
     Boolean,
 }
 
-impl Json {
-    const ALL: [(Json, &'static str); 6] = [
-        (Json::Object, "object"),
-        (Json::Array, "array"),
-        (Json::String, "string"),
-        (Json::Integer, "integer"),
-        (Json::Number, "number"),
-        (Json::Boolean, "boolean"),
+impl JsonType {
+    const ALL: [(JsonType, &'static str); 6] = [
+        (JsonType::Object, "object"),
+        (JsonType::Array, "array"),
+        (JsonType::String, "string"),
+        (JsonType::Integer, "integer"),
+        (JsonType::Number, "number"),
+        (JsonType::Boolean, "boolean"),
     ];
 
     fn name(self) -> &'static str {
-        Json::ALL.iter().find(|(json, _)| *json == self).map_or("", |(_, name)| name)
+        JsonType::ALL.iter().find(|(json, _)| *json == self).map_or("", |(_, name)| name)
     }
 }
 
@@ -104,7 +104,7 @@ impl StructuralSchema {
         let fields = fields.into_iter().flatten().map(|(name, child)| (name.clone(), Self::read(child))).collect();
         let ty = non_empty_str(schema, "type");
         let mut structure = StructuralSchema {
-            ty: ty.and_then(|ty| Json::ALL.iter().find(|(_, name)| *name == ty)).map(|(json, _)| *json),
+            ty: ty.and_then(|ty| JsonType::ALL.iter().find(|(_, name)| *name == ty)).map(|(json, _)| *json),
             int_or_string: is_true(schema, "x-kubernetes-int-or-string"),
             nullable: is_true(schema, "nullable"),
             preserve_unknown: is_true(schema, "x-kubernetes-preserve-unknown-fields")
@@ -126,13 +126,13 @@ impl StructuralSchema {
                 .map(str::to_owned)
                 .collect(),
             atomic: non_empty_str(schema, "x-kubernetes-map-type") == Some("atomic"),
-            limits: Constraints::read(schema).map(Box::new),
+            constraints: Constraints::read(schema).map(Box::new),
             rules: Rules::read(schema).map(Box::new),
             has_rules: false,
         };
-        let mut below =
+        let mut children =
             structure.fields.values().chain(structure.additional.as_deref()).chain(structure.items.as_deref());
-        structure.has_rules = structure.rules.is_some() || below.any(|child| child.has_rules);
+        structure.has_rules = structure.rules.is_some() || children.any(|child| child.has_rules);
         structure
     }
 
@@ -157,11 +157,11 @@ impl StructuralSchema {
 
     pub fn ownership(&self) -> Ownership<'_> {
         match (self.ty, self.list) {
-            (Some(Json::Object), _) if self.atomic => Ownership::Atomic,
-            (Some(Json::Object), _) if self.additional.is_some() => Ownership::Map,
-            (Some(Json::Object), _) => Ownership::Struct,
-            (Some(Json::Array), Some(ListType::Map)) => Ownership::Items(&self.keys),
-            (Some(Json::Array), Some(ListType::Set)) => Ownership::Set,
+            (Some(JsonType::Object), _) if self.atomic => Ownership::Atomic,
+            (Some(JsonType::Object), _) if self.additional.is_some() => Ownership::Map,
+            (Some(JsonType::Object), _) => Ownership::Struct,
+            (Some(JsonType::Array), Some(ListType::Map)) => Ownership::Items(&self.keys),
+            (Some(JsonType::Array), Some(ListType::Set)) => Ownership::Set,
             (None, _) if self.preserve_unknown => Ownership::Deduced,
             _ => Ownership::Atomic,
         }
@@ -191,7 +191,7 @@ impl CrdSchema {
     pub fn schema(&self) -> Value {
         let mut crd: Value = serde_json::from_slice(&self.crd).unwrap_or_default();
         let versions = crd.pointer_mut("/spec/versions").and_then(Value::as_array_mut);
-        let version = versions.and_then(|all| all.iter_mut().find(|version| version["name"] == *self.version));
+        let version = versions.and_then(|list| list.iter_mut().find(|version| version["name"] == *self.version));
         version.and_then(|version| version.pointer_mut("/schema/openAPIV3Schema")).map(Value::take).unwrap_or_default()
     }
 
@@ -222,24 +222,24 @@ mod tests {
 
     #[test]
     fn prunes_and_defaults() {
-        let named = json!({"type": "object", "properties": {"a": {"type": "integer", "default": 7}}});
-        let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let defaulted = json!({"type": "object", "properties": {"a": {"type": "integer", "default": 7}}});
+        let preserving = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true,
             "x-kubernetes-preserve-unknown-fields": true});
         let nullable = json!({"type": "object", "properties": {"a": {"type": "integer", "nullable": true}}});
         let table = [
-            (&named, json!({"a": 1, "b": 2}), json!({"a": 1}), "spec.b"),
-            (&named, json!({"a": null}), json!({"a": 7}), ""),
+            (&defaulted, json!({"a": 1, "b": 2}), json!({"a": 1}), "spec.b"),
+            (&defaulted, json!({"a": null}), json!({"a": 7}), ""),
             (&nullable, json!({"a": null, "b": null}), json!({"a": null}), "spec.b"),
-            (&open, json!({"b": {"c": null}}), json!({"b": {"c": null}}), ""),
+            (&preserving, json!({"b": {"c": null}}), json!({"b": {"c": null}}), ""),
             (
-                &json!({"type": "array", "items": named}),
+                &json!({"type": "array", "items": defaulted}),
                 json!([{"b": 1}, {}]),
                 json!([{"a": 7}, {"a": 7}]),
                 "spec[0].b",
             ),
             (
-                &json!({"type": "object", "additionalProperties": named}),
+                &json!({"type": "object", "additionalProperties": defaulted}),
                 json!({"x": {"b": 1}}),
                 json!({"x": {"a": 7}}),
                 "spec.x.b",
@@ -254,7 +254,7 @@ mod tests {
         ];
         for (spec, input, expected, unknown) in table {
             let (message, mut object) = (kind(spec), json!({"spec": input}));
-            assert_eq!(schema::decode(&message, &mut object).expect("it is read").join(" "), unknown, "{spec}");
+            assert_eq!(schema::decode(&message, &mut object).expect("the object decodes").join(" "), unknown, "{spec}");
             schema::apply_defaults(&message, &mut object);
             assert_eq!(object["spec"], expected, "{spec}");
         }
@@ -302,8 +302,8 @@ mod tests {
         for (spec, value, expected) in table {
             let mut errors = crate::validation::field::Errors::new();
             schema::check(&mut errors, &kind(&spec), &json!({ "spec": value }));
-            let shown = errors.0.iter().map(|cause| format!("{:?} {}", cause.reason, cause.field));
-            assert_eq!(shown.collect::<Vec<_>>().join(" ").replace("FieldValue", ""), expected, "{spec} {value}");
+            let causes = errors.0.iter().map(|cause| format!("{:?} {}", cause.reason, cause.field));
+            assert_eq!(causes.collect::<Vec<_>>().join(" ").replace("FieldValue", ""), expected, "{spec} {value}");
         }
     }
 
@@ -324,11 +324,11 @@ mod tests {
             "properties": {"name": {"type": "string"}, "size": {"type": "integer"}}});
         let list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
             "items": item});
-        let mut list_of = (0..50_000).map(|name| json!({"name": name.to_string(), "size": 1})).collect::<Vec<Value>>();
-        let old = json!({"spec": list_of});
-        list_of[49_999]["size"] = 0.into();
+        let mut entries = (0..50_000).map(|name| json!({"name": name.to_string(), "size": 1})).collect::<Vec<Value>>();
+        let old = json!({"spec": entries});
+        entries[49_999]["size"] = 0.into();
         let mut errors = crate::validation::field::Errors::new();
-        check_rules(&mut errors, &kind(&list), &json!({"spec": list_of}), Some(&old));
+        check_rules(&mut errors, &kind(&list), &json!({"spec": entries}), Some(&old));
         assert_eq!(errors.0.iter().map(|cause| &*cause.field).collect::<Vec<_>>(), ["spec[49999]"]);
     }
 

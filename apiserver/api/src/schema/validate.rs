@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{
     Field, Message, Presence, Type, is_empty,
-    rules::{RuledField, hint},
+    rules::{FieldRules, hint},
     zero,
 };
 use crate::validation::{
@@ -27,8 +27,8 @@ impl<'v> HintedObject<'v> {
         HintedObject { object, hints: object.as_object().map_or(0, hints) }
     }
 
-    fn get(self, ruled: &RuledField) -> Option<&'v Value> {
-        if self.hints & ruled.hint == 0 { None } else { get(self.object, &ruled.name) }
+    fn get(self, field_rules: &FieldRules) -> Option<&'v Value> {
+        if self.hints & field_rules.hint == 0 { None } else { get(self.object, &field_rules.name) }
     }
 }
 
@@ -40,27 +40,28 @@ fn hints(fields: &Map<String, Value>) -> u64 {
 pub fn apply_defaults(message: &Message, object: &mut Value) {
     let Value::Object(fields) = object else { return };
     let hints = hints(fields);
-    for ruled in message.ruled() {
-        let mut may_be_there = hints & ruled.hint != 0;
-        if ruled.rules.disabled {
-            if may_be_there {
-                fields.remove(&*ruled.name);
+    for field_rules in message.fields_with_rules() {
+        let mut may_be_present = hints & field_rules.hint != 0;
+        if field_rules.rules.disabled {
+            if may_be_present {
+                fields.remove(&*field_rules.name);
             }
             continue;
         }
-        let excluded = |(key, other): (&str, &str)| fields.get(key).is_some_and(|value| value == other);
-        if let Some(default) = &ruled.rules.default
-            && (!may_be_there || is_unset(&ruled.ty, ruled.presence, fields.get(&*ruled.name)))
-            && !ruled.rules.not.is_some_and(excluded)
+        let excluded =
+            |(key, forbidding_value): (&str, &str)| fields.get(key).is_some_and(|value| value == forbidding_value);
+        if let Some(default) = &field_rules.rules.default
+            && (!may_be_present || is_unset(&field_rules.ty, field_rules.presence, fields.get(&*field_rules.name)))
+            && !field_rules.rules.forbidden_if.is_some_and(excluded)
         {
-            fields.insert(ruled.name.to_string(), default.clone());
-            may_be_there = true;
+            fields.insert(field_rules.name.to_string(), default.clone());
+            may_be_present = true;
         }
-        if may_be_there
-            && let Some(message) = ruled.ty.message()
-            && let Some(value) = fields.get_mut(&*ruled.name)
+        if may_be_present
+            && let Some(message) = field_rules.ty.message()
+            && let Some(value) = fields.get_mut(&*field_rules.name)
         {
-            fill_each(message, &ruled.ty, value);
+            apply_defaults_to_each(message, &field_rules.ty, value);
         }
     }
     if let Some(structure) = message.structure() {
@@ -68,11 +69,13 @@ pub fn apply_defaults(message: &Message, object: &mut Value) {
     }
 }
 
-fn fill_each(message: &Message, ty: &Type, value: &mut Value) {
+fn apply_defaults_to_each(message: &Message, ty: &Type, value: &mut Value) {
     match (ty, value) {
-        (Type::List(inner), Value::Array(items)) => items.iter_mut().for_each(|item| fill_each(message, inner, item)),
+        (Type::List(inner), Value::Array(items)) => {
+            items.iter_mut().for_each(|item| apply_defaults_to_each(message, inner, item))
+        }
         (Type::Map(inner), Value::Object(entries)) => {
-            entries.values_mut().for_each(|item| fill_each(message, inner, item));
+            entries.values_mut().for_each(|item| apply_defaults_to_each(message, inner, item));
         }
         (_, value) => apply_defaults(message, value),
     }
@@ -86,8 +89,8 @@ pub fn check(errors: &mut Errors, message: &Message, object: &Value) {
 /// Validates an object except for one field.
 pub fn check_except(errors: &mut Errors, message: &Message, object: &Value, skipped: Option<&str>) {
     let hinted = HintedObject::new(object);
-    for ruled in message.ruled().iter().filter(|ruled| skipped != Some(&ruled.name)) {
-        field(errors, &Path::root(&ruled.name), ruled, hinted);
+    for field_rules in message.fields_with_rules().iter().filter(|field_rules| skipped != Some(&field_rules.name)) {
+        check_field(errors, &Path::root(&field_rules.name), field_rules, hinted);
     }
     if let Some(structure) = message.structure() {
         structure.check(errors, object);
@@ -112,21 +115,21 @@ pub fn is_valid_for(name: &str, value: &Value) -> bool {
 
 /// Reports changes to immutable fields.
 pub fn check_update(errors: &mut Errors, message: &Message, new: &Value, old: &Value) {
-    for ruled in message.ruled() {
-        check_immutable(errors, &Path::root(&ruled.name), ruled, new, old);
+    for field_rules in message.fields_with_rules() {
+        check_immutable(errors, &Path::root(&field_rules.name), field_rules, new, old);
     }
 }
 
 /// Checks one field's immutability, recursively.
-fn check_immutable(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, new: &Value, old: &Value) {
-    if ruled.rules.immutable {
-        return errors.immutable(at, get(new, &ruled.name), get(old, &ruled.name));
+fn check_immutable(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldRules, new: &Value, old: &Value) {
+    if field_rules.rules.immutable {
+        return errors.immutable(field_path, get(new, &field_rules.name), get(old, &field_rules.name));
     }
-    if let Type::Message(message) = &ruled.ty
-        && let Some((new, old)) = get(new, &ruled.name).zip(get(old, &ruled.name))
+    if let Type::Message(message) = &field_rules.ty
+        && let Some((new, old)) = get(new, &field_rules.name).zip(get(old, &field_rules.name))
     {
-        for ruled in message.ruled() {
-            check_immutable(errors, &at.child(&ruled.name), ruled, new, old);
+        for field_rules in message.fields_with_rules() {
+            check_immutable(errors, &field_path.child(&field_rules.name), field_rules, new, old);
         }
     }
 }
@@ -134,139 +137,148 @@ fn check_immutable(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, new: 
 /// An empty value counts as unset unless the field is optional.
 fn is_unset(ty: &Type, presence: Presence, value: Option<&Value>) -> bool {
     // An empty IntOrString string is a value.
-    let is_text = |value: &Value| matches!(ty, Type::IntOrString) && value.is_string();
-    value
-        .is_none_or(|value| value.is_null() || presence != Presence::Optional && is_empty(ty, value) && !is_text(value))
+    let is_string = |value: &Value| matches!(ty, Type::IntOrString) && value.is_string();
+    value.is_none_or(|value| {
+        value.is_null() || presence != Presence::Optional && is_empty(ty, value) && !is_string(value)
+    })
 }
 
 /// Validates one field of an object.
-fn field(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, hinted: HintedObject<'_>) {
-    let (rules, value) = (&ruled.rules, hinted.get(ruled));
-    if let Some((key, other)) = rules.not
+fn check_field(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldRules, hinted: HintedObject<'_>) {
+    let (rules, value) = (&field_rules.rules, hinted.get(field_rules));
+    if let Some((key, forbidding_value)) = rules.forbidden_if
         && value.is_some()
-        && str_field(hinted.object, key) == other
+        && str_field(hinted.object, key) == forbidding_value
     {
-        return errors.forbidden(at, &format!("may not be set when `{key}` is {other}"));
+        return errors.forbidden(field_path, &format!("may not be set when `{key}` is {forbidding_value}"));
     }
-    let unset = is_unset(&ruled.ty, ruled.presence, value);
+    let unset = is_unset(&field_rules.ty, field_rules.presence, value);
     let is_blank = |value: &Value| value.as_str().is_some_and(|text| text.trim().is_empty());
     if rules.required && (unset || rules.cel && value.is_some_and(is_blank)) {
-        errors.required(at, "");
+        errors.required(field_path, "");
         if !rules.validate_if_unset {
             return;
         }
     }
     match value.filter(|_| !unset) {
-        Some(given) => check_value(errors, at, ruled, &ruled.ty, given),
+        Some(set_value) => check_value(errors, field_path, field_rules, &field_rules.ty, set_value),
         // An absent non-pointer field has its zero value, which may be invalid.
-        None if ruled.presence == Presence::Always || rules.validate_if_unset => {
-            check_value(errors, at, ruled, &ruled.ty, &zero(&ruled.ty));
+        None if field_rules.presence == Presence::Always || rules.validate_if_unset => {
+            check_value(errors, field_path, field_rules, &field_rules.ty, &zero(&field_rules.ty));
         }
-        None if ruled.presence == Presence::UnlessEmpty && matches!(ruled.ty, Type::Message(_)) => {
-            check_value(errors, at, ruled, &ruled.ty, &Value::Null);
+        None if field_rules.presence == Presence::UnlessEmpty && matches!(field_rules.ty, Type::Message(_)) => {
+            check_value(errors, field_path, field_rules, &field_rules.ty, &Value::Null);
         }
         None => {}
     }
 }
 
-fn check_value(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, ty: &Type, value: &Value) {
+fn check_value(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldRules, ty: &Type, value: &Value) {
     let count = match (ty, value) {
         (Type::List(_), Value::Array(items)) => items.len(),
         (Type::Map(_), Value::Object(entries)) => entries.len(),
         _ => 0,
     };
-    if let Some(limit) = ruled.rules.max_items.filter(|limit| count > *limit) {
+    if let Some(limit) = field_rules.rules.max_items.filter(|limit| count > *limit) {
         // Skip the items of an oversized list.
-        return errors.too_many(at, count, limit);
+        return errors.too_many(field_path, count, limit);
     }
     match (ty, value) {
         (Type::Message(message), _) => {
-            run_check(errors, at, ruled, value);
+            run_check(errors, field_path, field_rules, value);
             let hinted = HintedObject::new(value);
-            one_member(errors, at, message, hinted);
-            for ruled in message.ruled() {
-                if ruled.counts_unset || hinted.hints & ruled.hint != 0 {
-                    field(errors, &at.child(&ruled.name), ruled, hinted);
+            check_exactly_one(errors, field_path, message, hinted);
+            for field_rules in message.fields_with_rules() {
+                if field_rules.check_when_absent || hinted.hints & field_rules.hint != 0 {
+                    check_field(errors, &field_path.child(&field_rules.name), field_rules, hinted);
                 }
             }
         }
         (Type::List(inner), Value::Array(items)) => {
             for (index, item) in items.iter().enumerate() {
-                check_value(errors, &at.index(index), ruled, inner, item);
+                check_value(errors, &field_path.index(index), field_rules, inner, item);
             }
-            duplicates(errors, at, ruled, items);
+            check_duplicates(errors, field_path, field_rules, items);
         }
-        (Type::Map(inner), Value::Object(entries)) => map(errors, at, ruled, inner, entries),
-        (Type::Raw, _) => run_check(errors, at, ruled, value),
+        (Type::Map(inner), Value::Object(entries)) => check_map(errors, field_path, field_rules, inner, entries),
+        (Type::Raw, _) => run_check(errors, field_path, field_rules, value),
         (_, Value::String(text)) => {
-            run_check(errors, at, ruled, value);
-            check_text(errors, at, ruled, text);
+            run_check(errors, field_path, field_rules, value);
+            check_string(errors, field_path, field_rules, text);
         }
-        (_, Value::Number(number)) => check_number(errors, at, ruled, number.as_i64().unwrap_or_default()),
+        (_, Value::Number(number)) => {
+            check_number(errors, field_path, field_rules, number.as_i64().unwrap_or_default())
+        }
         _ => {}
     }
 }
 
-fn run_check(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, value: &Value) {
-    if let Some(check) = ruled.rules.check {
-        check(errors, at, value);
+fn run_check(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldRules, value: &Value) {
+    if let Some(check) = field_rules.rules.check {
+        check(errors, field_path, value);
     }
 }
 
-fn check_text(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, text: &str) {
-    let rules = &ruled.rules;
+fn check_string(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldRules, text: &str) {
+    let rules = &field_rules.rules;
     match text {
-        "" if rules.non_empty => return errors.required(at, ""),
-        _ if rules.closed => errors.one_of(at, Some(text), &rules.values),
+        "" if rules.non_empty => return errors.required(field_path, ""),
+        _ if rules.is_closed_enum => errors.one_of(field_path, Some(text), &rules.values),
         _ => {}
     }
     if let Some(limit) = rules.max_bytes.filter(|limit| text.len() > *limit) {
-        errors.too_long(at, limit);
+        errors.too_long(field_path, limit);
     }
     if let Some(format) = rules.format {
-        errors.invalid_each(at, text, format(text));
+        errors.invalid_each(field_path, text, format(text));
     }
 }
 
-fn check_number(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, number: i64) {
-    let detail = match (ruled.rules.min, ruled.rules.max) {
+fn check_number(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldRules, number: i64) {
+    let detail = match (field_rules.rules.min, field_rules.rules.max) {
         (Some(min), Some(max)) if !(min..=max).contains(&number) => format!("must be between {min} and {max}"),
         (Some(min), None) if number < min => format!("must be greater than or equal to {min}"),
         (None, Some(max)) if number > max => format!("must be less than or equal to {max}"),
         _ => return,
     };
-    errors.invalid(at, &number.into(), &detail);
+    errors.invalid(field_path, &number.into(), &detail);
 }
 
-fn map(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, inner: &Type, entries: &Map<String, Value>) {
+fn check_map(
+    errors: &mut Errors,
+    field_path: &Path<'_>,
+    field_rules: &FieldRules,
+    inner: &Type,
+    entries: &Map<String, Value>,
+) {
     for (key, value) in entries {
-        if let Some(format) = ruled.rules.format {
-            errors.invalid_each(&at.key(key), key, format(key));
+        if let Some(format) = field_rules.rules.format {
+            errors.invalid_each(&field_path.key(key), key, format(key));
         }
-        if let Some(format) = ruled.rules.keys {
-            errors.invalid_each(at, key, format(key));
+        if let Some(format) = field_rules.rules.keys {
+            errors.invalid_each(field_path, key, format(key));
         }
-        if ruled.rules.labels {
+        if field_rules.rules.labels {
             let value = value.as_str().unwrap_or_default();
-            errors.invalid_each(at, key, names::qualified_name(key));
-            errors.invalid_each(at, value, names::label_value(value));
+            errors.invalid_each(field_path, key, names::qualified_name(key));
+            errors.invalid_each(field_path, value, names::label_value(value));
         }
         if let Type::Message(_) = inner {
-            check_value(errors, &at.key(key), ruled, inner, value);
+            check_value(errors, &field_path.key(key), field_rules, inner, value);
         }
     }
 }
 
-fn one_member(errors: &mut Errors, at: &Path<'_>, message: &Message, hinted: HintedObject<'_>) {
-    let mut members = message.ruled().iter().filter(|ruled| ruled.rules.exactly_one).peekable();
+fn check_exactly_one(errors: &mut Errors, field_path: &Path<'_>, message: &Message, hinted: HintedObject<'_>) {
+    let mut members = message.fields_with_rules().iter().filter(|field_rules| field_rules.rules.exactly_one).peekable();
     if members.peek().is_some() && members.filter(|member| hinted.get(member).is_some()).count() != 1 {
-        errors.invalid_str(at, "", "must have exactly one of its members");
+        errors.invalid_str(field_path, "", "must have exactly one of its members");
     }
 }
 
 /// Reports duplicates at their key field if there is a single one, otherwise at the item.
-fn duplicates(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, items: &[Value]) {
-    let keys = &*ruled.rules.unique;
+fn check_duplicates(errors: &mut Errors, field_path: &Path<'_>, field_rules: &FieldRules, items: &[Value]) {
+    let keys = &*field_rules.rules.unique;
     if keys.is_empty() || items.len() < 2 {
         return;
     }
@@ -276,16 +288,16 @@ fn duplicates(errors: &mut Errors, at: &Path<'_>, ruled: &RuledField, items: &[V
         if seen.insert(keys.iter().map(key_of).collect::<Vec<&str>>()) {
             continue;
         }
-        let at = at.index(index);
-        match (keys, ruled.ty.message()) {
-            ([key], Some(message)) if !ruled.rules.report_item => {
+        let field_path = field_path.index(index);
+        match (keys, field_rules.ty.message()) {
+            ([key], Some(message)) if !field_rules.rules.report_item => {
                 // Items that omit an optional key are not duplicates.
                 let has_key = |field: &Field| field.presence == Presence::Always || item.get(*key).is_some();
                 if let Some(field) = message.field(key).filter(|field| has_key(field)) {
-                    errors.duplicate(&at.child(key), item.get(*key).unwrap_or(&zero(&field.ty)));
+                    errors.duplicate(&field_path.child(key), item.get(*key).unwrap_or(&zero(&field.ty)));
                 }
             }
-            _ => errors.duplicate(&at, item),
+            _ => errors.duplicate(&field_path, item),
         }
     }
 }
@@ -302,7 +314,7 @@ mod tests {
         meta::cause::Cause,
     };
 
-    fn shown(causes: &[Cause]) -> Vec<String> {
+    fn summarize(causes: &[Cause]) -> Vec<String> {
         causes.iter().map(|cause| format!("{:?} {}", cause.reason, cause.field)).collect()
     }
 
@@ -312,7 +324,7 @@ mod tests {
 
     #[test]
     fn each_mark_has_its_cause() {
-        let container = |more: &str, value| json!({"spec": {"containers": [{"name": "c", "image": "i", more: value}]}});
+        let container = |key: &str, value| json!({"spec": {"containers": [{"name": "c", "image": "i", key: value}]}});
         let taint = json!({"key": "a", "effect": "NoSchedule"});
         let address: Vec<String> = (0..101).map(|last| format!("10.0.0.{last}")).collect();
         let table = [
@@ -349,7 +361,7 @@ mod tests {
                 object["metadata"]["namespace"] = "n".into();
             }
             kind.default(&mut object);
-            assert_eq!(shown(&kind.validate(&object)), [format!("FieldValue{expected}")], "{object}");
+            assert_eq!(summarize(&kind.validate(&object)), [format!("FieldValue{expected}")], "{object}");
         }
     }
 
@@ -358,7 +370,7 @@ mod tests {
         let mut object = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {
             "containers": [{"name": "c", "image": "i"}], "volumes": [{"name": "v", "emptyDir": {}, "nfs": {}}]}});
         core("pods").default(&mut object);
-        assert_eq!(shown(&core("pods").validate(&object)), ["FieldValueForbidden spec.volumes[0].nfs"]);
+        assert_eq!(summarize(&core("pods").validate(&object)), ["FieldValueForbidden spec.volumes[0].nfs"]);
     }
 
     #[test]
@@ -367,6 +379,6 @@ mod tests {
         let object = |label: &str| json!({"spec": {"replicas": 1, "selector": {"matchLabels": {"a": label}}}});
         assert_eq!(deployments.validate_update(&object("b"), &object("b"), UpdateScope::Main), []);
         let causes = deployments.validate_update(&object("c"), &object("b"), UpdateScope::Main);
-        assert_eq!(shown(&causes), ["FieldValueInvalid spec.selector"]);
+        assert_eq!(summarize(&causes), ["FieldValueInvalid spec.selector"]);
     }
 }

@@ -31,18 +31,18 @@ const MONTHS: &[&str] = &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug"
 const WEEKDAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
 /// A field's range. Its names start at `min`.
-struct Unit {
+struct FieldRange {
     min: u64,
     max: u64,
     names: &'static [&'static str],
 }
 
-const UNITS: [Unit; 5] = [
-    Unit { min: 0, max: 59, names: &[] },
-    Unit { min: 0, max: 23, names: &[] },
-    Unit { min: 1, max: 31, names: &[] },
-    Unit { min: 1, max: 12, names: MONTHS },
-    Unit { min: 0, max: 6, names: WEEKDAYS },
+const FIELD_RANGES: [FieldRange; 5] = [
+    FieldRange { min: 0, max: 59, names: &[] },
+    FieldRange { min: 0, max: 23, names: &[] },
+    FieldRange { min: 1, max: 31, names: &[] },
+    FieldRange { min: 1, max: 12, names: MONTHS },
+    FieldRange { min: 0, max: 6, names: WEEKDAYS },
 ];
 
 const DESCRIPTORS: [(&str, &str); 7] = [
@@ -63,7 +63,7 @@ impl Schedule {
             return Ok(Schedule::Every(nanos));
         }
         let text = match text.strip_prefix('@') {
-            Some(_) => DESCRIPTORS.iter().find(|(name, _)| *name == text).map(|(_, meaning)| *meaning),
+            Some(_) => DESCRIPTORS.iter().find(|(name, _)| *name == text).map(|(_, expansion)| *expansion),
             None => Some(text),
         };
         let text = text.ok_or_else(|| {
@@ -73,7 +73,7 @@ impl Schedule {
         let fields: [&str; 5] = fields.try_into().map_err(|fields: Vec<&str>| {
             format!("expected exactly 5 fields (minute, hour, day, month, weekday), found {}", fields.len())
         })?;
-        let [minutes, hours, days, months, weekdays] = [0, 1, 2, 3, 4].map(|i| UNITS[i].read(fields[i]));
+        let [minutes, hours, days, months, weekdays] = [0, 1, 2, 3, 4].map(|i| FIELD_RANGES[i].read(fields[i]));
         let (days, weekdays) = (days?, weekdays?);
         Ok(Schedule::At(Times {
             minutes: minutes?.0,
@@ -99,20 +99,20 @@ impl Schedule {
             Schedule::At(times) => times,
         };
         let minute = after.div_euclid(60) + 1;
-        let mut at = Timestamp::from_second(minute * 60).ok()?.to_zoned(zone.clone());
-        let last = at.year().checked_add(MAX_SEARCH_YEARS)?;
-        while at.year() <= last {
-            let is_in = |set: u64, number: i8| set >> number & 1 == 1;
-            at = if !is_in(times.months, at.month()) {
-                at.date().first_of_month().checked_add(1.month()).ok()?.to_zoned(zone.clone()).ok()?
-            } else if !times.has_day(&at) {
-                at.date().tomorrow().ok()?.to_zoned(zone.clone()).ok()?
-            } else if !is_in(times.hours, at.hour()) {
-                at.checked_add((60 - i64::from(at.minute())).minutes()).ok()?
-            } else if !is_in(times.minutes, at.minute()) {
-                at.checked_add(1.minute()).ok()?
+        let mut current = Timestamp::from_second(minute * 60).ok()?.to_zoned(zone.clone());
+        let last = current.year().checked_add(MAX_SEARCH_YEARS)?;
+        while current.year() <= last {
+            let has_bit = |set: u64, number: i8| set >> number & 1 == 1;
+            current = if !has_bit(times.months, current.month()) {
+                current.date().first_of_month().checked_add(1.month()).ok()?.to_zoned(zone.clone()).ok()?
+            } else if !times.has_day(&current) {
+                current.date().tomorrow().ok()?.to_zoned(zone.clone()).ok()?
+            } else if !has_bit(times.hours, current.hour()) {
+                current.checked_add((60 - i64::from(current.minute())).minutes()).ok()?
+            } else if !has_bit(times.minutes, current.minute()) {
+                current.checked_add(1.minute()).ok()?
             } else {
-                return Some(at.timestamp().as_second());
+                return Some(current.timestamp().as_second());
             };
         }
         None
@@ -120,18 +120,20 @@ impl Schedule {
 }
 
 impl Times {
-    fn has_day(&self, at: &Zoned) -> bool {
-        let day = self.days >> at.day() & 1 == 1;
-        let weekday = self.weekdays >> at.weekday().to_sunday_zero_offset() & 1 == 1;
+    fn has_day(&self, current: &Zoned) -> bool {
+        let day = self.days >> current.day() & 1 == 1;
+        let weekday = self.weekdays >> current.weekday().to_sunday_zero_offset() & 1 == 1;
         if self.any_day || self.any_weekday { day && weekday } else { day || weekday }
     }
 }
 
-impl Unit {
+impl FieldRange {
     /// Parses a field such as `1,5-9,*/10` into a bit set and whether it is a wildcard.
     fn read(&self, field: &str) -> Result<(u64, bool), String> {
         let mut ranges = field.split(',').filter(|range| !range.is_empty()).map(|range| self.range(range));
-        ranges.try_fold((0, false), |(bits, any), range| range.map(|(more, is_any)| (bits | more, any | is_any)))
+        ranges.try_fold((0, false), |(bits, any), range| {
+            range.map(|(range_bits, is_any)| (bits | range_bits, any | is_any))
+        })
     }
 
     fn range(&self, text: &str) -> Result<(u64, bool), String> {
@@ -166,7 +168,7 @@ impl Unit {
 
     fn number(&self, text: &str) -> Result<u64, String> {
         let named = self.names.iter().position(|name| name.eq_ignore_ascii_case(text));
-        named.map_or_else(|| number(text), |at| Ok(self.min + at as u64))
+        named.map_or_else(|| number(text), |index| Ok(self.min + index as u64))
     }
 }
 

@@ -33,15 +33,16 @@ pub fn agent_of_first_node(node: &str) -> Option<&str> {
 /// Returns whether `node`'s certificate may act for the node `other`.
 pub fn may_act_for(node: &str, other: &str) -> bool {
     node == other
-        || agent_of_first_node(node).is_some_and(|agent| parse_name(other).is_some_and(|(_, its)| its == agent))
+        || agent_of_first_node(node)
+            .is_some_and(|agent| parse_name(other).is_some_and(|(_, other_agent)| other_agent == agent))
 }
 
 /// Returns the agent that must start or stop a pod. Running pods need nothing, so the agent does not watch them.
 pub fn pending_agent(pod: &Value) -> Option<&str> {
     let (_, agent) = parse_name(str_field(pod.get("spec")?, "nodeName"))?;
     let phase = pod.get("status").map_or("", |status| str_field(status, "phase"));
-    let has_begun = matches!(phase, "Running" | "Succeeded" | "Failed");
-    (!has_begun || meta::deletion_timestamp(pod).is_some()).then_some(agent)
+    let has_started = matches!(phase, "Running" | "Succeeded" | "Failed");
+    (!has_started || meta::deletion_timestamp(pod).is_some()).then_some(agent)
 }
 
 #[cfg(test)]

@@ -13,12 +13,12 @@ impl Indexes {
         for run in text.split(',').filter(|_| !text.is_empty()) {
             let (first, last) = run.split_once('-').unwrap_or((run, run));
             let (first, last) = (first.parse().ok()?, last.parse().ok()?);
-            let follows = runs.last().is_none_or(|(_, before)| *before < first);
+            let follows = runs.last().is_none_or(|(_, previous_last)| *previous_last < first);
             if !follows || last >= completions || first > last || (first == last && run.contains('-')) {
                 return None;
             }
             match runs.last_mut() {
-                Some((_, before)) if *before + 1 == first => *before = last,
+                Some((_, previous_last)) if *previous_last + 1 == first => *previous_last = last,
                 _ => runs.push((first, last)),
             }
         }
@@ -29,14 +29,14 @@ impl Indexes {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    pub fn overlap(&self, other: &Indexes) -> bool {
-        self.common(other) > 0
+    pub fn overlaps(&self, other: &Indexes) -> bool {
+        self.intersection_size(other) > 0
     }
 
     /// Returns the range that holds an index, or the position to insert one.
     fn find(&self, index: i64) -> Result<usize, usize> {
-        let at = self.0.partition_point(|(_, last)| *last < index);
-        if self.0.get(at).is_some_and(|(first, _)| *first <= index) { Ok(at) } else { Err(at) }
+        let position = self.0.partition_point(|(_, last)| *last < index);
+        if self.0.get(position).is_some_and(|(first, _)| *first <= index) { Ok(position) } else { Err(position) }
     }
 
     pub fn contains(&self, index: i64) -> bool {
@@ -44,7 +44,7 @@ impl Indexes {
     }
 
     /// Returns the size of the intersection.
-    pub fn common(&self, other: &Indexes) -> i64 {
+    pub fn intersection_size(&self, other: &Indexes) -> i64 {
         let shared = |&(first, last): &(i64, i64)| -> i64 {
             let (Ok(from) | Err(from)) = other.find(first);
             let runs = other.0[from..].iter().take_while(|run| run.0 <= last);
@@ -55,18 +55,18 @@ impl Indexes {
 
     /// The first index from `index` on that is not in the set.
     pub fn next_absent(&self, index: i64) -> i64 {
-        self.find(index).map_or(index, |at| self.0[at].1 + 1)
+        self.find(index).map_or(index, |position| self.0[position].1 + 1)
     }
 
     pub fn insert(&mut self, index: i64) {
-        let Err(at) = self.find(index) else { return };
-        let follows = at > 0 && self.0[at - 1].1 + 1 == index;
-        let precedes = self.0.get(at).is_some_and(|(first, _)| index + 1 == *first);
+        let Err(position) = self.find(index) else { return };
+        let follows = position > 0 && self.0[position - 1].1 + 1 == index;
+        let precedes = self.0.get(position).is_some_and(|(first, _)| index + 1 == *first);
         match (follows, precedes) {
-            (true, true) => self.0[at - 1].1 = self.0.remove(at).1,
-            (true, false) => self.0[at - 1].1 = index,
-            (false, true) => self.0[at].0 = index,
-            (false, false) => self.0.insert(at, (index, index)),
+            (true, true) => self.0[position - 1].1 = self.0.remove(position).1,
+            (true, false) => self.0[position - 1].1 = index,
+            (false, true) => self.0[position].0 = index,
+            (false, false) => self.0.insert(position, (index, index)),
         }
     }
 
@@ -101,28 +101,39 @@ mod tests {
         for text in ["9", "2-9", "1,1", "2,1", "3-3", "4-2", "-1", "1-2-3", "a", "1,", " 1"] {
             assert_eq!(parse(text), None, "{text}");
         }
-        let some = parse("0,2-4").unwrap();
-        assert!(some.overlap(&parse("1,2").unwrap()) && !some.overlap(&parse("1,5-6").unwrap()));
-        assert_eq!((some.common(&parse("0,3-8").unwrap()), some.common(&parse("1").unwrap())), (3, 0));
-        assert_eq!((some.count_below(3), some.count_below(9)), (2, 4));
+        let indexes = parse("0,2-4").unwrap();
+        assert!(indexes.overlaps(&parse("1,2").unwrap()) && !indexes.overlaps(&parse("1,5-6").unwrap()));
+        assert_eq!(
+            (indexes.intersection_size(&parse("0,3-8").unwrap()), indexes.intersection_size(&parse("1").unwrap())),
+            (3, 0)
+        );
+        assert_eq!((indexes.count_below(3), indexes.count_below(9)), (2, 4));
     }
 
     #[test]
     fn insert_merges_adjacent_ranges() {
-        let mut all = Indexes::default();
+        let mut indexes = Indexes::default();
         for (index, text) in [(3, "3"), (5, "3,5"), (3, "3,5"), (4, "3-5"), (0, "0,3-5"), (2, "0,2-5"), (6, "0,2-6")] {
-            all.insert(index);
-            assert_eq!(all.to_string(), text);
+            indexes.insert(index);
+            assert_eq!(indexes.to_string(), text);
         }
-        assert!(all.contains(4) && !all.contains(1) && !all.contains(7));
+        assert!(indexes.contains(4) && !indexes.contains(1) && !indexes.contains(7));
     }
 
     #[test]
     fn comparison_of_long_lists_is_not_quadratic() {
         let every_fourth = |from: i64| Indexes((0..200_000).map(|nth| (4 * nth + from, 4 * nth + from)).collect());
-        let (one, other) = (every_fourth(0), every_fourth(2));
+        let (first_set, other) = (every_fourth(0), every_fourth(2));
         let (sender, receiver) = std::sync::mpsc::channel();
-        std::thread::spawn(move || sender.send((one.overlap(&other), one.common(&other), one.common(&one))).is_ok());
+        std::thread::spawn(move || {
+            sender
+                .send((
+                    first_set.overlaps(&other),
+                    first_set.intersection_size(&other),
+                    first_set.intersection_size(&first_set),
+                ))
+                .is_ok()
+        });
         assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(30)), Ok((false, 0, 200_000)));
     }
 }

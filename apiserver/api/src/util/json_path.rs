@@ -54,15 +54,15 @@ impl JsonPath {
         while !rest.is_empty() {
             rest = match rest.strip_prefix('[') {
                 Some(inner) => {
-                    let end = closing(inner)?;
-                    steps.push(bracket(&inner[..end])?);
+                    let end = find_closing_bracket(inner)?;
+                    steps.push(parse_bracket(&inner[..end])?);
                     &inner[end + 1..]
                 }
                 None => {
                     let after = rest.strip_prefix('.')?;
-                    let deeper = after.strip_prefix('.');
-                    steps.extend(deeper.map(|_| Step::Recursive));
-                    let (name, after) = field(deeper.unwrap_or(after));
+                    let descendant = after.strip_prefix('.');
+                    steps.extend(descendant.map(|_| Step::Recursive));
+                    let (name, after) = split_field_name(descendant.unwrap_or(after));
                     if name.is_empty() {
                         return None;
                     }
@@ -89,24 +89,24 @@ impl JsonPath {
         self.find_within(value, &mut { MAX_VISITED })
     }
 
-    fn find_within<'v>(&self, value: &'v Value, left: &mut usize) -> Vec<&'v Value> {
+    fn find_within<'v>(&self, value: &'v Value, budget: &mut usize) -> Vec<&'v Value> {
         self.0
             .iter()
-            .fold(vec![value], |found, step| found.into_iter().flat_map(|value| step.from(value, left)).collect())
+            .fold(vec![value], |found, step| found.into_iter().flat_map(|value| step.apply(value, budget)).collect())
     }
 }
 
 impl Step {
-    fn from<'v>(&self, value: &'v Value, left: &mut usize) -> Vec<&'v Value> {
-        if *left == 0 {
+    fn apply<'v>(&self, value: &'v Value, budget: &mut usize) -> Vec<&'v Value> {
+        if *budget == 0 {
             return Vec::new();
         }
-        let found = self.follow(value, left);
-        *left = left.saturating_sub(1 + found.len());
+        let found = self.follow(value, budget);
+        *budget = budget.saturating_sub(1 + found.len());
         found
     }
 
-    fn follow<'v>(&self, value: &'v Value, left: &mut usize) -> Vec<&'v Value> {
+    fn follow<'v>(&self, value: &'v Value, budget: &mut usize) -> Vec<&'v Value> {
         match (self, value) {
             (Step::Field(name), Value::Object(fields)) => fields.get(name).into_iter().collect(),
             (Step::Item(index), Value::Array(items)) => {
@@ -114,19 +114,19 @@ impl Step {
                 let index = if *index < 0 { from_end() } else { usize::try_from(*index).ok() };
                 index.and_then(|index| items.get(index)).into_iter().collect()
             }
-            (Step::Items(from, to, by), Value::Array(items)) => {
+            (Step::Items(from, to, stride), Value::Array(items)) => {
                 let length = items.len() as i64;
-                let place = |index: i64| usize::try_from(if index < 0 { index + length } else { index });
-                let (from, to) = (place(from.unwrap_or(0)), place(to.unwrap_or(length)));
+                let resolve = |index: i64| usize::try_from(if index < 0 { index + length } else { index });
+                let (from, to) = (resolve(from.unwrap_or(0)), resolve(to.unwrap_or(length)));
                 let found = from.ok().zip(to.ok()).and_then(|(from, to)| items.get(from..to));
-                found.into_iter().flatten().step_by(*by).collect()
+                found.into_iter().flatten().step_by(*stride).collect()
             }
             (Step::All, value) => children(value),
             (Step::Recursive, value) => {
                 let (mut found, mut open) = (Vec::new(), vec![value]);
                 while let Some(value) = open.pop() {
                     let inner = children(value);
-                    *left = left.saturating_sub(inner.len());
+                    *budget = budget.saturating_sub(inner.len());
                     if !inner.is_empty() {
                         found.push(value);
                     }
@@ -134,15 +134,16 @@ impl Step {
                 }
                 found
             }
-            (Step::Union(steps), value) => steps.iter().flat_map(|step| step.from(value, left)).collect(),
+            (Step::Union(steps), value) => steps.iter().flat_map(|step| step.apply(value, budget)).collect(),
             (Step::Filter(path, operand), Value::Array(items)) => {
-                let passes = |item: &&Value| match (path.find_within(item, left).first(), operand) {
+                let passes = |item: &&Value| match (path.find_within(item, budget).first(), operand) {
                     (None, _) => false,
                     (Some(_), None) => true,
-                    (Some(found), Some((is, Operand::Literal(operand)))) => is.evaluate(found, operand),
-                    (Some(found), Some((is, Operand::Path(path)))) => {
-                        path.find_within(item, left).first().is_some_and(|operand| is.evaluate(found, operand))
-                    }
+                    (Some(found), Some((comparison, Operand::Literal(operand)))) => comparison.evaluate(found, operand),
+                    (Some(found), Some((comparison, Operand::Path(path)))) => path
+                        .find_within(item, budget)
+                        .first()
+                        .is_some_and(|operand| comparison.evaluate(found, operand)),
                 };
                 items.iter().filter(passes).collect()
             }
@@ -180,12 +181,12 @@ impl Comparison {
 }
 
 /// Splits off a field name. A backslash escapes the next character.
-fn field(text: &str) -> (String, &str) {
+fn split_field_name(text: &str) -> (String, &str) {
     let (mut name, mut chars) = (String::new(), text.char_indices());
-    while let Some((at, char)) = chars.next() {
+    while let Some((offset, char)) = chars.next() {
         match char {
             '\\' => name.extend(chars.next().map(|(_, char)| char)),
-            '.' | '[' => return (name, &text[at..]),
+            '.' | '[' => return (name, &text[offset..]),
             _ => name.push(char),
         }
     }
@@ -193,15 +194,15 @@ fn field(text: &str) -> (String, &str) {
 }
 
 /// Finds the bracket that closes the one just opened.
-fn closing(text: &str) -> Option<usize> {
+fn find_closing_bracket(text: &str) -> Option<usize> {
     let (mut quote, mut depth) = (None, 0);
-    for (at, char) in text.char_indices() {
+    for (offset, char) in text.char_indices() {
         match (quote, char) {
             (Some(open), _) if open == char => quote = None,
             (Some(_), _) => {}
             (None, '\'' | '"') => quote = Some(char),
             (None, '[') => depth += 1,
-            (None, ']') if depth == 0 => return Some(at),
+            (None, ']') if depth == 0 => return Some(offset),
             (None, ']') => depth -= 1,
             _ => {}
         }
@@ -209,17 +210,17 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-fn bracket(inner: &str) -> Option<Step> {
+fn parse_bracket(inner: &str) -> Option<Step> {
     let inner = inner.trim();
     if inner == "*" {
         return Some(Step::All);
     }
     if let Some(filter) = inner.strip_prefix("?(").and_then(|inner| inner.strip_suffix(')')) {
-        return condition(filter);
+        return parse_filter(filter);
     }
-    if let Some(comma) = comma(inner) {
-        let mut steps = vec![bracket(&inner[..comma])?];
-        match bracket(&inner[comma + 1..])? {
+    if let Some(comma) = find_comma(inner) {
+        let mut steps = vec![parse_bracket(&inner[..comma])?];
+        match parse_bracket(&inner[comma + 1..])? {
             Step::Union(others) => steps.extend(others),
             other => steps.push(other),
         }
@@ -229,20 +230,20 @@ fn bracket(inner: &str) -> Option<Step> {
         return Some(Step::Field(name.replace('\\', "")));
     }
     let Some((from, rest)) = inner.split_once(':') else { return inner.parse().ok().map(Step::Item) };
-    let (to, by) = rest.split_once(':').unwrap_or((rest, ""));
+    let (to, stride) = rest.split_once(':').unwrap_or((rest, ""));
     let index = |text: &str| if text.is_empty() { Some(None) } else { text.parse().ok().map(Some) };
-    let by = if by.is_empty() { 1 } else { by.parse().ok().filter(|by| *by > 0)? };
-    Some(Step::Items(index(from)?, index(to)?, by))
+    let stride = if stride.is_empty() { 1 } else { stride.parse().ok().filter(|stride| *stride > 0)? };
+    Some(Step::Items(index(from)?, index(to)?, stride))
 }
 
 /// Finds the first unquoted comma.
-fn comma(text: &str) -> Option<usize> {
+fn find_comma(text: &str) -> Option<usize> {
     let mut quote = None;
-    text.char_indices().find_map(|(at, char)| {
+    text.char_indices().find_map(|(offset, char)| {
         match (quote, char) {
             (Some(open), _) if open == char => quote = None,
             (None, '\'' | '"') => quote = Some(char),
-            (None, ',') => return Some(at),
+            (None, ',') => return Some(offset),
             _ => {}
         }
         None
@@ -250,12 +251,12 @@ fn comma(text: &str) -> Option<usize> {
 }
 
 /// Parses a filter: `@.type=="Ready"`, or `@.type` to test for existence.
-fn condition(text: &str) -> Option<Step> {
+fn parse_filter(text: &str) -> Option<Step> {
     const OPERATOR_CHARS: [char; 4] = ['!', '<', '>', '='];
-    let Some(at) = text.find(OPERATOR_CHARS) else { return Some(Step::Filter(JsonPath::parse(text)?, None)) };
-    let (path, rest) = text.split_at(at);
+    let Some(offset) = text.find(OPERATOR_CHARS) else { return Some(Step::Filter(JsonPath::parse(text)?, None)) };
+    let (path, rest) = text.split_at(offset);
     let value = rest.trim_start_matches(OPERATOR_CHARS);
-    let is = match &rest[..rest.len() - value.len()] {
+    let comparison = match &rest[..rest.len() - value.len()] {
         "==" => Comparison::Equal,
         "!=" => Comparison::NotEqual,
         "<" => Comparison::Less,
@@ -265,9 +266,9 @@ fn condition(text: &str) -> Option<Step> {
         _ => return None,
     };
     let value = value.trim();
-    let known = quoted(value).map(Value::from).or_else(|| serde_json::from_str(value).ok());
-    let side = known.map(Operand::Literal).or_else(|| JsonPath::parse(value).map(Operand::Path))?;
-    Some(Step::Filter(JsonPath::parse(path)?, Some((is, side))))
+    let literal = quoted(value).map(Value::from).or_else(|| serde_json::from_str(value).ok());
+    let operand = literal.map(Operand::Literal).or_else(|| JsonPath::parse(value).map(Operand::Path))?;
+    Some(Step::Filter(JsonPath::parse(path)?, Some((comparison, operand))))
 }
 
 fn quoted(text: &str) -> Option<&str> {

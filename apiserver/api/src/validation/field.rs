@@ -94,9 +94,9 @@ impl Errors {
 
     // Cold: there are many callers and errors are rare, so this must not be inlined.
     #[cold]
-    fn add(&mut self, reason: CauseReason, at: &Path<'_>, message: String) {
+    fn add(&mut self, reason: CauseReason, field_path: &Path<'_>, message: String) {
         if !self.is_full() {
-            self.push(Cause { reason, message, field: at.to_string() });
+            self.push(Cause { reason, message, field: field_path.to_string() });
         }
     }
 
@@ -120,18 +120,18 @@ impl Errors {
     }
 
     #[cold]
-    pub fn required(&mut self, at: &Path<'_>, detail: &str) {
-        self.add(CauseReason::FieldValueRequired, at, with_detail("Required value".to_owned(), detail));
+    pub fn required(&mut self, field_path: &Path<'_>, detail: &str) {
+        self.add(CauseReason::FieldValueRequired, field_path, with_detail("Required value".to_owned(), detail));
     }
 
     #[cold]
-    pub fn invalid(&mut self, at: &Path<'_>, value: &Value, detail: &str) {
+    pub fn invalid(&mut self, field_path: &Path<'_>, value: &Value, detail: &str) {
         let message = with_detail(format!("Invalid value: {value}"), detail);
-        self.add(CauseReason::FieldValueInvalid, at, message);
+        self.add(CauseReason::FieldValueInvalid, field_path, message);
     }
 
     /// Reports a value that does not have its CRD schema's type.
-    pub fn type_invalid(&mut self, at: &Path<'_>, value: &Value, expected: &str) {
+    pub fn type_invalid(&mut self, field_path: &Path<'_>, value: &Value, expected: &str) {
         let found = match value {
             Value::Null => "null",
             Value::Bool(_) => "boolean",
@@ -141,101 +141,102 @@ impl Errors {
             Value::Array(_) => "array",
             Value::Object(_) => "object",
         };
-        let message = format!("Invalid value: {found:?}: {at} in body must be of type {expected}: {found:?}");
-        self.add(CauseReason::FieldValueTypeInvalid, at, message);
+        let message = format!("Invalid value: {found:?}: {field_path} in body must be of type {expected}: {found:?}");
+        self.add(CauseReason::FieldValueTypeInvalid, field_path, message);
     }
 
     /// Reports a string that does not have its CRD schema's format.
-    pub fn format_invalid(&mut self, at: &Path<'_>, text: &str, expected: &str) {
+    pub fn format_invalid(&mut self, field_path: &Path<'_>, text: &str, expected: &str) {
         let text = quoted(text);
-        let message = format!("Invalid value: {text}: {at} in body must be of type {expected}: {text}");
-        self.add(CauseReason::FieldValueTypeInvalid, at, message);
+        let message = format!("Invalid value: {text}: {field_path} in body must be of type {expected}: {text}");
+        self.add(CauseReason::FieldValueTypeInvalid, field_path, message);
     }
 
     #[cold]
-    pub fn invalid_str(&mut self, at: &Path<'_>, value: &str, detail: &str) {
+    pub fn invalid_str(&mut self, field_path: &Path<'_>, value: &str, detail: &str) {
         let message = with_detail(format!("Invalid value: {}", quoted(value)), detail);
-        self.add(CauseReason::FieldValueInvalid, at, message);
+        self.add(CauseReason::FieldValueInvalid, field_path, message);
     }
 
     #[cold]
-    pub fn duplicate(&mut self, at: &Path<'_>, value: &Value) {
-        self.add(CauseReason::FieldValueDuplicate, at, format!("Duplicate value: {value}"));
+    pub fn duplicate(&mut self, field_path: &Path<'_>, value: &Value) {
+        self.add(CauseReason::FieldValueDuplicate, field_path, format!("Duplicate value: {value}"));
     }
 
     #[cold]
-    pub fn forbidden(&mut self, at: &Path<'_>, detail: &str) {
-        self.add(CauseReason::FieldValueForbidden, at, with_detail("Forbidden".to_owned(), detail));
+    pub fn forbidden(&mut self, field_path: &Path<'_>, detail: &str) {
+        self.add(CauseReason::FieldValueForbidden, field_path, with_detail("Forbidden".to_owned(), detail));
     }
 
-    pub fn not_supported(&mut self, at: &Path<'_>, value: &str, supported: &[&str]) {
+    pub fn not_supported(&mut self, field_path: &Path<'_>, value: &str, supported: &[&str]) {
         let mut supported: Vec<String> = supported.iter().map(|s| quoted(s)).collect();
         supported.sort();
         let message = format!("Unsupported value: {}: supported values: {}", quoted(value), supported.join(", "));
-        self.add(CauseReason::FieldValueNotSupported, at, message);
+        self.add(CauseReason::FieldValueNotSupported, field_path, message);
     }
 
     #[cold]
-    pub fn not_found(&mut self, at: &Path<'_>, value: &str) {
-        self.add(CauseReason::FieldValueNotFound, at, format!("Not found: {}", quoted(value)));
+    pub fn not_found(&mut self, field_path: &Path<'_>, value: &str) {
+        self.add(CauseReason::FieldValueNotFound, field_path, format!("Not found: {}", quoted(value)));
     }
 
-    pub fn too_long(&mut self, at: &Path<'_>, limit: usize) {
+    pub fn too_long(&mut self, field_path: &Path<'_>, limit: usize) {
         let message = format!("Too long: may not be more than {limit} bytes");
-        self.add(CauseReason::FieldValueTooLong, at, message);
+        self.add(CauseReason::FieldValueTooLong, field_path, message);
     }
 
-    pub fn too_many(&mut self, at: &Path<'_>, count: usize, limit: usize) {
+    pub fn too_many(&mut self, field_path: &Path<'_>, count: usize, limit: usize) {
         let message = format!("Too many: {count}: must have at most {limit} items");
-        self.add(CauseReason::FieldValueTooMany, at, message);
+        self.add(CauseReason::FieldValueTooMany, field_path, message);
     }
 
     /// Reports an invalid value once per message.
-    pub fn invalid_each(&mut self, at: &Path<'_>, value: &str, messages: impl IntoIterator<Item = String>) {
+    pub fn invalid_each(&mut self, field_path: &Path<'_>, value: &str, messages: impl IntoIterator<Item = String>) {
         for message in messages {
-            self.invalid_str(at, value, &message);
+            self.invalid_str(field_path, value, &message);
         }
     }
 
     /// Reports an invalid value once, joining the messages.
-    pub fn invalid_joined(&mut self, at: &Path<'_>, value: &str, messages: &[String]) {
+    pub fn invalid_joined(&mut self, field_path: &Path<'_>, value: &str, messages: &[String]) {
         if !messages.is_empty() {
-            self.invalid_str(at, value, &messages.join("; "));
+            self.invalid_str(field_path, value, &messages.join("; "));
         }
     }
 
     /// Requires a field if `condition` is true, and forbids it otherwise.
-    pub fn only_if(&mut self, at: &Path<'_>, value: Option<&Value>, condition: bool) {
+    pub fn only_if(&mut self, field_path: &Path<'_>, value: Option<&Value>, condition: bool) {
         match (value, condition) {
-            (None, true) => self.required(at, ""),
-            (Some(_), false) => self.forbidden(at, ""),
+            (None, true) => self.required(field_path, ""),
+            (Some(_), false) => self.forbidden(field_path, ""),
             _ => {}
         }
     }
 
     /// `value`, when set, must be one of `supported`.
-    pub fn one_of(&mut self, at: &Path<'_>, value: Option<&str>, supported: &[&str]) {
+    pub fn one_of(&mut self, field_path: &Path<'_>, value: Option<&str>, supported: &[&str]) {
         if let Some(value) = value
             && !supported.contains(&value)
         {
-            self.not_supported(at, value, supported);
+            self.not_supported(field_path, value, supported);
         }
     }
 
     /// Overrides whether schema rule errors at or below a path are reported. By default they are, unless the path
     /// itself is forbidden or has too many items.
-    pub fn nested_errors(&mut self, at: &Path<'_>, mode: NestedErrors) {
-        self.1.push((at.to_string(), mode));
+    pub fn nested_errors(&mut self, field_path: &Path<'_>, mode: NestedErrors) {
+        self.1.push((field_path.to_string(), mode));
     }
 
     /// Counts the errors at or below a path.
-    pub fn count_under(&self, at: &Path<'_>) -> usize {
+    pub fn count_under(&self, field_path: &Path<'_>) -> usize {
         if self.0.is_empty() {
             return 0;
         }
-        let at = at.to_string();
-        let is_under =
-            |field: &str| field.strip_prefix(&at).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
+        let field_path = field_path.to_string();
+        let is_under = |field: &str| {
+            field.strip_prefix(&field_path).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+        };
         self.0.iter().filter(|cause| is_under(&cause.field)).count()
     }
 
@@ -246,38 +247,45 @@ impl Errors {
         if range.is_empty() || self.is_full() {
             return range.len();
         }
-        let whole = [CauseReason::FieldValueForbidden, CauseReason::FieldValueTooMany];
-        let whole = self.0.iter().filter(|cause| whole.contains(&cause.reason));
-        let mut places: HashMap<&str, NestedErrors> =
-            whole.map(|cause| (&*cause.field, NestedErrors::Suppress)).collect();
-        places.extend(self.1.iter().map(|(place, below)| (&**place, *below)));
-        let is_suppressed = |place: &str| places.get(place) == Some(&NestedErrors::Suppress);
-        let explicit = self.1.iter().filter(|(_, below)| *below == NestedErrors::Suppress);
-        let explicit: HashSet<&str> = explicit.map(|(place, _)| &**place).collect();
+        let suppressing_reasons = [CauseReason::FieldValueForbidden, CauseReason::FieldValueTooMany];
+        let suppressing = self.0.iter().filter(|cause| suppressing_reasons.contains(&cause.reason));
+        let mut modes: HashMap<&str, NestedErrors> =
+            suppressing.map(|cause| (&*cause.field, NestedErrors::Suppress)).collect();
+        modes.extend(self.1.iter().map(|(prefix, mode)| (&**prefix, *mode)));
+        let is_suppressed = |prefix: &str| modes.get(prefix) == Some(&NestedErrors::Suppress);
+        let explicit = self.1.iter().filter(|(_, mode)| *mode == NestedErrors::Suppress);
+        let explicit: HashSet<&str> = explicit.map(|(prefix, _)| &**prefix).collect();
         // Keep the error that forbids a path; only an explicit override drops errors at the path itself.
         let is_dropped = |field: &str| {
-            field.match_indices(['.', '[']).any(|(at, _)| is_suppressed(&field[..at])) || explicit.contains(field)
+            field.match_indices(['.', '[']).any(|(offset, _)| is_suppressed(&field[..offset]))
+                || explicit.contains(field)
         };
-        let dropped: Vec<bool> =
-            self.0.iter().enumerate().map(|(at, cause)| range.contains(&at) && is_dropped(&cause.field)).collect();
-        let left = range.len() - dropped.iter().filter(|dropped| **dropped).count();
+        let dropped: Vec<bool> = self
+            .0
+            .iter()
+            .enumerate()
+            .map(|(index, cause)| range.contains(&index) && is_dropped(&cause.field))
+            .collect();
+        let remaining = range.len() - dropped.iter().filter(|dropped| **dropped).count();
         let mut dropped = dropped.into_iter();
         self.0.retain(|_| dropped.next() != Some(true));
-        left
+        remaining
     }
 
     /// Rejects NUL bytes in all nested strings, since the kernel would truncate at them.
-    pub fn no_zero_bytes(&mut self, at: &Path<'_>, value: &Value) {
+    pub fn no_zero_bytes(&mut self, field_path: &Path<'_>, value: &Value) {
         match value {
-            Value::String(text) if text.contains('\0') => self.invalid_str(at, text, "must not contain a zero byte"),
+            Value::String(text) if text.contains('\0') => {
+                self.invalid_str(field_path, text, "must not contain a zero byte")
+            }
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    self.no_zero_bytes(&at.index(index), item);
+                    self.no_zero_bytes(&field_path.index(index), item);
                 }
             }
             Value::Object(fields) => {
                 for (key, field) in fields {
-                    self.no_zero_bytes(&at.child(key), field);
+                    self.no_zero_bytes(&field_path.child(key), field);
                 }
             }
             _ => {}
@@ -285,9 +293,9 @@ impl Errors {
     }
 
     /// Reports a change to an immutable field.
-    pub fn immutable(&mut self, at: &Path<'_>, new: Option<&Value>, old: Option<&Value>) {
+    pub fn immutable(&mut self, field_path: &Path<'_>, new: Option<&Value>, old: Option<&Value>) {
         if new.unwrap_or(&Value::Null) != old.unwrap_or(&Value::Null) {
-            self.invalid(at, new.unwrap_or(&Value::Null), "field is immutable");
+            self.invalid(field_path, new.unwrap_or(&Value::Null), "field is immutable");
         }
     }
 }
@@ -380,7 +388,7 @@ pub fn object_mut<'v>(value: &'v mut Value, key: &str) -> &'v mut Value {
     if member(value, key).is_null() {
         value[key] = Value::Object(serde_json::Map::new());
     }
-    get_mut(value, key).expect("the field is there")
+    get_mut(value, key).expect("the field was just inserted")
 }
 
 /// Appends to a list field, creating it if it is unset.
@@ -395,7 +403,7 @@ pub fn push(value: &mut Value, key: &str, item: Value) {
 pub fn sync_singular_field(object: &mut Value, single: &str, list: &str) {
     let first = items(object, list).first().and_then(Value::as_str).unwrap_or_default().to_owned();
     match non_empty_str(object, single).map(str::to_owned) {
-        Some(alone) if alone != first => object[list] = [alone].as_slice().into(),
+        Some(singular_value) if singular_value != first => object[list] = [singular_value].as_slice().into(),
         None if !first.is_empty() => object[single] = first.into(),
         _ => {}
     }
@@ -420,11 +428,11 @@ mod tests {
 
     #[test]
     fn limits_error_count_and_size() {
-        let (place, long) = (Path::root("a"), "x".repeat(MAX_ERROR_BYTES / 2));
+        let (parent, long) = (Path::root("a"), "x".repeat(MAX_ERROR_BYTES / 2));
         for (value, limit) in [("x", MAX_ERRORS), (long.as_str(), 2)] {
             let mut errors = Errors::new();
-            errors.nested_errors(&place, NestedErrors::Suppress);
-            (0..limit + 5).for_each(|index| errors.invalid_str(&place.index(index), value, ""));
+            errors.nested_errors(&parent, NestedErrors::Suppress);
+            (0..limit + 5).for_each(|index| errors.invalid_str(&parent.index(index), value, ""));
             assert_eq!(errors.0.len(), limit);
             assert_eq!(errors.drop_suppressed(0..limit), limit, "a truncated list is not filtered");
         }
@@ -442,9 +450,9 @@ mod tests {
         errors.not_supported(&first.child("p"), "x", &["b", "a"]);
         errors.invalid(&spec.child("replicas"), &(-1).into(), "must be greater than or equal to 0");
         errors.immutable(&spec.child("selector"), Some(&serde_json::json!({"a": 1})), None);
-        let shown: Vec<String> = errors.0.iter().map(Cause::to_string).collect();
+        let messages: Vec<String> = errors.0.iter().map(Cause::to_string).collect();
         assert_eq!(
-            shown,
+            messages,
             [
                 "spec.containers[0].image: Required value",
                 "metadata.labels[a b]: Invalid value: \"a\\\"\": bad",

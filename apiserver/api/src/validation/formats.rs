@@ -26,71 +26,75 @@ struct Format {
 }
 
 static FORMATS: [Format; 26] = [
-    like("bsonobjectid", "^[0-9A-Fa-f]{24}$"),
-    by("byte", |text| !text.is_empty() && bytes(text).is_some()),
-    by("cidr", is_network),
-    by("creditcard", is_credit_card),
-    both("date", "^[-0-9]{10}$", is_day),
-    both(
+    pattern_only("bsonobjectid", "^[0-9A-Fa-f]{24}$"),
+    check_only("byte", |text| !text.is_empty() && bytes(text).is_some()),
+    check_only("cidr", is_cidr),
+    check_only("creditcard", is_credit_card),
+    pattern_and_check("date", "^[-0-9]{10}$", starts_with_date),
+    pattern_and_check(
         "datetime",
         "^[-0-9]{10}[Tt](?:[01][0-9]|2[0-3])(?::[0-5][0-9]){2}(?:.[0-9]+)?(?:[Zz]|[-+][0-9]{2}:[0-9]{2})$",
-        is_day,
+        starts_with_date,
     ),
-    by("duration", |text| duration(text).is_some()),
-    by("email", is_email),
-    like("hexcolor", "^#?(?:[0-9A-Fa-f]{3}|[0-9A-Fa-f]{6})$"),
+    check_only("duration", |text| duration(text).is_some()),
+    check_only("email", is_email),
+    pattern_only("hexcolor", "^#?(?:[0-9A-Fa-f]{3}|[0-9A-Fa-f]{6})$"),
     // A single label may have a dash only in second position; with several, the last has only letters.
-    both(
+    pattern_and_check(
         "hostname",
         r"^(?:[0-9\p{L}\p{S}]-?[0-9\p{L}\p{S}]*|(?:[0-9\p{L}\p{S}](?:[-0-9\p{L}\p{S}]*[0-9\p{L}\p{S}])?\.)+\p{L}{2,})$",
         |text| text.len() <= 255 && text.split('.').all(|label| label.len() <= names::LABEL_LIMIT),
     ),
-    by("ipv4", |text| text.contains('.') && address(text).is_some()),
-    by("ipv6", |text| text.parse::<Ipv6Addr>().is_ok()),
-    by("isbn", |text| is_isbn10(text) || is_isbn13(text)),
-    by("isbn10", is_isbn10),
-    by("isbn13", is_isbn13),
-    by("k8slongname", |text| names::dns1123_subdomain(text).is_empty()),
-    by("k8sshortname", |text| names::dns1123_label(text).is_empty()),
-    by("mac", is_mac),
-    by("password", |_| true),
-    both("rgbcolor", r"^rgb\([\t\n\f\r ]*[0-9]+(?:[\t\n\f\r ]*,[\t\n\f\r ]*[0-9]+){2}[\t\n\f\r ]*\)$", |text| {
-        let mut numbers = text.split(|char: char| !char.is_ascii_digit()).filter(|number| !number.is_empty());
-        numbers.all(|number| number.parse::<u8>().is_ok_and(|value| value.to_string() == number))
-    }),
-    like("ssn", "^[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}$"),
-    by("uri", |text| Url::parse(text).is_some()),
-    like("uuid", "^(?i-u)[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$"),
-    like("uuid3", "^(?i-u)[0-9a-f]{8}-?[0-9a-f]{4}-?3[0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{12}$"),
-    like("uuid4", "^(?i-u)[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}$"),
-    like("uuid5", "^(?i-u)[0-9a-f]{8}-?[0-9a-f]{4}-?5[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}$"),
+    check_only("ipv4", |text| text.contains('.') && parse_ip_lenient(text).is_some()),
+    check_only("ipv6", |text| text.parse::<Ipv6Addr>().is_ok()),
+    check_only("isbn", |text| is_isbn10(text) || is_isbn13(text)),
+    check_only("isbn10", is_isbn10),
+    check_only("isbn13", is_isbn13),
+    check_only("k8slongname", |text| names::dns1123_subdomain(text).is_empty()),
+    check_only("k8sshortname", |text| names::dns1123_label(text).is_empty()),
+    check_only("mac", is_mac),
+    check_only("password", |_| true),
+    pattern_and_check(
+        "rgbcolor",
+        r"^rgb\([\t\n\f\r ]*[0-9]+(?:[\t\n\f\r ]*,[\t\n\f\r ]*[0-9]+){2}[\t\n\f\r ]*\)$",
+        |text| {
+            let mut numbers = text.split(|char: char| !char.is_ascii_digit()).filter(|number| !number.is_empty());
+            numbers.all(|number| number.parse::<u8>().is_ok_and(|value| value.to_string() == number))
+        },
+    ),
+    pattern_only("ssn", "^[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}$"),
+    check_only("uri", |text| Url::parse(text).is_some()),
+    pattern_only("uuid", "^(?i-u)[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$"),
+    pattern_only("uuid3", "^(?i-u)[0-9a-f]{8}-?[0-9a-f]{4}-?3[0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{12}$"),
+    pattern_only("uuid4", "^(?i-u)[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}$"),
+    pattern_only("uuid5", "^(?i-u)[0-9a-f]{8}-?[0-9a-f]{4}-?5[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}$"),
 ];
 
-const fn both(name: &'static str, pattern: &'static str, is_valid: fn(&str) -> bool) -> Format {
+const fn pattern_and_check(name: &'static str, pattern: &'static str, is_valid: fn(&str) -> bool) -> Format {
     Format { name, pattern, compiled: OnceLock::new(), is_valid }
 }
 
-const fn like(name: &'static str, pattern: &'static str) -> Format {
-    both(name, pattern, |_| true)
+const fn pattern_only(name: &'static str, pattern: &'static str) -> Format {
+    pattern_and_check(name, pattern, |_| true)
 }
 
-const fn by(name: &'static str, is_valid: fn(&str) -> bool) -> Format {
-    both(name, "", is_valid)
+const fn check_only(name: &'static str, is_valid: fn(&str) -> bool) -> Format {
+    pattern_and_check(name, "", is_valid)
 }
 
-fn known(name: &str) -> Option<&'static Format> {
+fn find_format(name: &str) -> Option<&'static Format> {
     let name = name.replace('-', "");
     FORMATS.iter().find(|format| format.name == name)
 }
 
 pub fn is_known(format: &str) -> bool {
-    known(format).is_some()
+    find_format(format).is_some()
 }
 
 /// Checks a string's format. Unknown formats accept everything.
 pub fn has_format(format: &str, text: &str) -> bool {
-    known(format).is_none_or(|format| {
-        let pattern = format.compiled.get_or_init(|| Regex::new(format.pattern).expect("a pattern"));
+    find_format(format).is_none_or(|format| {
+        let pattern = format.compiled.get_or_init(|| Regex::new(format.pattern).expect("a valid regex"));
         pattern.is_match(text) && (format.is_valid)(text)
     })
 }
@@ -117,7 +121,7 @@ const UNITS: [(&str, &str, i64); 8] = [
 /// Parses a Go duration, or else sums all integers with a unit, as in `1 day 2 hours`. Returns nanoseconds.
 pub fn duration(text: &str) -> Option<i64> {
     static PART: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r"([0-9]+)[\t\n\f\r ]*([A-Za-zµ]+)").expect("a pattern"));
+        LazyLock::new(|| Regex::new(r"([0-9]+)[\t\n\f\r ]*([A-Za-zµ]+)").expect("a valid regex"));
     if let Some(nanos) = time::duration(text) {
         return Some(nanos);
     }
@@ -133,7 +137,7 @@ pub fn duration(text: &str) -> Option<i64> {
 }
 
 /// Returns whether a string starts with a valid date.
-fn is_day(text: &str) -> bool {
+fn starts_with_date(text: &str) -> bool {
     text.get(..10).is_some_and(|day| day.parse::<Date>().is_ok())
 }
 
@@ -147,9 +151,9 @@ fn is_email(text: &str) -> bool {
         let address = format!(r#"(?:{atoms}|{quoted}+")@[ \t]*(?:{atoms}|\[([^\]]*)\])"#);
         let word = format!(r#"{atom}|\.|{quoted}*""#);
         let name = format!(r"(?:{word})(?:{word}|[ \t]|{comment})*");
-        let one = format!("(?:{address}|(?:{name})?<{address}>)");
+        let mailbox = format!("(?:{address}|(?:{name})?<{address}>)");
         let rest = format!(r"(?:[ \t]|{comment})*");
-        Regex::new(&format!(r"(?s)^[ \t]*(?:{name}:[ \t]*{one}{rest};|{one}){rest}$")).expect("a pattern")
+        Regex::new(&format!(r"(?s)^[ \t]*(?:{name}:[ \t]*{mailbox}{rest};|{mailbox}){rest}$")).expect("a valid regex")
     });
     // A bracketed domain must be an IP address.
     let is_ip = |text: &str| text.parse::<IpAddr>().is_ok();
@@ -157,40 +161,44 @@ fn is_email(text: &str) -> bool {
 }
 
 /// Parses an IP address, allowing leading zeros.
-fn address(text: &str) -> Option<IpAddr> {
-    let (start, numbers) = text.split_at(text.rfind(':').map_or(0, |at| at + 1));
+fn parse_ip_lenient(text: &str) -> Option<IpAddr> {
+    let (start, numbers) = text.split_at(text.rfind(':').map_or(0, |colon| colon + 1));
     if !numbers.contains('.') {
         return text.parse().ok();
     }
-    let plain = numbers.split('.').map(|number| match number.trim_start_matches('0') {
+    let trimmed = numbers.split('.').map(|number| match number.trim_start_matches('0') {
         "" if !number.is_empty() => "0",
         number => number,
     });
-    format!("{start}{}", plain.collect::<Vec<_>>().join(".")).parse().ok()
+    format!("{start}{}", trimmed.collect::<Vec<_>>().join(".")).parse().ok()
 }
 
-fn is_network(text: &str) -> bool {
+fn is_cidr(text: &str) -> bool {
     let Some((base, length)) = text.split_once('/') else { return false };
     let max_len = if base.contains(':') { 128 } else { 32 };
-    !length.starts_with('+') && length.parse::<u32>().is_ok_and(|length| length <= max_len) && address(base).is_some()
+    !length.starts_with('+')
+        && length.parse::<u32>().is_ok_and(|length| length <= max_len)
+        && parse_ip_lenient(base).is_some()
 }
 
 /// Accepts 6, 8 or 20 bytes, with one separator between all bytes or all pairs, or none.
 fn is_mac(text: &str) -> bool {
     let digits: Vec<char> = text.chars().filter(char::is_ascii_hexdigit).collect();
-    let is_written = |size: usize, between: &str| {
+    let is_formatted_as = |size: usize, separator: &str| {
         let parts = digits.chunks(size).map(|part| part.iter().collect::<String>());
-        parts.collect::<Vec<_>>().join(between) == text
+        parts.collect::<Vec<_>>().join(separator) == text
     };
     matches!(digits.len(), 12 | 16 | 40)
-        && [(2, ":"), (2, "-"), (4, "."), (40, "")].into_iter().any(|(size, between)| is_written(size, between))
+        && [(2, ":"), (2, "-"), (4, "."), (40, "")]
+            .into_iter()
+            .any(|(size, separator)| is_formatted_as(size, separator))
 }
 
 /// Checks the issuer and Luhn checksum, ignoring non-digits.
 fn is_credit_card(text: &str) -> bool {
     let digits: Vec<u32> = text.chars().filter_map(|char| char.to_digit(10)).collect();
     let issuer = digits.iter().take(4).fold(0_u32, |issuer, digit| issuer * 10 + digit);
-    let is_issued = matches!(
+    let has_known_issuer = matches!(
         (digits.len(), issuer),
         (13 | 16, 4000..=4999)
             | (16, 5100..=5599 | 6011 | 6500..=6599 | 3500..=3599)
@@ -198,11 +206,11 @@ fn is_credit_card(text: &str) -> bool {
             | (14, 3000..=3059 | 3600..=3699 | 3800..=3899)
     );
     let weighted = digits.iter().rev().zip([1_u32, 2].into_iter().cycle()).map(|(digit, weight)| digit * weight);
-    is_issued && weighted.map(|digit| digit / 10 + digit % 10).sum::<u32>() % 10 == 0
+    has_known_issuer && weighted.map(|digit| digit / 10 + digit % 10).sum::<u32>() % 10 == 0
 }
 
 fn is_isbn10(text: &str) -> bool {
-    let number = without_gaps(text);
+    let number = without_separators(text);
     let (digits, last) = number.split_at_checked(9).unwrap_or_default();
     let last: Option<u32> = if last == "X" { Some(10) } else { last.parse().ok().filter(|_| last.len() == 1) };
     let digits: Option<Vec<u32>> = digits.chars().map(|char| char.to_digit(10)).chain([last]).collect();
@@ -210,14 +218,14 @@ fn is_isbn10(text: &str) -> bool {
 }
 
 fn is_isbn13(text: &str) -> bool {
-    let digits: Option<Vec<u32>> = without_gaps(text).chars().map(|char| char.to_digit(10)).collect();
+    let digits: Option<Vec<u32>> = without_separators(text).chars().map(|char| char.to_digit(10)).collect();
     digits.filter(|digits| digits.len() == 13).is_some_and(|digits| {
         let weighted = digits.iter().zip([1_u32, 3].into_iter().cycle()).map(|(digit, weight)| digit * weight);
         weighted.sum::<u32>() % 10 == 0
     })
 }
 
-fn without_gaps(number: &str) -> String {
+fn without_separators(number: &str) -> String {
     number.replace(['-', ' ', '\t', '\n', '\r', '\u{c}'], "")
 }
 
@@ -239,8 +247,8 @@ mod tests {
         let mut mismatches = Vec::new();
         for (format, texts) in &cases {
             for (texts, is_accepted) in texts.iter().zip([true, false]) {
-                let others = texts.iter().filter(|text| has_format(format, text) != is_accepted);
-                mismatches.extend(others.map(|text| (format, text, is_accepted)));
+                let unexpected = texts.iter().filter(|text| has_format(format, text) != is_accepted);
+                mismatches.extend(unexpected.map(|text| (format, text, is_accepted)));
             }
         }
         assert!(mismatches.is_empty(), "{mismatches:#?}");

@@ -104,51 +104,51 @@ fn lower_alphanumeric(byte: u8) -> bool {
 
 fn is_label(text: impl AsRef<[u8]>) -> bool {
     let bytes = text.as_ref();
-    let inner = bytes.iter().all(|&b| lower_alphanumeric(b) || b == b'-');
-    inner && ends(bytes, lower_alphanumeric)
+    let has_valid_chars = bytes.iter().all(|&b| lower_alphanumeric(b) || b == b'-');
+    has_valid_chars && has_allowed_ends(bytes, lower_alphanumeric)
 }
 
 /// Returns whether the first and last bytes exist and are allowed.
-fn ends(bytes: &[u8], is_allowed: fn(u8) -> bool) -> bool {
+fn has_allowed_ends(bytes: &[u8], is_allowed: fn(u8) -> bool) -> bool {
     matches!((bytes.first(), bytes.last()), (Some(&first), Some(&last)) if is_allowed(first) && is_allowed(last))
 }
 
 /// `my-name`: RFC 1123, up to 63 bytes.
 pub fn dns1123_label(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut messages = Vec::new();
     if text.len() > LABEL_LIMIT {
-        out.push(too_long(LABEL_LIMIT));
+        messages.push(too_long(LABEL_LIMIT));
     }
     if !is_label(text) {
-        out.push(
+        messages.push(
             "must be a DNS-1123 label: lower-case letters, digits and '-', a letter or digit at both ends (such as 'my-name')".to_owned(),
         );
     }
-    out
+    messages
 }
 
 /// `v1beta1`: RFC 1035, a letter first.
 pub fn dns1035_label(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut messages = Vec::new();
     if text.len() > LABEL_LIMIT {
-        out.push(too_long(LABEL_LIMIT));
+        messages.push(too_long(LABEL_LIMIT));
     }
     if !is_label(text) || !text.starts_with(|first: char| first.is_ascii_lowercase()) {
-        out.push(
+        messages.push(
             "must be a DNS-1035 label: lower-case letters, digits and '-', a letter first and no '-' last (such as 'v1beta1')"
                 .to_owned(),
         );
     }
-    out
+    messages
 }
 
 /// A fully qualified name such as `check.example.com`.
 pub fn dns_name(text: &str) -> Vec<String> {
-    let out = dns1123_subdomain(text);
-    if out.is_empty() && text.split('.').count() < 3 {
+    let messages = dns1123_subdomain(text);
+    if messages.is_empty() && text.split('.').count() < 3 {
         return vec!["must be a domain of three parts or more (such as 'check.example.com')".to_owned()];
     }
-    out
+    messages
 }
 
 /// A driver name: a DNS subdomain in any case.
@@ -158,17 +158,17 @@ pub fn driver(text: &str) -> Vec<String> {
 
 /// `example.com`: RFC 1123 labels joined by dots, up to 253 bytes.
 pub fn dns1123_subdomain(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut messages = Vec::new();
     if text.len() > SUBDOMAIN_LIMIT {
-        out.push(too_long(SUBDOMAIN_LIMIT));
+        messages.push(too_long(SUBDOMAIN_LIMIT));
     }
     if !text.as_bytes().split(|byte| *byte == b'.').all(is_label) {
-        out.push(
+        messages.push(
             "must be a DNS-1123 subdomain: labels of lower-case letters, digits and '-', a letter or digit at both ends of \
              each, joined by '.' (such as 'example.com')".to_owned(),
         );
     }
-    out
+    messages
 }
 
 /// A domain-prefixed path such as `example.com/thing`.
@@ -177,11 +177,11 @@ pub fn domain_path(text: &str) -> Vec<String> {
     else {
         return vec!["must be a domain and a path (such as 'example.com/thing')".to_owned()];
     };
-    let mut out = dns1123_subdomain(domain);
+    let mut messages = dns1123_subdomain(domain);
     if !path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b)) {
-        out.push("must have a valid HTTP path".to_owned());
+        messages.push("must have a valid HTTP path".to_owned());
     }
-    out
+    messages
 }
 
 /// A name that is valid as a URL path segment.
@@ -195,7 +195,7 @@ pub fn path_segment(text: &str) -> Vec<String> {
 
 /// `MyName`, `my.name`, `123-abc` with an optional `example.com/` before it: keys of labels and annotations.
 pub fn qualified_name(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut messages = Vec::new();
     let name = match text.split_once('/') {
         Some((_, rest)) if rest.contains('/') => {
             return vec![
@@ -204,67 +204,67 @@ pub fn qualified_name(text: &str) -> Vec<String> {
         }
         Some((prefix, name)) => {
             if prefix.is_empty() {
-                out.push("prefix part must be non-empty".to_owned());
+                messages.push("prefix part must be non-empty".to_owned());
             } else {
-                out.extend(dns1123_subdomain(prefix).into_iter().map(|message| format!("prefix part {message}")));
+                messages.extend(dns1123_subdomain(prefix).into_iter().map(|message| format!("prefix part {message}")));
             }
             name
         }
         None => text,
     };
     if name.is_empty() {
-        out.push("name part must be non-empty".to_owned());
+        messages.push("name part must be non-empty".to_owned());
     } else if name.len() > LABEL_LIMIT {
-        out.push(format!("name part {}", too_long(LABEL_LIMIT)));
+        messages.push(format!("name part {}", too_long(LABEL_LIMIT)));
     }
     if !is_name_part(name) {
-        out.push(
+        messages.push(
             "name part must be letters, digits, '-', '_' and '.' with a letter or digit at both ends (such as 'my.name')"
                 .to_owned(),
         );
     }
-    out
+    messages
 }
 
 fn is_name_part(text: &str) -> bool {
     let bytes = text.as_bytes();
-    let inner = bytes.iter().all(|&b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-    inner && ends(bytes, |b| b.is_ascii_alphanumeric())
+    let has_valid_chars = bytes.iter().all(|&b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+    has_valid_chars && has_allowed_ends(bytes, |b| b.is_ascii_alphanumeric())
 }
 
 /// Up to 63 bytes; may be empty.
 pub fn label_value(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut messages = Vec::new();
     if text.len() > LABEL_LIMIT {
-        out.push(too_long(LABEL_LIMIT));
+        messages.push(too_long(LABEL_LIMIT));
     }
     if !text.is_empty() && !is_name_part(text) {
-        out.push(
+        messages.push(
             "must be empty, or letters, digits, '-', '_' and '.' with a letter or digit at both ends (such as 'my.value')".to_owned(),
         );
     }
-    out
+    messages
 }
 
 /// A port's name: at most 15 lower-case characters, one of them a letter.
 pub fn port_name(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut messages = Vec::new();
     if text.len() > 15 {
-        out.push("must be no more than 15 characters".to_owned());
+        messages.push("must be no more than 15 characters".to_owned());
     }
     if text.is_empty() || !text.bytes().all(|b| lower_alphanumeric(b) || b == b'-') {
-        out.push("must be lower-case letters, digits and '-'".to_owned());
+        messages.push("must be lower-case letters, digits and '-'".to_owned());
     }
     if !text.bytes().any(|b| b.is_ascii_lowercase()) {
-        out.push("must contain at least one letter (a-z)".to_owned());
+        messages.push("must contain at least one letter (a-z)".to_owned());
     }
     if text.contains("--") {
-        out.push("must not contain '--'".to_owned());
+        messages.push("must not contain '--'".to_owned());
     }
     if text.starts_with('-') || text.ends_with('-') {
-        out.push("must not begin or end with '-'".to_owned());
+        messages.push("must not begin or end with '-'".to_owned());
     }
-    out
+    messages
 }
 
 pub fn port_number(port: i64) -> Vec<String> {
@@ -273,21 +273,21 @@ pub fn port_number(port: i64) -> Vec<String> {
 
 /// A key of a config map or a secret: a file name.
 pub fn config_key(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut messages = Vec::new();
     if text.len() > SUBDOMAIN_LIMIT {
-        out.push(too_long(SUBDOMAIN_LIMIT));
+        messages.push(too_long(SUBDOMAIN_LIMIT));
     }
     let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
     if text.is_empty() || !text.bytes().all(is_allowed) {
-        out.push("must be a file name of letters, digits, '-', '_' and '.' (such as 'app.conf')".to_owned());
+        messages.push("must be a file name of letters, digits, '-', '_' and '.' (such as 'app.conf')".to_owned());
     }
     match text {
-        "." => out.push("must not be '.'".to_owned()),
-        ".." => out.push("must not be '..'".to_owned()),
-        _ if text.starts_with("..") => out.push("must not start with '..'".to_owned()),
+        "." => messages.push("must not be '.'".to_owned()),
+        ".." => messages.push("must not be '..'".to_owned()),
+        _ if text.starts_with("..") => messages.push("must not start with '..'".to_owned()),
         _ => {}
     }
-    out
+    messages
 }
 
 /// The name of an environment variable: printable ASCII but `=`.
@@ -300,9 +300,9 @@ pub fn env_name(text: &str) -> Vec<String> {
 
 /// A machine-readable condition reason.
 pub fn reason(text: &str) -> Vec<String> {
-    let inner = text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_,:".contains(&b));
-    let begins = text.starts_with(|c: char| c.is_ascii_alphabetic());
-    if inner && begins && !text.ends_with([',', ':']) {
+    let has_valid_chars = text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_,:".contains(&b));
+    let starts_with_letter = text.starts_with(|c: char| c.is_ascii_alphabetic());
+    if has_valid_chars && starts_with_letter && !text.ends_with([',', ':']) {
         return Vec::new();
     }
     vec!["must be letters, digits, '_', ',' and ':', beginning with a letter (such as 'NoSpace')".to_owned()]
@@ -314,14 +314,14 @@ pub fn iscsi(text: &str) -> Vec<String> {
     let is_valid = match text.split_at_checked(4) {
         Some(("eui.", rest)) => number(rest, 16),
         Some(("naa.", rest)) => number(rest, 32),
-        Some(("iqn.", rest)) => is_qualified_by_date(rest),
+        Some(("iqn.", rest)) => is_iqn_suffix(rest),
         _ => false,
     };
     if is_valid { Vec::new() } else { vec!["must be an iSCSI name (such as iqn.2001-04.com.example:disk)".to_owned()] }
 }
 
 /// `2001-04.com.example:disk`
-fn is_qualified_by_date(text: &str) -> bool {
+fn is_iqn_suffix(text: &str) -> bool {
     let Some((authority, name)) = text.split_once(':') else { return false };
     let Some((date, domain)) = authority.split_once('.') else { return false };
     let is_date = date.len() == 7
@@ -378,28 +378,28 @@ pub fn endpoint_ip(text: &str) -> Vec<String> {
 }
 
 /// A path without `..` segments.
-pub fn descending(text: &str) -> Vec<String> {
-    let leads_up = text.split('/').any(|part| part == "..");
-    leads_up.then(|| "must not contain '..'".to_owned()).into_iter().collect()
+pub fn no_backsteps(text: &str) -> Vec<String> {
+    let has_parent_segment = text.split('/').any(|part| part == "..");
+    has_parent_segment.then(|| "must not contain '..'".to_owned()).into_iter().collect()
 }
 
 /// A path that stays inside the directory it starts from.
-pub fn descending_path(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+pub fn relative_path_without_backsteps(text: &str) -> Vec<String> {
+    let mut messages = Vec::new();
     if text.starts_with('/') {
-        out.push("must be a relative path".to_owned());
+        messages.push("must be a relative path".to_owned());
     }
-    out.extend(descending(text));
-    out
+    messages.extend(no_backsteps(text));
+    messages
 }
 
 /// A file path in a volume. Names starting with `..` are reserved for the volume's own entries.
 pub fn file_path(text: &str) -> Vec<String> {
-    let mut out = descending_path(text);
+    let mut messages = relative_path_without_backsteps(text);
     if text.starts_with("..") && !text.starts_with("../") && text != ".." {
-        out.push("must not start with '..'".to_owned());
+        messages.push("must not start with '..'".to_owned());
     }
-    out
+    messages
 }
 
 /// The string form of an integer-or-percentage.
@@ -413,11 +413,11 @@ pub fn percentage(text: &str) -> Vec<String> {
 
 /// A percentage of at most 100.
 pub fn percentage_up_to_100(text: &str) -> Vec<String> {
-    let mut out = percentage(text);
-    if out.is_empty() && !text.trim_end_matches('%').parse().is_ok_and(|percent: u8| percent <= 100) {
-        out.push("must not be greater than 100%".to_owned());
+    let mut messages = percentage(text);
+    if messages.is_empty() && !text.trim_end_matches('%').parse().is_ok_and(|percent: u8| percent <= 100) {
+        messages.push("must not be greater than 100%".to_owned());
     }
-    out
+    messages
 }
 
 /// The name of an HTTP header.
@@ -462,7 +462,7 @@ pub fn version(text: &str) -> Vec<String> {
 
 /// `0f1e2d3c-0000-4000-8000-0123456789ab`
 pub fn uuid(text: &str) -> Vec<String> {
-    let is_allowed = |(at, b): (usize, u8)| match at {
+    let is_allowed = |(index, b): (usize, u8)| match index {
         8 | 13 | 18 | 23 => b == b'-',
         _ => b.is_ascii_digit() || (b'a'..=b'f').contains(&b),
     };
@@ -486,23 +486,23 @@ pub fn interface(text: &str) -> Vec<String> {
 
 /// An extended resource name such as `example.com/gpu`.
 pub fn extended_resource(text: &str) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut messages = Vec::new();
     if !text.contains('/') {
-        out.push("must have a domain and a '/' before it (such as 'example.com/gpu')".to_owned());
+        messages.push("must have a domain and a '/' before it (such as 'example.com/gpu')".to_owned());
     }
     let domain = text.split('/').next().unwrap_or_default();
     if domain.ends_with("kubernetes.io") || text.starts_with("requests.") {
-        out.push("must not use a name reserved by Kubernetes".to_owned());
+        messages.push("must not use a name reserved by Kubernetes".to_owned());
     }
     // Quotas add this prefix.
-    out.extend(qualified_name(&format!("requests.{text}")));
-    out
+    messages.extend(qualified_name(&format!("requests.{text}")));
+    messages
 }
 
 /// Converts a sysctl name to the dotted form. The first separator tells `net.ipv4.x` from `net/ipv4/x`.
 pub fn dotted_sysctl(name: &str) -> String {
     match name.find(['.', '/']) {
-        Some(at) if name[at..].starts_with('/') => name
+        Some(index) if name[index..].starts_with('/') => name
             .chars()
             .map(|c| {
                 if c == '/' {
@@ -565,11 +565,11 @@ mod tests {
             ),
             (extended_resource, &["a.b/c"], &["", "gpu", "kubernetes.io/c", "requests.a/b"]),
         ];
-        for (index, (rule, good, bad)) in table.iter().enumerate() {
-            for text in *good {
+        for (index, (rule, valid, invalid)) in table.iter().enumerate() {
+            for text in *valid {
                 assert_eq!(rule(text), Vec::<String>::new(), "rule {index}: {text}");
             }
-            for text in *bad {
+            for text in *invalid {
                 assert_ne!(rule(text), Vec::<String>::new(), "rule {index}: {text}");
             }
         }

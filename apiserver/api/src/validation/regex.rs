@@ -16,9 +16,9 @@ use regex_syntax::{
 const MAX_REPEAT: u32 = 1000;
 
 /// Compiles a pattern. Returns `None` if it is invalid.
-pub fn read(text: &str) -> Option<Regex> {
-    let text = translated(text);
-    parsed(&text)?;
+pub fn compile_pattern(text: &str) -> Option<Regex> {
+    let text = translate(text);
+    parse_ast(&text)?;
     Regex::new(&text).ok()
 }
 
@@ -37,28 +37,28 @@ impl Budget {
     const PER_OBJECT: Budget = Budget { text_bytes: 128 << 10, compiled_bytes: 16 << 20 };
 
     pub fn shared_by(patterns: usize) -> Budget {
-        let (one, all, patterns) = (Budget::PER_PATTERN, Budget::PER_OBJECT, patterns.max(1));
+        let (per_pattern, per_object, patterns) = (Budget::PER_PATTERN, Budget::PER_OBJECT, patterns.max(1));
         Budget {
-            text_bytes: one.text_bytes.min(all.text_bytes / patterns),
-            compiled_bytes: one.compiled_bytes.min(all.compiled_bytes / patterns),
+            text_bytes: per_pattern.text_bytes.min(per_object.text_bytes / patterns),
+            compiled_bytes: per_pattern.compiled_bytes.min(per_object.compiled_bytes / patterns),
         }
     }
 
-    /// Like [`read`], but also returns `None` for a pattern that exceeds the budget.
+    /// Like [`compile_pattern`], but also returns `None` for a pattern that exceeds the budget.
     pub fn compile(self, text: &str) -> Option<Regex> {
-        let text = (text.len() <= self.text_bytes).then(|| translated(text))?;
-        parsed(&text)?;
+        let text = (text.len() <= self.text_bytes).then(|| translate(text))?;
+        parse_ast(&text)?;
         RegexBuilder::new(&text).size_limit(self.compiled_bytes).dfa_size_limit(self.compiled_bytes).build().ok()
     }
 }
 
 /// Checks a pattern's syntax, which is much faster than compiling it.
 pub fn is_valid_pattern(text: &str) -> bool {
-    let text = translated(text);
-    parsed(&text).is_some_and(|ast| Translator::new().translate(&text, &ast).is_ok())
+    let text = translate(text);
+    parse_ast(&text).is_some_and(|ast| Translator::new().translate(&text, &ast).is_ok())
 }
 
-fn parsed(text: &str) -> Option<Ast> {
+fn parse_ast(text: &str) -> Option<Ast> {
     Parser::new().parse(text).ok().filter(|ast| repeat_count(ast).is_some())
 }
 
@@ -76,8 +76,10 @@ fn repeat_count(ast: &Ast) -> Option<u32> {
                 ) => *count,
                 _ => 1,
             };
-            let is_twice = matches!(&*repetition.ast, Ast::Repetition(_));
-            repeat_count(&repetition.ast)?.checked_mul(count.max(1)).filter(|times| *times <= MAX_REPEAT && !is_twice)
+            let is_directly_nested = matches!(&*repetition.ast, Ast::Repetition(_));
+            repeat_count(&repetition.ast)?
+                .checked_mul(count.max(1))
+                .filter(|product| *product <= MAX_REPEAT && !is_directly_nested)
         }
         Ast::Group(group) => repeat_count(&group.ast),
         Ast::Alternation(parts) => max(&parts.asts),
@@ -86,12 +88,12 @@ fn repeat_count(ast: &Ast) -> Option<u32> {
     }
 }
 
-fn translated(text: &str) -> String {
+fn translate(text: &str) -> String {
     let (mut out, mut chars) = (String::new(), text.chars().peekable());
     while let Some(char) = chars.next() {
         match char {
-            '\\' => escaped(&mut out, &mut chars),
-            '[' => class(&mut out, &mut chars),
+            '\\' => push_escape(&mut out, &mut chars),
+            '[' => push_class(&mut out, &mut chars),
             // A brace that starts no count is a literal.
             '{' if !is_count(chars.clone()) => out.push_str(r"\{"),
             char => out.push(char),
@@ -100,7 +102,7 @@ fn translated(text: &str) -> String {
     out
 }
 
-fn escaped(out: &mut String, chars: &mut Peekable<Chars<'_>>) {
+fn push_escape(out: &mut String, chars: &mut Peekable<Chars<'_>>) {
     match chars.next() {
         None => out.push('\\'),
         Some('Q') => {
@@ -114,15 +116,15 @@ fn escaped(out: &mut String, chars: &mut Peekable<Chars<'_>>) {
             out.push_str(&regex::escape(&literal));
         }
         Some(boundary @ ('b' | 'B')) => out.push_str(&format!(r"(?-u:\{boundary})")),
-        Some(char) => match members(char) {
-            Some((not, members)) => out.push_str(&format!("[{not}{members}]")),
+        Some(char) => match perl_class(char) {
+            Some((negation, members)) => out.push_str(&format!("[{negation}{members}]")),
             None => out.push_str(&translate_escape(char, chars)),
         },
     }
 }
 
 /// Translates a character class after its `[`.
-fn class(out: &mut String, chars: &mut Peekable<Chars<'_>>) {
+fn push_class(out: &mut String, chars: &mut Peekable<Chars<'_>>) {
     out.push('[');
     out.extend(chars.next_if_eq(&'^'));
     let mut is_first = true;
@@ -131,20 +133,20 @@ fn class(out: &mut String, chars: &mut Peekable<Chars<'_>>) {
             return out.push(']');
         }
         is_first = false;
-        let is_single = member(out, chars, char);
+        let is_single = push_class_member(out, chars, char);
         let mut ahead = chars.clone();
         // Any other dash is a literal.
         if is_single && ahead.next() == Some('-') && ahead.next().is_some_and(|end| end != ']') {
             out.extend(chars.next());
             if let Some(end) = chars.next() {
-                member(out, chars, end);
+                push_class_member(out, chars, end);
             }
         }
     }
 }
 
 /// Translates one class member. Returns whether it is a single character.
-fn member(out: &mut String, chars: &mut Peekable<Chars<'_>>, char: char) -> bool {
+fn push_class_member(out: &mut String, chars: &mut Peekable<Chars<'_>>, char: char) -> bool {
     match char {
         '[' if chars.peek() == Some(&':') => {
             out.push('[');
@@ -154,9 +156,9 @@ fn member(out: &mut String, chars: &mut Peekable<Chars<'_>>, char: char) -> bool
         }
         '\\' => match chars.next() {
             None => out.push('\\'),
-            Some(char) => match members(char) {
-                Some((not, members)) => {
-                    out.push_str(&format!("[{not}{members}]"));
+            Some(char) => match perl_class(char) {
+                Some((negation, members)) => {
+                    out.push_str(&format!("[{negation}{members}]"));
                     return false;
                 }
                 None => out.push_str(&translate_escape(char, chars)),
@@ -170,7 +172,7 @@ fn member(out: &mut String, chars: &mut Peekable<Chars<'_>>, char: char) -> bool
 }
 
 /// Expands `\d`, `\w`, `\s` and their negations into a negation prefix and ASCII members.
-fn members(char: char) -> Option<(&'static str, &'static str)> {
+fn perl_class(char: char) -> Option<(&'static str, &'static str)> {
     let members = match char.to_ascii_lowercase() {
         'd' => "0-9",
         'w' => "0-9A-Za-z_",
@@ -186,8 +188,8 @@ fn translate_escape(char: char, chars: &mut Peekable<Chars<'_>>) -> String {
     if let Some(first) = char.to_digit(8)
         && (first == 0 || chars.peek().is_some_and(|next| next.is_digit(8)))
     {
-        let more = iter::from_fn(|| chars.next_if(|next| next.is_digit(8))).take(2);
-        let number = more.filter_map(|digit| digit.to_digit(8)).fold(first, |number, digit| number * 8 + digit);
+        let more_digits = iter::from_fn(|| chars.next_if(|next| next.is_digit(8))).take(2);
+        let number = more_digits.filter_map(|digit| digit.to_digit(8)).fold(first, |number, digit| number * 8 + digit);
         return format!(r"\x{{{number:x}}}");
     }
     if char.is_ascii_alphanumeric() { format!("\\{char}") } else { regex::escape(char.encode_utf8(&mut [0; 4])) }
@@ -207,7 +209,7 @@ mod tests {
 
     #[test]
     fn patterns_match_as_in_go() {
-        for (pattern, matching, other) in [
+        for (pattern, matching, non_matching) in [
             (r"^\d+$", "12", "\u{661}"),
             (r"^[\w.-]+$", "a_b.c-1", "é"),
             (r"^[^[\]]+$", "a", "[a]"),
@@ -221,8 +223,8 @@ mod tests {
             (r"^[\w-.][--a]$", "-A", "-+"),
             (r"^(a{2,}?|b*?){2}[a-c-]$", "aab-", "aabd"),
         ] {
-            let read = read(pattern).unwrap_or_else(|| panic!("{pattern}: {}", translated(pattern)));
-            assert_eq!((read.is_match(matching), read.is_match(other)), (true, false), "{pattern}");
+            let compiled = compile_pattern(pattern).unwrap_or_else(|| panic!("{pattern}: {}", translate(pattern)));
+            assert_eq!((compiled.is_match(matching), compiled.is_match(non_matching)), (true, false), "{pattern}");
         }
         for pattern in [
             "(",
@@ -238,7 +240,7 @@ mod tests {
             "(a|b){1001}",
             "(a{100}|b){11}",
         ] {
-            assert!(!is_valid_pattern(pattern) && read(pattern).is_none(), "{pattern}");
+            assert!(!is_valid_pattern(pattern) && compile_pattern(pattern).is_none(), "{pattern}");
         }
     }
 }

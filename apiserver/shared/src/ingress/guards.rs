@@ -124,7 +124,7 @@ const NGINX_HANDLED: &[&str] = &[
 const RATE_LIMIT_KEYWORDS: &[&str] = &["limitconnections", "limitreq", "limitrpm", "limitrps", "ratelimit"];
 
 /// The annotations of an object, by their full names.
-pub(super) type Effective<'i> = BTreeMap<&'i str, &'i str>;
+pub(super) type EffectiveAnnotations<'i> = BTreeMap<&'i str, &'i str>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guards {
@@ -150,12 +150,16 @@ pub struct Unenforced {
 }
 
 /// The annotations that are neither empty nor listed in [`IGNORE_ANNOTATIONS`].
-pub(super) fn effective(metadata: &ObjectMeta) -> Effective<'_> {
-    let ignored = metadata.annotations.as_ref().and_then(|all| all.get(IGNORE_ANNOTATIONS)).map_or("", String::as_str);
+pub(super) fn effective(metadata: &ObjectMeta) -> EffectiveAnnotations<'_> {
+    let ignored = metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(IGNORE_ANNOTATIONS))
+        .map_or("", String::as_str);
     let ignored: BTreeSet<&str> = ignored.split(',').map(str::trim).collect();
-    let all = metadata.annotations.iter().flatten();
+    let annotations = metadata.annotations.iter().flatten();
     // A value of only white space counts: a template may have rendered an empty allowlist.
-    let effective = all.filter(|(name, value)| !value.is_empty() && !ignored.contains(name.as_str()));
+    let effective = annotations.filter(|(name, value)| !value.is_empty() && !ignored.contains(name.as_str()));
     effective.map(|(name, value)| (name.as_str(), value.trim())).collect()
 }
 
@@ -169,7 +173,7 @@ pub fn service_guards(service: &Service) -> Vec<Unenforced> {
 }
 
 impl Guards {
-    pub(super) fn of(annotations: &Effective<'_>) -> Guards {
+    pub(super) fn from_annotations(annotations: &EffectiveAnnotations<'_>) -> Guards {
         let mut guards = Guards::default();
         for (annotation, value) in annotations {
             match allowed_ports(annotation, value) {
@@ -203,16 +207,17 @@ impl Guards {
     fn classify(&mut self, annotation: &str, value: &str) {
         let (prefix, name) = annotation.split_once('/').unwrap_or((annotation, annotation));
         let is_handled = annotation.strip_prefix(NGINX).is_some_and(|name| NGINX_HANDLED.contains(&name));
-        if is_handled || NOT_GUARDS.contains(&name) || !CONTROLLERS.iter().any(|it| prefix.contains(it)) {
+        if is_handled || NOT_GUARDS.contains(&name) || !CONTROLLERS.iter().any(|controller| prefix.contains(controller))
+        {
             return;
         }
         let normalized = annotation.to_lowercase().replace(['-', '_', '.'], "");
-        let has = |keywords: &[&str]| keywords.iter().any(|keyword| normalized.contains(keyword));
-        let is_on = !["", "false", "none", "off"].iter().any(|off| value.eq_ignore_ascii_case(off));
+        let contains_any = |keywords: &[&str]| keywords.iter().any(|keyword| normalized.contains(keyword));
+        let is_enabled = !["", "false", "none", "off"].iter().any(|off| value.eq_ignore_ascii_case(off));
         let is_internal = name == "scheme" && value == "internal";
-        if has(LIST_KEYWORDS) || is_on && has(KEYWORDS) || is_internal {
+        if contains_any(LIST_KEYWORDS) || is_enabled && contains_any(KEYWORDS) || is_internal {
             self.fail_closed(annotation, "may restrict access, and minik8s cannot enforce it");
-        } else if has(RATE_LIMIT_KEYWORDS) && self.rate_limits.len() < MAX_REPORTED {
+        } else if contains_any(RATE_LIMIT_KEYWORDS) && self.rate_limits.len() < MAX_REPORTED {
             self.rate_limits.push(annotation.to_owned());
         }
     }
@@ -220,20 +225,26 @@ impl Guards {
 
 /// The ports that an annotation allows, or `None` if it is not about ports.
 fn allowed_ports(annotation: &str, value: &str) -> Option<Result<Ports, &'static str>> {
-    let named = |http: [&str; 2], https: [&str; 2], reason: &'static str| {
-        let has = |names: [&str; 2]| value.split(',').any(|item| names.contains(&item.trim()));
-        Some(Ports { http: has(http), https: has(https) }).filter(|ports| ports.http || ports.https).ok_or(reason)
+    let ports_from_names = |http: [&str; 2], https: [&str; 2], reason: &'static str| {
+        let contains_any = |names: [&str; 2]| value.split(',').any(|item| names.contains(&item.trim()));
+        Some(Ports { http: contains_any(http), https: contains_any(https) })
+            .filter(|ports| ports.http || ports.https)
+            .ok_or(reason)
     };
     let flag = || value.to_lowercase().parse::<bool>().map_err(|_| "must be true or false");
     Some(match (annotation, annotation.strip_prefix(TRAEFIK)) {
-        (_, Some("router.entrypoints")) => {
-            named(["web", "http"], ["websecure", "https"], "names neither web (port 80) nor websecure (port 443)")
-        }
+        (_, Some("router.entrypoints")) => ports_from_names(
+            ["web", "http"],
+            ["websecure", "https"],
+            "names neither web (port 80) nor websecure (port 443)",
+        ),
         (_, Some("router.tls")) => flag().map(|has_tls| Ports { http: !has_tls, https: true }),
         (_, Some(name)) if name == "router.tls.certresolver" || name.starts_with("router.tls.domains") => {
             Ok(Ports { http: false, https: true })
         }
-        ("konghq.com/protocols", _) => named(["http", "grpc"], ["https", "grpcs"], "names neither http nor https"),
+        ("konghq.com/protocols", _) => {
+            ports_from_names(["http", "grpc"], ["https", "grpcs"], "names neither http nor https")
+        }
         ("kubernetes.io/ingress.allow-http", _) => flag().map(|http| Ports { http, https: true }),
         _ => return None,
     })

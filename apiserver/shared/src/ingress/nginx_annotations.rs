@@ -13,7 +13,7 @@ use client::Key;
 use http::{HeaderName, HeaderValue, Uri, uri::PathAndQuery};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress};
 
-use super::guards::{self, Effective, Guards, NGINX as PREFIX};
+use super::guards::{self, EffectiveAnnotations, Guards, NGINX as PREFIX};
 
 /// Nodes keep a copy of the annotations' values for each path. This allows 2,000 source ranges on 250 paths.
 const MAX_ANNOTATION_BYTES_TIMES_PATHS: usize = 8 << 20;
@@ -113,7 +113,7 @@ pub struct Cors {
     pub headers: Vec<String>,
     pub exposed: Vec<String>,
     pub credentials: bool,
-    pub seconds: u32,
+    pub max_age_seconds: u32,
 }
 
 /// External authentication (`auth-url`).
@@ -151,7 +151,7 @@ pub enum AuthServer {
 pub struct Cookie {
     pub name: String,
     pub path: Option<String>,
-    pub seconds: Option<u32>,
+    pub max_age_seconds: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,7 +170,8 @@ impl Annotations {
         let paths = rules.map(|rule| rule.http.as_ref().map_or(1, |http| http.paths.len())).sum();
         let effective = guards::effective(&ingress.metadata);
         let parsed = Annotations::parse(&effective, paths);
-        let sizes = effective.iter().filter(|(name, _)| name.starts_with(PREFIX)).map(|(name, it)| (it.len(), *name));
+        let sizes =
+            effective.iter().filter(|(name, _)| name.starts_with(PREFIX)).map(|(name, value)| (value.len(), *name));
         let total: usize = sizes.clone().map(|(bytes, _)| bytes).sum();
         match sizes.max().filter(|_| total * paths > MAX_ANNOTATION_BYTES_TIMES_PATHS) {
             None => parsed,
@@ -182,14 +183,14 @@ impl Annotations {
         }
     }
 
-    fn parse(effective: &Effective<'_>, paths: usize) -> Annotations {
+    fn parse(effective: &EffectiveAnnotations<'_>, paths: usize) -> Annotations {
         let values = effective.iter().filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, *value)));
-        let mut reader = Reader { values: values.collect(), invalid: Vec::new() };
+        let mut reader = AnnotationReader { values: values.collect(), invalid: Vec::new() };
         reader.refuse_unsupported();
         let permanent = reader.read("permanent-redirect", |text| redirect(text, 301));
         Annotations {
             use_regex: reader.flag("use-regex"),
-            rewrite_target: reader.read("rewrite-target", new_path),
+            rewrite_target: reader.read("rewrite-target", rewrite_target),
             upstream_vhost: reader.read("upstream-vhost", host),
             ssl_redirect: reader.restriction("ssl-redirect", boolean, true) == Some(true),
             force_ssl_redirect: reader.restriction("force-ssl-redirect", boolean, true) == Some(true),
@@ -208,7 +209,7 @@ impl Annotations {
             auth: reader.auth(),
             cookie: reader.cookie(),
             invalid: reader.invalid,
-            guards: Guards::of(effective),
+            guards: Guards::from_annotations(effective),
             paths,
         }
     }
@@ -241,9 +242,9 @@ impl Annotations {
 }
 
 impl Sources {
-    pub fn admit(&self, client: IpAddr) -> bool {
-        let has = |ranges: &Vec<Cidr>| ranges.iter().any(|range| range.contains(client));
-        self.allowed.as_ref().is_none_or(has) && !has(&self.denied)
+    pub fn admits(&self, client: IpAddr) -> bool {
+        let contains_client = |ranges: &Vec<Cidr>| ranges.iter().any(|range| range.contains(client));
+        self.allowed.as_ref().is_none_or(contains_client) && !contains_client(&self.denied)
     }
 }
 
@@ -278,12 +279,12 @@ pub fn source_range(text: &str) -> Result<Cidr, &'static str> {
     range.ok_or("must be addresses or networks, such as 192.0.2.1,10.0.0.0/8")
 }
 
-struct Reader<'i> {
+struct AnnotationReader<'i> {
     values: BTreeMap<&'i str, &'i str>,
     invalid: Vec<InvalidAnnotation>,
 }
 
-impl Reader<'_> {
+impl AnnotationReader<'_> {
     fn read<T>(&mut self, name: &'static str, parse: impl FnOnce(&str) -> Parsed<T>) -> Option<T> {
         parse(self.values.get(name)?).map_err(|reason| self.invalid.push(InvalidAnnotation { name, reason })).ok()
     }
@@ -315,7 +316,7 @@ impl Reader<'_> {
         let has_auth = self.values.contains_key("auth-url");
         let parse = |text: &str| match boolean(text)? {
             true if has_auth => Err("cannot be combined with auth-url, which must see the requests"),
-            is => Ok(is),
+            value => Ok(value),
         };
         self.read("ssl-passthrough", parse) == Some(true)
     }
@@ -341,7 +342,7 @@ impl Reader<'_> {
             methods: self.allowlist("cors-allow-methods", CORS_METHODS, |text| list(text, token)),
             headers: self.allowlist("cors-allow-headers", CORS_HEADERS, |text| list(text, token)),
             exposed: self.allowlist("cors-expose-headers", "", |text| list(text, token)),
-            seconds: self.read("cors-max-age", seconds).unwrap_or(CORS_MAX_AGE),
+            max_age_seconds: self.read("cors-max-age", seconds).unwrap_or(CORS_MAX_AGE),
         }
     }
 
@@ -357,12 +358,12 @@ impl Reader<'_> {
         Some(Cookie {
             name: self.read("session-cookie-name", token).unwrap_or_else(|| COOKIE.to_owned()),
             path: self.read("session-cookie-path", path),
-            seconds: max_age.or_else(|| self.read("session-cookie-expires", seconds)),
+            max_age_seconds: max_age.or_else(|| self.read("session-cookie-expires", seconds)),
         })
     }
 }
 
-fn new_path(text: &str) -> Parsed<String> {
+fn rewrite_target(text: &str) -> Parsed<String> {
     let is_url = text.starts_with("http://") || text.starts_with("https://");
     require(!is_url, "must be a path: temporal-redirect takes a URL").map(|()| text.to_owned())
 }
@@ -496,10 +497,11 @@ mod tests {
     use super::*;
 
     /// Parses space-separated `name=value` pairs.
-    fn of(values: &str) -> Annotations {
+    fn parse_pairs(values: &str) -> Annotations {
         let pairs = values.split(' ').filter_map(|pair| pair.split_once('='));
         let mut ingress = Ingress::default();
-        ingress.metadata.annotations = Some(pairs.map(|(name, is)| (format!("{PREFIX}{name}"), is.into())).collect());
+        ingress.metadata.annotations =
+            Some(pairs.map(|(name, value)| (format!("{PREFIX}{name}"), value.into())).collect());
         Annotations::of(&ingress)
     }
 
@@ -512,7 +514,7 @@ mod tests {
         };
         let protocol =
             |is_grpc, is_tls| Annotations { backend_protocol: BackendProtocol { is_grpc, is_tls }, ..none() };
-        let cookie = Cookie { name: "route".to_owned(), path: None, seconds: Some(60) };
+        let cookie = Cookie { name: "route".to_owned(), path: None, max_age_seconds: Some(60) };
         for (values, expected) in [
             ("other=x auth-url= proxy-body-size=0 app-root=/ proxy-ssl-verify=off cors-max-age=1", none()),
             ("proxy-body-size=100 proxy-read-timeout=3600", limits(Some(100), Some(3600))),
@@ -526,7 +528,7 @@ mod tests {
                 Annotations { cookie: Some(cookie), ..none() },
             ),
         ] {
-            assert_eq!(of(values), expected, "{values}");
+            assert_eq!(parse_pairs(values), expected, "{values}");
         }
     }
 
@@ -559,16 +561,21 @@ mod tests {
             ("auth-url=https://a.org/$request_uri", true),
             ("auth-url=/auth", true),
         ] {
-            let read = of(values);
-            let names: Vec<&str> = read.invalid.iter().map(|invalid| invalid.name).collect();
-            assert_eq!((names, read.is_refused()), (values.split('=').take(1).collect(), is_refused), "{values}");
+            let annotations = parse_pairs(values);
+            let names: Vec<&str> = annotations.invalid.iter().map(|invalid| invalid.name).collect();
+            assert_eq!(
+                (names, annotations.is_refused()),
+                (values.split('=').take(1).collect(), is_refused),
+                "{values}"
+            );
         }
     }
 
     #[test]
     fn signin_variables_are_bounded() {
-        let annotations = of(&format!("auth-url=https://$host/auth auth-signin=/{}", "$request_uri".repeat(1000)));
-        assert_eq!((annotations.invalid.len(), annotations.auth.expect("a guard").signin), (1, None));
+        let annotations =
+            parse_pairs(&format!("auth-url=https://$host/auth auth-signin=/{}", "$request_uri".repeat(1000)));
+        assert_eq!((annotations.invalid.len(), annotations.auth.expect("auth is configured").signin), (1, None));
     }
 
     #[test]
@@ -580,7 +587,7 @@ mod tests {
             ("denylist-source-range=192.0.2.1,", [true, false, true]),
             ("allowlist-source-range=0.0.0.0/0 denylist-source-range=10.0.0.0/8", [false, true, false]),
         ] {
-            let admit = |client: &str| of(values).sources.admit(client.parse().expect("an address"));
+            let admit = |client: &str| parse_pairs(values).sources.admits(client.parse().expect("an address"));
             assert_eq!(["10.1.1.1", "192.0.2.1", "fd00::1"].map(admit), expected, "{values}");
         }
     }
@@ -593,7 +600,7 @@ mod tests {
             ("cors-allow-origin=https://a.org cors-allow-credentials=no", ("https://a.org", false)),
             ("cors-allow-origin=a.org", ("", true)),
         ] {
-            let cors = of(&format!("enable-cors=true {values}")).cors.expect("it is enabled");
+            let cors = parse_pairs(&format!("enable-cors=true {values}")).cors.expect("CORS is enabled");
             assert_eq!((&*cors.origins.join(" "), cors.credentials), expected, "{values}");
         }
     }
@@ -607,8 +614,8 @@ mod tests {
             ("https://Login.example.com/verify", AuthServer::Host("login.example.com".to_owned()), "/verify"),
             ("https://$host/oauth2/auth", AuthServer::OwnHost, "/oauth2/auth"),
         ] {
-            let read = of(&format!("auth-url={url}")).auth.expect(url).url;
-            assert_eq!((read.server, read.path.as_str()), (server, path));
+            let auth = parse_pairs(&format!("auth-url={url}")).auth.expect(url).url;
+            assert_eq!((auth.server, auth.path.as_str()), (server, path));
         }
     }
 }

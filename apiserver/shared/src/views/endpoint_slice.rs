@@ -21,7 +21,7 @@ use client::{
     object::{self, Key},
 };
 use k8s_openapi::{
-    api::discovery::v1::{self as whole, EndpointConditions},
+    api::discovery::v1::{self as full, EndpointConditions},
     jiff::Timestamp,
 };
 use serde::Deserialize;
@@ -37,9 +37,9 @@ pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(from = "whole::EndpointSlice")]
+#[serde(from = "full::EndpointSlice")]
 pub struct EndpointSlice {
-    pub head: ObjectIdentity,
+    pub identity: ObjectIdentity,
     /// The name of the Service, in the slice's namespace.
     service: Option<Box<str>>,
     /// Set if the slice lists the addresses of a NetworkPolicy peer.
@@ -51,7 +51,7 @@ pub struct EndpointSlice {
     pub endpoints: Box<[Endpoint]>,
     pub ports: Box<[Port]>,
     /// The last-change trigger time that the EndpointSlice controller recorded.
-    pub changed: Option<Timestamp>,
+    pub last_change_time: Option<Timestamp>,
     /// On the `kubernetes` Service's slice: the comma-separated URLs of the API servers.
     pub servers: Option<Box<str>>,
 }
@@ -100,7 +100,7 @@ pub enum EndpointState {
 
 impl EndpointSlice {
     pub fn service(&self) -> Option<Key> {
-        Some(Key::new(&self.head.key.namespace, self.service.as_deref()?))
+        Some(Key::new(&self.identity.key.namespace, self.service.as_deref()?))
     }
 
     /// Resolves a named port of the Service or NetworkPolicy to its number in this slice.
@@ -113,57 +113,57 @@ impl EndpointSlice {
     }
 }
 
-impl From<whole::EndpointSlice> for EndpointSlice {
-    fn from(whole: whole::EndpointSlice) -> EndpointSlice {
-        let family = Family::parse(&whole.address_type);
-        let policy = object::controller(&whole).filter(|_| object::label(&whole, MANAGED_BY) == Some(MANAGER));
-        let peer = policy.zip(object::label(&whole, PEER));
-        let port = |port: &whole::EndpointPort| {
+impl From<full::EndpointSlice> for EndpointSlice {
+    fn from(full: full::EndpointSlice) -> EndpointSlice {
+        let family = Family::parse(&full.address_type);
+        let policy = object::controller(&full).filter(|_| object::label(&full, MANAGED_BY) == Some(MANAGER));
+        let peer = policy.zip(object::label(&full, PEER));
+        let port = |port: &full::EndpointPort| {
             let (name, number) = (port.name.as_deref().unwrap_or_default().into(), port.port.and_then(port_number));
             Some(Port { name, protocol: Protocol::parse(port.protocol.as_deref())?, number })
         };
         EndpointSlice {
-            head: ObjectIdentity::of(&whole),
-            service: object::label(&whole, SERVICE_NAME).map(Box::from),
+            identity: ObjectIdentity::of(&full),
+            service: object::label(&full, SERVICE_NAME).map(Box::from),
             peer: peer
                 .map(|(policy, name)| Box::new(PolicyPeerRef { policy: policy.uid.clone(), name: name.to_owned() })),
-            is_headless: object::label(&whole, HEADLESS).is_some(),
+            is_headless: object::label(&full, HEADLESS).is_some(),
             family,
-            ports: whole.ports.iter().flatten().filter_map(port).collect(),
-            changed: object::annotation(&whole, LAST_CHANGE).and_then(|time| time.parse().ok()),
-            servers: object::annotation(&whole, SERVERS_ANNOTATION).map(Box::from),
-            endpoints: whole.endpoints.iter().flatten().filter(|_| family.is_some()).filter_map(Endpoint::of).collect(),
+            ports: full.ports.iter().flatten().filter_map(port).collect(),
+            last_change_time: object::annotation(&full, LAST_CHANGE).and_then(|time| time.parse().ok()),
+            servers: object::annotation(&full, SERVERS_ANNOTATION).map(Box::from),
+            endpoints: full.endpoints.iter().flatten().filter(|_| family.is_some()).filter_map(Endpoint::of).collect(),
         }
     }
 }
 
 impl Cached for EndpointSlice {
-    type Whole = whole::EndpointSlice;
+    type ApiType = full::EndpointSlice;
 
-    fn compact(whole: whole::EndpointSlice) -> EndpointSlice {
-        whole.into()
+    fn compact(full: full::EndpointSlice) -> EndpointSlice {
+        full.into()
     }
 
     fn identity(&self) -> IdentityRef<'_> {
-        self.head.about()
+        self.identity.as_identity_ref()
     }
 }
 
 impl Endpoint {
     /// Returns `None` if the endpoint has no IP address.
-    fn of(whole: &whole::Endpoint) -> Option<Endpoint> {
-        let mut ips = whole.addresses.iter().filter_map(|text| text.parse().ok());
-        let (ip, hints) = (ips.next()?, whole.hints.iter());
+    fn of(full: &full::Endpoint) -> Option<Endpoint> {
+        let mut ips = full.addresses.iter().filter_map(|text| text.parse().ok());
+        let (ip, hints) = (ips.next()?, full.hints.iter());
         let details = EndpointDetails {
-            node: whole.node_name.clone(),
+            node: full.node_name.clone(),
             extra_ips: ips.collect(),
-            hostname: whole.hostname.clone().filter(|name| !name.is_empty()),
+            hostname: full.hostname.clone().filter(|name| !name.is_empty()),
             for_nodes: hints.clone().flat_map(|it| it.for_nodes.iter().flatten()).map(|it| it.name.clone()).collect(),
             for_zones: hints.flat_map(|it| it.for_zones.iter().flatten()).map(|it| it.name.clone()).collect(),
         };
         Some(Endpoint {
             ip,
-            state: EndpointState::of(whole.conditions.as_ref()),
+            state: EndpointState::of(full.conditions.as_ref()),
             details: lock(&DETAILS).intern(details),
         })
     }
@@ -203,7 +203,7 @@ static DETAILS: Mutex<DetailsInterner> = Mutex::new(DetailsInterner::new());
 
 /// Stores each distinct value once.
 struct DetailsInterner {
-    known: BTreeSet<Arc<EndpointDetails>>,
+    interned: BTreeSet<Arc<EndpointDetails>>,
     /// The size at which unreferenced entries are next dropped.
     prune_at: usize,
 }
@@ -212,19 +212,19 @@ impl DetailsInterner {
     const MIN_PRUNE_SIZE: usize = 64;
 
     const fn new() -> DetailsInterner {
-        DetailsInterner { known: BTreeSet::new(), prune_at: DetailsInterner::MIN_PRUNE_SIZE }
+        DetailsInterner { interned: BTreeSet::new(), prune_at: DetailsInterner::MIN_PRUNE_SIZE }
     }
 
     fn intern(&mut self, details: EndpointDetails) -> Arc<EndpointDetails> {
-        if let Some(known) = self.known.get(&details) {
-            return Arc::clone(known);
+        if let Some(interned) = self.interned.get(&details) {
+            return Arc::clone(interned);
         }
-        if self.known.len() >= self.prune_at {
-            self.known.retain(|details| Arc::strong_count(details) > 1);
-            self.prune_at = (2 * self.known.len()).max(DetailsInterner::MIN_PRUNE_SIZE);
+        if self.interned.len() >= self.prune_at {
+            self.interned.retain(|details| Arc::strong_count(details) > 1);
+            self.prune_at = (2 * self.interned.len()).max(DetailsInterner::MIN_PRUNE_SIZE);
         }
         let details = Arc::new(details);
-        self.known.insert(Arc::clone(&details));
+        self.interned.insert(Arc::clone(&details));
         details
     }
 }
@@ -260,13 +260,13 @@ mod tests {
 
     #[test]
     fn interned_details_live_while_referenced() {
-        let (mut interner, on) = (DetailsInterner::new(), |node: &str| EndpointDetails {
+        let (mut interner, on_node) = (DetailsInterner::new(), |node: &str| EndpointDetails {
             node: Some(node.to_owned()),
             ..EndpointDetails::default()
         });
-        let stays = interner.intern(on("stays"));
-        (0..10 * DetailsInterner::MIN_PRUNE_SIZE).for_each(|i| drop(interner.intern(on(&i.to_string()))));
-        assert!(interner.known.len() <= DetailsInterner::MIN_PRUNE_SIZE);
-        assert!(Arc::ptr_eq(&stays, &interner.intern(on("stays"))));
+        let retained = interner.intern(on_node("stays"));
+        (0..10 * DetailsInterner::MIN_PRUNE_SIZE).for_each(|i| drop(interner.intern(on_node(&i.to_string()))));
+        assert!(interner.interned.len() <= DetailsInterner::MIN_PRUNE_SIZE);
+        assert!(Arc::ptr_eq(&retained, &interner.intern(on_node("stays"))));
     }
 }

@@ -21,8 +21,8 @@ impl<T: PartialEq> ListInterner<T> {
     /// Returns an equal cached list, or caches this one.
     pub fn intern(&self, list: Vec<T>) -> Arc<[T]> {
         let mut recent = lock(&self.0);
-        let known = recent.iter().position(|known| **known == *list).and_then(|at| recent.remove(at));
-        let shared = known.unwrap_or_else(|| list.into());
+        let cached = recent.iter().position(|cached| **cached == *list).and_then(|index| recent.remove(index));
+        let shared = cached.unwrap_or_else(|| list.into());
         recent.truncate(CAPACITY - 1);
         recent.push_front(Arc::clone(&shared));
         shared

@@ -26,7 +26,7 @@ use crate::{storage, views::intern::ListInterner};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pod {
-    #[serde(deserialize_with = "terse")]
+    #[serde(deserialize_with = "compact_metadata")]
     pub metadata: ObjectMeta,
     pub spec: Option<PodSpec>,
     pub status: Option<PodStatus>,
@@ -40,7 +40,7 @@ pub struct PodSpec {
     pub containers: Arc<[Container]>,
     pub host_network: Option<bool>,
     pub hostname: Option<String>,
-    #[serde(deserialize_with = "snug")]
+    #[serde(deserialize_with = "shrunk_list")]
     pub init_containers: Option<Vec<Container>>,
     pub node_name: Option<String>,
     pub node_selector: Option<BTreeMap<String, String>>,
@@ -55,7 +55,7 @@ pub struct PodSpec {
     #[serde(deserialize_with = "tolerations")]
     pub tolerations: Option<Arc<[Toleration]>>,
     pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
-    #[serde(deserialize_with = "claiming")]
+    #[serde(deserialize_with = "claim_volumes")]
     pub volumes: Option<Vec<Volume>>,
 }
 
@@ -83,7 +83,7 @@ pub struct Claim {
 pub struct Container {
     pub name: String,
     pub image: Option<String>,
-    #[serde(deserialize_with = "snug")]
+    #[serde(deserialize_with = "shrunk_list")]
     pub ports: Option<Vec<ContainerPort>>,
     pub resources: Option<ResourceRequirements>,
     pub restart_policy: Option<String>,
@@ -96,15 +96,15 @@ pub struct PodStatus {
     pub allocated_resources: Option<Compute>,
     #[serde(deserialize_with = "conditions")]
     pub conditions: Option<Arc<[PodCondition]>>,
-    #[serde(deserialize_with = "snug")]
+    #[serde(deserialize_with = "shrunk_list")]
     pub container_statuses: Option<Vec<ContainerStatus>>,
-    #[serde(deserialize_with = "snug")]
+    #[serde(deserialize_with = "shrunk_list")]
     pub init_container_statuses: Option<Vec<ContainerStatus>>,
     pub nominated_node_name: Option<String>,
     pub phase: Option<String>,
     #[serde(rename = "podIP")]
     pub pod_ip: Option<String>,
-    #[serde(rename = "podIPs", deserialize_with = "snug")]
+    #[serde(rename = "podIPs", deserialize_with = "shrunk_list")]
     pub pod_ips: Option<Vec<PodIP>>,
     pub resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
     pub resources: Option<ActualResources>,
@@ -129,15 +129,15 @@ pub struct Compute {
 }
 
 impl From<BTreeMap<String, Quantity>> for Compute {
-    fn from(all: BTreeMap<String, Quantity>) -> Compute {
-        let of = |name: &str, number: fn(&Quantity) -> i64| all.get(name).map(number).unwrap_or_default();
-        Compute { milli_cpu: of("cpu", quantity::milli), memory: of("memory", quantity::units) }
+    fn from(quantities: BTreeMap<String, Quantity>) -> Compute {
+        let amount_of = |name: &str, number: fn(&Quantity) -> i64| quantities.get(name).map(number).unwrap_or_default();
+        Compute { milli_cpu: amount_of("cpu", quantity::milli), memory: amount_of("memory", quantity::units) }
     }
 }
 
 impl From<Compute> for BTreeMap<String, Quantity> {
-    fn from(all: Compute) -> BTreeMap<String, Quantity> {
-        let (cpu, memory) = (Amount::from_milli(all.milli_cpu), Amount::from_bytes(all.memory));
+    fn from(compute: Compute) -> BTreeMap<String, Quantity> {
+        let (cpu, memory) = (Amount::from_milli(compute.milli_cpu), Amount::from_bytes(compute.memory));
         [("cpu", cpu), ("memory", memory)].map(|(name, amount)| (name.to_owned(), Quantity(amount.to_string()))).into()
     }
 }
@@ -193,17 +193,18 @@ fn conditions<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Arc<[PodCondi
 }
 
 /// Keeps only `kubernetes.io` annotations. Others can be large, and controllers do not read them.
-fn terse<'de, D: Deserializer<'de>>(metadata: D) -> Result<ObjectMeta, D::Error> {
+fn compact_metadata<'de, D: Deserializer<'de>>(metadata: D) -> Result<ObjectMeta, D::Error> {
     let mut metadata = ObjectMeta::deserialize(metadata)?;
-    let is_known = |name: &str| name.split_once('/').is_some_and(|(domain, _)| domain.ends_with("kubernetes.io"));
-    metadata.annotations.iter_mut().for_each(|all| all.retain(|name, _| is_known(name)));
-    metadata.annotations = metadata.annotations.filter(|all| !all.is_empty());
+    let is_kubernetes_key =
+        |name: &str| name.split_once('/').is_some_and(|(domain, _)| domain.ends_with("kubernetes.io"));
+    metadata.annotations.iter_mut().for_each(|entries| entries.retain(|name, _| is_kubernetes_key(name)));
+    metadata.annotations = metadata.annotations.filter(|entries| !entries.is_empty());
     metadata.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
     Ok(metadata)
 }
 
 /// Keeps only volumes backed by a claim. Only the kubelet reads the others.
-fn claiming<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Vec<Volume>>, D::Error> {
+fn claim_volumes<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Vec<Volume>>, D::Error> {
     let mut list: Vec<Volume> = Option::deserialize(list)?.unwrap_or_default();
     list.retain(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
     list.shrink_to_fit();
@@ -211,7 +212,7 @@ fn claiming<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Vec<Volume>>, D
 }
 
 /// Drops a list's spare capacity. Deserializing reserves at least four elements, and most lists have one.
-fn snug<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Option<Vec<T>>, D::Error> {
+fn shrunk_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Option<Vec<T>>, D::Error> {
     let mut list: Option<Vec<T>> = Option::deserialize(list)?;
     list.iter_mut().for_each(Vec::shrink_to_fit);
     Ok(list)
@@ -267,7 +268,7 @@ mod tests {
     /// Checks that every field name matches the API's.
     #[test]
     fn decodes_from_full_pod() {
-        let whole = r#"{"metadata":{"name":"a","uid":"u","managedFields":[{"manager":"x"}]},
+        let full_json = r#"{"metadata":{"name":"a","uid":"u","managedFields":[{"manager":"x"}]},
             "spec":{"affinity":{"nodeAffinity":{}},"hostname":"h","nodeName":"n","nodeSelector":{"a":"b"},"overhead":{"cpu":"1"},
               "preemptionPolicy":"Never","priority":7,"resourceClaims":[{"name":"r"}],"resources":{"limits":{"cpu":"1"}},"schedulerName":"s","schedulingGates":[{"name":"g"}],"subdomain":"d","hostNetwork":true,"tolerations":[{"key":"k"}],
               "topologySpreadConstraints":[{"maxSkew":1,"topologyKey":"t","whenUnsatisfiable":"DoNotSchedule"}],
@@ -279,24 +280,24 @@ mod tests {
               "containerStatuses":[{"name":"c","ready":true,"restartCount":3,"image":"","imageID":"",
                 "state":{"terminated":{"exitCode":7,"finishedAt":"2030-01-01T00:00:00Z"}}}],
               "initContainerStatuses":[{"name":"i","restartCount":1,"image":"","imageID":"","ready":true}]}}"#;
-        let pod: Pod = serde_json::from_str(whole).expect("a pod");
-        let seen = serde_json::to_value(&pod).expect("JSON");
-        let through: Whole = serde_json::from_value(seen.clone()).expect("a whole pod");
-        let again: Pod = serde_json::from_value(serde_json::to_value(through).expect("JSON")).expect("a pod");
-        assert_eq!(pod, again, "a field name does not match the API");
-        let spec = seen["spec"].as_object().expect("a spec");
+        let pod: Pod = serde_json::from_str(full_json).expect("a pod");
+        let compact_json = serde_json::to_value(&pod).expect("JSON");
+        let full_pod: Whole = serde_json::from_value(compact_json.clone()).expect("a full Pod");
+        let round_tripped: Pod = serde_json::from_value(serde_json::to_value(full_pod).expect("JSON")).expect("a pod");
+        assert_eq!(pod, round_tripped, "a field name does not match the API");
+        let spec = compact_json["spec"].as_object().expect("a spec");
         let unread: Vec<&String> = spec.iter().filter(|(_, value)| value.is_null()).map(|(name, _)| name).collect();
         assert!(unread.is_empty(), "not read: {unread:?}");
         let status = pod.status.expect("a status");
-        let has = (status.allocated_resources, status.resources.and_then(|resources| resources.requests));
+        let actual = (status.allocated_resources, status.resources.and_then(|resources| resources.requests));
         let compute = |milli_cpu, memory| Some(Compute { milli_cpu, memory });
-        assert_eq!(has, (compute(1, 0), compute(2, 1024)));
+        assert_eq!(actual, (compute(1, 0), compute(2, 1024)));
         assert_eq!(status.container_statuses.expect("statuses")[0].restart_count, 3);
     }
 
     #[test]
     fn drops_third_party_annotations() {
-        for (input, kept) in [
+        for (input, expected_count) in [
             (r#"{"batch.kubernetes.io/job-completion-index":"1","example.org/note":"x"}"#, 1),
             (r#"{"note":"x"}"#, 0),
             ("null", 0),
@@ -304,8 +305,8 @@ mod tests {
             let pod: Pod =
                 serde_json::from_str(&format!(r#"{{"metadata":{{"annotations":{input}}}}}"#)).expect("a pod");
             let annotations = pod.metadata.annotations;
-            assert!(annotations.as_ref().is_none_or(|all| !all.is_empty()), "{input}");
-            assert_eq!(annotations.unwrap_or_default().len(), kept, "{input}");
+            assert!(annotations.as_ref().is_none_or(|entries| !entries.is_empty()), "{input}");
+            assert_eq!(annotations.unwrap_or_default().len(), expected_count, "{input}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fmt, net::IpAddr};
 
 use api::net::cidr::Cidr;
 use client::{Cached, IdentityRef, decode::ObjectIdentity, object};
-use k8s_openapi::api::core::v1::{self as whole, ServicePort, ServiceSpec};
+use k8s_openapi::api::core::v1::{self as full, ServicePort, ServiceSpec};
 use serde::Deserialize;
 
 use crate::{
@@ -21,29 +21,29 @@ const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
 /// Address lists contain both IP families, without duplicates. Invalid addresses and ports are dropped.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(from = "whole::Service")]
+#[serde(from = "full::Service")]
 pub struct Service {
-    pub head: ObjectIdentity,
-    pub sort: ServiceKind,
+    pub identity: ObjectIdentity,
+    pub kind: ServiceKind,
     /// The primary family comes first.
     pub cluster_ips: Box<[IpAddr]>,
     pub ports: Box<[Port]>,
     pub external_ips: Box<[IpAddr]>,
     /// The load balancer's ingress addresses, except those with `ipMode: Proxy`. Empty if the source ranges admit no
     /// client.
-    pub balancer_ips: Box<[IpAddr]>,
+    pub load_balancer_ips: Box<[IpAddr]>,
     /// The load balancer addresses that were allocated from the pool.
-    pub pooled: Box<[IpAddr]>,
+    pub pool_ips: Box<[IpAddr]>,
     /// The load balancer's source ranges, sorted. Empty allows all clients.
-    pub sources: Box<[Cidr]>,
+    pub source_ranges: Box<[Cidr]>,
     pub internal_traffic: TrafficPolicy,
     pub external_traffic: TrafficPolicy,
     /// The `healthCheckNodePort`.
-    pub health_port: Option<u16>,
+    pub health_check_node_port: Option<u16>,
     /// The `ClientIP` session affinity timeout, counted from a client's last new connection.
     pub affinity_seconds: Option<u32>,
     /// Whether it has a `trafficDistribution`.
-    pub prefers_near: bool,
+    pub has_traffic_distribution: bool,
     /// Whether a label assigns it to another service proxy.
     pub has_other_proxy: bool,
     /// Whether it has an annotation that restricts access through Ingresses, which nodes cannot enforce.
@@ -100,7 +100,7 @@ impl Protocol {
     }
 
     /// Looks up an IP protocol number.
-    pub fn numbered(number: u8) -> Option<Protocol> {
+    pub fn from_number(number: u8) -> Option<Protocol> {
         match number {
             6 => Some(Protocol::Tcp),
             17 => Some(Protocol::Udp),
@@ -125,49 +125,50 @@ impl fmt::Display for Protocol {
     }
 }
 
-impl From<whole::Service> for Service {
-    fn from(whole: whole::Service) -> Service {
+impl From<full::Service> for Service {
+    fn from(full: full::Service) -> Service {
         let empty = ServiceSpec::default();
-        let spec = whole.spec.as_ref().unwrap_or(&empty);
-        let (sort, external_traffic) =
+        let spec = full.spec.as_ref().unwrap_or(&empty);
+        let (kind, external_traffic) =
             (ServiceKind::of(spec), TrafficPolicy::of(spec.external_traffic_policy.as_deref()));
-        let has_health_check = sort == ServiceKind::LoadBalancer && external_traffic == TrafficPolicy::Local;
-        let first = spec.cluster_ip.iter().filter(|ip| !spec.cluster_ips.iter().flatten().any(|other| other == *ip));
-        let ingress = whole.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let has_health_check = kind == ServiceKind::LoadBalancer && external_traffic == TrafficPolicy::Local;
+        let primary_ip =
+            spec.cluster_ip.iter().filter(|ip| !spec.cluster_ips.iter().flatten().any(|other| other == *ip));
+        let ingress = full.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
         let ingress = ingress.into_iter().flatten().filter(|it| it.ip_mode.as_deref() != Some("Proxy"));
-        let ranges = SourceRanges::of(&whole);
-        let is_within_limit = !load_balancer::exceeds_rule_limit(&whole, &ranges);
+        let ranges = SourceRanges::of(&full);
+        let is_within_limit = !load_balancer::exceeds_rule_limit(&full, &ranges);
         let ingress = ingress.filter(|_| is_within_limit && !ranges.admit_no_client());
         Service {
-            head: ObjectIdentity::of(&whole),
-            sort,
-            cluster_ips: first.chain(spec.cluster_ips.iter().flatten()).filter_map(|ip| ip.parse().ok()).collect(),
+            identity: ObjectIdentity::of(&full),
+            kind,
+            cluster_ips: primary_ip.chain(spec.cluster_ips.iter().flatten()).filter_map(|ip| ip.parse().ok()).collect(),
             ports: spec.ports.iter().flatten().filter_map(Port::of).collect(),
             external_ips: addresses(spec.external_ips.iter().flatten().filter(|_| is_within_limit)),
-            balancer_ips: addresses(ingress.filter_map(|it| it.ip.as_ref())),
-            pooled: load_balancer::pool_ips(&whole).into_iter().collect(),
-            sources: ranges.valid.iter().copied().filter(|_| is_within_limit).collect(),
+            load_balancer_ips: addresses(ingress.filter_map(|it| it.ip.as_ref())),
+            pool_ips: load_balancer::pool_ips(&full).into_iter().collect(),
+            source_ranges: ranges.valid.iter().copied().filter(|_| is_within_limit).collect(),
             internal_traffic: TrafficPolicy::of(spec.internal_traffic_policy.as_deref()),
             external_traffic,
-            health_port: spec.health_check_node_port.filter(|_| has_health_check).and_then(port_number),
+            health_check_node_port: spec.health_check_node_port.filter(|_| has_health_check).and_then(port_number),
             affinity_seconds: affinity(spec),
-            prefers_near: spec.traffic_distribution.is_some(),
-            has_other_proxy: object::label(&whole, OTHER_PROXY_LABEL).is_some(),
-            has_ingress_guard: !service_guards(&whole).is_empty(),
-            gateway: gateway::owner_uid(&whole).map(Box::from),
+            has_traffic_distribution: spec.traffic_distribution.is_some(),
+            has_other_proxy: object::label(&full, OTHER_PROXY_LABEL).is_some(),
+            has_ingress_guard: !service_guards(&full).is_empty(),
+            gateway: gateway::owner_uid(&full).map(Box::from),
         }
     }
 }
 
 impl Cached for Service {
-    type Whole = whole::Service;
+    type ApiType = full::Service;
 
-    fn compact(whole: whole::Service) -> Service {
-        whole.into()
+    fn compact(full: full::Service) -> Service {
+        full.into()
     }
 
     fn identity(&self) -> IdentityRef<'_> {
-        self.head.about()
+        self.identity.as_identity_ref()
     }
 }
 
@@ -238,9 +239,9 @@ mod tests {
             ),
             (json!({"type": "ExternalName", "externalName": "a.b"}), ServiceKind::ExternalName("a.b".into()), &[]),
         ];
-        for (spec, sort, ips) in rows {
+        for (spec, kind, ips) in rows {
             let service = service(&spec);
-            assert_eq!(service.sort, sort, "{spec}");
+            assert_eq!(service.kind, kind, "{spec}");
             assert_eq!(service.cluster_ips.iter().map(IpAddr::to_string).collect::<Vec<_>>(), ips, "{spec}");
         }
     }
@@ -248,7 +249,7 @@ mod tests {
     #[test]
     fn drops_invalid_ports() {
         let ports = json!([{"port": 0}, {"port": 70_000}, {"port": 1, "protocol": "IP"}, {"port": 80, "nodePort": 0}]);
-        let only = Port { name: "".into(), protocol: Protocol::Tcp, number: 80, node_port: None, is_h2c: false };
-        assert_eq!(*service(&json!({"ports": ports})).ports, [only]);
+        let valid_port = Port { name: "".into(), protocol: Protocol::Tcp, number: 80, node_port: None, is_h2c: false };
+        assert_eq!(*service(&json!({"ports": ports})).ports, [valid_port]);
     }
 }

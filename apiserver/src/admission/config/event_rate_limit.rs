@@ -67,8 +67,8 @@ impl LimitType {
 pub struct Limits(Vec<Limit>);
 
 struct Limit {
-    by: LimitType,
-    begun: Instant,
+    limit_type: LimitType,
+    created: Instant,
     buckets: Mutex<Buckets>,
 }
 
@@ -77,19 +77,19 @@ impl Limits {
         if config.limits.is_empty() {
             return Err("limits: must not be empty".to_owned());
         }
-        for (nth, limit) in config.limits.iter().enumerate() {
-            let faults = [
+        for (index, limit) in config.limits.iter().enumerate() {
+            let checks = [
                 ("qps", limit.qps <= 0, "must be positive"),
                 ("burst", limit.burst <= 0, "must be positive"),
                 ("cacheSize", limit.cache_size < 0, "must not be negative"),
             ];
-            if let Some((field, _, message)) = faults.into_iter().find(|(_, is_wrong, _)| *is_wrong) {
-                return Err(format!("limits[{nth}].{field}: {message}"));
+            if let Some((field, _, message)) = checks.into_iter().find(|(_, is_invalid, _)| *is_invalid) {
+                return Err(format!("limits[{index}].{field}: {message}"));
             }
         }
         let limit = |config: LimitConfig| Limit {
-            by: config.r#type,
-            begun: clock::instant(),
+            limit_type: config.r#type,
+            created: clock::instant(),
             buckets: Mutex::new(Buckets::new(&config)),
         };
         Ok(Limits(config.limits.into_iter().map(limit).collect()))
@@ -103,16 +103,16 @@ impl Limits {
     pub fn count(&self, user: &str, event: &Value) -> Result<(), Status> {
         let mut reached = Vec::new();
         for limit in &self.0 {
-            let (key, now) = (limit.by.key(user, event), clock::instant().duration_since(limit.begun));
+            let (key, now) = (limit.limit_type.key(user, event), clock::instant().duration_since(limit.created));
             // Nothing panics while it is held.
             let mut buckets = limit.buckets.lock().unwrap_or_else(PoisonError::into_inner);
             if !buckets.take(&key, now) {
-                reached.push(format!("limit reached on type {:?} for key {key}", limit.by));
+                reached.push(format!("limit reached on type {:?} for key {key}", limit.limit_type));
             }
         }
         let message = match &reached[..] {
             [] => return Ok(()),
-            [one] => one.clone(),
+            [single] => single.clone(),
             many => format!("[{}]", many.join(", ")),
         };
         Err(Status::new(Reason::TooManyRequests, format!("Too many requests: {message}")))
@@ -121,19 +121,19 @@ impl Limits {
 
 /// An LRU cache of token buckets.
 struct Buckets {
-    per_second: f64,
+    qps: f64,
     burst: f64,
     capacity: usize,
     /// Indexed by key hash, because a key can be as long as the request.
-    known: HashMap<u64, Bucket>,
+    by_key_hash: HashMap<u64, Bucket>,
     /// Key hashes by last use.
     lru: BTreeMap<u64, u64>,
     tick: u64,
 }
 
 struct Bucket {
-    left: f64,
-    as_of: Duration,
+    tokens: f64,
+    last_refill: Duration,
     tick: u64,
 }
 
@@ -141,10 +141,10 @@ impl Buckets {
     fn new(config: &LimitConfig) -> Buckets {
         let size = usize::try_from(config.cache_size).unwrap_or_default();
         Buckets {
-            per_second: config.qps.into(),
+            qps: config.qps.into(),
             burst: config.burst.into(),
             capacity: if size == 0 { DEFAULT_CACHE_SIZE } else { size },
-            known: HashMap::new(),
+            by_key_hash: HashMap::new(),
             lru: BTreeMap::new(),
             tick: 0,
         }
@@ -152,23 +152,23 @@ impl Buckets {
 
     fn take(&mut self, key: &str, now: Duration) -> bool {
         self.tick += 1;
-        let hash = self.known.hasher().hash_one(key);
-        let mut bucket = match self.known.remove(&hash) {
+        let hash = self.by_key_hash.hasher().hash_one(key);
+        let mut bucket = match self.by_key_hash.remove(&hash) {
             Some(bucket) => bucket,
-            None => Bucket { left: self.burst, as_of: now, tick: 0 },
+            None => Bucket { tokens: self.burst, last_refill: now, tick: 0 },
         };
         self.lru.remove(&bucket.tick);
-        let since = now.saturating_sub(bucket.as_of).as_secs_f64();
-        let left = (bucket.left + since * self.per_second).min(self.burst);
-        let is_allowed = left >= 1.0;
-        bucket = Bucket { left: if is_allowed { left - 1.0 } else { left }, as_of: now, tick: self.tick };
-        if self.known.len() >= self.capacity
+        let elapsed = now.saturating_sub(bucket.last_refill).as_secs_f64();
+        let tokens = (bucket.tokens + elapsed * self.qps).min(self.burst);
+        let is_allowed = tokens >= 1.0;
+        bucket = Bucket { tokens: if is_allowed { tokens - 1.0 } else { tokens }, last_refill: now, tick: self.tick };
+        if self.by_key_hash.len() >= self.capacity
             && let Some((_, oldest)) = self.lru.pop_first()
         {
-            self.known.remove(&oldest);
+            self.by_key_hash.remove(&oldest);
         }
         self.lru.insert(self.tick, hash);
-        self.known.insert(hash, bucket);
+        self.by_key_hash.insert(hash, bucket);
         is_allowed
     }
 }
@@ -186,10 +186,14 @@ mod tests {
     #[test]
     fn bucket_refills() {
         let mut buckets = buckets(2, 3, 0);
-        let mut at = |millis| buckets.take("a", Duration::from_millis(millis));
-        assert_eq!([at(0), at(0), at(0), at(0)], [true, true, true, false]);
-        assert_eq!([at(400), at(600), at(600)], [false, true, false], "one comes every half second");
-        assert_eq!([at(9000), at(9000), at(9000), at(9000)], [true, true, true, false], "no more than a burst");
+        let mut take_at = |millis| buckets.take("a", Duration::from_millis(millis));
+        assert_eq!([take_at(0), take_at(0), take_at(0), take_at(0)], [true, true, true, false]);
+        assert_eq!([take_at(400), take_at(600), take_at(600)], [false, true, false], "one token is added every 500 ms");
+        assert_eq!(
+            [take_at(9000), take_at(9000), take_at(9000), take_at(9000)],
+            [true, true, true, false],
+            "tokens are capped at the burst"
+        );
     }
 
     #[test]
@@ -197,9 +201,9 @@ mod tests {
         let mut buckets = buckets(1, 1, 2);
         let mut take = |key| buckets.take(key, Duration::ZERO);
         assert_eq!([take("a"), take("b"), take("a")], [true, true, false]);
-        assert!(take("c"), "in the place of b");
+        assert!(take("c"), "c evicts b");
         assert_eq!([take("a"), take("b")], [false, true]);
-        assert_eq!((buckets.known.len(), buckets.lru.len()), (2, 2));
+        assert_eq!((buckets.by_key_hash.len(), buckets.lru.len()), (2, 2));
     }
 
     #[test]

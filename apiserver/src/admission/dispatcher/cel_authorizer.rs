@@ -19,18 +19,18 @@ pub async fn evaluate<T>(
     request: &AdmissionRequest<'_>,
     run: impl Fn(&CelAuthorizer, &Value) -> T,
 ) -> Result<T, Status> {
-    let (rights, target) = (CelAuthorizer::default(), request.target);
+    let (authorizer, target) = (CelAuthorizer::default(), request.target);
     let resource = json!({"group": target.kind.group, "resource": target.kind.plural, "subresource": target.subresource(),
         "namespace": target.namespace, "name": request.name});
     for _ in 0..MAX_ROUNDS {
-        let done = run(&rights, &resource);
-        let open = rights.pending();
-        if open.is_empty() {
-            return Ok(done);
+        let result = run(&authorizer, &resource);
+        let pending = authorizer.pending();
+        if pending.is_empty() {
+            return Ok(result);
         }
-        for check in open {
+        for check in pending {
             let is_allowed = authorize(authz, request.user, &check).await?;
-            rights.set_decision(&check, is_allowed);
+            authorizer.set_decision(&check, is_allowed);
         }
     }
     Err(Status::internal(format!("policy still has unresolved authorizer checks after {MAX_ROUNDS} rounds")))

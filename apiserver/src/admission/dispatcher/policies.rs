@@ -30,14 +30,14 @@ pub async fn findings(
     }
     let params = match params(&app.storage, &app.kinds, bound, &request.target.namespace)? {
         Ok(params) => params,
-        Err(error) => return Ok(bound.failed(0, &error)),
+        Err(error) => return Ok(bound.on_evaluation_error(0, &error)),
     };
     let [object, old] = objects.as_kind(&app.egress, request, &bound.kind).await?;
     let request_json = request.to_json("", &bound.kind);
-    let findings = |rights: &CelAuthorizer, resource: &Value| {
-        let facts =
-            |params| activation(objects, &object, &old, &request_json, params).with_authorizer(rights, resource);
-        params.iter().flat_map(|params| bound.findings(facts(params))).collect()
+    let findings = |authorizer: &CelAuthorizer, resource: &Value| {
+        let activation_for =
+            |params| activation(objects, &object, &old, &request_json, params).with_authorizer(authorizer, resource);
+        params.iter().flat_map(|params| bound.findings(activation_for(params))).collect()
     };
     cel_authorizer::evaluate(&app.authz, request, findings).await
 }
@@ -60,14 +60,14 @@ pub async fn mutate(
     let [mut object, old] = objects.as_kind(&app.egress, request, &bound.kind).await?;
     let request_json = request.to_json("", &bound.kind);
     for params in &params {
-        let changed = |rights: &CelAuthorizer, resource: &Value| {
+        let apply_mutations = |authorizer: &CelAuthorizer, resource: &Value| {
             bound.mutate(&object, |object| {
-                activation(objects, object, &old, &request_json, params).with_authorizer(rights, resource)
+                activation(objects, object, &old, &request_json, params).with_authorizer(authorizer, resource)
             })
         };
-        object = match cel_authorizer::evaluate(&app.authz, request, changed).await? {
-            Ok(changed) => changed,
-            Err(fault) => return Ok(Err(fault)),
+        object = match cel_authorizer::evaluate(&app.authz, request, apply_mutations).await? {
+            Ok(mutated) => mutated,
+            Err(denial) => return Ok(Err(denial)),
         };
     }
     Ok(Ok(Some(objects.in_request_kind(&app.egress, request, &bound.kind, object).await?)))
@@ -75,8 +75,8 @@ pub async fn mutate(
 
 fn activation(objects: &AdmissionObjects, object: &Value, old: &Value, request: &Value, params: &Value) -> Activation {
     let namespace = objects.namespace.as_ref().unwrap_or(&Value::Null);
-    let about = [("object", object), ("oldObject", old), ("request", request), ("params", params)];
-    Activation::new(about.into_iter().chain([("namespaceObject", namespace)]))
+    let variables = [("object", object), ("oldObject", old), ("request", request), ("params", params)];
+    Activation::new(variables.into_iter().chain([("namespaceObject", namespace)]))
 }
 
 /// Resolves a binding's params; a single null if it has none. Fails if required params are missing.
@@ -102,11 +102,12 @@ fn params(
         None => {
             let selector = Selector::from_json(&reference["selector"]).unwrap_or_else(|_| Selector::nothing());
             let (range, state) = (keys::collection(kind, namespace), storage.store.snapshot());
-            let all = state.range(&range.start, &range.end).map(|kv| {
+            let decoded = state.range(&range.start, &range.end).map(|kv| {
                 let kv = kv?;
                 storage::codec::decode(&kv.value, kv.mod_revision).map_err(Status::internal)
             });
-            all.filter(|object| object.as_ref().map_or(true, |object| selector.matches_object(object)))
+            decoded
+                .filter(|object| object.as_ref().map_or(true, |object| selector.matches_object(object)))
                 .collect::<Result<_, _>>()?
         }
     };

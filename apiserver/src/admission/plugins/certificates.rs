@@ -54,7 +54,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
         };
         let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
         let mut allowed = false;
-        for about in [signer.as_str(), domain.as_str()] {
+        for signer_name in [signer.as_str(), domain.as_str()] {
             let (group, resource) = (GROUP, "signers");
             let attributes = Attributes::Resource {
                 verb,
@@ -63,13 +63,13 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
                 resource,
                 subresource: "",
                 namespace: "",
-                name: about,
+                name: signer_name,
             };
             allowed |= is_allowed(&app.authz, &change.write.identity, &attributes).await?;
         }
         if !allowed {
-            let what = if verb == "attest" { "for" } else { "requests with" };
-            let message = format!("user not permitted to {verb} {what} signerName {signer:?}");
+            let phrase = if verb == "attest" { "for" } else { "requests with" };
+            let message = format!("user not permitted to {verb} {phrase} signerName {signer:?}");
             return Err(Status::forbidden(kind, &name, &message));
         }
         if verb == "approve" {
@@ -91,19 +91,20 @@ fn reject_masters(kind: &Kind, name: &str, signer: &str, object: &Value) -> Resu
 }
 
 fn sign(pki: &Pki, signer: &str, object: &mut Value) {
-    let has = |kind: &str| items(&object["status"], "conditions").iter().any(|it| str_field(it, "type") == kind);
+    let has_condition =
+        |kind: &str| items(&object["status"], "conditions").iter().any(|it| str_field(it, "type") == kind);
     let is_signed = non_empty_str(&object["status"], "certificate").is_some();
     let Some(signer) = Signer::named(signer) else { return };
-    if is_signed || !has("Approved") || has("Denied") || has("Failed") {
+    if is_signed || !has_condition("Approved") || has_condition("Denied") || has_condition("Failed") {
         return;
     }
     let spec = &object["spec"];
     let request = BASE64_STANDARD.decode(str_field(spec, "request")).unwrap_or_default();
     let usages: Vec<&str> = items(spec, "usages").iter().filter_map(Value::as_str).collect();
-    let terms = SigningOptions { signer, usages: &usages, expiration_seconds: spec["expirationSeconds"].as_u64() };
+    let options = SigningOptions { signer, usages: &usages, expiration_seconds: spec["expirationSeconds"].as_u64() };
     let now = clock::seconds();
     let csr = ParsedCsr::read(&String::from_utf8_lossy(&request));
-    let signed = csr.and_then(|csr| pki.sign(csr, &terms, now));
+    let signed = csr.and_then(|csr| pki.sign(csr, &options, now));
     match signed {
         Ok(pem) => object["status"]["certificate"] = BASE64_STANDARD.encode(pem).into(),
         Err(message) => {

@@ -20,8 +20,8 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let key = keys::object(crd_watch::kind(), "", &kind.resource());
     let kv = change.state.get(&key)?.ok_or_else(Status::no_such_resource)?;
     if storage::codec::is_terminating(&kv.value) {
-        let why = "create not allowed while custom resource definition is terminating";
-        return Err(Status::forbidden(kind, meta::name(&change.new), why));
+        let message = "create not allowed while custom resource definition is terminating";
+        return Err(Status::forbidden(kind, meta::name(&change.new), message));
     }
     change.claims.compare.push(Compare::ModRevision { key, equals: kv.mod_revision });
     Ok(())

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{app::App, registry::change::Change};
 
 /// A kind whose objects have a class.
-struct Classed {
+struct KindWithClass {
     group: &'static str,
     kind: &'static str,
     /// The `spec` field that names the class.
@@ -21,48 +21,50 @@ struct Classed {
     legacy_annotation: &'static str,
     classes: (&'static str, &'static str),
     /// The annotation that marks the default class.
-    is_default: &'static str,
+    default_annotation: &'static str,
 }
 
-const ALL: [Classed; 2] = [
-    Classed {
+const KINDS_WITH_CLASS: [KindWithClass; 2] = [
+    KindWithClass {
         group: "",
         kind: "PersistentVolumeClaim",
         field: "storageClassName",
         legacy_annotation: "volume.beta.kubernetes.io/storage-class",
         classes: ("storage.k8s.io", "storageclasses"),
-        is_default: storage_class::DEFAULT,
+        default_annotation: storage_class::DEFAULT_CLASS_ANNOTATION,
     },
-    Classed {
+    KindWithClass {
         group: "networking.k8s.io",
         kind: "Ingress",
         field: "ingressClassName",
         legacy_annotation: "kubernetes.io/ingress.class",
         classes: ("networking.k8s.io", "ingressclasses"),
-        is_default: ingress_class::IS_DEFAULT,
+        default_annotation: ingress_class::IS_DEFAULT,
     },
 ];
 
 pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    let classed = ALL.iter().find(|classed| classed.kind == change.kind.kind && classed.group == change.kind.group);
-    let Some(classed) = classed.filter(|_| change.is_new()) else { return Ok(()) };
+    let class_info = KINDS_WITH_CLASS
+        .iter()
+        .find(|class_info| class_info.kind == change.kind.kind && class_info.group == change.kind.group);
+    let Some(class_info) = class_info.filter(|_| change.is_new()) else { return Ok(()) };
     let new = &change.new;
-    if new["spec"].get(classed.field).is_some() || meta::annotation(new, classed.legacy_annotation).is_some() {
+    if new["spec"].get(class_info.field).is_some() || meta::annotation(new, class_info.legacy_annotation).is_some() {
         return Ok(());
     }
-    let (group, plural) = classed.classes;
+    let (group, plural) = class_info.classes;
     let classes = built_in().by_plural(group, "v1", plural).expect("classes are built in");
-    let class = newest_default(change.list_related(classes)?, classed.is_default);
+    let class = newest_default(change.list_related(classes)?, class_info.default_annotation);
     if let (Some(class), Some(spec)) = (class, change.new.get_mut("spec").and_then(Value::as_object_mut)) {
-        spec.insert(classed.field.to_owned(), meta::name(&class).into());
+        spec.insert(class_info.field.to_owned(), meta::name(&class).into());
     }
     Ok(())
 }
 
-fn newest_default(classes: Vec<Value>, is_default: &str) -> Option<Value> {
-    let all = classes.into_iter().filter(|class| meta::annotation(class, is_default) == Some("true"));
+fn newest_default(classes: Vec<Value>, default_annotation: &str) -> Option<Value> {
+    let defaults = classes.into_iter().filter(|class| meta::annotation(class, default_annotation) == Some("true"));
     let age = |class: &Value| (meta::creation_timestamp(class).to_owned(), Reverse(meta::name(class).to_owned()));
-    all.max_by_key(age)
+    defaults.max_by_key(age)
 }
 
 #[cfg(test)]
@@ -73,9 +75,9 @@ mod tests {
 
     #[test]
     fn newest_default_class_wins() {
-        let class = |name: &str, year: u32, says: &str| {
+        let class = |name: &str, year: u32, value: &str| {
             json!({"metadata": {"name": name, "creationTimestamp": format!("{year}-01-01T00:00:00Z"),
-                "annotations": {"a/b": says}}})
+                "annotations": {"a/b": value}}})
         };
         let classes = vec![class("a", 2024, "true"), class("c", 2025, "true"), class("b", 2025, "true")];
         assert_eq!(newest_default(classes, "a/b").as_ref().map(meta::name), Some("b"));

@@ -15,13 +15,13 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if !change.is_new() || change.kind.group != GROUP || !change.kind.namespaced() {
         return Ok(());
     }
-    let (root, whole) = (Path::root("spec"), &change.new["spec"]);
+    let (root, outer_spec) = (Path::root("spec"), &change.new["spec"]);
     let template = root.child("spec");
-    let (at, spec) = match whole.get("spec") {
+    let (spec_path, spec) = match outer_spec.get("spec") {
         Some(spec) => (&template, spec),
-        None => (&root, whole),
+        None => (&root, outer_spec),
     };
-    let (list, mut errors) = (at.child("devices"), Errors::new());
+    let (list, mut errors) = (spec_path.child("devices"), Errors::new());
     let list = list.child("requests");
     for (index, request) in items(&spec["devices"], "requests").iter().enumerate() {
         if is_true(&request["exactly"], "adminAccess") {

@@ -15,5 +15,5 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if !is_event || write.dry_run == DryRun::All || matches!(write.op, WriteOp::Delete(_)) {
         return Ok(());
     }
-    app.admission.plugin_config.current().events.count(&write.identity.user, &change.new)
+    app.admission.plugin_config.current().event_rate_limits.count(&write.identity.user, &change.new)
 }

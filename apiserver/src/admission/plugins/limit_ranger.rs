@@ -17,7 +17,7 @@ fn is_limited(change: &Change<'_>) -> bool {
     let applies = match change.write.target.action() {
         // An existing pod's resources only change through resize.
         None => change.is_new() || !change.kind.is(PODS),
-        does => matches!(does, Some(SubresourceAction::Resize)),
+        action => matches!(action, Some(SubresourceAction::Resize)),
     };
     let is_terminating =
         matches!(change.write.op, WriteOp::Delete(_)) || meta::deletion_timestamp(&change.old).is_some();

@@ -6,7 +6,7 @@
 use api::{
     catalog::core,
     kind::Kind,
-    kinds::storage::storage_class::{DIRECTORY, DIRECTORY_CREATED},
+    kinds::storage::storage_class::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED},
     meta::{
         self,
         group_resource::{
@@ -43,7 +43,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let Some(node) = change.write.identity.node().filter(|_| change.is_validated()) else { return Ok(()) };
     let (kind, new) = (change.kind, &change.new);
     if !change.is_new() {
-        return update(node, kind, &change.old, new);
+        return check_update(node, kind, &change.old, new);
     }
     let find = |plural, namespace, name| app.storage.find(core(plural), namespace, name).map(Option::unwrap_or_default);
     match kind.group_resource() {
@@ -55,12 +55,12 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
             check_pod_certificate_request(node, kind, new, &node_object, &pod, &account)
         }
         PODS => check_mirror_pod(node, kind, new, &find("nodes", "", node)?),
-        _ => create(node, kind, new),
+        _ => check_create(node, kind, new),
     }
 }
 
 /// Checks an object that a node creates.
-fn create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
+fn check_create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
     let reject = |reason: String| Err(Status::forbidden(kind, meta::name(object), &reason));
     match kind.group_resource() {
         LEASES if !may_act_for(node, meta::name(object)) => {
@@ -72,7 +72,7 @@ fn create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
         RESOURCE_SLICES if str_field(&object["spec"], "nodeName") != node => {
             reject("can only create ResourceSlice with the same NodeName as the requesting node".to_owned())
         }
-        NODES => match changes_to_node(node, &Value::Null, object) {
+        NODES => match node_change_violation(node, &Value::Null, object) {
             Some(reason) => reject(reason),
             None => Ok(()),
         },
@@ -83,15 +83,15 @@ fn create(node: &str, kind: &Kind, object: &Value) -> Result<(), Status> {
 /// Admits only mirror pods owned by the node. They must not reference other objects, which would become readable to it.
 fn check_mirror_pod(node: &str, kind: &Kind, pod: &Value, node_object: &Value) -> Result<(), Status> {
     let (spec, owners) = (&pod["spec"], items(&pod["metadata"], "ownerReferences"));
-    let is_own = |owner: &Value| {
-        let named = ["apiVersion", "kind", "name", "uid"].map(|field| str_field(owner, field));
-        named == ["v1", "Node", node, meta::uid(node_object)] && !is_true(owner, "blockOwnerDeletion")
+    let is_this_node = |owner: &Value| {
+        let identity = ["apiVersion", "kind", "name", "uid"].map(|field| str_field(owner, field));
+        identity == ["v1", "Node", node, meta::uid(node_object)] && !is_true(owner, "blockOwnerDeletion")
     };
     let reason = if meta::annotation(pod, names::MIRROR).is_none() {
         format!("pod does not have {:?} annotation, node {node:?} can only create mirror pods", names::MIRROR)
     } else if str_field(spec, "nodeName") != node {
         format!("node {node:?} can only create pods with spec.nodeName set to itself")
-    } else if owners.len() != 1 || !owners.iter().all(is_own) {
+    } else if owners.len() != 1 || !owners.iter().all(is_this_node) {
         format!("node {node:?} can only create pods with an owner reference set to itself")
     } else if !references(pod).is_empty() || !items(spec, "resourceClaims").is_empty() {
         format!("node {node:?} can not create pods that refer to other objects")
@@ -110,23 +110,23 @@ fn check_pod_certificate_request(
     pod: &Value,
     account: &Value,
 ) -> Result<(), Status> {
-    let (spec, of_pod) = (&request["spec"], &pod["spec"]);
-    let is_meant =
+    let (spec, pod_spec) = (&request["spec"], &pod["spec"]);
+    let uid_matches =
         |field: &str, object: &Value| !meta::uid(object).is_empty() && str_field(spec, field) == meta::uid(object);
-    let is_own = str_field(spec, "nodeName") == node
-        && str_field(of_pod, "nodeName") == node
-        && non_empty_str(of_pod, "serviceAccountName") == Some(str_field(spec, "serviceAccountName"))
+    let is_own_pod = str_field(spec, "nodeName") == node
+        && str_field(pod_spec, "nodeName") == node
+        && non_empty_str(pod_spec, "serviceAccountName") == Some(str_field(spec, "serviceAccountName"))
         && [("nodeUID", node_object), ("podUID", pod), ("serviceAccountUID", account)]
             .iter()
-            .all(|(it, of)| is_meant(it, of));
+            .all(|(uid_field, referenced)| uid_matches(uid_field, referenced));
     let reason = format!("node {node:?} can only request certificates for its own pods");
-    if is_own { Ok(()) } else { Err(Status::forbidden(kind, meta::name(request), &reason)) }
+    if is_own_pod { Ok(()) } else { Err(Status::forbidden(kind, meta::name(request), &reason)) }
 }
 
 /// Checks an update by a node.
-fn update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(), Status> {
+fn check_update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(), Status> {
     let reason = match kind.group_resource() {
-        NODES => changes_to_node(node, old, new),
+        NODES => node_change_violation(node, old, new),
         PODS if differ(old, new, "/metadata/labels") => {
             Some(format!("node {node:?} cannot update labels through pod status"))
         }
@@ -141,7 +141,7 @@ fn update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(), Statu
             Some(format!("node {node:?} can only update the capacity of a PersistentVolumeClaim"))
         }
         PERSISTENT_VOLUMES if !may_change_volume(old, new) => Some(format!(
-            "node {node:?} can only set {DIRECTORY}={DIRECTORY_CREATED}, and remove the finalizer of a released volume"
+            "node {node:?} can only set {DIRECTORY_ANNOTATION}={DIRECTORY_CREATED}, and remove the finalizer of a released volume"
         )),
         _ => None,
     };
@@ -156,8 +156,8 @@ pub fn is_released_for_deletion(volume: &Value) -> bool {
 
 fn may_change_volume(old: &Value, new: &Value) -> bool {
     let mut expected = without_finalizers(old);
-    if meta::annotation(new, DIRECTORY) == Some(DIRECTORY_CREATED) {
-        expected["metadata"]["annotations"][DIRECTORY] = DIRECTORY_CREATED.into();
+    if meta::annotation(new, DIRECTORY_ANNOTATION) == Some(DIRECTORY_CREATED) {
+        expected["metadata"]["annotations"][DIRECTORY_ANNOTATION] = DIRECTORY_CREATED.into();
     }
     expected == without_finalizers(new) && (!differ(old, new, "/metadata/finalizers") || is_released_for_deletion(old))
 }
@@ -172,7 +172,7 @@ fn without_finalizers(object: &Value) -> Value {
 }
 
 /// Returns the reason to reject a change to a Node. `old` is null on create.
-fn changes_to_node(node: &str, old: &Value, new: &Value) -> Option<String> {
+fn node_change_violation(node: &str, old: &Value, new: &Value) -> Option<String> {
     let is_new = old.is_null();
     // A node may set taints only at registration.
     if !is_new && differ(old, new, "/spec/taints") {
@@ -199,10 +199,10 @@ fn forbidden_labels<'a>(old: &'a Value, new: &'a Value) -> Vec<&'a str> {
     let (old, new) = (labels(old), labels(new));
     let keys = [old, new].into_iter().flatten().flat_map(|labels| labels.keys());
     let changed = keys.filter(|key| old.and_then(|labels| labels.get(*key)) != new.and_then(|labels| labels.get(*key)));
-    let mut foreign: Vec<&str> = changed.map(String::as_str).filter(|key| !names::is_kubelet_label(key)).collect();
-    foreign.sort_unstable();
-    foreign.dedup();
-    foreign
+    let mut forbidden: Vec<&str> = changed.map(String::as_str).filter(|key| !names::is_kubelet_label(key)).collect();
+    forbidden.sort_unstable();
+    forbidden.dedup();
+    forbidden
 }
 
 /// Compares a field, treating empty as absent.
@@ -247,7 +247,7 @@ mod tests {
         };
         let object = |uid: &str, node: &str| json!({"metadata": {"uid": uid}, "spec": {"nodeName": node, "serviceAccountName": "default"}});
         let (node_object, account) = (object("n", ""), object("s", ""));
-        for (request, pod, is_fine) in [
+        for (request, pod, is_allowed) in [
             (request("a", ["n", "p", "s"]), object("p", "a"), true),
             (request("a", ["n", "p", "s"]), object("p", "b"), false),
             (request("b", ["n", "p", "s"]), object("p", "a"), false),
@@ -257,7 +257,7 @@ mod tests {
             (request("a", ["n", "", "s"]), Value::Null, false),
         ] {
             let outcome = check_pod_certificate_request("a", requests, &request, &node_object, &pod, &account);
-            assert_eq!(outcome.is_ok(), is_fine, "{request} {pod:?}");
+            assert_eq!(outcome.is_ok(), is_allowed, "{request} {pod:?}");
         }
     }
 
@@ -265,10 +265,10 @@ mod tests {
     fn node_creates_only_mirror_pods() {
         let node_object = json!({"metadata": {"name": "a", "uid": "n"}});
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "n", "controller": true});
-        let good = json!({"metadata": {"name": "p-a", "annotations": {names::MIRROR: "x"}, "ownerReferences": [owner]},
+        let valid_pod = json!({"metadata": {"name": "p-a", "annotations": {names::MIRROR: "x"}, "ownerReferences": [owner]},
             "spec": {"nodeName": "a", "containers": [{"name": "c"}], "volumes": [{"name": "h", "hostPath": {"path": "/"}}]}});
         let volumes = json!([{"name": "s", "secret": {"secretName": "s"}}]);
-        for (pointer, value, part) in [
+        for (pointer, value, fragment) in [
             ("/metadata/name", json!("q-a"), "fine"),
             ("/metadata/annotations", json!({}), "can only create mirror pods"),
             ("/spec/nodeName", json!("b"), "spec.nodeName set to itself"),
@@ -283,11 +283,11 @@ mod tests {
                 "refer to other objects",
             ),
         ] {
-            let mut pod = good.clone();
+            let mut pod = valid_pod.clone();
             let (parent, key) = pointer.rsplit_once('/').unwrap();
             pod.pointer_mut(parent).unwrap()[key] = value;
             let message = outcome(check_mirror_pod("a", kind("", "pods"), &pod, &node_object));
-            assert!(message.contains(part), "{pointer}: {message}");
+            assert!(message.contains(fragment), "{pointer}: {message}");
         }
     }
 
@@ -295,7 +295,7 @@ mod tests {
     fn restricts_creates() {
         let (nodes, leases) = (kind("", "nodes"), kind("coordination.k8s.io", "leases"));
         let slices = built_in().by_plural("resource.k8s.io", "v1", "resourceslices").unwrap();
-        for (kind, object, part) in [
+        for (kind, object, fragment) in [
             (nodes, json!({"metadata": {"name": "a", "labels": {"kubernetes.io/hostname": "a", "pool": "x"}}}), "fine"),
             (
                 nodes,
@@ -319,11 +319,11 @@ mod tests {
             (slices, json!({"metadata": {"name": "s"}, "spec": {"nodeName": "b"}}), "with the same NodeName"),
             (kind("", "events"), json!({"metadata": {"name": "e"}}), "fine"),
         ] {
-            let message = outcome(create("a", kind, &object));
-            assert!(message.contains(part), "{object}: {message}");
+            let message = outcome(check_create("a", kind, &object));
+            assert!(message.contains(fragment), "{object}: {message}");
         }
         let second = json!({"metadata": {"name": "hollow-1.a"}});
-        assert!([nodes, leases].iter().all(|kind| create("hollow-0.a", kind, &second).is_ok()));
+        assert!([nodes, leases].iter().all(|kind| check_create("hollow-0.a", kind, &second).is_ok()));
     }
 
     #[test]
@@ -331,7 +331,7 @@ mod tests {
         let taint = json!([{"key": "t", "effect": "NoSchedule"}]);
         let old = json!({"metadata": {"name": "a", "labels": {"pool": "x", "node-role.kubernetes.io/w": ""}},
             "spec": {"taints": taint, "podCIDR": "10.244.1.0/24"}});
-        for (pointer, value, part) in [
+        for (pointer, value, fragment) in [
             ("/metadata/labels/pool", json!("y"), "fine"),
             ("/metadata/annotations", json!({"a": "b"}), "fine"),
             ("/metadata/finalizers", json!([]), "fine"),
@@ -346,15 +346,15 @@ mod tests {
             let mut new = old.clone();
             let (parent, key) = pointer.rsplit_once('/').unwrap();
             new.pointer_mut(parent).unwrap()[key.replace("~1", "/")] = value;
-            let message = outcome(update("a", kind("", "nodes"), &old, &new));
-            assert!(message.contains(part), "{pointer}: {message}");
+            let message = outcome(check_update("a", kind("", "nodes"), &old, &new));
+            assert!(message.contains(fragment), "{pointer}: {message}");
         }
     }
 
     #[test]
     fn restricts_pod_status_updates() {
         let old = json!({"metadata": {"name": "p", "labels": {"app": "web"}}, "status": {"phase": "Running"}});
-        for (pointer, value, part) in [
+        for (pointer, value, fragment) in [
             ("/status/phase", json!("Failed"), "fine"),
             ("/metadata/annotations", json!({"h": "i"}), "fine"),
             ("/metadata/labels/app", json!("hijack"), "cannot update labels"),
@@ -365,8 +365,8 @@ mod tests {
             let mut new = old.clone();
             let (parent, key) = pointer.rsplit_once('/').unwrap();
             new.pointer_mut(parent).unwrap()[key] = value;
-            let message = outcome(update("a", kind("", "pods"), &old, &new));
-            assert!(message.contains(part), "{pointer}: {message}");
+            let message = outcome(check_update("a", kind("", "pods"), &old, &new));
+            assert!(message.contains(fragment), "{pointer}: {message}");
         }
     }
 
@@ -378,7 +378,7 @@ mod tests {
             (json!({"status": {"phase": "Lost"}}), false),
             (json!({"metadata": {"ownerReferences": [{"uid": "gone"}]}, "status": {"phase": "Bound"}}), false),
         ] {
-            assert_eq!(update("n", kind, &old, &new).is_ok(), is_allowed, "{new}");
+            assert_eq!(check_update("n", kind, &old, &new).is_ok(), is_allowed, "{new}");
         }
     }
 }

@@ -10,7 +10,7 @@ use api::{
         quantity::Quantity,
         status::Status,
     },
-    policy::quota::{amounts, compute},
+    policy::quota::{amounts, pod_totals},
     validation::field::str_field,
 };
 use serde_json::Value;
@@ -44,19 +44,20 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
 
 /// Describes the resources for which the pod alone exceeds the node's allocatable.
 fn shortfall(spec: &Value, node: &Value) -> Option<String> {
-    type Number = fn(Quantity) -> i64;
-    let (mut requests, allocatable) = (compute(spec, "requests"), amounts(&node["status"], "allocatable"));
+    type ToInteger = fn(Quantity) -> i64;
+    let (mut requests, allocatable) = (pod_totals(spec, "requests"), amounts(&node["status"], "allocatable"));
     for (name, amount) in amounts(spec, "overhead") {
         let sum = requests.entry(name).or_default();
         *sum = *sum + amount;
     }
-    let lacks = |(name, number): &(&str, Number)| {
-        let [wanted, allocatable] = [&requests, &allocatable].map(|all| all.get(*name).copied().unwrap_or_default());
-        (wanted > allocatable)
-            .then(|| format!("{name}, requested: {}, allocatable: {}", number(wanted), number(allocatable)))
+    let describe_shortfall = |(name, to_integer): &(&str, ToInteger)| {
+        let [requested, allocatable] =
+            [&requests, &allocatable].map(|quantities| quantities.get(*name).copied().unwrap_or_default());
+        (requested > allocatable)
+            .then(|| format!("{name}, requested: {}, allocatable: {}", to_integer(requested), to_integer(allocatable)))
     };
-    let rows: [(&str, Number); 2] = [("cpu", Quantity::milli), ("memory", Quantity::units)];
-    let lacking: Vec<String> = rows.iter().filter_map(lacks).collect();
+    let rows: [(&str, ToInteger); 2] = [("cpu", Quantity::milli), ("memory", Quantity::units)];
+    let lacking: Vec<String> = rows.iter().filter_map(describe_shortfall).collect();
     let lacking = lacking.join("; ");
     (!lacking.is_empty()).then(|| format!("node didn't have enough allocatable resources: {lacking}"))
 }
@@ -70,16 +71,16 @@ mod tests {
     #[test]
     fn rejects_resize_beyond_allocatable() {
         let node = json!({"status": {"allocatable": {"cpu": "2", "memory": "1Gi"}}});
-        let lacks = |cpu: &str, memory: &str| {
+        let describe_shortfall = |cpu: &str, memory: &str| {
             let requests = json!({"requests": {"cpu": cpu, "memory": memory}});
             shortfall(
                 &json!({"containers": [{"name": "c", "resources": requests}], "overhead": {"cpu": "100m"}}),
                 &node,
             )
         };
-        assert_eq!(lacks("1900m", "1Gi"), None);
+        assert_eq!(describe_shortfall("1900m", "1Gi"), None);
         let both = "node didn't have enough allocatable resources: cpu, requested: 90100, allocatable: 2000; \
                     memory, requested: 2147483648, allocatable: 1073741824";
-        assert_eq!(lacks("90", "2Gi").as_deref(), Some(both));
+        assert_eq!(describe_shortfall("90", "2Gi").as_deref(), Some(both));
     }
 }

@@ -22,16 +22,16 @@ use crate::{
 };
 
 /// Where workload kinds keep their pod template.
-const TEMPLATES: [&str; 3] = ["/spec/template", "/spec/jobTemplate/spec/template", "/template"];
+const TEMPLATE_POINTERS: [&str; 3] = ["/spec/template", "/spec/jobTemplate/spec/template", "/template"];
 
 /// Limits the existing pods checked when a namespace's level is tightened.
 const MAX_PODS_CHECKED: usize = 3000;
 
 /// Rejects a violating pod. A workload with a violating template only gets a warning.
 pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    let is_whole =
+    let is_main_or_ephemeral =
         change.write.target.subresource_spec.is_none() || change.write.update_scope() == UpdateScope::Ephemeral;
-    if !is_whole || matches!(change.write.op, WriteOp::Delete(_)) {
+    if !is_main_or_ephemeral || matches!(change.write.op, WriteOp::Delete(_)) {
         return Ok(());
     }
     if change.kind.is(NAMESPACES) {
@@ -41,34 +41,38 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Ok(());
     }
     let is_pod = change.kind.is(PODS);
-    let template =
-        || TEMPLATES.iter().find_map(|at| change.new.pointer(at)).filter(|it| it["spec"].get("containers").is_some());
+    let template = || {
+        TEMPLATE_POINTERS
+            .iter()
+            .find_map(|pointer| change.new.pointer(pointer))
+            .filter(|it| it["spec"].get("containers").is_some())
+    };
     let Some(pod) = (if is_pod { Some(&change.new) } else { template() }) else { return Ok(()) };
     // Updates that change nothing relevant are not checked again.
     if is_pod && !change.is_new() && is_unchanged(&pod["spec"], &change.old["spec"]) {
         return Ok(());
     }
     let settings = app.admission.plugin_config.current();
-    let exemptions = &settings.pods;
+    let exemptions = &settings.pod_security;
     let is_exempt = exemptions.exempts_namespace(&change.write.target.namespace)
         || exemptions.exempts_user(&change.write.identity.user);
     if is_exempt || exemptions.exempts_runtime_class(pod) {
         return Ok(());
     }
     let namespace = lookup::namespace(&app.storage, change)?;
-    let found = |mode, word: &str| {
-        let standard = Standard::of(&namespace, mode, &settings.pods.defaults);
-        let found: Vec<String> = standard.violations(pod).iter().map(Violation::to_string).collect();
-        (!found.is_empty()).then(|| format!("{word} PodSecurity \"{standard}\": {}", found.join(", ")))
+    let violation_message = |mode, verb: &str| {
+        let standard = Standard::for_namespace(&namespace, mode, &settings.pod_security.defaults);
+        let violations: Vec<String> = standard.violations(pod).iter().map(Violation::to_string).collect();
+        (!violations.is_empty()).then(|| format!("{verb} PodSecurity \"{standard}\": {}", violations.join(", ")))
     };
     let key = |name: &str| format!("pod-security.kubernetes.io/{name}");
-    let enforced = || Standard::of(&namespace, Mode::Enforce, &settings.pods.defaults).to_string();
+    let enforced = || Standard::for_namespace(&namespace, Mode::Enforce, &settings.pod_security.defaults).to_string();
     audit::annotate(|| is_pod.then(|| (key("enforce-policy"), enforced())));
-    audit::annotate(|| Some((key("audit-violations"), found(Mode::Audit, "would violate")?)));
-    if let Some(message) = found(Mode::Enforce, "violates").filter(|_| is_pod) {
+    audit::annotate(|| Some((key("audit-violations"), violation_message(Mode::Audit, "would violate")?)));
+    if let Some(message) = violation_message(Mode::Enforce, "violates").filter(|_| is_pod) {
         return Err(Status::forbidden(change.kind, meta::name(&change.new), &message));
     }
-    let warning = found(Mode::Warn, "would violate");
+    let warning = violation_message(Mode::Warn, "would violate");
     change.warnings.extend(warning);
     Ok(())
 }
@@ -86,39 +90,39 @@ fn check_namespace(admission: &Admission, change: &mut Change<'_>) -> Result<(),
         return Err(Status::invalid(change.kind, &name, errors.0));
     }
     let settings = admission.plugin_config.current();
-    let [before, standard] =
-        [&change.old, &change.new].map(|namespace| Standard::of(namespace, Mode::Enforce, &settings.pods.defaults));
-    if change.is_new() || !standard.may_reject_after(&before) || settings.pods.exempts_namespace(&name) {
+    let [before, standard] = [&change.old, &change.new]
+        .map(|namespace| Standard::for_namespace(namespace, Mode::Enforce, &settings.pod_security.defaults));
+    if change.is_new() || !standard.may_reject_after(&before) || settings.pod_security.exempts_namespace(&name) {
         return Ok(());
     }
     let range = keys::collection(core("pods"), &name);
     // Per set of violations: the first pod and the number of others.
-    let mut found: Vec<(Vec<&str>, String, usize)> = Vec::new();
+    let mut groups: Vec<(Vec<&str>, String, usize)> = Vec::new();
     for kv in change.state.range(&range.start, &range.end).take(MAX_PODS_CHECKED) {
         let kv = kv?;
         let pod = storage::codec::decode(&kv.value, kv.mod_revision).map_err(Status::internal)?;
-        if settings.pods.exempts_runtime_class(&pod) {
+        if settings.pod_security.exempts_runtime_class(&pod) {
             continue;
         }
         let violations: Vec<&str> = standard.violations(&pod).iter().map(|violation| violation.name).collect();
-        match found.iter_mut().find(|(known, ..)| *known == violations) {
+        match groups.iter_mut().find(|(group_violations, ..)| *group_violations == violations) {
             _ if violations.is_empty() => {}
             Some((.., count)) => *count += 1,
-            None => found.push((violations, meta::name(&pod).to_owned(), 0)),
+            None => groups.push((violations, meta::name(&pod).to_owned(), 0)),
         }
     }
-    if !found.is_empty() {
+    if !groups.is_empty() {
         let warning =
             format!("existing pods in namespace {name:?} violate the new PodSecurity enforce level \"{standard}\"");
         change.warnings.push(warning);
     }
-    for (violations, first, others) in found {
+    for (violations, first_pod, others) in groups {
         let others = match others {
             0 => String::new(),
             1 => " (and 1 other pod)".to_owned(),
             count => format!(" (and {count} other pods)"),
         };
-        change.warnings.push(format!("{first}{others}: {}", violations.join(", ")));
+        change.warnings.push(format!("{first_pod}{others}: {}", violations.join(", ")));
     }
     Ok(())
 }

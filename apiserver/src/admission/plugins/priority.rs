@@ -30,22 +30,22 @@ pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Sta
             found => found,
         },
     };
-    prioritize(&mut change.new, class.as_deref()).map_err(|message| reject_pod(change, &message))
+    apply_priority(&mut change.new, class.as_deref()).map_err(|message| reject_pod(change, &message))
 }
 
 /// Returns the `globalDefault` PriorityClass, the lowest if there are several. System classes never are.
 fn default_priority_class(storage: &Storage) -> Result<Option<Arc<Value>>, Status> {
-    static ALL: LazyLock<keys::Range> = LazyLock::new(|| keys::collection(&PRIORITY_CLASSES, ""));
+    static KEY_RANGE: LazyLock<keys::Range> = LazyLock::new(|| keys::collection(&PRIORITY_CLASSES, ""));
     let mut found: Option<Arc<Value>> = None;
-    for kv in storage.store.snapshot().range(&ALL.start, &ALL.end) {
+    for kv in storage.store.snapshot().range(&KEY_RANGE.start, &KEY_RANGE.end) {
         let kv = kv?;
-        let name = &kv.key[ALL.start.len()..];
-        if priority_class::SYSTEM.iter().any(|(system, ..)| system.as_bytes() == name) {
+        let name = &kv.key[KEY_RANGE.start.len()..];
+        if priority_class::SYSTEM_CLASSES.iter().any(|(system, ..)| system.as_bytes() == name) {
             continue;
         }
         let class = storage.parse_cache.of(&kv);
         let value = |class: &Value| class["value"].as_i64();
-        if is_true(&class, "globalDefault") && found.as_ref().is_none_or(|least| value(&class) < value(least)) {
+        if is_true(&class, "globalDefault") && found.as_ref().is_none_or(|lowest| value(&class) < value(lowest)) {
             found = Some(class);
         }
     }
@@ -53,7 +53,7 @@ fn default_priority_class(storage: &Storage) -> Result<Option<Arc<Value>>, Statu
 }
 
 /// Sets the pod's priority from its class. Fails if the pod contradicts it.
-fn prioritize(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
+fn apply_priority(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
     let spec = object_mut(pod, "spec");
     let computed = class.map_or(0, |class| class["value"].as_i64().unwrap_or_default());
     let policy = class.and_then(|class| non_empty_str(class, "preemptionPolicy")).unwrap_or("PreemptLowerPriority");
@@ -100,7 +100,7 @@ mod tests {
             ),
         ] {
             let mut pod = json!({"spec": spec});
-            match (prioritize(&mut pod, class), want) {
+            match (apply_priority(&mut pod, class), want) {
                 (Ok(()), Ok(want)) => assert_eq!(pod["spec"], want),
                 (Err(message), Err(want)) => assert!(message.starts_with(want), "{message}"),
                 (got, want) => panic!("{spec}: {got:?}, not {want:?}"),

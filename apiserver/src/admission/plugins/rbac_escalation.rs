@@ -34,14 +34,14 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
 /// Whether only garbage collection fields changed. Labels are excluded, because they drive role aggregation.
 pub fn only_gc_fields_changed(old: &Value, new: &Value) -> bool {
     const GC_FIELDS: [&str; 5] = ["ownerReferences", "finalizers", "managedFields", "resourceVersion", "generation"];
-    let rest = |object: &Value| {
+    let without_gc_fields = |object: &Value| {
         let mut object = object.clone();
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.retain(|key, _| !GC_FIELDS.contains(&key.as_str()));
         }
         object
     };
-    rest(old) == rest(new)
+    without_gc_fields(old) == without_gc_fields(new)
 }
 
 async fn check(authz: &Authorization, change: &Change<'_>) -> Result<(), Status> {
@@ -63,10 +63,10 @@ async fn check(authz: &Authorization, change: &Change<'_>) -> Result<(), Status>
     if is_allowed(authz, user, &attributes).await? {
         return Ok(());
     }
-    let wanted = |rights: &RbacIndex| -> Option<Vec<Rule>> {
+    let granted_rules = |rbac: &RbacIndex| -> Option<Vec<Rule>> {
         if role.is_object() {
             let role_namespace = if resource == "roles" { namespace } else { "" };
-            return rights.rules(role_namespace, role_name).map(<[Rule]>::to_vec);
+            return rbac.rules(role_namespace, role_name).map(<[Rule]>::to_vec);
         }
         let aggregates = |role: &Value| role.get("aggregationRule").is_some_and(Value::is_object);
         let aggregated = if aggregates(new) || aggregates(old) {
@@ -74,17 +74,18 @@ async fn check(authz: &Authorization, change: &Change<'_>) -> Result<(), Status>
         } else {
             Vec::new()
         };
-        let own: Vec<Rule> = serde_json::from_value(new.get("rules").cloned().unwrap_or(json!([]))).unwrap_or_default();
-        Some(own.into_iter().chain(aggregated).collect())
+        let declared: Vec<Rule> =
+            serde_json::from_value(new.get("rules").cloned().unwrap_or(json!([]))).unwrap_or_default();
+        Some(declared.into_iter().chain(aggregated).collect())
     };
     let lookup =
-        |rights: &RbacIndex| (wanted(rights), rights.rules_for(user, namespace).cloned().collect::<Vec<Rule>>());
-    let ((wanted, held), _) = authz.rbac.query(&authz.storage.store, lookup).await?;
-    let Some(wanted) = wanted else {
+        |rbac: &RbacIndex| (granted_rules(rbac), rbac.rules_for(user, namespace).cloned().collect::<Vec<Rule>>());
+    let ((granted, held), _) = authz.rbac.query(&authz.storage.store, lookup).await?;
+    let Some(granted) = granted else {
         let message = format!("{resource}.{GROUP} \"{role_name}\" not found");
         return Err(Status::new(api::meta::status::Reason::NotFound, message));
     };
-    let missing: Vec<String> = missing(&held, &wanted).iter().map(Rule::to_string).collect();
+    let missing: Vec<String> = missing(&held, &granted).iter().map(Rule::to_string).collect();
     if missing.is_empty() {
         return Ok(());
     }

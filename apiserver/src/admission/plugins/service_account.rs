@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The default ServiceAccount is created just after its namespace; the first pods wait for it.
-const DEFAULT: &str = "default";
+const DEFAULT_ACCOUNT: &str = "default";
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 
 /// Gives a new pod its ServiceAccount's token and pull secrets. Fails if the account is missing.
@@ -36,7 +36,7 @@ pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Sta
     if meta::annotation(&change.new, names::MIRROR).is_some() {
         return Ok(());
     }
-    let (namespace, name) = (&change.write.target.namespace, account_of(&change.new));
+    let (namespace, name) = (&change.write.target.namespace, account_name(&change.new));
     let Some(account) = account(storage, namespace, name).await? else {
         let message =
             format!("error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found");
@@ -70,10 +70,10 @@ fn mount_token(pod: &mut Value, account: &Value, random: &[u8]) {
         return;
     }
     let spec = object_mut(pod, "spec");
-    let mut known = items(spec, "volumes").iter().map(|volume| str_field(volume, "name"));
-    let known = known.find(|name| name.starts_with(TOKEN_VOLUME_PREFIX)).map(str::to_owned);
-    let is_known = known.is_some();
-    let name = known.unwrap_or_else(|| meta::generate_name(TOKEN_VOLUME_PREFIX, random));
+    let mut volume_names = items(spec, "volumes").iter().map(|volume| str_field(volume, "name"));
+    let existing_name = volume_names.find(|name| name.starts_with(TOKEN_VOLUME_PREFIX)).map(str::to_owned);
+    let has_volume = existing_name.is_some();
+    let name = existing_name.unwrap_or_else(|| meta::generate_name(TOKEN_VOLUME_PREFIX, random));
     let mut is_used = false;
     for list in ["initContainers", "containers"] {
         for container in items_mut(spec, list) {
@@ -83,16 +83,16 @@ fn mount_token(pod: &mut Value, account: &Value, random: &[u8]) {
             }
         }
     }
-    if is_used && !is_known {
+    if is_used && !has_volume {
         let mut volume = TOKEN_VOLUME.clone();
         volume["name"] = name.into();
         push(spec, "volumes", volume);
     }
 }
 
-fn account_of(pod: &Value) -> &str {
+fn account_name(pod: &Value) -> &str {
     let mut explicit = ["serviceAccountName", "serviceAccount"].into_iter().filter_map(|key| pod["spec"][key].as_str());
-    explicit.find(|name| !name.is_empty()).unwrap_or(DEFAULT)
+    explicit.find(|name| !name.is_empty()).unwrap_or(DEFAULT_ACCOUNT)
 }
 
 /// Copies the account's `imagePullSecrets` to a pod that has none.
@@ -114,7 +114,7 @@ fn add_pull_secrets(pod: &mut Value, account: &Value) {
 async fn account(storage: &Storage, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
     let key = keys::object(core("serviceaccounts"), namespace, name);
     let found = get_latest(storage, &key).await?;
-    if found.is_some() || name != DEFAULT {
+    if found.is_some() || name != DEFAULT_ACCOUNT {
         return Ok(found);
     }
     let wait = async {
@@ -144,18 +144,25 @@ mod tests {
             mount_token(&mut pod, &account, &[0; 5]);
             pod["spec"].take()
         };
-        let two = json!({"containers": [{"name": "a"}, {"name": "b", "volumeMounts": [{"name": "x", "mountPath": TOKEN_MOUNT_PATH}]}]});
-        let spec = mounted(two.clone(), json!({}));
+        let two_containers = json!({"containers": [{"name": "a"}, {"name": "b", "volumeMounts": [{"name": "x", "mountPath": TOKEN_MOUNT_PATH}]}]});
+        let spec = mounted(two_containers.clone(), json!({}));
         let name = spec["volumes"][0]["name"].as_str().unwrap().to_owned();
         assert!(name.starts_with(TOKEN_VOLUME_PREFIX) && name.len() == TOKEN_VOLUME_PREFIX.len() + 5, "{name}");
         let mount = json!([{"name": name, "readOnly": true, "mountPath": TOKEN_MOUNT_PATH}]);
-        assert_eq!((&spec["containers"][0]["volumeMounts"], &spec["containers"][1]), (&mount, &two["containers"][1]));
+        assert_eq!(
+            (&spec["containers"][0]["volumeMounts"], &spec["containers"][1]),
+            (&mount, &two_containers["containers"][1])
+        );
         assert_eq!(mounted(spec.clone(), json!({})), spec, "mounting is idempotent");
-        let no = json!({"automountServiceAccountToken": false});
-        assert_eq!(mounted(two.clone(), no.clone()), two, "the account opts out");
-        let mut wants = two.clone();
-        wants["automountServiceAccountToken"] = true.into();
-        assert_eq!(mounted(wants, no)["volumes"].as_array().map(Vec::len), Some(1), "the pod overrides the account");
+        let opted_out = json!({"automountServiceAccountToken": false});
+        assert_eq!(mounted(two_containers.clone(), opted_out.clone()), two_containers, "the account opts out");
+        let mut opted_in = two_containers.clone();
+        opted_in["automountServiceAccountToken"] = true.into();
+        assert_eq!(
+            mounted(opted_in, opted_out)["volumes"].as_array().map(Vec::len),
+            Some(1),
+            "the pod overrides the account"
+        );
     }
 
     #[test]
@@ -171,7 +178,7 @@ mod tests {
         let mut pod = json!({"spec": {}});
         add_pull_secrets(&mut pod, &json!({}));
         assert_eq!(pod, json!({"spec": {}}));
-        assert_eq!(account_of(&json!({"spec": {"serviceAccountName": "", "serviceAccount": "x"}})), "x");
-        assert_eq!(account_of(&json!({})), "default");
+        assert_eq!(account_name(&json!({"spec": {"serviceAccountName": "", "serviceAccount": "x"}})), "x");
+        assert_eq!(account_name(&json!({})), "default");
     }
 }

@@ -60,27 +60,27 @@ enum Source {
 }
 
 const EMAIL: &str = "email";
-const IS_VERIFIED: &str = "email_verified";
+const EMAIL_VERIFIED: &str = "email_verified";
 
 impl Mapping {
     /// Compiles the configuration. Errors name the invalid field.
     pub fn new(config: &JwtAuthenticatorConfig) -> Result<Mapping, String> {
         let (rules, mappings) = (&config.claim_validation_rules, &config.claim_mappings);
-        let at = |field: &str, what: Result<Source, String>| {
-            what.map_err(|detail| format!("claimMappings.{field}: {detail}"))
+        let with_field = |field: &str, source_result: Result<Source, String>| {
+            source_result.map_err(|detail| format!("claimMappings.{field}: {detail}"))
         };
         let optional = |field: &str, source: &SourceConfig| {
-            let is_given = !source.claim.is_empty() || !source.expression.is_empty();
-            is_given.then(|| at(field, source.read(field != "uid"))).transpose()
+            let is_set = !source.claim.is_empty() || !source.expression.is_empty();
+            is_set.then(|| with_field(field, source.read(field != "uid"))).transpose()
         };
-        let extra = mappings.extra.iter().enumerate().map(|(nth, it)| {
-            let invalid = |detail: String| format!("claimMappings.extra[{nth}]: {detail}");
-            if !it.key.contains('/') || it.key.chars().any(char::is_uppercase) {
-                return Err(invalid(format!("key {:?} must be a path with a domain, in lower case", it.key)));
+        let extra = mappings.extra.iter().enumerate().map(|(index, item)| {
+            let invalid = |detail: String| format!("claimMappings.extra[{index}]: {detail}");
+            if !item.key.contains('/') || item.key.chars().any(char::is_uppercase) {
+                return Err(invalid(format!("key {:?} must be a path with a domain, in lower case", item.key)));
             }
-            Ok((it.key.clone(), program(&it.value_expression, "claims", &[]).map_err(invalid)?))
+            Ok((item.key.clone(), program(&item.value_expression, "claims", &[]).map_err(invalid)?))
         });
-        let username = at("username", mappings.username.read(true))?;
+        let username = with_field("username", mappings.username.read(true))?;
         mappings.check_email_verified(rules)?;
         Ok(Mapping {
             claims: read_rules("claimValidationRules", "claims", rules)?,
@@ -96,36 +96,41 @@ impl Mapping {
     pub fn identity(&self, claims: &Value) -> Result<Identity, String> {
         let activation = Activation::new([("claims", claims)]);
         check_rules(&self.claims, &activation)?;
-        let one = |source: &Source| match <[String; 1]>::try_from(source.strings(claims, &activation)?) {
+        let single_string = |source: &Source| match <[String; 1]>::try_from(source.strings(claims, &activation)?) {
             Ok([text]) if !text.is_empty() => Ok(text),
             _ => Err(format!("{} is not a non-empty string", source.describe())),
         };
         if matches!(&self.username, Source::Claim { name, .. } if name == EMAIL)
-            && claims.get(IS_VERIFIED).is_some_and(|it| it != true)
+            && claims.get(EMAIL_VERIFIED).is_some_and(|item| item != true)
         {
             return Err("the email address is not verified".to_owned());
         }
-        let user = one(&self.username).map_err(|detail| format!("username: {detail}"))?;
+        let user = single_string(&self.username).map_err(|detail| format!("username: {detail}"))?;
         let mut groups = match &self.groups {
             Some(source) => source.strings(claims, &activation).map_err(|detail| format!("groups: {detail}"))?,
             None => Vec::new(),
         };
-        let uid =
-            self.uid.as_ref().map(one).transpose().map_err(|detail| format!("uid: {detail}"))?.unwrap_or_default();
+        let uid = self
+            .uid
+            .as_ref()
+            .map(single_string)
+            .transpose()
+            .map_err(|detail| format!("uid: {detail}"))?
+            .unwrap_or_default();
         let credential = non_empty_str(claims, "jti").map(|id| (CREDENTIAL.to_owned(), vec![format!("JTI={id}")]));
         let mut extra: Extra = credential.into_iter().collect();
         for (key, program) in &self.extra {
             let values = activation
                 .eval_json(program)
-                .and_then(|it| strings(&it))
+                .and_then(|item| strings(&item))
                 .map_err(|detail| format!("extra {key:?}: {detail}"))?;
             if !values.is_empty() {
                 extra.push((key.clone(), values));
             }
         }
-        let of_extra: Value = extra.iter().map(|(key, values)| (key.clone(), json!(values))).collect();
-        let known = json!({"username": user, "groups": groups, "uid": uid, "extra": of_extra});
-        check_rules(&self.user, &Activation::new([("user", &known)]))?;
+        let extra_json: Value = extra.iter().map(|(key, values)| (key.clone(), json!(values))).collect();
+        let user_json = json!({"username": user, "groups": groups, "uid": uid, "extra": extra_json});
+        check_rules(&self.user, &Activation::new([("user", &user_json)]))?;
         groups.push(AUTHENTICATED.to_owned());
         Ok(Identity { user, groups, uid, extra, term: None })
     }
@@ -138,11 +143,11 @@ impl ClaimMappingsConfig {
             let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
             words.into_iter().any(|word| word == claim)
         };
-        let extra = self.extra.iter().map(|it| &it.value_expression);
-        let mut all = rules.iter().map(|rule| &rule.expression).chain(extra).chain([&self.username.expression]);
-        if mentions(&self.username.expression, EMAIL) && !all.any(|text| mentions(text, IS_VERIFIED)) {
+        let extra = self.extra.iter().map(|item| &item.value_expression);
+        let mut expressions = rules.iter().map(|rule| &rule.expression).chain(extra).chain([&self.username.expression]);
+        if mentions(&self.username.expression, EMAIL) && !expressions.any(|text| mentions(text, EMAIL_VERIFIED)) {
             return Err(format!(
-                "claimMappings.username.expression: claims.{IS_VERIFIED} must be used there, in extra or in \
+                "claimMappings.username.expression: claims.{EMAIL_VERIFIED} must be used there, in extra or in \
                  claimValidationRules when claims.{EMAIL} is"
             ));
         }
@@ -151,9 +156,9 @@ impl ClaimMappingsConfig {
 }
 
 fn read_rules(field: &str, variable: &str, rules: &[RuleConfig]) -> Result<Vec<(Program, String)>, String> {
-    let read = |(nth, rule): (usize, &RuleConfig)| {
+    let read = |(index, rule): (usize, &RuleConfig)| {
         let RuleConfig { claim, required_value, expression, message } = rule;
-        let invalid = |detail: &str| format!("{field}[{nth}]: {detail}");
+        let invalid = |detail: &str| format!("{field}[{index}]: {detail}");
         let (expression, message) = match (claim.as_str(), expression.as_str()) {
             (claim, "") if !claim.is_empty() && variable == "claims" => {
                 let failure = format!("the claim {claim:?} is not {required_value:?}");
@@ -218,18 +223,18 @@ impl Source {
 
 /// Reads a string, a list of strings, or null.
 fn strings(value: &Value) -> Result<Vec<String>, String> {
-    let one =
+    let single_string =
         |value: &Value| value.as_str().map(str::to_owned).ok_or_else(|| format!("has {value}, which is not a string"));
     match value {
         Value::Null => Ok(Vec::new()),
         Value::String(text) if text.is_empty() => Ok(Vec::new()),
-        Value::Array(all) => all.iter().map(one).collect(),
-        other => Ok(vec![one(other)?]),
+        Value::Array(values) => values.iter().map(single_string).collect(),
+        other => Ok(vec![single_string(other)?]),
     }
 }
 
 pub fn has_audience(claims: &Value, audiences: &[String]) -> bool {
-    let is_accepted = |audience: &str| audiences.iter().any(|it| it == audience);
+    let is_accepted = |audience: &str| audiences.iter().any(|item| item == audience);
     is_accepted(str_field(claims, "aud")) || items(claims, "aud").iter().filter_map(Value::as_str).any(is_accepted)
 }
 
@@ -246,7 +251,7 @@ mod tests {
         let claims = json!({
             "sub": "1", "email": "ada@example.com", "email_verified": true, "groups": ["dev", "ops"], "team": "a", "jti": "j"
         });
-        let plain =
+        let claim_mappings =
             json!({"username": {"claim": "sub", "prefix": "oidc:"}, "groups": {"claim": "groups", "prefix": "g:"}});
         let expressions = json!({
             "username": {"expression": "claims.email.split('@')[0]"},
@@ -256,7 +261,7 @@ mod tests {
         });
         let verified = json!([{"expression": "claims.email_verified", "message": "not verified"}]);
         for (config, user, groups, uid) in [
-            (json!({"claimMappings": plain}), "oidc:1", vec!["g:dev", "g:ops", AUTHENTICATED], ""),
+            (json!({"claimMappings": claim_mappings}), "oidc:1", vec!["g:dev", "g:ops", AUTHENTICATED], ""),
             (
                 json!({"claimMappings": expressions, "claimValidationRules": verified}),
                 "ada",
@@ -276,7 +281,7 @@ mod tests {
     fn rejects_invalid_claims() {
         let email = || json!({"username": {"claim": "email", "prefix": ""}});
         let claims = json!({"email": "a@b", "email_verified": false, "hd": "b", "n": 1});
-        let refused = |config: Value| mapping(config).unwrap().identity(&claims).map(|it| it.user);
+        let username_or_error = |config: Value| mapping(config).unwrap().identity(&claims).map(|item| item.user);
         for (config, want) in [
             (json!({"claimMappings": email()}), "the email address is not verified"),
             (
@@ -302,7 +307,7 @@ mod tests {
                 "reserved",
             ),
         ] {
-            assert_eq!(refused(config), Err(want.to_owned()));
+            assert_eq!(username_or_error(config), Err(want.to_owned()));
         }
     }
 

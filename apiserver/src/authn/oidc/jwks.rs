@@ -30,7 +30,7 @@ pub struct Keys {
     issuer: String,
     /// The OIDC discovery URL.
     discovery: String,
-    known: Mutex<Arc<Vec<Key>>>,
+    cached: Mutex<Arc<Vec<Key>>>,
     /// The lock makes concurrent callers share one refresh.
     last_refresh: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -41,27 +41,27 @@ impl Keys {
             http,
             issuer: issuer.to_owned(),
             discovery,
-            known: Mutex::default(),
+            cached: Mutex::default(),
             last_refresh: tokio::sync::Mutex::default(),
         }
     }
 
     /// Verifies a token's signature, refreshing the keys if none matches.
     pub async fn verify(&self, token: &Jwt<'_>) -> Result<bool, String> {
-        let known = || {
-            let keys = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let is_verified = || {
+            let keys = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
             keys.iter().any(|key| key.verify(token))
         };
-        if known() {
+        if is_verified() {
             return Ok(true);
         }
         let mut last_refresh = self.last_refresh.lock().await;
-        if last_refresh.is_none_or(|at| clock::instant() - at >= MIN_REFRESH_INTERVAL) {
+        if last_refresh.is_none_or(|refreshed| clock::instant() - refreshed >= MIN_REFRESH_INTERVAL) {
             let found = self.fetch().await;
             *last_refresh = Some(clock::instant());
-            *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(found?);
+            *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(found?);
         }
-        Ok(known())
+        Ok(is_verified())
     }
 
     async fn fetch(&self) -> Result<Vec<Key>, String> {
@@ -83,10 +83,10 @@ impl Keys {
 
 struct Key {
     id: Option<String>,
-    public: Public,
+    public: PublicKey,
 }
 
-enum Public {
+enum PublicKey {
     Rsa(RsaPublicKeyComponents<Vec<u8>>),
     /// The curve name and an uncompressed point.
     Curve(String, Vec<u8>),
@@ -95,25 +95,28 @@ enum Public {
 impl Key {
     /// Returns `None` for an unsupported key type or use.
     fn read(key: &Value) -> Option<Key> {
-        let part = |name: &str| BASE64_URL_SAFE_NO_PAD.decode(str_field(key, name)).ok();
+        let decode = |name: &str| BASE64_URL_SAFE_NO_PAD.decode(str_field(key, name)).ok();
         // Strip leading zeros from the RSA integers.
-        let number = |name: &str| Some(part(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
+        let number = |name: &str| Some(decode(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
         let public = match str_field(key, "kty") {
             _ if non_empty_str(key, "use").is_some_and(|it| it != "sig") => return None,
-            "RSA" => Public::Rsa(RsaPublicKeyComponents { n: number("n")?, e: number("e")? }),
-            "EC" => Public::Curve(str_field(key, "crv").to_owned(), [vec![4], part("x")?, part("y")?].concat()),
+            "RSA" => PublicKey::Rsa(RsaPublicKeyComponents { n: number("n")?, e: number("e")? }),
+            "EC" => PublicKey::Curve(str_field(key, "crv").to_owned(), [vec![4], decode("x")?, decode("y")?].concat()),
             _ => return None,
         };
         Some(Key { id: non_empty_str(key, "kid").map(str::to_owned), public })
     }
 
     fn verify(&self, token: &Jwt<'_>) -> bool {
-        if non_empty_str(&token.header, "kid").zip(self.id.as_deref()).is_some_and(|(wanted, id)| wanted != id) {
+        if non_empty_str(&token.header, "kid")
+            .zip(self.id.as_deref())
+            .is_some_and(|(token_key_id, id)| token_key_id != id)
+        {
             return false;
         }
         let (message, signature) = (token.message, &token.signature);
         match (&self.public, str_field(&token.header, "alg")) {
-            (Public::Rsa(key), algorithm) => {
+            (PublicKey::Rsa(key), algorithm) => {
                 let parameters = match algorithm {
                     "RS256" => &RSA_PKCS1_2048_8192_SHA256,
                     "RS384" => &RSA_PKCS1_2048_8192_SHA384,
@@ -125,7 +128,7 @@ impl Key {
                 };
                 key.verify(parameters, message, signature).is_ok()
             }
-            (Public::Curve(curve, point), algorithm) => {
+            (PublicKey::Curve(curve, point), algorithm) => {
                 let parameters = match (curve.as_str(), algorithm) {
                     ("P-256", "ES256") => &ECDSA_P256_SHA256_FIXED,
                     ("P-384", "ES384") => &ECDSA_P384_SHA384_FIXED,
@@ -152,18 +155,18 @@ mod tests {
         assert_eq!((keys.len(), tokens.len()), (2, 5));
         for (algorithm, token) in tokens {
             let mut token = Jwt::read(token.as_str().unwrap()).unwrap();
-            let signed = |token: &Jwt<'_>| keys.iter().filter(|key| key.verify(token)).count();
-            assert_eq!(signed(&token), 1, "{algorithm}");
+            let verifying_keys = |token: &Jwt<'_>| keys.iter().filter(|key| key.verify(token)).count();
+            assert_eq!(verifying_keys(&token), 1, "{algorithm}");
             for other in ["none", "HS256", "RS384", "ES256"] {
                 token.header["alg"] = other.into();
-                assert_eq!(signed(&token), 0, "{algorithm} as {other}");
+                assert_eq!(verifying_keys(&token), 0, "{algorithm} as {other}");
             }
             token.header["alg"] = algorithm.as_str().into();
             token.header["kid"] = "another".into();
-            assert_eq!(signed(&token), 0, "{algorithm}");
+            assert_eq!(verifying_keys(&token), 0, "{algorithm}");
         }
-        let read = |key: Value| Key::read(&key).is_some();
-        assert!(!read(serde_json::json!({"kty": "oct", "k": "AA"})), "symmetric keys are unsupported");
-        assert!(!read(serde_json::json!({"kty": "EC", "use": "enc", "x": "AA", "y": "AA"})));
+        let is_supported = |key: Value| Key::read(&key).is_some();
+        assert!(!is_supported(serde_json::json!({"kty": "oct", "k": "AA"})), "symmetric keys are unsupported");
+        assert!(!is_supported(serde_json::json!({"kty": "EC", "use": "enc", "x": "AA", "y": "AA"})));
     }
 }

@@ -31,8 +31,8 @@ pub struct Entry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced: Option<i64>,
     /// The latest expiration of its tokens, apart from short-lived ones and those in Secrets.
-    #[serde(default)]
-    pub lasts: i64,
+    #[serde(rename = "lasts", default)]
+    pub latest_expiration: i64,
     /// The wrapped private key. `None` for the first key, which is a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wrapped: Option<String>,
@@ -40,24 +40,24 @@ pub struct Entry {
 
 impl Entry {
     pub fn new(id: String, wrapped: String, now: i64) -> Self {
-        Self { id, created: now, replaced: None, lasts: 0, wrapped: Some(wrapped) }
+        Self { id, created: now, replaced: None, latest_expiration: 0, wrapped: Some(wrapped) }
     }
 
     /// Returns when the key can be removed; `None` for the newest.
-    pub fn ends(&self) -> Option<i64> {
-        Some(self.lasts.max(self.replaced? + 2 * SHORT_TOKEN_TTL))
+    pub fn removable_at(&self) -> Option<i64> {
+        Some(self.latest_expiration.max(self.replaced? + 2 * SHORT_TOKEN_TTL))
     }
 }
 
 impl Record {
     /// The record of a single key whose tokens expire by `lasts`.
     pub fn first(id: String, now: i64, lasts: i64) -> Self {
-        Self { keys: vec![Entry { id, created: now, replaced: None, lasts, wrapped: None }] }
+        Self { keys: vec![Entry { id, created: now, replaced: None, latest_expiration: lasts, wrapped: None }] }
     }
 
     /// Returns the index of the active key.
     pub fn signer(&self, now: i64) -> usize {
-        self.keys.iter().position(|key| key.replaced.is_none_or(|at| now < at)).unwrap_or_default()
+        self.keys.iter().position(|key| key.replaced.is_none_or(|replaced_at| now < replaced_at)).unwrap_or_default()
     }
 
     /// Appends a key that signs from `from` on. Returns `None` if the record is full.
@@ -68,7 +68,7 @@ impl Record {
         let mut keys = self.keys.clone();
         for key in &mut keys {
             // A key scheduled for later is skipped.
-            key.replaced = Some(key.replaced.map_or(from, |at| at.min(from)));
+            key.replaced = Some(key.replaced.map_or(from, |replaced_at| replaced_at.min(from)));
         }
         keys.push(next);
         Some(Self { keys })
@@ -82,17 +82,17 @@ impl Record {
     /// Returns the record needed to sign a token that expires at `end`, or `None` if this one suffices.
     pub fn extended_until(&self, end: i64, now: i64) -> Option<Self> {
         let signer = self.signer(now);
-        if end <= now + SHORT_TOKEN_TTL || end <= self.keys.get(signer)?.lasts {
+        if end <= now + SHORT_TOKEN_TTL || end <= self.keys.get(signer)?.latest_expiration {
             return None;
         }
         let mut next = self.clone();
-        next.keys[signer].lasts = (end / EXPIRY_STEP + 1) * EXPIRY_STEP;
+        next.keys[signer].latest_expiration = (end / EXPIRY_STEP + 1) * EXPIRY_STEP;
         Some(next)
     }
 
     /// Returns retired keys whose tokens have expired, not counting those in Secrets.
     pub fn expired(&self, now: i64) -> impl Iterator<Item = &Entry> {
-        self.keys.iter().filter(move |key| key.ends().is_some_and(|end| end <= now))
+        self.keys.iter().filter(move |key| key.removable_at().is_some_and(|end| end <= now))
     }
 
     pub fn without(&self, ids: &[String]) -> Self {
@@ -120,14 +120,14 @@ mod tests {
         assert!(!first.is_due(NOW + ROTATION_PERIOD - 1) && first.is_due(NOW + ROTATION_PERIOD));
         assert_eq!(first.extended_until(NOW + 3600, NOW), None, "pods' tokens are not recorded");
         let year = NOW + 365 * DAY;
-        let lasting = first.extended_until(year, NOW).unwrap();
-        assert!(lasting.keys[0].lasts >= year && lasting.keys[0].lasts <= year + EXPIRY_STEP);
-        assert_eq!(lasting.extended_until(year, NOW + 10), None, "it is known");
+        let extended = first.extended_until(year, NOW).unwrap();
+        assert!(extended.keys[0].latest_expiration >= year && extended.keys[0].latest_expiration <= year + EXPIRY_STEP);
+        assert_eq!(extended.extended_until(year, NOW + 10), None, "the expiration is already recorded");
 
-        for (record, end) in [(&first, NOW + 2 * DAY), (&lasting, lasting.keys[0].lasts)] {
+        for (record, end) in [(&first, NOW + 2 * DAY), (&extended, extended.keys[0].latest_expiration)] {
             let rotated = record.rotated(key("b"), NOW).unwrap();
-            assert_eq!(rotated.keys[0].ends(), Some(end));
-            assert_eq!(rotated.keys[1].ends(), None, "it signs");
+            assert_eq!(rotated.keys[0].removable_at(), Some(end));
+            assert_eq!(rotated.keys[1].removable_at(), None, "the active key is never removable");
             assert!(expired(&rotated, end - 1).is_empty());
             assert_eq!(expired(&rotated, end), ["a"]);
             assert_eq!(rotated.without(&["a".into()]).keys, rotated.keys[1..]);
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn keys_are_bounded() {
         let mut record = Record::first("0".into(), NOW, 0);
-        for nth in 1..MAX_KEYS {
-            record = record.rotated(key(&nth.to_string()), NOW).unwrap();
+        for index in 1..MAX_KEYS {
+            record = record.rotated(key(&index.to_string()), NOW).unwrap();
         }
         assert_eq!(record.rotated(key("x"), NOW), None);
         assert!(record.without(&["0".into()]).rotated(key("x"), NOW).is_some());
@@ -146,12 +146,15 @@ mod tests {
 
     #[test]
     fn key_is_published_before_it_signs() {
-        let noticed = Record::first("a".into(), NOW, 0).rotated(key("b"), NOW + PUBLISH_LEAD).unwrap();
-        assert_eq!([NOW, NOW + PUBLISH_LEAD - 1, NOW + PUBLISH_LEAD].map(|now| noticed.signer(now)), [0, 0, 1]);
-        let lasting = noticed.extended_until(NOW + 90 * DAY, NOW).unwrap();
-        assert!(lasting.keys[0].lasts > NOW && lasting.keys[1].lasts == 0, "the one that signs lasts");
-        let hurried = noticed.rotated(key("c"), NOW + 5).unwrap();
-        assert_eq!([NOW, NOW + 5, NOW + PUBLISH_LEAD].map(|now| hurried.signer(now)), [0, 2, 2]);
+        let scheduled = Record::first("a".into(), NOW, 0).rotated(key("b"), NOW + PUBLISH_LEAD).unwrap();
+        assert_eq!([NOW, NOW + PUBLISH_LEAD - 1, NOW + PUBLISH_LEAD].map(|now| scheduled.signer(now)), [0, 0, 1]);
+        let extended = scheduled.extended_until(NOW + 90 * DAY, NOW).unwrap();
+        assert!(
+            extended.keys[0].latest_expiration > NOW && extended.keys[1].latest_expiration == 0,
+            "only the active key is extended"
+        );
+        let rotated_early = scheduled.rotated(key("c"), NOW + 5).unwrap();
+        assert_eq!([NOW, NOW + 5, NOW + PUBLISH_LEAD].map(|now| rotated_early.signer(now)), [0, 2, 2]);
     }
 
     #[test]

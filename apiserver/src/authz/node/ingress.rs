@@ -28,13 +28,16 @@ pub fn is_ingress_secret(storage: &Storage, secret: &PodReference) -> Result<boo
     let (range, state) = (keys::collection(kind("ingresses"), &secret.namespace), storage.store.snapshot());
     for kv in state.range(&range.start, &range.end) {
         let kv = kv?;
-        let (ingress, named) = (storage.parse_cache.of(&kv), |tls: &Value| str_field(tls, "secretName") == secret.name);
+        let (ingress, names_secret) =
+            (storage.parse_cache.of(&kv), |tls: &Value| str_field(tls, "secretName") == secret.name);
         let spec = &ingress["spec"];
         let class = (
             non_empty_str(spec, "ingressClassName"),
             meta::annotation(&ingress, ingress_class::LEGACY_CLASS_ANNOTATION),
         );
-        if items(spec, "tls").iter().any(named) && ingress_class::is_built_in_class(class.0, class.1, is_built_in) {
+        if items(spec, "tls").iter().any(names_secret)
+            && ingress_class::is_built_in_class(class.0, class.1, is_built_in)
+        {
             return Ok(true);
         }
     }
@@ -48,21 +51,25 @@ pub fn is_gateway_reference(storage: &Storage, object: &PodReference) -> Result<
         ReferenceKind::Secret => {
             let mut objects = Objects::new();
             for plural in ["gatewayclasses", "gateways", "referencegrants"] {
-                let all = list_stored(storage, gateway::kind(plural), "")?.into_iter();
-                let named =
+                let entries = list_stored(storage, gateway::kind(plural), "")?.into_iter();
+                let keyed =
                     |item: Arc<Value>| ((meta::namespace(&item).to_owned(), meta::name(&item).to_owned()), item);
-                objects.insert(plural.to_owned(), all.map(named).collect());
+                objects.insert(plural.to_owned(), entries.map(keyed).collect());
             }
             let graph = GatewayGraph { objects: &objects, namespaces: &[] };
-            let is_secret = |to: &Reference<'_>| (to.namespace, to.name) == (&*object.namespace, &*object.name);
-            let uses_secret =
-                |listener: &Listener<'_>| graph.certificates(listener).is_ok_and(|all| all.iter().any(is_secret));
+            let is_secret = |reference: &Reference<'_>| {
+                (reference.namespace, reference.name) == (&*object.namespace, &*object.name)
+            };
+            let uses_secret = |listener: &Listener<'_>| {
+                graph.certificates(listener).is_ok_and(|entries| entries.iter().any(is_secret))
+            };
             Ok(graph.gateways().into_iter().any(|gateway| gateway::listeners(gateway).iter().any(uses_secret)))
         }
         ReferenceKind::ConfigMap => {
             let policies = list_stored(storage, gateway::kind("backendtlspolicies"), &object.namespace)?;
-            let trusts =
-                |policy: &Arc<Value>| gateway::ca_config_maps(policy).is_ok_and(|all| all.contains(&&*object.name));
+            let trusts = |policy: &Arc<Value>| {
+                gateway::ca_config_maps(policy).is_ok_and(|entries| entries.contains(&&*object.name))
+            };
             Ok(policies.iter().any(trusts))
         }
         ReferenceKind::ServiceAccount | ReferenceKind::Claim | ReferenceKind::DeviceClaim => Ok(false),

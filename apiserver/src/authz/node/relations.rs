@@ -2,7 +2,7 @@
 
 use api::{
     catalog::core,
-    kinds::storage::storage_class::NODE,
+    kinds::storage::storage_class::VOLUME_NODE_LABEL,
     meta::{self, status::Status},
     util::hollow,
     validation::{field::str_field, names::CUSTOM_DNS},
@@ -45,7 +45,7 @@ pub async fn denial_reason(
             let related = pod.is_none_or(|pod| hollow::may_act_for(&node, str_field(&pod["spec"], "nodeName")));
             (node, related)
         }
-        (Verdict::IfAttached(node), Route::Resource(target)) => {
+        (Verdict::IfOwnedByNode(node), Route::Resource(target)) => {
             let attachment = authz.storage.find(&target.kind, "", &target.name)?;
             let is_on_node = attachment.is_none_or(|attachment| str_field(&attachment["spec"], "nodeName") == node);
             (node, is_on_node)
@@ -53,7 +53,7 @@ pub async fn denial_reason(
         (Verdict::IfVolumeReleased(node), Route::Resource(target)) => {
             let is_allowed = match authz.storage.find(&target.kind, "", &target.name)? {
                 None => true,
-                Some(volume) if meta::label(&volume, NODE) != Some(&node) => false,
+                Some(volume) if meta::label(&volume, VOLUME_NODE_LABEL) != Some(&node) => false,
                 // NodeRestriction limits what a patch may change.
                 Some(volume) => target.verb == Verb::Patch || is_reclaimable(&authz.storage, &volume)?,
             };
@@ -62,27 +62,23 @@ pub async fn denial_reason(
         (Verdict::IfVolumeUsed(node), Route::Resource(target)) => {
             let claim = authz.storage.find(&target.kind, "", &target.name)?.map(|volume| claim_of(&volume));
             let is_used = match claim {
-                Some(claim) => {
-                    authz.node_graph.check(&authz.storage.store, |relations| relations.has(&node, &claim)).await?
-                }
+                Some(claim) => authz.node_graph.check(&authz.storage.store, |graph| graph.has(&node, &claim)).await?,
                 None => true,
             };
             (node, is_used)
         }
-        (Verdict::IfReferenced { node, kind: relative, name }, Route::Resource(target)) => {
-            let object = PodReference { kind: relative, namespace: target.namespace.clone(), name };
-            let related =
-                authz.node_graph.check(&authz.storage.store, |relations| relations.has(&node, &object)).await?
-                    || relative == ReferenceKind::Secret
-                        && (is_ingress_secret(&authz.storage, &object)?
-                            || is_volume_secret(authz, &node, &object).await?)
-                    || is_gateway_reference(&authz.storage, &object)?
-                    || relative == ReferenceKind::ConfigMap && (&*object.namespace, &*object.name) == CUSTOM_DNS;
+        (Verdict::IfReferenced { node, kind: reference_kind, name }, Route::Resource(target)) => {
+            let object = PodReference { kind: reference_kind, namespace: target.namespace.clone(), name };
+            let related = authz.node_graph.check(&authz.storage.store, |graph| graph.has(&node, &object)).await?
+                || reference_kind == ReferenceKind::Secret
+                    && (is_ingress_secret(&authz.storage, &object)? || is_volume_secret(authz, &node, &object).await?)
+                || is_gateway_reference(&authz.storage, &object)?
+                || reference_kind == ReferenceKind::ConfigMap && (&*object.namespace, &*object.name) == CUSTOM_DNS;
             (node, related)
         }
         (
             Verdict::IfPodOnNode(node)
-            | Verdict::IfAttached(node)
+            | Verdict::IfOwnedByNode(node)
             | Verdict::IfVolumeReleased(node)
             | Verdict::IfVolumeUsed(node)
             | Verdict::IfReferenced { node, .. },
@@ -93,8 +89,8 @@ pub async fn denial_reason(
 }
 
 fn claim_of(volume: &Value) -> PodReference {
-    let holder = &volume["spec"]["claimRef"];
-    let (namespace, name) = (str_field(holder, "namespace").to_owned(), str_field(holder, "name").to_owned());
+    let claim_ref = &volume["spec"]["claimRef"];
+    let (namespace, name) = (str_field(claim_ref, "namespace").to_owned(), str_field(claim_ref, "name").to_owned());
     PodReference { kind: ReferenceKind::Claim, namespace, name }
 }
 
@@ -117,8 +113,8 @@ async fn is_volume_secret(authz: &Authorization, node: &str, secret: &PodReferen
         let kv = kv?;
         let volume = authz.storage.parse_cache.of(&kv);
         let is_secret = |reference: &&str| {
-            let named = &volume["spec"]["csi"][*reference];
-            (str_field(named, "namespace"), str_field(named, "name")) == (&*secret.namespace, &*secret.name)
+            let secret_ref = &volume["spec"]["csi"][*reference];
+            (str_field(secret_ref, "namespace"), str_field(secret_ref, "name")) == (&*secret.namespace, &*secret.name)
         };
         if REFERENCES.iter().any(is_secret) {
             claims.push(claim_of(&volume));
@@ -127,8 +123,5 @@ async fn is_volume_secret(authz: &Authorization, node: &str, secret: &PodReferen
     if claims.is_empty() {
         return Ok(false);
     }
-    authz
-        .node_graph
-        .check(&authz.storage.store, |relations| claims.iter().any(|claim| relations.has(node, claim)))
-        .await
+    authz.node_graph.check(&authz.storage.store, |graph| claims.iter().any(|claim| graph.has(node, claim))).await
 }

@@ -13,7 +13,7 @@ use api::{
 use serde_json::json;
 use store::WatchError;
 
-use super::{LOG_INTERVAL, RETRY};
+use super::{LOG_INTERVAL, RETRY_INTERVAL};
 use crate::{
     app::App,
     request::info::{RequestInfo, Verb},
@@ -27,15 +27,15 @@ const ROLE: (&str, &str) = ("node-role.kubernetes.io/control-plane", "true");
 
 /// Adds the role label whenever the Node lacks it, until shutdown.
 pub async fn maintain_role_label(app: Arc<App>, name: String) {
-    let (range, mut reminder) = (keys::Range::key(keys::object(core("nodes"), "", &name)), LogThrottle::default());
+    let (range, mut log_throttle) = (keys::Range::key(keys::object(core("nodes"), "", &name)), LogThrottle::default());
     loop {
         // Watch before reading, so that no change is missed.
         let Ok(mut watcher) = app.storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
         if let Err(error) = add_role_label(&app, &name).await {
-            if reminder.is_due(LOG_INTERVAL) {
+            if log_throttle.is_due(LOG_INTERVAL) {
                 tracing::warn!(%error, node = name, "failed to label the node as control plane; retrying");
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         }
         if let Err(WatchError::Closed) = watcher.next().await {

@@ -9,7 +9,7 @@ use api::{
 use serde_json::{Value, json};
 use store::{Compare, Op, Txn};
 
-use super::{RETRY, kind_of, write};
+use super::{RETRY_INTERVAL, kind_of, write};
 use crate::{
     app::App,
     authz::rbac::{GROUP, Rule, missing},
@@ -30,17 +30,17 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Retries until all roles are reconciled.
 pub async fn reconcile_until_done(app: Arc<App>) {
-    let mut reminder = LogThrottle::default();
-    while let Err(error) = attempt(&app).await {
-        if reminder.is_due(LOG_INTERVAL) {
+    let mut log_throttle = LogThrottle::default();
+    while let Err(error) = reconcile_once(&app).await {
+        if log_throttle.is_due(LOG_INTERVAL) {
             tracing::warn!(%error, "failed to reconcile default RBAC roles; retrying");
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Creates missing roles in one transaction and repairs the others.
-pub async fn attempt(app: &App) -> Result<(), Error> {
+pub async fn reconcile_once(app: &App) -> Result<(), Error> {
     let (mut txn, state) = (Txn::default(), app.storage.store.snapshot());
     let failed = |status: Status| Error::Bootstrap { object: "roles".into(), what: status.message };
     let now = clock::seconds();
@@ -74,17 +74,17 @@ pub async fn attempt(app: &App) -> Result<(), Error> {
 }
 
 /// Returns the object with missing rules and subjects added, or `None` if it is complete.
-fn repaired(found: &Value, wanted: &Value) -> Option<Value> {
+fn repaired(found: &Value, desired: &Value) -> Option<Value> {
     if meta::annotation(found, AUTO_UPDATE) == Some("false") {
         return None;
     }
     let mut repaired = found.clone();
     let rules = |role: &Value| serde_json::from_value::<Vec<Rule>>(role["rules"].clone()).unwrap_or_default();
     // The aggregation controller owns an aggregated role's rules.
-    if wanted.get("aggregationRule").is_none() {
-        let lost: Vec<Value> = missing(&rules(found), &rules(wanted)).iter().map(Rule::to_json).collect();
-        if !lost.is_empty() {
-            repaired["rules"] = items(found, "rules").iter().cloned().chain(lost).collect();
+    if desired.get("aggregationRule").is_none() {
+        let absent: Vec<Value> = missing(&rules(found), &rules(desired)).iter().map(Rule::to_json).collect();
+        if !absent.is_empty() {
+            repaired["rules"] = items(found, "rules").iter().cloned().chain(absent).collect();
         }
     }
     let is_present = |subject: &&Value| {
@@ -92,9 +92,10 @@ fn repaired(found: &Value, wanted: &Value) -> Option<Value> {
             .iter()
             .any(|it| ["kind", "name", "namespace"].iter().all(|key| it.get(key) == subject.get(key)))
     };
-    let lost: Vec<Value> = items(wanted, "subjects").iter().filter(|subject| !is_present(subject)).cloned().collect();
-    if !lost.is_empty() {
-        repaired["subjects"] = items(found, "subjects").iter().cloned().chain(lost).collect();
+    let absent: Vec<Value> =
+        items(desired, "subjects").iter().filter(|subject| !is_present(subject)).cloned().collect();
+    if !absent.is_empty() {
+        repaired["subjects"] = items(found, "subjects").iter().cloned().chain(absent).collect();
     }
     (repaired != *found).then_some(repaired)
 }
@@ -107,13 +108,13 @@ struct DefaultObject {
 }
 
 fn table() -> Vec<DefaultObject> {
-    let mut all: Vec<DefaultObject> = Vec::new();
+    let mut defaults: Vec<DefaultObject> = Vec::new();
     // The table lists bindings under their roles; they are created after all roles.
     let mut bindings = Vec::new();
     for line in TABLE.lines().filter(|line| !line.starts_with('#')) {
         let words: Vec<&'static str> = line.split_ascii_whitespace().collect();
-        match (words.as_slice(), all.last_mut()) {
-            (["role", name, marks @ ..], _) => all.push(role(name, marks)),
+        match (words.as_slice(), defaults.last_mut()) {
+            (["role", name, marks @ ..], _) => defaults.push(role(name, marks)),
             (["to", subjects, rest @ ..], Some(role)) => bindings.push(binding(role, subjects, rest.get(1))),
             ([verbs, "at", urls], Some(role)) => {
                 push(&mut role.object, json!({"verbs": list(verbs), "nonResourceURLs": list(urls)}));
@@ -125,11 +126,11 @@ fn table() -> Vec<DefaultObject> {
                 }
                 push(&mut role.object, rule);
             }
-            (words, _) => unreachable!("a test reads the table: {words:?}"),
+            (words, _) => unreachable!("malformed line in roles.txt: {words:?}"),
         }
     }
-    all.extend(bindings);
-    all
+    defaults.extend(bindings);
+    defaults
 }
 
 fn list(words: &str) -> Vec<&str> {
@@ -154,12 +155,14 @@ fn role(name: &'static str, marks: &[&str]) -> DefaultObject {
     let mut object = json!({"metadata": metadata(name), "rules": []});
     for mark in marks {
         match mark.split_once(':') {
-            Some(("in", part)) => object["metadata"]["labels"][format!("{AGGREGATE_TO}{part}")] = "true".into(),
-            Some((_, part)) => {
-                let selector = json!({"matchLabels": {format!("{AGGREGATE_TO}{part}"): "true"}});
+            Some(("in", target_role)) => {
+                object["metadata"]["labels"][format!("{AGGREGATE_TO}{target_role}")] = "true".into()
+            }
+            Some((_, target_role)) => {
+                let selector = json!({"matchLabels": {format!("{AGGREGATE_TO}{target_role}"): "true"}});
                 object["aggregationRule"] = json!({"clusterRoleSelectors": [selector]});
             }
-            None => unreachable!("a test reads the table: {mark}"),
+            None => unreachable!("malformed role mark in roles.txt: {mark}"),
         }
     }
     DefaultObject { plural, namespace, object }
@@ -179,10 +182,10 @@ fn binding(role: &DefaultObject, subjects: &str, name: Option<&&'static str>) ->
         "roles" => ("rolebindings", "Role"),
         _ => ("clusterrolebindings", "ClusterRole"),
     };
-    let of = meta::name(&role.object);
+    let role_name = meta::name(&role.object);
     let object = json!({
-        "metadata": metadata(name.map_or(of, |name| name)),
-        "roleRef": {"apiGroup": GROUP, "kind": kind, "name": of},
+        "metadata": metadata(name.map_or(role_name, |name| name)),
+        "roleRef": {"apiGroup": GROUP, "kind": kind, "name": role_name},
         "subjects": subjects.split(',').filter_map(subject).collect::<Vec<_>>()});
     DefaultObject { plural, namespace: role.namespace, object }
 }
@@ -193,14 +196,14 @@ mod tests {
 
     #[test]
     fn default_roles_are_complete_and_valid() {
-        let all = table();
-        let count = |plural: &str| all.iter().filter(|own| own.plural == plural).count();
+        let defaults = table();
+        let count = |plural: &str| defaults.iter().filter(|default_object| default_object.plural == plural).count();
         let kinds = ["clusterroles", "clusterrolebindings", "roles", "rolebindings"];
         assert_eq!(kinds.map(count), [74, 54, 7, 7]);
-        for own in &all {
-            let (kind, mut object) = (kind_of(GROUP, own.plural), own.object.clone());
+        for default_object in &defaults {
+            let (kind, mut object) = (kind_of(GROUP, default_object.plural), default_object.object.clone());
             if kind.namespaced() {
-                object["metadata"]["namespace"] = own.namespace.into();
+                object["metadata"]["namespace"] = default_object.namespace.into();
             }
             assert_eq!(kind.validate(&object), [], "{object}");
         }
@@ -209,15 +212,15 @@ mod tests {
     #[test]
     fn restores_missing_rules_and_keeps_added_ones() {
         let rule = |verb: &str| json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"]});
-        let wanted = json!({"metadata": metadata("a"), "rules": [rule("get"), rule("list")]});
-        assert_eq!(repaired(&wanted, &wanted), None);
+        let desired = json!({"metadata": metadata("a"), "rules": [rule("get"), rule("list")]});
+        assert_eq!(repaired(&desired, &desired), None);
         let found = json!({"metadata": metadata("a"), "rules": [rule("get"), rule("delete")]});
         assert_eq!(
-            repaired(&found, &wanted).map(|role| role["rules"].clone()),
+            repaired(&found, &desired).map(|role| role["rules"].clone()),
             Some(json!([rule("get"), rule("delete"), rule("list")]))
         );
-        let mut kept = found;
-        meta::set_annotation(&mut kept, AUTO_UPDATE, "false");
-        assert_eq!(repaired(&kept, &wanted), None);
+        let mut opted_out = found;
+        meta::set_annotation(&mut opted_out, AUTO_UPDATE, "false");
+        assert_eq!(repaired(&opted_out, &desired), None);
     }
 }

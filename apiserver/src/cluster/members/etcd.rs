@@ -11,7 +11,8 @@ use store::{
 };
 
 use super::{
-    JoinedMember, ServerJoinRequest, add_member, forward_to_leader, is_at, promote_one, remove_member, update_record,
+    JoinedMember, ServerJoinRequest, add_member, forward_to_leader, has_peer_url, promote_learner, remove_member,
+    update_record,
 };
 use crate::{
     app::App, cluster::ClusterState, error::store_failure, request::paths, storage::encryption::EncryptedStore,
@@ -42,12 +43,12 @@ impl Cluster for EtcdCluster {
 
 /// Reads the members consistently, so that a rejection is never based on stale state.
 async fn latest_members(store: &EncryptedStore) -> Result<BTreeMap<u64, MemberInfo>, ClusterError> {
-    store.read_barrier().await.map_err(|error| failure(store_failure(error)))?;
+    store.read_barrier().await.map_err(|error| to_cluster_error(store_failure(error)))?;
     Ok(store.raw().snapshot().members())
 }
 
 /// Returns the record of a member that has not been removed.
-fn known(mut members: BTreeMap<u64, MemberInfo>, id: u64) -> Result<MemberInfo, ClusterError> {
+fn active_record(mut members: BTreeMap<u64, MemberInfo>, id: u64) -> Result<MemberInfo, ClusterError> {
     members.remove(&id).filter(|info| !info.removed).ok_or(ClusterError::NotFound)
 }
 
@@ -55,30 +56,30 @@ async fn add(cluster: &ClusterState, peer_urls: Vec<String>) -> Result<u64, Clus
     let [url] = &peer_urls[..] else {
         return Err(ClusterError::Other("a member must have exactly one peer URL".into()));
     };
-    if latest_members(&cluster.store).await?.values().any(|info| is_at(info, url)) {
+    if latest_members(&cluster.store).await?.values().any(|info| has_peer_url(info, url)) {
         return Err(ClusterError::Exists);
     }
     // This reserves the address; the server that joins from it gets a new ID.
     let join_request =
         ServerJoinRequest { name: String::new(), url: url.clone(), ..ServerJoinRequest::of_cluster(cluster) };
     let body = serde_json::to_vec(&join_request).unwrap_or_default();
-    match forward_to_leader(cluster, Method::POST, paths::SERVERS, body.into()).await.map_err(failure)? {
+    match forward_to_leader(cluster, Method::POST, paths::SERVERS, body.into()).await.map_err(to_cluster_error)? {
         Some(response) => {
             let JoinedMember { member } =
                 serde_json::from_slice(&response).map_err(|e| ClusterError::Other(e.to_string()))?;
             u64::from_str_radix(&member, 16)
                 .map_err(|_| ClusterError::Other(format!("{member:?} is not a valid member ID")))
         }
-        None => add_member(cluster, join_request).await.map_err(failure),
+        None => add_member(cluster, join_request).await.map_err(to_cluster_error),
     }
 }
 
 async fn remove(cluster: &ClusterState, id: u64) -> Result<u64, ClusterError> {
-    known(latest_members(&cluster.store).await?, id)?;
+    active_record(latest_members(&cluster.store).await?, id)?;
     let path = paths::server(&format!("{id:016x}"));
-    if forward_to_leader(cluster, Method::DELETE, &path, Bytes::new()).await.map_err(failure)?.is_none() {
-        let _one = cluster.membership_lock.lock().await;
-        remove_member(&cluster.store, id).await.map_err(failure)?;
+    if forward_to_leader(cluster, Method::DELETE, &path, Bytes::new()).await.map_err(to_cluster_error)?.is_none() {
+        let _guard = cluster.membership_lock.lock().await;
+        remove_member(&cluster.store, id).await.map_err(to_cluster_error)?;
     }
     Ok(id)
 }
@@ -86,15 +87,20 @@ async fn remove(cluster: &ClusterState, id: u64) -> Result<u64, ClusterError> {
 /// A member record is an ordinary key, so any server may write it.
 async fn update(store: &EncryptedStore, id: u64, peer_urls: Vec<String>) -> Result<u64, ClusterError> {
     latest_members(store).await?;
-    let written = update_record(store, id, |members| moved(members, id, &peer_urls)).await.map_err(failure)?;
+    let written =
+        update_record(store, id, |members| with_peer_urls(members, id, &peer_urls)).await.map_err(to_cluster_error)?;
     written.map(|()| id)
 }
 
 /// Returns a member's record with a new peer URL.
-pub fn moved(members: BTreeMap<u64, MemberInfo>, id: u64, peer_urls: &[String]) -> Result<MemberInfo, ClusterError> {
-    let taken = |url: &String| members.iter().any(|(&other, info)| other != id && is_at(info, url));
+pub fn with_peer_urls(
+    members: BTreeMap<u64, MemberInfo>,
+    id: u64,
+    peer_urls: &[String],
+) -> Result<MemberInfo, ClusterError> {
+    let taken = |url: &String| members.iter().any(|(&other, info)| other != id && has_peer_url(info, url));
     let taken = peer_urls.iter().any(taken);
-    let info = known(members, id)?;
+    let info = active_record(members, id)?;
     match peer_urls {
         [_] if taken => Err(ClusterError::Exists),
         [url] => Ok(MemberInfo { peer_urls: vec![url.clone()], ..info }),
@@ -103,24 +109,24 @@ pub fn moved(members: BTreeMap<u64, MemberInfo>, id: u64, peer_urls: &[String]) 
 }
 
 async fn promote(cluster: &ClusterState, id: u64) -> Result<u64, ClusterError> {
-    known(latest_members(&cluster.store).await?, id)?;
+    active_record(latest_members(&cluster.store).await?, id)?;
     if !cluster.store.raw().membership().borrow().learners.contains(&id) {
         return Err(ClusterError::NotLearner);
     }
     let path = paths::server(&format!("{id:016x}"));
     let promoted = match forward_to_leader(cluster, Method::POST, &path, Bytes::new()).await {
         Ok(Some(_)) => Ok(()),
-        Ok(None) => promote_one(&cluster.store, id).await,
+        Ok(None) => promote_learner(&cluster.store, id).await,
         Err(status) => Err(status),
     };
     match promoted {
         Ok(()) => Ok(id),
         Err(status) if status.reason == Reason::BadRequest => Err(ClusterError::NotInSync),
-        Err(status) => Err(failure(status)),
+        Err(status) => Err(to_cluster_error(status)),
     }
 }
 
-fn failure(status: Status) -> ClusterError {
+fn to_cluster_error(status: Status) -> ClusterError {
     let is_transient = matches!(status.reason, Reason::ServiceUnavailable | Reason::Timeout);
     if is_transient { ClusterError::Unavailable } else { ClusterError::Other(status.message) }
 }

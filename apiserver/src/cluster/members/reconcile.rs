@@ -7,7 +7,7 @@ use api::meta::status::Status;
 use store::{MemberChange, MemberInfo, Membership};
 use tokio::sync::watch;
 
-use super::{RETRY_INTERVAL, catch_up, change, write};
+use super::{RETRY_INTERVAL, catch_up, change, write_record};
 use crate::{
     app::App,
     cluster::{ClusterState, peers::REMOVED},
@@ -20,9 +20,9 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn run(app: Arc<App>) {
     let mut group = app.storage.store.raw().membership();
     loop {
-        let now = group.borrow_and_update().clone();
-        if now.is_leader() {
-            for id in now.learners.iter().copied().filter(|id| now.active.contains(id)) {
+        let current = group.borrow_and_update().clone();
+        if current.is_leader() {
+            for id in current.learners.iter().copied().filter(|id| current.active.contains(id)) {
                 // Fails for a lagging learner, which is retried.
                 if app.storage.store.raw().change_members(MemberChange::Promote(id)).await.is_ok() {
                     tracing::info!(member = format!("{id:016x}"), "promoted learner to voting member");
@@ -33,7 +33,7 @@ pub async fn run(app: Arc<App>) {
             }
         }
         let pause = async {
-            if now.is_leader() && !now.learners.is_empty() {
+            if current.is_leader() && !current.learners.is_empty() {
                 tokio::time::sleep(RETRY_INTERVAL).await
             } else {
                 std::future::pending().await
@@ -55,12 +55,12 @@ async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
     if !group.is_leader() {
         return Ok(());
     }
-    let known = cluster.store.raw().snapshot().members();
-    for id in group.ids().filter(|id| known.get(id).is_some_and(|info| info.removed)) {
+    let members = cluster.store.raw().snapshot().members();
+    for id in group.ids().filter(|id| members.get(id).is_some_and(|info| info.removed)) {
         change(&cluster.store, MemberChange::Remove(id), |group| !group.contains(id)).await?;
     }
-    for (&id, info) in known.iter().filter(|(id, info)| !info.removed && !group.contains(**id)) {
-        write(&cluster.store, id, &MemberInfo { removed: true, ..info.clone() }).await?;
+    for (&id, info) in members.iter().filter(|(id, info)| !info.removed && !group.contains(**id)) {
+        write_record(&cluster.store, id, &MemberInfo { removed: true, ..info.clone() }).await?;
     }
     Ok(())
 }
@@ -68,9 +68,9 @@ async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
 /// Shuts the server down once it is removed from the cluster.
 pub async fn watch_for_removal(app: Arc<App>) {
     let mut group = app.storage.store.raw().membership();
-    let me = app.storage.store.raw().status().member_id;
-    let _ = group.wait_for(|group| group.contains(me)).await;
-    if group.wait_for(|group| group.leader_id != 0 && !group.contains(me)).await.is_ok() {
+    let local_id = app.storage.store.raw().status().member_id;
+    let _ = group.wait_for(|group| group.contains(local_id)).await;
+    if group.wait_for(|group| group.leader_id != 0 && !group.contains(local_id)).await.is_ok() {
         // Peers may still need this server's acknowledgement of the removal.
         tokio::time::sleep(RETRY_INTERVAL * 20).await;
         app.storage.store.raw().leave(REMOVED.to_owned());
@@ -83,8 +83,8 @@ pub async fn watch_for_leader_loss(mut group: watch::Receiver<Membership>, parti
         if group.wait_for(|group| group.leader_id == 0).await.is_err() {
             return;
         }
-        let led = group.wait_for(|group| group.leader_id != 0);
-        if tokio::time::timeout(LEADERLESS_TIMEOUT, led).await.is_ok() {
+        let leader_elected = group.wait_for(|group| group.leader_id != 0);
+        if tokio::time::timeout(LEADERLESS_TIMEOUT, leader_elected).await.is_ok() {
             continue;
         }
         partitioned.send_replace(true);
@@ -104,15 +104,15 @@ mod tests {
     async fn leaderless_server_is_partitioned_after_timeout() {
         let led_by = |leader_id| Membership { member_id: 1, leader_id, ..Membership::default() };
         let (group, partitioned) = (watch::Sender::new(led_by(2)), watch::Sender::new(false));
-        let mut seen = partitioned.subscribe();
-        let noticing = tokio::spawn(watch_for_leader_loss(group.subscribe(), partitioned));
-        let begun = clock::instant();
+        let mut receiver = partitioned.subscribe();
+        let task = tokio::spawn(watch_for_leader_loss(group.subscribe(), partitioned));
+        let started = clock::instant();
         group.send_replace(led_by(0));
-        seen.wait_for(|partitioned| *partitioned).await.expect("it is noticed");
-        assert!(begun.elapsed() >= LEADERLESS_TIMEOUT, "an election is not a partition: {:?}", begun.elapsed());
+        receiver.wait_for(|partitioned| *partitioned).await.expect("partition is detected");
+        assert!(started.elapsed() >= LEADERLESS_TIMEOUT, "an election is not a partition: {:?}", started.elapsed());
         group.send_replace(led_by(2));
-        seen.wait_for(|partitioned| !*partitioned).await.expect("and its end");
+        receiver.wait_for(|partitioned| !*partitioned).await.expect("partition clears");
         drop(group);
-        noticing.await.expect("it ends with the store");
+        task.await.expect("task exits when the store closes");
     }
 }

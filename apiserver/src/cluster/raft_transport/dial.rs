@@ -45,7 +45,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Reconnect after this long without an ACK: after a partition, kernel retransmits can be 30 s apart.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A tenth of the election timeout.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Longer than a restart; after this, an unreachable peer is logged periodically.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
@@ -238,26 +238,26 @@ impl http_body::Body for Stream {
 /// Streams messages to a peer while it is a member.
 pub async fn messages(app: Arc<App>, id: u64, mut urls: watch::Receiver<String>, outbox: Outbox) {
     let outbox = Arc::new(Mutex::new(outbox));
-    let (mut last_logged, mut reminder) = (String::new(), LogThrottle::default());
+    let (mut last_logged, mut log_throttle) = (String::new(), LogThrottle::default());
     // When it was last connected.
-    let mut reached = clock::instant();
+    let mut last_connected = clock::instant();
     loop {
         let url = urls.borrow_and_update().clone();
         outbox.lock().await.discard();
-        let began = clock::instant();
-        let ended = tokio::select! {
-            ended = stream_messages(&app.cluster, id, &url, &outbox) => ended,
+        let started = clock::instant();
+        let result = tokio::select! {
+            result = stream_messages(&app.cluster, id, &url, &outbox) => result,
             moved = urls.changed() => if moved.is_ok() { continue } else { return },
         };
         // Only an established connection lasts this long.
-        if began + 2 * CONNECT_TIMEOUT < clock::instant() {
-            reached = clock::instant();
+        if started + 2 * CONNECT_TIMEOUT < clock::instant() {
+            last_connected = clock::instant();
         }
-        match ended {
-            Err(Ended::Removed(reason)) => return app.storage.store.raw().leave(reason),
-            Err(Ended::Superseded) => return drop(app.cluster.superseded.send_replace(Some(url))),
-            Err(Ended::Broken(reason))
-                if reached + UNREACHABLE_AFTER < clock::instant() && reminder.is_due(LOG_INTERVAL) =>
+        match result {
+            Err(StreamEnd::Removed(reason)) => return app.storage.store.raw().leave(reason),
+            Err(StreamEnd::Superseded) => return drop(app.cluster.superseded.send_replace(Some(url))),
+            Err(StreamEnd::Broken(reason))
+                if last_connected + UNREACHABLE_AFTER < clock::instant() && log_throttle.is_due(LOG_INTERVAL) =>
             {
                 tracing::warn!(
                     member = format!("{id:016x}"),
@@ -267,18 +267,18 @@ pub async fn messages(app: Arc<App>, id: u64, mut urls: watch::Receiver<String>,
                 );
             }
             // Log each error once, not on every retry.
-            Err(Ended::Broken(reason)) if reason != last_logged => {
+            Err(StreamEnd::Broken(reason)) if reason != last_logged => {
                 tracing::info!(member = format!("{id:016x}"), url, reason, "no connection to another server");
                 last_logged = reason;
             }
-            Err(Ended::Broken(_)) => {}
+            Err(StreamEnd::Broken(_)) => {}
             Ok(()) => last_logged.clear(),
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-enum Ended {
+enum StreamEnd {
     /// This server has been removed.
     Removed(String),
     /// The cluster has started a new generation without this server.
@@ -286,8 +286,13 @@ enum Ended {
     Broken(String),
 }
 
-async fn stream_messages(cluster: &ClusterState, id: u64, url: &str, outbox: &Arc<Mutex<Outbox>>) -> Result<(), Ended> {
-    let broken = |error: io::Error| Ended::Broken(error.to_string());
+async fn stream_messages(
+    cluster: &ClusterState,
+    id: u64,
+    url: &str,
+    outbox: &Arc<Mutex<Outbox>>,
+) -> Result<(), StreamEnd> {
+    let broken = |error: io::Error| StreamEnd::Broken(error.to_string());
     let mut config = ClientConfig::clone(&cluster.tls.borrow().peer_client);
     config.alpn_protocols.insert(0, pki::RAFT_ALPN.to_vec());
     let connection = connect_with(Arc::new(config), url).await.map_err(broken)?;
@@ -300,9 +305,9 @@ async fn stream_messages(cluster: &ClusterState, id: u64, url: &str, outbox: &Ar
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
     let status = error_status(code, &body.map(|body| body.to_bytes()).unwrap_or_default());
     Err(match code {
-        StatusCode::GONE => Ended::Removed(status.message),
-        StatusCode::PRECONDITION_FAILED => Ended::Superseded,
-        _ => Ended::Broken(status.message),
+        StatusCode::GONE => StreamEnd::Removed(status.message),
+        StatusCode::PRECONDITION_FAILED => StreamEnd::Superseded,
+        _ => StreamEnd::Broken(status.message),
     })
 }
 
@@ -327,16 +332,16 @@ async fn send_snapshot(cluster: &ClusterState, id: u64, url: &str, snapshot: Out
     let (chunks, body) = mpsc::channel(SNAPSHOT_CHUNKS);
     let encoding = tokio::task::spawn_blocking(move || {
         // Ends early if the receiver is dropped.
-        let whole = snapshot.write(|chunk| chunks.blocking_send(chunk)).is_ok();
-        (snapshot, whole)
+        let is_complete = snapshot.write(|chunk| chunks.blocking_send(chunk)).is_ok();
+        (snapshot, is_complete)
     });
     let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "request timed out");
     let response =
         timeout(SNAPSHOT_TIMEOUT, connection.send(cluster, Method::POST, paths::RAFT_SNAPSHOT, ChunkBody(body))).await;
     let response = response.map_err(timed_out).flatten();
-    let (snapshot, whole) = encoding.await.map_err(io::Error::other)?;
+    let (snapshot, is_complete) = encoding.await.map_err(io::Error::other)?;
     let code = response?.status();
-    if !whole || !code.is_success() {
+    if !is_complete || !code.is_success() {
         return Err(io::Error::other(format!("the peer rejected the snapshot: {code}")));
     }
     snapshot.delivered();

@@ -34,8 +34,8 @@ enum Sender {
 }
 
 fn sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status> {
-    let text = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let (Some(member), Some(url)) = (text(&MEMBER), text(&URL)) else {
+    let header_value = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+    let (Some(member), Some(url)) = (header_value(&MEMBER), header_value(&URL)) else {
         return Err(Status::bad_request("this route is for peers, and requires their identity headers"));
     };
     let id = u64::from_str_radix(member, 16)
@@ -44,13 +44,13 @@ fn sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status>
         return Err(Status::bad_request(format!("{url:?} is not a valid peer URL")));
     }
     let snapshot = cluster.store.raw().snapshot();
-    let generation = text(&GENERATION).and_then(|text| text.parse::<u64>().ok());
+    let generation = header_value(&GENERATION).and_then(|header_value| header_value.parse::<u64>().ok());
     // Check the generation before the ID, which another generation may reuse. A server without members has no
     // generation.
-    let known = snapshot.members();
-    match generation.map(|theirs| theirs.cmp(&snapshot.generation())) {
+    let members = snapshot.members();
+    match generation.map(|peer_generation| peer_generation.cmp(&snapshot.generation())) {
         Some(Ordering::Less) => return Ok(Sender::Superseded),
-        Some(Ordering::Greater) if !known.is_empty() => {
+        Some(Ordering::Greater) if !members.is_empty() => {
             return Err(Status::new(
                 Reason::Conflict,
                 "this server belongs to an earlier cluster generation and is rejoining",
@@ -58,12 +58,12 @@ fn sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status>
         }
         Some(Ordering::Equal | Ordering::Greater) | None => {}
     }
-    if known.get(&id).is_some_and(|info| info.removed) {
+    if members.get(&id).is_some_and(|info| info.removed) {
         return Err(Status::gone(REMOVED));
     }
     // Checked last, so that a superseded or removed sender learns that from any server.
-    let ours = format!("{:016x}", cluster.store.raw().status().member_id);
-    if text(&TO).is_some_and(|to| to != ours) {
+    let local_id = format!("{:016x}", cluster.store.raw().status().member_id);
+    if header_value(&TO).is_some_and(|to| to != local_id) {
         return Err(Status::new(Reason::Conflict, "another server of the cluster is at its address"));
     }
     cluster.peers.record_address(id, url);
@@ -106,7 +106,7 @@ pub async fn receive(
             frame.map_err(|error| Status::bad_request(format!("the message stream was interrupted: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         received.extend_from_slice(&data);
-        while let Some(message) = next(&mut received)? {
+        while let Some(message) = next_message(&mut received)? {
             cluster.raft_thread.store.receive(id, &message).map_err(|error| Status::bad_request(error.to_string()))?;
         }
     }
@@ -114,7 +114,7 @@ pub async fn receive(
 }
 
 /// Splits the next complete message off `received`.
-fn next(received: &mut BytesMut) -> Result<Option<Bytes>, Status> {
+fn next_message(received: &mut BytesMut) -> Result<Option<Bytes>, Status> {
     let Some(length) = received.first_chunk() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
     if length > MAX_MESSAGE {
@@ -169,13 +169,13 @@ mod tests {
             let (mut received, mut messages) = (BytesMut::new(), Vec::new());
             for chunk in stream.chunks(size) {
                 received.extend_from_slice(chunk);
-                while let Some(message) = next(&mut received).expect("good messages") {
+                while let Some(message) = next_message(&mut received).expect("good messages") {
                     messages.push(message);
                 }
             }
-            assert_eq!(messages, [&b"one"[..], b"", b"three"], "pieces of {size}");
+            assert_eq!(messages, [&b"one"[..], b"", b"three"], "chunks of {size}");
             assert!(received.is_empty());
         }
-        assert!(next(&mut BytesMut::from(&u32::MAX.to_le_bytes()[..])).is_err());
+        assert!(next_message(&mut BytesMut::from(&u32::MAX.to_le_bytes()[..])).is_err());
     }
 }

@@ -30,17 +30,17 @@ const URL_ATTRIBUTES: &[&[u8]] = &[
 /// Larger pages are passed through unchanged.
 const MAX_PAGE: usize = 4 << 20;
 /// Bounds on concurrent rewrites and their read time; beyond them pages pass unchanged.
-static PAGES: Semaphore = Semaphore::const_new(32);
+static REWRITE_PERMITS: Semaphore = Semaphore::const_new(32);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prefixes links and redirects with `prefix`, which has no trailing slash. `backend` is the proxied host.
-pub async fn rewrite_response(response: Response<Body>, prefix: &str, offset: &str) -> Response<Body> {
+pub async fn rewrite_response(response: Response<Body>, prefix: &str, backend: &str) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     let location = header_text(&parts.headers, header::LOCATION);
     let path = [("http://", ":80"), ("https://", ":443")].into_iter().find_map(|(scheme, default_port)| {
-        let to = location.strip_prefix(scheme)?;
+        let rest = location.strip_prefix(scheme)?;
         // The default port is usually omitted.
-        to.strip_prefix(offset).or_else(|| to.strip_prefix(offset.strip_suffix(default_port)?))
+        rest.strip_prefix(backend).or_else(|| rest.strip_prefix(backend.strip_suffix(default_port)?))
     });
     let rewritten = path.or(Some(location)).and_then(|path| prefixed(path, prefix));
     if let Some(rewritten) = rewritten.and_then(|rewritten| HeaderValue::from_str(&rewritten).ok()) {
@@ -51,7 +51,7 @@ pub async fn rewrite_response(response: Response<Body>, prefix: &str, offset: &s
         return Response::from_parts(parts, body);
     }
     parts.headers.remove(header::CONTENT_LENGTH);
-    Response::from_parts(parts, page(body, prefix).await)
+    Response::from_parts(parts, rewrite_body(body, prefix).await)
 }
 
 fn prefixed(path: &str, prefix: &str) -> Option<String> {
@@ -59,24 +59,24 @@ fn prefixed(path: &str, prefix: &str) -> Option<String> {
     is_from_root.then(|| format!("{prefix}{path}"))
 }
 
-async fn page(body: Body, prefix: &str) -> Body {
-    let Ok(_permit) = PAGES.try_acquire() else { return body };
-    let (mut chunks, mut read) = (body.into_data_stream(), BytesMut::new());
+async fn rewrite_body(body: Body, prefix: &str) -> Body {
+    let Ok(_permit) = REWRITE_PERMITS.try_acquire() else { return body };
+    let (mut chunks, mut buffered) = (body.into_data_stream(), BytesMut::new());
     let deadline = clock::instant() + READ_TIMEOUT;
-    while read.len() <= MAX_PAGE {
+    while buffered.len() <= MAX_PAGE {
         let Ok(next) = timeout_at(deadline, chunks.next()).await else { break };
         match next {
-            Some(Ok(chunk)) => read.extend_from_slice(&chunk),
+            Some(Ok(chunk)) => buffered.extend_from_slice(&chunk),
             // The client must see that the body was truncated.
             Some(Err(error)) => {
-                let rest = stream::iter([Ok(read.freeze()), Err(error)]);
+                let rest = stream::iter([Ok(buffered.freeze()), Err(error)]);
                 return Body::from_stream(rest);
             }
-            None => return Body::from(rewrite(&read, prefix)),
+            None => return Body::from(rewrite(&buffered, prefix)),
         }
     }
-    let read = stream::once(async { Ok(read.freeze()) });
-    Body::from_stream(read.chain(chunks))
+    let buffered = stream::once(async { Ok(buffered.freeze()) });
+    Body::from_stream(buffered.chain(chunks))
 }
 
 /// Inserts `prefix` before each root-relative link, leaving all other bytes unchanged.
@@ -93,10 +93,10 @@ fn rewrite(page: &[u8], prefix: &str) -> Bytes {
                 continue;
             }
             let attribute = &page[value.span.start..value.span.end.min(page.len())];
-            let begins = attribute.iter().position(|byte| *byte == b'=').and_then(|equals| {
+            let link_start = attribute.iter().position(|byte| *byte == b'=').and_then(|equals| {
                 attribute[equals..].iter().position(|byte| *byte == b'/').map(|slash| equals + slash)
             });
-            offsets.extend(begins.map(|begins| value.span.start + begins));
+            offsets.extend(link_start.map(|link_start| value.span.start + link_start));
         }
     }
     offsets.sort_unstable();

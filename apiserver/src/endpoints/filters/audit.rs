@@ -5,7 +5,7 @@ use axum::body::Body;
 use http::{Request, Response, StatusCode, request::Parts};
 
 use crate::{
-    audit::{Audit, Id, Record},
+    audit::{Audit, AuditId, Record},
     authz::rbac::Attributes,
     endpoints::filters::authentication::Users,
     flowcontrol::Permit,
@@ -16,7 +16,7 @@ use crate::{
 pub async fn begin(
     audit: &Audit,
     head: &Parts,
-    id: &Id,
+    id: &AuditId,
     users: Option<&Users>,
     attributes: &Attributes<'_>,
 ) -> Option<Record> {
@@ -45,7 +45,7 @@ pub async fn end(
 ) -> Response<Body> {
     match permit.proxied_connection().filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
         Some(connection) => {
-            record.hand_over(&connection).await;
+            record.attach_to_upgrade(&connection).await;
             response
         }
         None => record.end(response, rejection).await,

@@ -9,7 +9,7 @@ use crate::{
     authn::{self, Authentication, Peer},
     authz::{Authorization, impersonation},
     endpoints::{
-        filters::request_info::{Target, is_for_members},
+        filters::request_info::{Target, requires_member_certificate},
         websocket,
     },
     request::{
@@ -33,7 +33,9 @@ pub async fn authenticate(
 ) -> Result<Arc<Identity>, Status> {
     websocket::extract_token(headers);
     match peer {
-        Peer::Tls(None) if target.route.as_ref().is_ok_and(is_for_members) => Ok(Arc::new(Identity::anonymous())),
+        Peer::Tls(None) if target.route.as_ref().is_ok_and(requires_member_certificate) => {
+            Ok(Arc::new(Identity::anonymous()))
+        }
         _ => authn::authenticate(authn, peer, headers).await,
     }
 }

@@ -7,7 +7,7 @@ use api::meta::status::Status;
 use crate::{
     audit::Record,
     authz::{self, Authorization, node::forbidden, rbac::Attributes},
-    endpoints::filters::{authentication::Users, request_info::is_for_members},
+    endpoints::filters::{authentication::Users, request_info::requires_member_certificate},
     request::{
         info::Route,
         query::Query,
@@ -26,7 +26,7 @@ pub async fn authorize(
 ) -> Result<Arc<Identity>, Status> {
     tracing::Span::current().record("user", users.authenticated.user.as_str());
     let user = users.effective?;
-    let denial = match is_for_members(route) && !Arc::ptr_eq(&users.authenticated, &user) {
+    let denial = match requires_member_certificate(route) && !Arc::ptr_eq(&users.authenticated, &user) {
         true => Some("impersonation is not allowed on this path".to_owned()),
         false => authz::denial_reason(authz, &user, route, query, attributes).await?,
     };

@@ -56,6 +56,6 @@ impl Target {
 
 /// Whether servers and nodes identify themselves on this route by a client certificate. Neither a token nor
 /// impersonation can claim their names there. The handlers for joining check the join token themselves.
-pub fn is_for_members(route: &Route) -> bool {
+pub fn requires_member_certificate(route: &Route) -> bool {
     route.is_cluster_internal() && !matches!(route, Route::CaCerts)
 }

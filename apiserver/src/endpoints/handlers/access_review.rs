@@ -57,21 +57,21 @@ pub async fn respond(
     let review = kind.review.ok_or_else(Status::no_such_resource)?;
     let spec = &object["spec"];
     let status = match review {
-        Review::SelfAccess => access(&app.kinds, &app.authz, identity, kind, spec).await?,
+        Review::SelfAccess => review_access(&app.kinds, &app.authz, identity, kind, spec).await?,
         Review::SubjectAccess => {
             let requested = str_field(&spec["resourceAttributes"], "namespace");
             if kind.namespaced() && requested != target.namespace {
                 let field = "spec.resourceAttributes.namespace";
                 return Err(invalid(kind, field, &requested.into(), "must match metadata.namespace"));
             }
-            access(&app.kinds, &app.authz, &subject(kind, spec)?, kind, spec).await?
+            review_access(&app.kinds, &app.authz, &subject(kind, spec)?, kind, spec).await?
         }
         Review::SelfRules if str_field(spec, "namespace").is_empty() => {
             return Err(Status::bad_request("no namespace on request"));
         }
-        Review::SelfRules => rules(&app.authz, identity, str_field(spec, "namespace")).await?,
+        Review::SelfRules => review_rules(&app.authz, identity, str_field(spec, "namespace")).await?,
         Review::SelfSubject => json!({"userInfo": identity.info()}),
-        Review::Token => token(&app.authn, spec).await?,
+        Review::Token => review_token(&app.authn, spec).await?,
     };
     if kind.namespaced() {
         meta::set_namespace(&mut object, &target.namespace);
@@ -86,7 +86,7 @@ fn invalid(kind: &Kind, field: &str, value: &Value, reason: &str) -> Status {
     Status::invalid(kind, "", vec![cause])
 }
 
-async fn token(authn: &Authentication, spec: &Value) -> Result<Value, Status> {
+async fn review_token(authn: &Authentication, spec: &Value) -> Result<Value, Status> {
     let token = str_field(spec, "token");
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
@@ -115,7 +115,7 @@ fn subject(kind: &Kind, spec: &Value) -> Result<Identity, Status> {
     Ok(Identity { user: user.into(), groups, uid, extra, ..Identity::default() })
 }
 
-async fn access(
+async fn review_access(
     kinds: &ServedKinds,
     authz: &Authorization,
     identity: &Identity,
@@ -125,11 +125,11 @@ async fn access(
     let supplied = |key: &str| spec.get(key).filter(|attributes| attributes.is_object());
     let (route, access_request) = match (supplied("resourceAttributes"), supplied("nonResourceAttributes")) {
         (Some(attributes), None) => {
-            let all = ["verb", "group", "version", "resource", "subresource", "namespace", "name"];
+            let keys = ["verb", "group", "version", "resource", "subresource", "namespace", "name"];
             let [verb, group, version, resource, subresource, namespace, name] =
-                all.map(|key| str_field(attributes, key));
+                keys.map(|key| str_field(attributes, key));
             let access_request = Attributes::Resource { verb, group, version, resource, subresource, namespace, name };
-            (resource_of(&kinds.catalog(), attributes), access_request)
+            (resource_route(&kinds.catalog(), attributes), access_request)
         }
         (None, Some(attributes)) => {
             (None, Attributes::NonResource { verb: str_field(attributes, "verb"), path: str_field(attributes, "path") })
@@ -152,34 +152,34 @@ async fn access(
 }
 
 /// Builds the route for resource attributes. `None` for unknown resources and wildcards.
-fn resource_of(catalog: &Catalog, attributes: &Value) -> Option<Route> {
+fn resource_route(catalog: &Catalog, attributes: &Value) -> Option<Route> {
     let text = |key: &str| attributes[key].as_str().unwrap_or_default();
-    let of_group = |kind: &&Arc<Kind>| kind.group == text("group") && kind.plural == text("resource");
+    let matches_resource = |kind: &&Arc<Kind>| kind.group == text("group") && kind.plural == text("resource");
     // A review kind is treated as an ordinary resource here, so RBAC decides on it.
-    let kind = catalog.iter().find(of_group)?;
+    let kind = catalog.iter().find(matches_resource)?;
     let verb = Verb::ALL.into_iter().find(|verb| verb.as_str() == text("verb"))?;
-    let face = match text("subresource") {
+    let subresource = match text("subresource") {
         "" => None,
         name => Some(kind.subresource(name)?.clone()),
     };
     let (namespace, name) = (text("namespace").into(), text("name").into());
-    Some(Route::Resource(RequestInfo { kind: kind.clone(), verb, namespace, name, subresource_spec: face }))
+    Some(Route::Resource(RequestInfo { kind: kind.clone(), verb, namespace, name, subresource_spec: subresource }))
 }
 
 /// Lists a user's rules. Incomplete for nodes, whose access depends on their pods.
-async fn rules(authz: &Authorization, identity: &Identity, namespace: &str) -> Result<Value, Status> {
-    let (mut resources, mut others) = (Vec::new(), Vec::new());
+async fn review_rules(authz: &Authorization, identity: &Identity, namespace: &str) -> Result<Value, Status> {
+    let (mut resources, mut non_resources) = (Vec::new(), Vec::new());
     if identity.in_group(MASTERS) {
         resources.push(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));
-        others.push(json!({"verbs": ["*"], "nonResourceURLs": ["*"]}));
+        non_resources.push(json!({"verbs": ["*"], "nonResourceURLs": ["*"]}));
     }
-    let held = |rights: &RbacIndex| rights.rules_for(identity, namespace).cloned().collect::<Vec<Rule>>();
-    for rule in authz.rbac.query(&authz.storage.store, held).await?.0 {
-        let rules = if rule.is_non_resource() { &mut others } else { &mut resources };
+    let user_rules = |index: &RbacIndex| index.rules_for(identity, namespace).cloned().collect::<Vec<Rule>>();
+    for rule in authz.rbac.query(&authz.storage.store, user_rules).await?.0 {
+        let rules = if rule.is_non_resource() { &mut non_resources } else { &mut resources };
         let rule = rule.to_json();
         if !rules.contains(&rule) {
             rules.push(rule);
         }
     }
-    Ok(json!({"resourceRules": resources, "nonResourceRules": others, "incomplete": identity.node().is_some()}))
+    Ok(json!({"resourceRules": resources, "nonResourceRules": non_resources, "incomplete": identity.node().is_some()}))
 }

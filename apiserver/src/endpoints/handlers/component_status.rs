@@ -28,29 +28,34 @@ pub fn respond(call: &RequestContext) -> Result<Response<Body>, Status> {
         let (key, value) = (keys::object(kind, "", name), storage::codec::encode(&object));
         Arc::new(KeyValue { key, value, create_revision: revision, mod_revision: revision, version: 1, lease: None })
     };
-    let wanted = &*call.target.name;
-    let components =
-        components(&app.storage, &app.metrics).into_iter().filter(|(name, _)| wanted.is_empty() || *name == wanted);
-    let mut all: Vec<_> = components.map(object).collect();
-    if wanted.is_empty() {
+    let requested_name = &*call.target.name;
+    let components = components(&app.storage, &app.metrics)
+        .into_iter()
+        .filter(|(name, _)| requested_name.is_empty() || *name == requested_name);
+    let mut items: Vec<_> = components.map(object).collect();
+    if requested_name.is_empty() {
         return Ok(response::list(
             &view,
-            all,
+            items,
             &ListMeta { revision, next: None, remaining: None },
             &app.caches.list_bodies,
         ));
     }
-    let kv = all.pop().ok_or_else(|| Status::not_found(kind, wanted))?;
+    let kv = items.pop().ok_or_else(|| Status::not_found(kind, requested_name))?;
     Ok(response::object(StatusCode::OK, &view, &kv.value, revision))
 }
 
 /// Returns the components under their Kubernetes names, each with its failure.
 fn components(storage: &Storage, metrics: &Metrics) -> [(&'static str, Option<String>); 3] {
     let stalled = healthz::stalled_components(metrics);
-    let of = |names: &[&str]| {
-        let part = stalled.iter().find(|part| names.iter().any(|name| part.name.starts_with(name)))?;
-        Some(format!("{} {}", part.name, part.check().failure?))
+    let failure_of = |names: &[&str]| {
+        let component = stalled.iter().find(|component| names.iter().any(|name| component.name.starts_with(name)))?;
+        Some(format!("{} {}", component.name, component.check().failure?))
     };
-    let leaderless = (!storage.has_leader()).then(|| "no server leads the cluster".to_owned());
-    [("controller-manager", of(&["controller/", "loop/"])), ("etcd-0", leaderless), ("scheduler", of(&["scheduler"]))]
+    let leaderless = (!storage.has_leader()).then(|| "the cluster has no leader".to_owned());
+    [
+        ("controller-manager", failure_of(&["controller/", "loop/"])),
+        ("etcd-0", leaderless),
+        ("scheduler", failure_of(&["scheduler"])),
+    ]
 }

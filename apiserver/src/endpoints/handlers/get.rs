@@ -41,7 +41,7 @@ pub async fn list(call: RequestContext) -> Result<Response<Body>, Status> {
     let view = call.view()?;
     let filter = Filter::parse(&call.target, &call.query)?;
     let list_options = options::list(&call.query)?;
-    let snapshot = match call.app.storage.snapshot(list_options.at).await {
+    let snapshot = match call.app.storage.snapshot(list_options.consistency).await {
         Ok(snapshot) => snapshot,
         Err(status) if status.reason == Reason::Expired => return Ok(expired(&status, &list_options)),
         Err(status) => return Err(status),
@@ -83,15 +83,15 @@ pub async fn convert_and_filter(
 
 /// Reads one page with its list metadata.
 fn page(
-    parsed: &storage::codec::ParseCache,
+    parse_cache: &storage::codec::ParseCache,
     filter: &Filter,
     list_options: &ListOptions,
     snapshot: &PlainSnapshot<'_>,
 ) -> Result<(Vec<Arc<KeyValue>>, ListMeta), Status> {
     let mut start = filter.range.start.to_vec();
     start.extend_from_slice(list_options.start.as_bytes());
-    let everything = filter.is_everything();
-    let matching = filter.select(parsed, snapshot.range(&start, &filter.range.end));
+    let is_unfiltered = filter.is_everything();
+    let matching = filter.select(parse_cache, snapshot.range(&start, &filter.range.end));
     let mut list_meta = ListMeta { revision: snapshot.revision(), next: None, remaining: None };
     if list_options.limit == 0 {
         return Ok((matching.collect::<Result<_, _>>()?, list_meta));
@@ -101,7 +101,7 @@ fn page(
         items.truncate(list_options.limit);
         let last = items.last().map(|kv| &kv.key[filter.range.start.len()..]).unwrap_or_default();
         let next = format!("{}\0", String::from_utf8_lossy(last));
-        if everything {
+        if is_unfiltered {
             let mut rest = filter.range.start.to_vec();
             rest.extend_from_slice(next.as_bytes());
             list_meta.remaining = Some(snapshot.count(&rest, &filter.range.end));
@@ -114,7 +114,7 @@ fn page(
 /// Builds a 410 with a continue token for the latest state, for clients that accept an inconsistent list.
 fn expired(status: &Status, list_options: &ListOptions) -> Response<Body> {
     let mut body = status.to_json();
-    if !list_options.start.is_empty() && matches!(list_options.at, ReadConsistency::Exact(_)) {
+    if !list_options.start.is_empty() && matches!(list_options.consistency, ReadConsistency::Exact(_)) {
         body["message"] = "The continue token is too old for a consistent list. Start again without it, or go on with \
                            the token in this response, which reads the rest from the newest state: objects that changed \
                            since the first page may then be missing or shown twice."

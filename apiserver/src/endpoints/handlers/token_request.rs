@@ -126,7 +126,7 @@ fn expiration_seconds(call: &RequestContext, seconds: &Value) -> Result<i64, Sta
 fn audiences(spec: &Value) -> Result<Vec<String>, Status> {
     let audiences: Option<Vec<String>> = serde_json::from_value(spec["audiences"].clone())
         .map_err(|e| Status::bad_request(format!("spec.audiences must be a list of strings: {e}")))?;
-    Ok(audiences.filter(|all| !all.is_empty()).unwrap_or_else(|| vec![ISSUER.into()]))
+    Ok(audiences.filter(|list| !list.is_empty()).unwrap_or_else(|| vec![ISSUER.into()]))
 }
 
 /// Whether the single audience is the API server's or appears in one of the pod's projected volumes.
@@ -150,34 +150,34 @@ fn bind(call: &RequestContext, reference: &Value, bound: &mut Bound) -> Result<O
         ("" | "v1", "Secret") => "secrets",
         ("" | "v1", "Node") => "nodes",
         (version, kind) => {
-            let what = format!("{version}, Kind={kind}");
+            let gvk = format!("{version}, Kind={kind}");
             return Err(Status::bad_request(format!(
-                "cannot bind token for serviceaccount {account:?} to object of type {what}"
+                "cannot bind token for serviceaccount {account:?} to object of type {gvk}"
             )));
         }
     };
     let kind = core(plural);
     let namespace = if kind.namespaced() { call.target.namespace.as_str() } else { "" };
     let object = call.app.storage.find(kind, namespace, name)?.ok_or_else(|| Status::not_found(kind, name))?;
-    let (uid, wanted) = (meta::uid(&object), text("uid"));
-    if !wanted.is_empty() && wanted != uid {
+    let (uid, requested_uid) = (meta::uid(&object), text("uid"));
+    if !requested_uid.is_empty() && requested_uid != uid {
         let reason = format!(
-            "the UID in the bound object reference ({wanted}) does not match the UID in record. The object might have been \
+            "the UID in the bound object reference ({requested_uid}) does not match the UID in record. The object might have been \
              deleted and then recreated"
         );
         return Err(Status::conflict_because(kind, name, &reason));
     }
-    let found = Some(Reference { name: name.into(), uid: uid.into() });
+    let object_ref = Some(Reference { name: name.into(), uid: uid.into() });
     match kind.group_resource() {
-        SECRETS => bound.secret = found,
-        NODES => bound.node = found,
+        SECRETS => bound.secret = object_ref,
+        NODES => bound.node = object_ref,
         _ => {
             if object["spec"]["serviceAccountName"].as_str() != Some(account.as_str()) {
                 return Err(Status::bad_request(format!(
                     "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
                 )));
             }
-            bound.pod = found;
+            bound.pod = object_ref;
             let node = text_of(&object["spec"], "nodeName");
             if let Some(node) = call.app.storage.find(core("nodes"), "", node)? {
                 bound.node = Some(Reference { name: meta::name(&node).into(), uid: meta::uid(&node).into() });

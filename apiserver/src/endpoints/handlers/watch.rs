@@ -48,11 +48,16 @@ pub async fn watch(call: RequestContext) -> Result<Response<Body>, Status> {
         return Err(no_leader());
     }
     let (backlog, end, revision_seen) = match options.start {
-        WatchStart::State { at, end } => {
+        WatchStart::State { consistency: at, end } => {
             let snapshot = app.storage.snapshot(at).await?;
             let items = snapshot.range(&filter.range.start, &filter.range.end);
-            let first = if conversion_webhook::is_needed(&view) { &filter.without_selectors() } else { &filter };
-            (first.select(&app.storage.parse_cache, items).collect::<Result<_, _>>()?, end, snapshot.revision())
+            let initial_filter =
+                if conversion_webhook::is_needed(&view) { &filter.without_selectors() } else { &filter };
+            (
+                initial_filter.select(&app.storage.parse_cache, items).collect::<Result<_, _>>()?,
+                end,
+                snapshot.revision(),
+            )
         }
         WatchStart::After(revision) => {
             app.storage.snapshot(ReadConsistency::NotOlderThan(revision)).await?;
@@ -86,12 +91,12 @@ pub async fn watch(call: RequestContext) -> Result<Response<Body>, Status> {
     let sender = StreamSender::default();
     let is_shareable = encoder.is_shared() && !conversion_webhook::is_needed(&encoder.view);
     let stream = Stream {
-        listener: is_shareable
+        subscriber: is_shareable
             .then(|| app.caches.watch_groups.subscribe(&encoder.filter.range, &encoder.group_key, sender.clone())),
         encoder,
         watcher,
-        next: None,
-        state: Some(InitialEvents { items: backlog.into_iter(), end, revision: revision_seen }),
+        pending_frame: None,
+        initial_events: Some(InitialEvents { items: backlog.into_iter(), end, revision: revision_seen }),
         bookmarks: options.bookmarks,
         deadline: now + duration,
         timer: Box::pin(sleep_until((now + BOOKMARK_INTERVAL).min(now + duration))),
@@ -118,10 +123,10 @@ struct Stream {
     encoder: Encoder,
     watcher: Watcher,
     /// `None` if its frames cannot be shared.
-    listener: Option<WatchSubscriber>,
+    subscriber: Option<WatchSubscriber>,
     /// A frame that did not fit into the previous chunk.
-    next: Option<Bytes>,
-    state: Option<InitialEvents>,
+    pending_frame: Option<Bytes>,
+    initial_events: Option<InitialEvents>,
     bookmarks: Bookmarks,
     deadline: Instant,
     /// For the next bookmark or the deadline, whichever comes first.
@@ -136,15 +141,15 @@ struct Stream {
 async fn stopping(app: Arc<App>, kind: Arc<Kind>) {
     let (mut stop, mut partitioned, mut catalog) =
         (app.lifecycle.stop.clone(), app.cluster.partitioned.subscribe(), app.kinds.catalog.subscribe());
-    let is_unchanged = |now: &Arc<Catalog>| {
-        let served = now.by_plural(&kind.group, &kind.version, &kind.plural);
+    let is_unchanged = |current: &Arc<Catalog>| {
+        let served = current.by_plural(&kind.group, &kind.version, &kind.plural);
         served.is_some_and(|served| Arc::ptr_eq(served, &kind))
     };
     // A dropped sender also means shutdown.
     tokio::select! {
         _ = stop.wait_for(|stopping| *stopping) => {}
         _ = partitioned.wait_for(|partitioned| *partitioned) => {}
-        _ = catalog.wait_for(|now| !is_unchanged(now)), if kind.stored_as.is_some() => {}
+        _ = catalog.wait_for(|current| !is_unchanged(current)), if kind.stored_as.is_some() => {}
     }
 }
 
@@ -157,7 +162,7 @@ enum Wake {
 impl Stream {
     /// Returns the next chunk, or `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
-        if let Some(frame) = self.next.take() {
+        if let Some(frame) = self.pending_frame.take() {
             return Some(frame);
         }
         if self.ended {
@@ -198,8 +203,8 @@ impl Stream {
     async fn wake(&mut self) -> Option<Wake> {
         let Some(stop) = &mut self.stop else { return self.watcher.try_next().transpose().map(Wake::Batch) };
         let batch = async {
-            match &self.listener {
-                Some(listener) => listener.next(&mut self.watcher, |batch| self.encoder.frame(batch).ok()).await,
+            match &self.subscriber {
+                Some(subscriber) => subscriber.next(&mut self.watcher, |batch| self.encoder.frame(batch).ok()).await,
                 None => self.watcher.next().await,
             }
         };
@@ -212,18 +217,18 @@ impl Stream {
     }
 
     fn initial_frame(&mut self) -> Option<Bytes> {
-        let state = self.state.as_mut()?;
+        let initial_events = self.initial_events.as_mut()?;
         let mut out = Vec::new();
-        for kv in state.items.by_ref() {
+        for kv in initial_events.items.by_ref() {
             self.encoder.event(&mut out, "ADDED", &kv.value, kv.mod_revision);
             if out.len() >= CHUNK_BYTES {
                 return Some(out.into());
             }
         }
-        if state.end == StateEnd::Bookmark {
-            out.extend_from_slice(&self.encoder.bookmark(state.revision, StateEnd::Bookmark));
+        if initial_events.end == StateEnd::Bookmark {
+            out.extend_from_slice(&self.encoder.bookmark(initial_events.revision, StateEnd::Bookmark));
         }
-        self.state = None;
+        self.initial_events = None;
         (!out.is_empty()).then(|| out.into())
     }
 
@@ -231,9 +236,9 @@ impl Stream {
     /// watches share them.
     fn coalesce(&mut self, batch: &Arc<Batch>) -> Bytes {
         let mut first = self.frame(batch);
-        let mut more: Vec<u8> = Vec::new();
+        let mut merged: Vec<u8> = Vec::new();
         for _ in 0..MAX_BATCHES {
-            if self.ended || first.len().max(more.len()) >= CHUNK_BYTES {
+            if self.ended || first.len().max(merged.len()) >= CHUNK_BYTES {
                 break;
             }
             // An error recurs on the next call, after the earlier events are sent.
@@ -242,16 +247,16 @@ impl Stream {
             if first.is_empty() {
                 first = frame;
             } else if frame.len() >= CHUNK_BYTES {
-                self.next = Some(frame);
+                self.pending_frame = Some(frame);
                 break;
             } else {
-                if more.is_empty() {
-                    more.extend_from_slice(&first);
+                if merged.is_empty() {
+                    merged.extend_from_slice(&first);
                 }
-                more.extend_from_slice(&frame);
+                merged.extend_from_slice(&frame);
             }
         }
-        if more.is_empty() { first } else { more.into() }
+        if merged.is_empty() { first } else { merged.into() }
     }
 
     /// Encodes a batch after webhook conversion.
@@ -331,9 +336,9 @@ impl Encoder {
             if self.filter.is_everything() {
                 return Ok(Some(kv));
             }
-            let plain = self.app.storage.store.decrypt_cached(kv)?;
+            let decrypted = self.app.storage.store.decrypt_cached(kv)?;
             Ok::<_, Status>(
-                self.filter.matches(&self.app.storage.parse_cache, &plain.value, kv.mod_revision).then_some(kv),
+                self.filter.matches(&self.app.storage.parse_cache, &decrypted.value, kv.mod_revision).then_some(kv),
             )
         };
         let before = event.previous.as_ref().map(matching).transpose()?.flatten();
@@ -349,7 +354,7 @@ impl Encoder {
 
     fn event(&mut self, out: &mut Vec<u8>, kind: &str, value: &Bytes, revision: u64) {
         if self.view.is_plain() {
-            out.reserve(value.len() + storage::codec::SPLICE + 64);
+            out.reserve(value.len() + storage::codec::MAX_SPLICE_BYTES + 64);
             out.extend_from_slice(b"{\"type\":\"");
             out.extend_from_slice(kind.as_bytes());
             out.extend_from_slice(b"\",\"object\":");
@@ -363,9 +368,9 @@ impl Encoder {
             return response::protobuf::event(out, kind, &object);
         }
         let object = self.app.storage.parse_cache.get(value, revision);
-        let shown = self.view.shape(&object, self.header);
+        let rendered = self.view.shape(&object, self.header);
         self.header = Header::Omit;
-        line(out, &self.view, kind, &shown);
+        line(out, &self.view, kind, &rendered);
     }
 
     fn bookmark(&self, revision: u64, end: StateEnd) -> Bytes {
@@ -377,7 +382,7 @@ impl Encoder {
             Shape::Object => {
                 json!({"kind": self.view.kind.kind, "apiVersion": self.view.kind.api_version(), "metadata": metadata})
             }
-            Shape::Partial(version) | Shape::Partials(version) => {
+            Shape::Partial(version) | Shape::PartialList(version) => {
                 json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": metadata})
             }
             Shape::Table(version) => json!({

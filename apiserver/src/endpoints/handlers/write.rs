@@ -69,12 +69,12 @@ fn render(
     code: StatusCode,
     write: &Write,
     view: &View,
-    shown: &storage::codec::StoredValue<'_>,
+    stored: &storage::codec::StoredValue<'_>,
 ) -> Result<Response<Body>, Status> {
     match write.target.action() {
         Some(SubresourceAction::Bind | SubresourceAction::Evict) => Ok(success(view.form)),
-        Some(SubresourceAction::Scale(_)) => response::subresource_view(&write.target, view.form, shown),
-        _ => Ok(response::object(code, view, shown.value, shown.revision)),
+        Some(SubresourceAction::Scale(_)) => response::subresource_view(&write.target, view.form, stored),
+        _ => Ok(response::object(code, view, stored.value, stored.revision)),
     }
 }
 
@@ -120,15 +120,15 @@ async fn parse_write(call: &mut RequestContext) -> Result<(Write, Vec<String>), 
             WriteOp::Patch(kind, patch, duplicates)
         }
         (_, Some(SubresourceAction::Evict)) => {
-            let Some(face) = &call.target.subresource_spec else { return Err(Status::no_such_resource()) };
-            let eviction = BodyType::subresource(&call.target.kind, face)?;
+            let Some(subresource) = &call.target.subresource_spec else { return Err(Status::no_such_resource()) };
+            let eviction = BodyType::subresource(&call.target.kind, subresource)?;
             let (mut eviction, _) = eviction.read(negotiation::body(&content_type)?, &bytes, validation)?;
             let query = &call.query;
-            let wanted = |eviction: &Value| {
+            let eviction_options = |eviction: &Value| {
                 let options = eviction.get("deleteOptions").filter(|o| o.is_object());
                 delete_options(BodyFormat::Json, options.map(Value::to_string).unwrap_or_default().as_bytes(), query)
             };
-            let dry_run = wanted(&eviction)?.dry_run(dry_run);
+            let dry_run = eviction_options(&eviction)?.dry_run(dry_run);
             let name = meta::name(&eviction);
             if !name.is_empty() && name != call.target.name {
                 return Err(Status::bad_request("name in URL does not match name in Eviction object"));
@@ -136,7 +136,7 @@ async fn parse_write(call: &mut RequestContext) -> Result<(Write, Vec<String>), 
             warnings =
                 Box::pin(write::admit_transient(&call.app, &call.identity, &call.target, dry_run, &mut eviction))
                     .await?;
-            WriteOp::Delete(wanted(&eviction)?)
+            WriteOp::Delete(eviction_options(&eviction)?)
         }
         (Verb::Delete, _) => WriteOp::Delete(delete_options(negotiation::body(&content_type)?, &bytes, &call.query)?),
         (Verb::Create, None) => WriteOp::Create(Payload::Bytes(negotiation::body(&content_type)?, bytes)),
@@ -216,8 +216,8 @@ fn delete_options(format: BodyFormat, bytes: &[u8], query: &Query) -> Result<Del
         options.orphan_dependents = Some(query.flag("orphanDependents"));
     }
     if options.orphan_dependents.is_some() && options.propagation_policy.is_some() {
-        let why = "Invalid value: orphanDependents and deletionPropagation cannot be both set";
-        return Err(options::invalid_option("propagationPolicy", CauseReason::FieldValueInvalid, why));
+        let detail = "Invalid value: orphanDependents and deletionPropagation cannot be both set";
+        return Err(options::invalid_option("propagationPolicy", CauseReason::FieldValueInvalid, detail));
     }
     Ok(options)
 }
@@ -233,13 +233,13 @@ pub async fn delete_collection(mut call: RequestContext) -> Result<Response<Body
     let (dry_run, validation) = (options.dry_run(options::dry_run(&call.query)?), FieldValidation::Ignore);
     let filter = Filter::parse(&call.target, &call.query)?;
     let page = options::list(&call.query)?;
-    let snapshot = call.app.storage.snapshot(page.at).await?;
+    let snapshot = call.app.storage.snapshot(page.consistency).await?;
     let agent = header_text(&call.parts.headers, header::USER_AGENT);
     let manager = options::field_manager(&call.query, agent, Operation::Update)?;
     let manager = write::manager(&manager, Operation::Update, &call.target);
     let (items, list_meta) =
         get::read_page(&call.app.storage, &call.app.egress, &view, &filter, &page, &snapshot).await?;
-    for some in items.chunks(DELETE_CONCURRENCY) {
+    for batch in items.chunks(DELETE_CONCURRENCY) {
         let delete = |kv: &Arc<KeyValue>| {
             let (namespace, name) = keys::names(&call.target.kind, &kv.key);
             let target = RequestInfo {
@@ -261,8 +261,8 @@ pub async fn delete_collection(mut call: RequestContext) -> Result<Response<Body
             let app = call.app.clone();
             async move { app.write(&write).await }
         };
-        for ended in join_all(some.iter().map(delete)).await {
-            match ended {
+        for result in join_all(batch.iter().map(delete)).await {
+            match result {
                 Ok(_) => {}
                 // Already deleted by another client.
                 Err(status) if status.reason == Reason::NotFound => {}
@@ -294,7 +294,7 @@ mod tests {
         assert!(read(br#"{"propagationPolicy":"Sideways"}"#, "").is_err());
         for invalid in [br#"{"gracePeriodSeconds":"5"}"#.as_slice(), b"[]", br#"{"preconditions":7}"#] {
             let text = read(invalid, "").unwrap_err().message;
-            assert!(!["struct", "i64", "u32"].iter().any(|ours| text.contains(ours)), "{text}");
+            assert!(!["struct", "i64", "u32"].iter().any(|rust_term| text.contains(rust_term)), "{text}");
         }
         assert!(read(b"", "gracePeriodSeconds=x").is_err());
     }

@@ -61,8 +61,8 @@ impl Settings {
         }
         let Some(spec) = object_mut(node, "spec").as_object_mut() else { return };
         // Taints from the agent's flags are for a new node: an administrator may have removed them since.
-        let given = spec.remove("taints");
-        let readiness = given.iter().filter_map(Value::as_array).flatten().filter(|taint| is_readiness(taint));
+        let agent_taints = spec.remove("taints");
+        let readiness = agent_taints.iter().filter_map(Value::as_array).flatten().filter(|taint| is_readiness(taint));
         let taints: Vec<Value> = self.taints.into_iter().chain(readiness.cloned()).collect();
         if !taints.is_empty() {
             spec.insert("taints".to_owned(), taints.into());

@@ -10,9 +10,9 @@ pub const KEY_LEN: usize = 32;
 pub const NONCE_LEN: usize = ring::aead::NONCE_LEN;
 
 /// The prefix of this format.
-const HEAD: &[u8] = b"m8s:aesgcm:1:";
+const PREFIX: &[u8] = b"m8s:aesgcm:1:";
 /// The prefix of all encrypted formats, including future ones. Plaintext is JSON and starts with a brace.
-const FAMILY: &[u8] = b"m8s:";
+const COMMON_PREFIX: &[u8] = b"m8s:";
 const ID_LEN: usize = size_of::<KeyId>();
 
 /// Data key IDs start at 1 and are never reused.
@@ -68,10 +68,10 @@ pub enum Form<'a> {
 /// Classifies a value. Reads only the first byte of plaintext.
 #[inline]
 pub fn form(value: &[u8]) -> Form<'_> {
-    if value.first() != FAMILY.first() || !value.starts_with(FAMILY) {
+    if value.first() != COMMON_PREFIX.first() || !value.starts_with(COMMON_PREFIX) {
         return Form::Plain;
     }
-    match value.strip_prefix(HEAD).and_then(|rest| rest.split_first_chunk::<ID_LEN>()) {
+    match value.strip_prefix(PREFIX).and_then(|rest| rest.split_first_chunk::<ID_LEN>()) {
         Some((id, sealed)) => Form::Sealed { id: KeyId::from_be_bytes(*id), sealed },
         None => Form::Unsupported,
     }
@@ -79,8 +79,8 @@ pub fn form(value: &[u8]) -> Form<'_> {
 
 /// Encrypts a value, bound to the store key `aad`.
 pub fn seal(id: KeyId, key: &Key, nonce: [u8; NONCE_LEN], aad: &[u8], plain: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(HEAD.len() + ID_LEN + NONCE_LEN + plain.len() + MAX_TAG_LEN);
-    out.extend_from_slice(HEAD);
+    let mut out = Vec::with_capacity(PREFIX.len() + ID_LEN + NONCE_LEN + plain.len() + MAX_TAG_LEN);
+    out.extend_from_slice(PREFIX);
     out.extend_from_slice(&id.to_be_bytes());
     key.encrypt(&mut out, nonce, aad, plain);
     out.into()
@@ -118,20 +118,20 @@ mod tests {
     fn decryption_fails_on_wrong_key_aad_or_tampering() {
         let sealed = seal(7, &key(1), [3; NONCE_LEN], AAD, PLAIN);
         assert_eq!(open(&key(2), AAD, &sealed), None, "another key");
-        assert_eq!(open(&key(1), b"/registry/secrets/n/b", &sealed), None, "another place");
+        assert_eq!(open(&key(1), b"/registry/secrets/n/b", &sealed), None, "another store key");
         for length in 0..sealed.len() {
             assert_eq!(open(&key(1), AAD, &sealed[..length]), None, "cut to {length} bytes");
         }
-        for at in 0..sealed.len() {
+        for index in 0..sealed.len() {
             let mut tampered = sealed.to_vec();
-            tampered[at] ^= 1;
-            assert_eq!(open(&key(1), AAD, &tampered), None, "changed at byte {at}");
+            tampered[index] ^= 1;
+            assert_eq!(open(&key(1), AAD, &tampered), None, "changed at byte {index}");
         }
     }
 
     #[test]
     fn classifies_values() {
-        let sealed = [HEAD, &[0, 0, 1, 2], b"rest"].concat();
+        let sealed = [PREFIX, &[0, 0, 1, 2], b"rest"].concat();
         for (value, want) in [
             (PLAIN, Form::Plain),
             (b"", Form::Plain),
@@ -139,7 +139,7 @@ mod tests {
             (b"mine", Form::Plain),
             (b"k8s\0protobuf", Form::Plain),
             (&sealed[..], Form::Sealed { id: 258, sealed: b"rest" }),
-            (&sealed[..HEAD.len() + 3], Form::Unsupported),
+            (&sealed[..PREFIX.len() + 3], Form::Unsupported),
             (b"m8s:aesgcm:2:what is to come", Form::Unsupported),
         ] {
             assert_eq!(form(value), want, "{value:?}");

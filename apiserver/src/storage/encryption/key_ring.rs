@@ -140,13 +140,13 @@ mod tests {
         assert_eq!([0, 1, 2].map(|id| second.is_old(id)), [false, true, false]);
         assert_eq!(second.rotated(&kek, &material(&[3; KEY_LEN]), secrets()), None, "one at a time");
 
-        let waiting = second.rewritten(77);
-        assert_eq!((&waiting.phase, ids(&waiting)), (&Phase::Retiring { after: 77 }, vec![1, 2]));
-        let third = waiting.rotated(&kek, &material(&[3; KEY_LEN]), secrets()).unwrap();
-        assert_eq!((third.primary, ids(&third)), (3, vec![1, 2, 3]), "the old ones go together");
-        let end = third.rewritten(99).retired();
-        assert_eq!((end.primary, ids(&end), &end.phase), (3, vec![3], &Phase::Settled));
-        let fourth = end.rotated(&kek, &material(&[4; KEY_LEN]), secrets()).unwrap();
+        let retiring = second.rewritten(77);
+        assert_eq!((&retiring.phase, ids(&retiring)), (&Phase::Retiring { after: 77 }, vec![1, 2]));
+        let third = retiring.rotated(&kek, &material(&[3; KEY_LEN]), secrets()).unwrap();
+        assert_eq!((third.primary, ids(&third)), (3, vec![1, 2, 3]), "old keys are retired together");
+        let settled = third.rewritten(99).retired();
+        assert_eq!((settled.primary, ids(&settled), &settled.phase), (3, vec![3], &Phase::Settled));
+        let fourth = settled.rotated(&kek, &material(&[4; KEY_LEN]), secrets()).unwrap();
         assert_eq!(ids(&fourth), [3, 4], "IDs are not reused");
     }
 

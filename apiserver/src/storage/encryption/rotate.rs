@@ -22,9 +22,9 @@ use crate::{error::store_failure, storage::keys, util};
 /// Enough to share an fsync, few enough not to slow other writes.
 const REWRITE_CONCURRENCY: usize = 16;
 /// Retries on conflicts. The winner has usually re-encrypted the value already.
-const MAX_TRIES: usize = 32;
+const MAX_ATTEMPTS: usize = 32;
 /// Long, since an undecryptable value stays until it is deleted.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long watches and paged lists may still read revisions with old keys. A busy store compacts them after five
 /// minutes.
 const HISTORY_RETENTION: Duration = Duration::from_secs(15 * 60);
@@ -32,42 +32,42 @@ const HISTORY_RETENTION: Duration = Duration::from_secs(15 * 60);
 /// What the rotation task waits for.
 enum Wait {
     /// The next rotation request.
-    Nothing,
+    NextRotation,
     Retry,
     /// Compaction up to this revision.
-    History(Revision),
+    Compaction(Revision),
 }
 
 /// Runs rotations until the store closes.
-pub async fn run(encrypted: Arc<EncryptedStore>) {
+pub async fn run(encrypted_store: Arc<EncryptedStore>) {
     let record = keys::Range::key(Bytes::from_static(keys::ENCRYPTION.as_bytes()));
-    let mut group = encrypted.store.membership();
+    let mut membership = encrypted_store.store.membership();
     loop {
-        group.mark_unchanged();
+        membership.mark_unchanged();
         // Watch before reading, so that no change is missed.
-        let Ok(mut changes) = encrypted.store.watch(record.start.clone(), record.end.clone(), 0) else { return };
-        let step = match encrypted.store.read_barrier().await {
-            Ok(()) => encrypted.step().await,
+        let Ok(mut changes) = encrypted_store.store.watch(record.start.clone(), record.end.clone(), 0) else { return };
+        let step = match encrypted_store.store.read_barrier().await {
+            Ok(()) => encrypted_store.step().await,
             // No leader, which is logged elsewhere. An election wakes this loop.
             Err(_) => Ok(Wait::Retry),
         };
-        if encrypted.store.stopped().now_or_never().is_some() {
+        if encrypted_store.store.stopped().now_or_never().is_some() {
             return;
         }
-        encrypted.record_error(step.as_ref().err());
+        encrypted_store.record_error(step.as_ref().err());
         let wait = step.unwrap_or(Wait::Retry);
         let pause = match wait {
-            Wait::Nothing => Duration::MAX,
-            Wait::Retry => RETRY,
-            Wait::History(_) => HISTORY_RETENTION,
+            Wait::NextRotation => Duration::MAX,
+            Wait::Retry => RETRY_INTERVAL,
+            Wait::Compaction(_) => HISTORY_RETENTION,
         };
         tokio::select! {
             change = changes.next() => if let Err(store::WatchError::Closed) = change { return },
-            () = encrypted.rotation_due.notified() => {}
-            changed = group.changed() => if changed.is_err() { return },
-            () = sleep(pause) => if let Wait::History(after) = wait {
+            () = encrypted_store.rotation_due.notified() => {}
+            changed = membership.changed() => if changed.is_err() { return },
+            () = sleep(pause) => if let Wait::Compaction(after) = wait {
                 // An idle store does not compact itself. A failure is retried after the same delay.
-                let _ = encrypted.store.compact(after).await;
+                let _ = encrypted_store.store.compact(after).await;
             }
         }
     }
@@ -76,7 +76,7 @@ pub async fn run(encrypted: Arc<EncryptedStore>) {
 impl EncryptedStore {
     /// Adds a new primary key and starts re-encryption.
     pub async fn rotate(&self) -> Result<(), Status> {
-        for _ in 0..MAX_TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let snapshot = self.store.snapshot();
             let ring = self.keyring(&snapshot)?;
             let key = util::random::bytes();
@@ -104,33 +104,33 @@ impl EncryptedStore {
 
     fn record_error(&self, failure: Option<&Status>) {
         if let Some(failure) = failure {
-            tracing::error!(error = %failure.message, "encryption key rotation failed; retrying in {} s", RETRY.as_secs());
+            tracing::error!(error = %failure.message, "encryption key rotation failed; retrying in {} s", RETRY_INTERVAL.as_secs());
         }
-        let mut noted = self.last_error.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        *noted = failure.map(|status| status.message.clone());
+        let mut last_error = self.last_error.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        *last_error = failure.map(|status| status.message.clone());
     }
 
     /// Performs the next step of the current phase.
     async fn step(&self) -> Result<Wait, Status> {
         let snapshot = self.store.snapshot();
         let ring = self.keyring(&snapshot)?;
-        let leads = self.store.membership().borrow().is_leader();
+        let is_leader = self.store.membership().borrow().is_leader();
         match &ring.record.phase {
             // Any server may trigger this, since it may be the only writer.
             Phase::Settled if ring.is_exhausted(snapshot.revision()) => {
                 self.rotate().await?;
-                Ok(Wait::Nothing)
+                Ok(Wait::NextRotation)
             }
-            Phase::Settled => Ok(Wait::Nothing),
-            Phase::Rewriting { .. } | Phase::Retiring { .. } if !leads => Ok(Wait::Nothing),
+            Phase::Settled => Ok(Wait::NextRotation),
+            Phase::Rewriting { .. } | Phase::Retiring { .. } if !is_leader => Ok(Wait::NextRotation),
             Phase::Rewriting { resources } => {
                 self.rewrite(&ring, resources).await?;
-                Ok(Wait::Nothing)
+                Ok(Wait::NextRotation)
             }
-            Phase::Retiring { after } if self.store.status().oldest_revision < *after => Ok(Wait::History(*after)),
+            Phase::Retiring { after } if self.store.status().oldest_revision < *after => Ok(Wait::Compaction(*after)),
             Phase::Retiring { .. } => {
                 self.replace(&ring, &ring.record.retired()).await?;
-                Ok(Wait::Nothing)
+                Ok(Wait::NextRotation)
             }
         }
     }
@@ -139,9 +139,9 @@ impl EncryptedStore {
     async fn rewrite(&self, ring: &Keyring, resources: &[String]) -> Result<(), Status> {
         let pending: Vec<Bytes> = outdated(&self.store.snapshot(), ring, resources).map(|kv| kv.key.clone()).collect();
         let mut failed = Vec::new();
-        for some in pending.chunks(REWRITE_CONCURRENCY) {
-            let ended = join_all(some.iter().map(|key| self.rewrite_one(ring, resources, key))).await;
-            failed.extend(ended.into_iter().filter_map(Result::err));
+        for batch in pending.chunks(REWRITE_CONCURRENCY) {
+            let results = join_all(batch.iter().map(|key| self.rewrite_one(ring, resources, key))).await;
+            failed.extend(results.into_iter().filter_map(Result::err));
         }
         let count = failed.len();
         if let Some(mut first) = failed.into_iter().next() {
@@ -150,7 +150,7 @@ impl EncryptedStore {
         }
         let snapshot = self.store.snapshot();
         // No write can use an old key since the rotation, so this check is final.
-        if registry(&snapshot).any(|kv| is_old(kv, ring)) {
+        if registry(&snapshot).any(|kv| uses_old_key(kv, ring)) {
             return Err(Status::internal("values with old keys are left"));
         }
         self.replace(ring, &ring.record.rewritten(snapshot.revision())).await?;
@@ -158,7 +158,7 @@ impl EncryptedStore {
     }
 
     async fn rewrite_one(&self, ring: &Keyring, resources: &[String], key: &Bytes) -> Result<(), Status> {
-        for _ in 0..MAX_TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let view = self.snapshot();
             let Some(sealed) = view.sealed(key) else { return Ok(()) };
             if !is_outdated(sealed, ring, resources) {
@@ -197,7 +197,7 @@ pub(super) fn outdated<'a>(
 
 fn should_encrypt(key: &[u8], resources: &[String]) -> bool {
     let resource = keys::resource(key);
-    resources.iter().any(|wanted| wanted == resource)
+    resources.iter().any(|configured| configured == resource)
 }
 
 fn is_outdated(kv: &KeyValue, ring: &Keyring, resources: &[String]) -> bool {
@@ -208,7 +208,7 @@ fn is_outdated(kv: &KeyValue, ring: &Keyring, resources: &[String]) -> bool {
     }
 }
 
-fn is_old(kv: &KeyValue, ring: &Keyring) -> bool {
+fn uses_old_key(kv: &KeyValue, ring: &Keyring) -> bool {
     match envelope::form(&kv.value) {
         Form::Plain | Form::Unsupported => false,
         Form::Sealed { id, .. } => ring.record.is_old(id),

@@ -45,13 +45,13 @@ impl<'a> PlainSnapshot<'a> {
     /// Iterates over `start..end`, yielding an error for each undecryptable value.
     pub fn range(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = Result<Cow<'_, Arc<KeyValue>>, Status>> {
         let mut stored = self.snapshot.range(start..end);
-        let some = move || {
-            let some: Vec<_> = stored.by_ref().take(BATCH_SIZE).collect();
-            let are_plain = some.iter().all(|kv| matches!(envelope::form(&kv.value), Form::Plain));
+        let next_batch = move || {
+            let batch: Vec<_> = stored.by_ref().take(BATCH_SIZE).collect();
+            let are_plain = batch.iter().all(|kv| matches!(envelope::form(&kv.value), Form::Plain));
             let plain = move |kv| if are_plain { Ok(Cow::Borrowed(kv)) } else { self.store.decrypt(kv) };
-            (!some.is_empty()).then(|| some.into_iter().map(plain))
+            (!batch.is_empty()).then(|| batch.into_iter().map(plain))
         };
-        iter::from_fn(some).flatten()
+        iter::from_fn(next_batch).flatten()
     }
 
     pub fn count(&self, start: &[u8], end: &[u8]) -> usize {

@@ -17,11 +17,11 @@ impl EncryptedStore {
     pub fn describe(&self) -> Result<Value, Status> {
         let snapshot = self.store.snapshot();
         let ring = self.keyring(&snapshot)?;
-        let own: Vec<String> = self.resources.iter().cloned().collect();
-        let (phase, wanted) = match &ring.record.phase {
-            Phase::Settled => ("Settled", &own),
+        let configured: Vec<String> = self.resources.iter().cloned().collect();
+        let (phase, target_resources) = match &ring.record.phase {
+            Phase::Settled => ("Settled", &configured),
             Phase::Rewriting { resources } => ("Rewriting", resources),
-            Phase::Retiring { .. } => ("Retiring", &own),
+            Phase::Retiring { .. } => ("Retiring", &configured),
         };
         let mut values: BTreeMap<envelope::KeyId, usize> = BTreeMap::new();
         for kv in rotate::registry(&snapshot) {
@@ -31,10 +31,10 @@ impl EncryptedStore {
             }
         }
         let key = |key: &super::key_ring::DataKey| json!({"id": key.id, "created": key.created, "values": values.get(&key.id).unwrap_or(&0)});
-        let remaining = rotate::outdated(&snapshot, &ring, wanted).count();
+        let remaining = rotate::outdated(&snapshot, &ring, target_resources).count();
         let last_error = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Ok(json!({
-            "resources": own,
+            "resources": configured,
             "phase": phase,
             "primary": ring.record.primary,
             "keys": ring.record.keys.iter().map(key).collect::<Vec<_>>(),

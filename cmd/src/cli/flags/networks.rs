@@ -7,7 +7,7 @@ use controllers::loadbalancer::pool::{Pool, Range};
 use netdata::{Cidr, Dual, Family};
 
 /// Validates one CIDR, or a dual-stack pair.
-fn ranges(text: &str) -> Result<String, String> {
+fn cidrs(text: &str) -> Result<String, String> {
     let message =
         "must be a CIDR such as 10.96.0.0/16 or fd00:10:96::/112, or a comma-separated pair with one of each IP family";
     text.parse::<Dual<Cidr>>().map(|_| text.to_owned()).map_err(|_| message.to_owned())
@@ -17,15 +17,15 @@ fn ranges(text: &str) -> Result<String, String> {
 pub struct Networks {
     /// CIDR for pod IPs. Each node gets a /24 (IPv6: a /64). For dual-stack, give one of each family, such as
     /// 10.244.0.0/16,fd00:10:244::/56; the first sets the default IP family of Services.
-    #[arg(long, env = "MINIK8S_CLUSTER_CIDR", default_value = PODS, value_name = "CIDR", value_parser = ranges)]
+    #[arg(long, env = "MINIK8S_CLUSTER_CIDR", default_value = DEFAULT_CLUSTER_CIDR, value_name = "CIDR", value_parser = cidrs)]
     pub cluster_cidr: String,
     /// CIDR for Service cluster IPs, with the same IP families as --cluster-cidr, such as
     /// 10.96.0.0/16,fd00:10:96::/112.
-    #[arg(long, env = "MINIK8S_SERVICE_CIDR", default_value = SERVICES, value_name = "CIDR", value_parser = ranges)]
+    #[arg(long, env = "MINIK8S_SERVICE_CIDR", default_value = DEFAULT_SERVICE_CIDR, value_name = "CIDR", value_parser = cidrs)]
     pub service_cidr: String,
     /// Cluster IP of the DNS service. Must be within --service-cidr; if the default is not, the tenth address of that
     /// range is used.
-    #[arg(long, env = "MINIK8S_CLUSTER_DNS", default_value = DNS, value_name = "IP")]
+    #[arg(long, env = "MINIK8S_CLUSTER_DNS", default_value = DEFAULT_CLUSTER_DNS, value_name = "IP")]
     pub cluster_dns: IpAddr,
     /// Unused addresses on the nodes' subnet for LoadBalancer Services, which otherwise use the node IPs. Accepts
     /// ranges, CIDRs and single addresses, such as 192.168.1.240-192.168.1.250,fd77::100/120. Use the same value on all
@@ -34,23 +34,28 @@ pub struct Networks {
     pub load_balancer_pool: Vec<Range>,
 }
 
-const PODS: &str = "10.244.0.0/16";
-const SERVICES: &str = "10.96.0.0/16";
-const DNS: &str = "10.96.0.10";
+const DEFAULT_CLUSTER_CIDR: &str = "10.244.0.0/16";
+const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
+const DEFAULT_CLUSTER_DNS: &str = "10.96.0.10";
 
 impl Networks {
     /// Formats the non-default network flags, which an additional server must be started with too.
     pub fn non_default_flags(&self) -> String {
-        let mut defaults = Networks { cluster_dns: DNS.parse().unwrap_or(self.cluster_dns), ..self.clone() };
+        let mut defaults =
+            Networks { cluster_dns: DEFAULT_CLUSTER_DNS.parse().unwrap_or(self.cluster_dns), ..self.clone() };
         defaults.default_cluster_dns();
         let pool = Pool { ranges: self.load_balancer_pool.clone() };
-        let all = [
-            ("cluster-cidr", self.cluster_cidr.clone(), self.cluster_cidr == PODS),
-            ("service-cidr", self.service_cidr.clone(), self.service_cidr == SERVICES),
+        let flags = [
+            ("cluster-cidr", self.cluster_cidr.clone(), self.cluster_cidr == DEFAULT_CLUSTER_CIDR),
+            ("service-cidr", self.service_cidr.clone(), self.service_cidr == DEFAULT_SERVICE_CIDR),
             ("cluster-dns", self.cluster_dns.to_string(), self.cluster_dns == defaults.cluster_dns),
             ("load-balancer-pool", pool.to_string(), pool.ranges.is_empty()),
         ];
-        all.iter().filter(|(.., is_default)| !is_default).map(|(flag, value, _)| format!(" --{flag} {value}")).collect()
+        flags
+            .iter()
+            .filter(|(.., is_default)| !is_default)
+            .map(|(flag, value, _)| format!(" --{flag} {value}"))
+            .collect()
     }
 
     /// Returns the load balancer address pool. Fails if it overlaps the pod or Service CIDR.

@@ -181,9 +181,10 @@ fn duration_in_days(number: &str) -> Option<Duration> {
 
 fn duration_without_days(text: &str) -> Option<Duration> {
     // A whole number of one unit may exceed the 292 years of a Kubernetes duration.
-    let whole = |(unit, seconds): (char, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds);
-    let whole = [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(whole).map(Duration::from_secs);
-    whole.or_else(|| u64::try_from(api::meta::time::duration(text)?).ok().map(Duration::from_nanos))
+    let whole_units =
+        |(unit, seconds): (char, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds);
+    let whole_units = [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(whole_units).map(Duration::from_secs);
+    whole_units.or_else(|| u64::try_from(api::meta::time::duration(text)?).ok().map(Duration::from_nanos))
 }
 
 #[cfg(test)]
@@ -259,7 +260,7 @@ mod tests {
     fn parses_trace_destinations() {
         let (web, dns) = (Key::new("shop", "web"), Key::new("kube-system", "dns"));
         let (v4, v6) = ("10.0.0.1".parse().expect("an address"), "fd00::1".parse().expect("an address"));
-        for (text, party, port, protocol) in [
+        for (text, peer, port, protocol) in [
             ("shop/web:80", TracePeer::Named(web.clone()), 80, Protocol::Tcp),
             ("pod/shop/web:80", TracePeer::Pod(web.clone()), 80, Protocol::Tcp),
             ("service/kube-system/dns:53/udp", TracePeer::Service(dns), 53, Protocol::Udp),
@@ -267,7 +268,7 @@ mod tests {
             ("10.0.0.1:9/sctp", TracePeer::Address(v4), 9, Protocol::Sctp),
             ("[fd00::1]:80", TracePeer::Address(v6), 80, Protocol::Tcp),
         ] {
-            assert_eq!(trace_destination(text), Ok(TraceDestination { peer: party, port, protocol }), "{text}");
+            assert_eq!(trace_destination(text), Ok(TraceDestination { peer: peer, port, protocol }), "{text}");
         }
         for text in
             ["shop/web", "shop/web:", "shop/web:0", "shop/web:http", "a b:80", "a/b/c:80", "shop/web:80/icmp", ":80"]

@@ -9,7 +9,7 @@ pub enum VolumeAction {
     /// List this node's volume directories with claim, size and path. Works without a running server.
     Ls {
         #[command(flatten)]
-        installed: LocalCluster,
+        cluster: LocalCluster,
         /// Output format.
         #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
         output: Output,

@@ -43,7 +43,7 @@ const UNIT_DIR: &str = "/etc/systemd/system";
 const CONFIG_FILES: [&str; 2] = ["/etc/minik8s.yaml", "/etc/minik8s.token"];
 
 pub async fn collect_facts(server: RunningServer) -> Facts {
-    let data_dir = server.installed.data_dir();
+    let data_dir = server.cluster.data_dir();
     let has_server = data_dir.join("tls/ca.key").exists();
     let node = match data_dir.join("agent/identity.json").exists() {
         true => Some(node(&data_dir).await),
@@ -61,16 +61,16 @@ pub async fn collect_facts(server: RunningServer) -> Facts {
 /// Lists the given subdirectories of `data_dir` and the files directly in them.
 fn files(data_dir: &Path, subdirs: &[&str]) -> Vec<File> {
     let owner = fs::metadata(data_dir).map_or(0, |metadata| metadata.uid());
-    let mut all = Vec::new();
+    let mut collected = Vec::new();
     for name in subdirs {
         let dir = data_dir.join(name);
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
         // Subdirectories count only if they are listed themselves.
         let entries = entries.filter(|path| !path.is_dir());
-        all.extend([dir.clone()].into_iter().chain(entries).filter_map(|path| file(path, data_dir, owner)));
+        collected.extend([dir.clone()].into_iter().chain(entries).filter_map(|path| file(path, data_dir, owner)));
     }
-    all.sort_by(|a, b| a.path.cmp(&b.path));
-    all
+    collected.sort_by(|a, b| a.path.cmp(&b.path));
+    collected
 }
 
 /// Returns `None` if the file does not exist.
@@ -78,7 +78,7 @@ fn file(path: PathBuf, data_dir: &Path, owner: u32) -> Option<File> {
     let metadata = fs::metadata(&path).ok()?;
     let name = path.strip_prefix(data_dir).unwrap_or(&path).display().to_string();
     let is_foreign = metadata.uid() != 0 && metadata.uid() != owner;
-    Some(File { name, mode: metadata.mode() & 0o7777, is_foreign, path })
+    Some(File { name, mode: metadata.mode() & 0o7777, has_foreign_owner: is_foreign, path })
 }
 
 /// Inspects files outside the data directory.
@@ -86,7 +86,7 @@ fn system_files(paths: impl Iterator<Item = PathBuf>) -> Vec<File> {
     paths.filter_map(|path| file(path, Path::new("/"), 0)).collect()
 }
 
-fn is_our_unit(path: &Path) -> bool {
+fn is_minik8s_unit(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with("minik8s") && name.ends_with(".service")
 }
@@ -99,16 +99,16 @@ async fn node(data_dir: &Path) -> Node {
     let units = fs::read_dir(UNIT_DIR).into_iter().flatten().flatten().map(|entry| entry.path());
     Node {
         files: files(data_dir, &["agent"]),
-        units: system_files(units.filter(|path| is_our_unit(path))),
+        units: system_files(units.filter(|path| is_minik8s_unit(path))),
         settings: system_files(CONFIG_FILES.into_iter().map(PathBuf::from)),
         probe,
     }
 }
 
 async fn cluster(server: RunningServer) -> Result<Cluster> {
-    let running = AdminClient::find(server)?;
+    let admin = AdminClient::find(server)?;
     let get =
-        async |path: &str| -> Result<Value> { running.request_json(Method::GET, path, "inspect the cluster").await };
+        async |path: &str| -> Result<Value> { admin.request_json(Method::GET, path, "inspect the cluster").await };
     let [settings, signing, encryption] =
         [get(paths::SETTINGS).await?, get(paths::SIGNING).await?, get(paths::ENCRYPTION).await?];
     let mut cluster = Cluster { settings, signing, encryption, ..Cluster::default() };
@@ -116,7 +116,7 @@ async fn cluster(server: RunningServer) -> Result<Cluster> {
         let items = get(path).await?["items"].take();
         cluster.lists.insert(plural, serde_json::from_value(items)?);
     }
-    cluster.probe = probe_endpoint(running.server(), &API_SERVER_PATHS).await?;
+    cluster.probe = probe_endpoint(admin.server(), &API_SERVER_PATHS).await?;
     Ok(cluster)
 }
 
@@ -156,6 +156,6 @@ mod tests {
         let found = files(dir.path(), &["", "tls", "none"]);
         let names: Vec<&str> = found.iter().map(|file| file.name.as_str()).collect();
         assert_eq!(names, ["", "tls", "tls/ca.key", "token"]);
-        assert_eq!((found[2].mode, found[2].is_foreign), (0o640, false));
+        assert_eq!((found[2].mode, found[2].has_foreign_owner), (0o640, false));
     }
 }

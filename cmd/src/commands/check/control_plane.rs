@@ -135,8 +135,8 @@ fn keys(server: &Server) -> Verdict {
 }
 
 fn external_ips(cluster: &Cluster) -> Verdict {
-    let have = |service: &&Value| !items(&service["spec"], "externalIPs").is_empty();
-    let found: Vec<String> = cluster.list("services").iter().filter(have).map(qualified_name).collect();
+    let has_external_ips = |service: &&Value| !items(&service["spec"], "externalIPs").is_empty();
+    let found: Vec<String> = cluster.list("services").iter().filter(has_external_ips).map(qualified_name).collect();
     match found.is_empty() {
         true => pass("no Service has externalIPs"),
         false => warn(
@@ -157,12 +157,12 @@ fn events(cluster: &Cluster) -> Verdict {
 }
 
 fn private_images(cluster: &Cluster) -> Verdict {
-    let is_open = |pod: &&Value| {
+    let skips_pull = |pod: &&Value| {
         let mut containers = items(&pod["spec"], "containers").iter().chain(items(&pod["spec"], "initContainers"));
         !items(&pod["spec"], "imagePullSecrets").is_empty()
             && containers.any(|container| str_field(container, "imagePullPolicy") != "Always")
     };
-    let found: Vec<String> = cluster.list("pods").iter().filter(is_open).map(qualified_name).collect();
+    let found: Vec<String> = cluster.list("pods").iter().filter(skips_pull).map(qualified_name).collect();
     match found.is_empty() {
         true => pass("all pods with imagePullSecrets use imagePullPolicy: Always"),
         false => warn(
@@ -218,8 +218,8 @@ fn encryption(cluster: &Cluster) -> Verdict {
     }
     match status["left"].as_u64() {
         Some(0) => pass("encrypted with AES-256-GCM"),
-        left => fail(
-            format!("{} values are unencrypted or use an old key", left.unwrap_or_default()),
+        remaining => fail(
+            format!("{} values are unencrypted or use an old key", remaining.unwrap_or_default()),
             "minik8s encryption rotate",
         ),
     }
@@ -240,11 +240,11 @@ fn terminated_pods(cluster: &Cluster) -> Verdict {
 
 fn etcd(cluster: &Cluster) -> Verdict {
     let urls = items(&cluster.settings, "etcd").iter().filter_map(Value::as_str);
-    let open: Vec<String> = urls.filter(|url| !url.starts_with("https://")).map(str::to_owned).collect();
-    match open.is_empty() {
+    let insecure_urls: Vec<String> = urls.filter(|url| !url.starts_with("https://")).map(str::to_owned).collect();
+    match insecure_urls.is_empty() {
         true => pass("access requires an admin certificate"),
         false => fail(
-            format!("any local user on the server can read all Secrets at {}", summarize(&open)),
+            format!("any local user on the server can read all Secrets at {}", summarize(&insecure_urls)),
             "start servers with --etcd-listen https://127.0.0.1:2379, or without that flag",
         ),
     }
@@ -308,9 +308,9 @@ mod tests {
             (etcd, json!({"etcd": ["https://127.0.0.1:2379"]}), "pass"),
             (etcd, json!({"etcd": ["http://127.0.0.1:2379"]}), "fail"),
         ];
-        for (judge, settings, want) in table {
+        for (check, settings, want) in table {
             let cluster = Cluster { settings, ..Cluster::default() };
-            assert_eq!(label(&judge(&cluster)), want, "{}", cluster.settings);
+            assert_eq!(label(&check(&cluster)), want, "{}", cluster.settings);
         }
     }
 
@@ -340,10 +340,10 @@ mod tests {
             (external_ips, "services", service, "warn"),
             (external_ips, "services", json!({}), "pass"),
         ];
-        for (judge, plural, object, want) in table {
+        for (check, plural, object, want) in table {
             let mut cluster = Cluster::default();
             cluster.lists.insert(plural, vec![object]);
-            assert_eq!(label(&judge(&cluster)), want, "{plural}");
+            assert_eq!(label(&check(&cluster)), want, "{plural}");
         }
         let signing = json!({"keys": [{"secrets": []}, {"secrets": ["n/t"]}]});
         assert_eq!(label(&long_lived_tokens(&Cluster { signing, ..Cluster::default() })), "warn");
@@ -352,7 +352,7 @@ mod tests {
     #[test]
     fn each_file_belongs_to_one_check() {
         let file = |name: &str, mode| File { name: name.into(), mode, ..File::default() };
-        let open = |name: &str| Server {
+        let server_with_readable = |name: &str| Server {
             files: vec![file("store", 0o700), file("kubeconfig.yaml", 0o600), file(name, 0o644)],
         };
         for (name, want) in [
@@ -362,8 +362,8 @@ mod tests {
             ("kubeconfig.yaml", ["pass", "fail", "skip"]),
             ("dev.json", ["pass", "pass", "skip"]),
         ] {
-            let server = open(name);
-            assert_eq!([store, kubeconfig, keys].map(|judge| label(&judge(&server))), want, "{name}");
+            let server = server_with_readable(name);
+            assert_eq!([store, kubeconfig, keys].map(|check| label(&check(&server))), want, "{name}");
         }
     }
 }

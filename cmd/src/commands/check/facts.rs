@@ -101,7 +101,7 @@ pub struct File {
     /// The permission bits.
     pub mode: u32,
     /// Whether the owner is neither root nor the owner of the data directory.
-    pub is_foreign: bool,
+    pub has_foreign_owner: bool,
 }
 
 /// What an unauthenticated client can do at an HTTPS endpoint.
@@ -150,29 +150,29 @@ pub fn qualified_name(object: &Value) -> String {
 /// Joins the first few names and counts the rest.
 pub fn summarize(names: &[String]) -> String {
     const MAX_SHOWN: usize = 5;
-    let shown = names.iter().take(MAX_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let listed = names.iter().take(MAX_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(MAX_SHOWN) {
-        0 => shown,
-        others => format!("{shown} and {others} more"),
+        0 => listed,
+        others => format!("{listed} and {others} more"),
     }
 }
 
 /// Checks that only the owner can access the files.
 pub fn owner_only<'f>(files: impl IntoIterator<Item = &'f File>) -> Verdict {
-    let (mut private, mut open, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut private, mut exposed, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
     for file in files {
         let path = file.path.display().to_string();
         match file {
-            File { is_foreign: true, .. } => foreign.push(path),
-            File { mode, .. } if mode & 0o077 != 0 => open.push(path),
+            File { has_foreign_owner: true, .. } => foreign.push(path),
+            File { mode, .. } if mode & 0o077 != 0 => exposed.push(path),
             _ => private.push(file.name.clone()),
         }
     }
-    match (&foreign[..], &open[..]) {
+    match (&foreign[..], &exposed[..]) {
         ([], []) if private.is_empty() => skip("no such files exist"),
         ([], []) => pass(format!("{}: accessible only to the owner", summarize(&private))),
-        ([], open) => {
-            fail(format!("other users can access {}", summarize(open)), format!("chmod go= {}", open.join(" ")))
+        ([], exposed) => {
+            fail(format!("other users can access {}", summarize(exposed)), format!("chmod go= {}", exposed.join(" ")))
         }
         (foreign, _) => {
             fail(format!("root does not own {}", summarize(foreign)), format!("chown root: {}", foreign.join(" ")))
@@ -192,12 +192,12 @@ pub fn strong_tls(probe: &EndpointProbe) -> Verdict {
 
 /// Checks that anonymous requests are denied.
 pub fn denies_anonymous(probe: &EndpointProbe) -> Verdict {
-    let open = probe.anonymous_statuses.iter().filter(|(_, code)| (200..300).contains(code));
-    let open: Vec<String> = open.map(|(path, _)| path.clone()).collect();
-    match open.is_empty() {
+    let exposed = probe.anonymous_statuses.iter().filter(|(_, code)| (200..300).contains(code));
+    let exposed: Vec<String> = exposed.map(|(path, _)| path.clone()).collect();
+    match exposed.is_empty() {
         true => pass("all unauthenticated probes were rejected"),
         false => fail(
-            format!("anonymous clients can read {}", summarize(&open)),
+            format!("anonymous clients can read {}", summarize(&exposed)),
             "remove the role bindings for system:anonymous and system:unauthenticated",
         ),
     }
@@ -209,25 +209,25 @@ mod tests {
 
     #[test]
     fn files_must_be_owner_only() {
-        let file = |name: &str, mode, is_foreign| File {
+        let file = |name: &str, mode, has_foreign_owner| File {
             name: name.into(),
             path: format!("/d/{name}").into(),
             mode,
-            is_foreign,
+            has_foreign_owner,
         };
-        let (good, open, foreign) = (file("a", 0o600, false), file("b", 0o640, false), file("c", 0o600, true));
+        let (good, exposed, foreign) = (file("a", 0o600, false), file("b", 0o640, false), file("c", 0o600, true));
         assert_eq!(owner_only([]), skip("no such files exist"));
         assert_eq!(owner_only([&good]), pass("a: accessible only to the owner"));
-        assert_eq!(owner_only([&good, &open]), fail("other users can access /d/b", "chmod go= /d/b"));
-        assert_eq!(owner_only([&open, &foreign]), fail("root does not own /d/c", "chown root: /d/c"));
+        assert_eq!(owner_only([&good, &exposed]), fail("other users can access /d/b", "chmod go= /d/b"));
+        assert_eq!(owner_only([&exposed, &foreign]), fail("root does not own /d/c", "chown root: /d/c"));
     }
 
     #[test]
     fn anonymous_access_and_weak_tls_fail() {
         let probe =
             |code| EndpointProbe { anonymous_statuses: vec![("/pods".into(), code)], ..EndpointProbe::default() };
-        for (code, is_fine) in [(200, false), (401, true), (403, true)] {
-            assert_eq!(matches!(denies_anonymous(&probe(code)), Verdict::Pass { .. }), is_fine, "{code}");
+        for (code, passes) in [(200, false), (401, true), (403, true)] {
+            assert_eq!(matches!(denies_anonymous(&probe(code)), Verdict::Pass { .. }), passes, "{code}");
         }
         assert!(matches!(
             strong_tls(&EndpointProbe { accepts_weak_ciphers: true, ..EndpointProbe::default() }),

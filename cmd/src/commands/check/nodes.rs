@@ -97,7 +97,7 @@ mod tests {
             ..Node::default()
         };
         let good = node(0o600, Some(EndpointProbe::default()));
-        assert!([identity, anonymous_access, tls].iter().all(|judge| matches!(judge(&good), Verdict::Pass { .. })));
+        assert!([identity, anonymous_access, tls].iter().all(|check| matches!(check(&good), Verdict::Pass { .. })));
         let bad = node(0o644, None);
         assert!(matches!(identity(&bad), Verdict::Fail { .. }));
         assert_eq!([anonymous_access(&bad), tls(&bad)], [agent_unreachable(), agent_unreachable()]);

@@ -150,16 +150,16 @@ fn is_user_namespace(namespace: &str) -> bool {
     !["kube-system", "kube-public", "kube-node-lease"].contains(&namespace)
 }
 
-fn has(rule: &Value, list: &str, wanted: &str) -> bool {
-    wanted == ANY || items(rule, list).iter().any(|value| value == ANY || value == wanted)
+fn rule_includes(rule: &Value, list: &str, expected: &str) -> bool {
+    expected == ANY || items(rule, list).iter().any(|value| value == ANY || value == expected)
 }
 
 /// Warns about non-default ClusterRoleBindings that grant any of `verbs` on all objects of a resource.
 fn permission(cluster: &Cluster, verbs: &[&str], group: &str, resource: &str) -> Verdict {
     let grants = |rule: &Value| {
-        let verb = items(rule, "verbs").iter().any(|verb| verb == ANY || verbs.iter().any(|wanted| verb == wanted));
-        verb && has(rule, "apiGroups", group)
-            && has(rule, "resources", resource)
+        let verb = items(rule, "verbs").iter().any(|verb| verb == ANY || verbs.iter().any(|expected| verb == expected));
+        verb && rule_includes(rule, "apiGroups", group)
+            && rule_includes(rule, "resources", resource)
             && items(rule, "resourceNames").is_empty()
     };
     let granting_roles = cluster.list("clusterroles").iter().filter(|role| items(role, "rules").iter().any(grants));
@@ -196,11 +196,11 @@ fn admins(cluster: &Cluster) -> Verdict {
 }
 
 fn wildcards(cluster: &Cluster) -> Verdict {
-    let is_wide = |rule: &Value| {
+    let has_wildcard = |rule: &Value| {
         ["verbs", "apiGroups", "resources"].iter().any(|list| items(rule, list).iter().any(|value| value == ANY))
     };
     let roles = ["clusterroles", "roles"].into_iter().flat_map(|kind| cluster.list(kind));
-    let found = roles.filter(|role| !is_bootstrap(role) && items(role, "rules").iter().any(is_wide));
+    let found = roles.filter(|role| !is_bootstrap(role) && items(role, "rules").iter().any(has_wildcard));
     let found: Vec<String> = found.map(qualified_name).collect();
     match found.is_empty() {
         true => pass("no custom role uses a wildcard"),
@@ -239,7 +239,10 @@ fn drops(context: &Value, capability: &str) -> bool {
 }
 
 fn may_be_root(pod: &Value) -> bool {
-    let runs_as_root = |of: &Value| match (of["runAsNonRoot"].as_bool(), of["runAsUser"].as_i64()) {
+    let runs_as_root = |security_context: &Value| match (
+        security_context["runAsNonRoot"].as_bool(),
+        security_context["runAsUser"].as_i64(),
+    ) {
         (Some(true), _) => Some(false),
         (_, Some(user)) => Some(user == 0),
         _ => None,
@@ -250,8 +253,8 @@ fn may_be_root(pod: &Value) -> bool {
 }
 
 fn host_ports(pod: &Value) -> bool {
-    let is_open = |port: &Value| port["hostPort"].as_u64().is_some_and(|port| port != 0);
-    !is_true(pod, "hostNetwork") && containers(pod).any(|container| items(container, "ports").iter().any(is_open))
+    let has_host_port = |port: &Value| port["hostPort"].as_u64().is_some_and(|port| port != 0);
+    !is_true(pod, "hostNetwork") && containers(pod).any(|container| items(container, "ports").iter().any(has_host_port))
 }
 
 fn uses_secret_env(pod: &Value) -> bool {
@@ -263,8 +266,9 @@ fn uses_secret_env(pod: &Value) -> bool {
 
 /// Whether a container runs without seccomp. One that sets no profile gets the runtime's default and does not count.
 fn is_seccomp_unconfined(pod: &Value) -> bool {
-    let is_open = |of: &Value| of["seccompProfile"]["type"] == "Unconfined" || is_true(of, "privileged");
-    is_open(&pod["securityContext"]) || any_security_context(pod, is_open)
+    let is_unconfined =
+        |context: &Value| context["seccompProfile"]["type"] == "Unconfined" || is_true(context, "privileged");
+    is_unconfined(&pod["securityContext"]) || any_security_context(pod, is_unconfined)
 }
 
 fn has_token(pod: &Value) -> bool {
@@ -294,15 +298,15 @@ fn bound_accounts(cluster: &Cluster) -> BTreeSet<(&str, &str)> {
 }
 
 fn default_accounts(cluster: &Cluster) -> Verdict {
-    let rights: Vec<String> = bound_accounts(cluster)
+    let bound_defaults: Vec<String> = bound_accounts(cluster)
         .iter()
         .filter(|(_, name)| *name == "default")
-        .map(|(of, name)| format!("{of}/{name}"))
+        .map(|(namespace, name)| format!("{namespace}/{name}"))
         .collect();
-    match rights.is_empty() {
+    match bound_defaults.is_empty() {
         true => pass("no role is bound to a default service account"),
         false => warn(
-            format!("pods that set no service account get the permissions of {}", summarize(&rights)),
+            format!("pods that set no service account get the permissions of {}", summarize(&bound_defaults)),
             "create a dedicated service account and bind the roles to it",
         ),
     }
@@ -323,7 +327,7 @@ fn unneeded_tokens(cluster: &Cluster) -> Verdict {
 
 /// Whether an admission rule matches pods.
 fn matches_pods(rule: &Value) -> bool {
-    has(rule, "apiGroups", "") && has(rule, "resources", "pods")
+    rule_includes(rule, "apiGroups", "") && rule_includes(rule, "resources", "pods")
 }
 
 /// Whether a validating webhook or ValidatingAdmissionPolicy matches pods.
@@ -334,8 +338,8 @@ fn has_pod_admission(cluster: &Cluster) -> bool {
         .flat_map(|configuration| items(configuration, "webhooks"));
     let policies = cluster.list("validatingadmissionpolicies").iter();
     let rules = hooks.flat_map(|hook| items(hook, "rules"));
-    let of_policies = policies.flat_map(|policy| items(&policy["spec"]["matchConstraints"], "resourceRules"));
-    rules.chain(of_policies).any(matches_pods)
+    let policy_rules = policies.flat_map(|policy| items(&policy["spec"]["matchConstraints"], "resourceRules"));
+    rules.chain(policy_rules).any(matches_pods)
 }
 
 /// Returns the non-system namespaces that contain pods.
@@ -352,11 +356,11 @@ fn policies(cluster: &Cluster) -> Verdict {
         return pass("an admission webhook or policy validates pods");
     }
     let used = used_namespaces(cluster);
-    let is_open = |namespace: &&Value| {
+    let is_unenforced = |namespace: &&Value| {
         let level = &namespace["metadata"]["labels"]["pod-security.kubernetes.io/enforce"];
         used.contains(name(namespace)) && (level.is_null() || level == "privileged")
     };
-    let found: Vec<String> = cluster.list("namespaces").iter().filter(is_open).map(qualified_name).collect();
+    let found: Vec<String> = cluster.list("namespaces").iter().filter(is_unenforced).map(qualified_name).collect();
     match found.is_empty() {
         true => pass("every namespace with pods enforces a Pod Security Standard"),
         false => warn(
@@ -367,8 +371,8 @@ fn policies(cluster: &Cluster) -> Verdict {
 }
 
 fn network_policies(cluster: &Cluster) -> Verdict {
-    let with: BTreeSet<&str> = cluster.list("networkpolicies").iter().map(namespace).collect();
-    let found: Vec<String> = used_namespaces(cluster).difference(&with).map(|name| (*name).to_owned()).collect();
+    let covered: BTreeSet<&str> = cluster.list("networkpolicies").iter().map(namespace).collect();
+    let found: Vec<String> = used_namespaces(cluster).difference(&covered).map(|name| (*name).to_owned()).collect();
     match found.is_empty() {
         true => pass("every namespace with pods has one"),
         false => warn(
@@ -423,9 +427,9 @@ mod tests {
     }
 
     /// Returns the IDs of the checks that warn or fail.
-    fn warned(cluster: &Cluster) -> Vec<&'static str> {
+    fn flagged_ids(cluster: &Cluster) -> Vec<&'static str> {
         let flagged = ALL.iter().filter(|check| match check.evaluator {
-            Evaluator::Cluster(judge) => matches!(judge(cluster), Verdict::Warn { .. } | Verdict::Fail { .. }),
+            Evaluator::Cluster(evaluate) => matches!(evaluate(cluster), Verdict::Warn { .. } | Verdict::Fail { .. }),
             _ => false,
         });
         flagged.map(|check| check.ids[0]).collect()
@@ -433,15 +437,15 @@ mod tests {
 
     #[test]
     fn fresh_cluster_passes() {
-        let given = json!({"kubernetes.io/bootstrapping": "rbac-defaults"});
-        let all = json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]});
+        let bootstrap_labels = json!({"kubernetes.io/bootstrapping": "rbac-defaults"});
+        let wildcard_rule = json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]});
         let fresh = cluster(json!({
-            "clusterroles": [{"metadata": {"name": "cluster-admin", "labels": given}, "rules": [all]}],
-            "clusterrolebindings": [{"metadata": {"name": "cluster-admin", "labels": given}, "roleRef": {"name": "cluster-admin"}}],
+            "clusterroles": [{"metadata": {"name": "cluster-admin", "labels": bootstrap_labels}, "rules": [wildcard_rule]}],
+            "clusterrolebindings": [{"metadata": {"name": "cluster-admin", "labels": bootstrap_labels}, "roleRef": {"name": "cluster-admin"}}],
             "namespaces": [{"metadata": {"name": "default"}}],
             "pods": [pod("kube-system", json!({"hostNetwork": true, "containers": [{"securityContext": {"privileged": true}}]}))],
         }));
-        assert!(warned(&fresh).is_empty(), "{:?}", warned(&fresh));
+        assert!(flagged_ids(&fresh).is_empty(), "{:?}", flagged_ids(&fresh));
     }
 
     #[test]
@@ -460,16 +464,17 @@ mod tests {
             (rule("patch", "admissionregistration.k8s.io", "mutatingwebhookconfigurations"), &["5.1.5", "5.1.12"]),
         ] {
             let cluster = cluster(json!({"clusterroles": [role], "clusterrolebindings": [binding]}));
-            assert_eq!(warned(&cluster), want, "{role}");
+            assert_eq!(flagged_ids(&cluster), want, "{role}");
         }
     }
 
     #[test]
     fn flags_insecure_pods() {
-        let good = json!({"runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
-        let with = |more: Value| {
-            let mut spec = json!({"containers": [{"securityContext": good}]});
-            spec.as_object_mut().expect("a map").extend(more.as_object().expect("a map").clone());
+        let restricted =
+            json!({"runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
+        let cluster_with = |extra_spec: Value| {
+            let mut spec = json!({"containers": [{"securityContext": restricted}]});
+            spec.as_object_mut().expect("a map").extend(extra_spec.as_object().expect("a map").clone());
             cluster(json!({
                 "pods": [pod("n", spec)],
                 "namespaces": [{"metadata": {"name": "n", "labels": {"pod-security.kubernetes.io/enforce": "baseline"}}}],
@@ -478,20 +483,24 @@ mod tests {
             }))
         };
         let token = json!([{"projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}}]);
-        for (more, want) in [
+        for (extra_spec, want) in [
             (json!({}), &[][..]),
             (json!({"hostPID": true}), &["5.2.3"]),
             (json!({"hostNetwork": true}), &["5.2.5"]),
             (json!({"volumes": [{"hostPath": {"path": "/"}}]}), &["5.2.11"]),
             (json!({"volumes": token}), &["5.1.6"]),
-            (json!({"containers": [{"securityContext": good, "ports": [{"hostPort": 80}]}]}), &["5.2.12"]),
-            (json!({"containers": [{"securityContext": good, "envFrom": [{"secretRef": {"name": "s"}}]}]}), &["5.4.1"]),
+            (json!({"containers": [{"securityContext": restricted, "ports": [{"hostPort": 80}]}]}), &["5.2.12"]),
+            (
+                json!({"containers": [{"securityContext": restricted, "envFrom": [{"secretRef": {"name": "s"}}]}]}),
+                &["5.4.1"],
+            ),
             (json!({"containers": [{}]}), &["5.2.6", "5.2.7", "5.2.8", "5.2.9", "5.6.3"]),
         ] {
-            assert_eq!(warned(&with(more.clone())), want, "{more}");
+            assert_eq!(flagged_ids(&cluster_with(extra_spec.clone())), want, "{extra_spec}");
         }
-        let open = cluster(json!({"pods": [pod("default", json!({"containers": [{"securityContext": good}]}))],
+        let unprotected =
+            cluster(json!({"pods": [pod("default", json!({"containers": [{"securityContext": restricted}]}))],
             "namespaces": [{"metadata": {"name": "default"}}]}));
-        assert_eq!(warned(&open), ["5.2.1", "5.3.2", "5.5.1", "5.6.1"]);
+        assert_eq!(flagged_ids(&unprotected), ["5.2.1", "5.3.2", "5.5.1", "5.6.1"]);
     }
 }

@@ -27,10 +27,10 @@ pub async fn accepts_weak_handshake(address: &str, version: u16) -> io::Result<b
     let probe = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(&client_hello(version)).await?;
-        let mut kind = [0];
+        let mut record_type = [0];
         // A closed connection is a rejection, like an alert.
-        let read = stream.read(&mut kind).await.unwrap_or(0);
-        Ok(read == 1 && kind[0] == HANDSHAKE)
+        let read = stream.read(&mut record_type).await.unwrap_or(0);
+        Ok(read == 1 && record_type[0] == HANDSHAKE)
     };
     timeout(PROBE_TIMEOUT, probe).await.map_err(io::Error::from)?
 }
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn client_hello_lengths_are_consistent() {
         let hello = client_hello(TLS_1_1);
-        let length = |at: usize| usize::from(u16::from_be_bytes([hello[at], hello[at + 1]]));
+        let length = |offset: usize| usize::from(u16::from_be_bytes([hello[offset], hello[offset + 1]]));
         assert_eq!((hello[..3].to_vec(), length(3)), (vec![22, 3, 1], hello.len() - 5));
         assert_eq!((hello[5], hello[6], length(7)), (1, 0, hello.len() - 9));
         assert_eq!(hello[9..11], TLS_1_1.to_be_bytes());
@@ -92,11 +92,11 @@ mod tests {
             let address = listener.local_addr().expect("an address").to_string();
             let served = async {
                 let (mut stream, _) = listener.accept().await.expect("a connection");
-                stream.read_exact(&mut vec![0; client_hello(TLS_1_1).len()]).await.expect("all of it");
+                stream.read_exact(&mut vec![0; client_hello(TLS_1_1).len()]).await.expect("read the ClientHello");
                 stream.write_all(response).await.expect("answered");
             };
             let (accepted, ()) = tokio::join!(accepts_weak_handshake(&address, TLS_1_1), served);
-            assert_eq!(accepted.expect("an answer"), want, "{response:?}");
+            assert_eq!(accepted.expect("probe the server"), want, "{response:?}");
         }
     }
 }

@@ -106,14 +106,16 @@ async fn allocate(data_dir: &Path) -> Result<Allocation> {
         .flat_map(netdata::Dual::iter)
         .collect();
     let Ranges { pods, services, dns } = reservations::free_ranges(Path::new(reservations::DIR), &taken).await?;
-    let free = |default_port: u16, of: fn(&Allocation) -> u16| {
+    let find_free_port = |default_port: u16, port_field: fn(&Allocation) -> u16| {
         let mut ports = (default_port + 1)..(default_port + PORT_SEARCH_RANGE);
-        let found = ports.find(|port| !siblings.iter().any(|allocation| of(allocation) == *port) && is_free(*port));
+        let found =
+            ports.find(|port| !siblings.iter().any(|allocation| port_field(allocation) == *port) && is_free(*port));
         found.with_context(|| format!("no free port among the {PORT_SEARCH_RANGE} ports after {default_port}"))
     };
     Ok(Allocation {
-        api: free(6443, |allocation| allocation.api).context("choose the API server's port: set --bind")?,
-        kubelet: free(node::server::PORT, |allocation| allocation.kubelet).context("choose --kubelet-port")?,
+        api: find_free_port(6443, |allocation| allocation.api).context("choose the API server's port: set --bind")?,
+        kubelet: find_free_port(node::server::PORT, |allocation| allocation.kubelet)
+            .context("choose --kubelet-port")?,
         cluster_cidr: pods.to_string(),
         service_cidr: services.to_string(),
         cluster_dns: dns,
@@ -138,8 +140,8 @@ fn read(file: &Path) -> Result<Option<Allocation>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("read {}", file.display())),
     };
-    let what = || format!("{} is corrupt: remove it to allocate new ports and CIDRs", file.display());
-    serde_json::from_slice(&bytes).ok().map(Some).with_context(what)
+    let corrupt_message = || format!("{} is corrupt: remove it to allocate new ports and CIDRs", file.display());
+    serde_json::from_slice(&bytes).ok().map(Some).with_context(corrupt_message)
 }
 
 fn write(file: &Path, allocation: &Allocation) -> Result<()> {

@@ -98,28 +98,28 @@ pub async fn join(
     token: &Token,
     data_dir: &Path,
     store_dir: &Path,
-    application: ServerJoinRequest,
+    join_request: ServerJoinRequest,
 ) -> Result<()> {
-    let request = serde_json::to_value(&application)?;
+    let request = serde_json::to_value(&join_request)?;
     let mut last_reported = String::new();
     let response = 'joined: loop {
         for server in servers {
             match post_with_token(server.trim_end_matches('/'), token, paths::SERVERS, &request).await {
                 Ok(response) => break 'joined response,
                 Err(JoinFailure::Fatal(error)) => bail!("join {server}: {error}"),
-                Err(JoinFailure::WrongCluster(why)) => bail!("join {server}: {why}"),
+                Err(JoinFailure::WrongCluster(reason)) => bail!("join {server}: {reason}"),
                 // Log each distinct error once.
-                Err(JoinFailure::Retryable(why) | JoinFailure::NameInUse(why)) if why != last_reported => {
-                    tracing::warn!(server, why, "failed to join the cluster; retrying");
-                    last_reported = why;
+                Err(JoinFailure::Retryable(reason) | JoinFailure::NameInUse(reason)) if reason != last_reported => {
+                    tracing::warn!(server, reason, "failed to join the cluster; retrying");
+                    last_reported = reason;
                 }
                 Err(JoinFailure::Retryable(_) | JoinFailure::NameInUse(_)) => {}
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
-    let admission: ServerJoinResponse = serde_json::from_str(&response).context("decode the join response")?;
-    let id = save_join_response(data_dir, &admission).map_err(anyhow::Error::msg)?;
+    let join_response: ServerJoinResponse = serde_json::from_str(&response).context("decode the join response")?;
+    let id = save_join_response(data_dir, &join_response).map_err(anyhow::Error::msg)?;
     // This comes last, because a store marks the server as joined.
     store::prepare_join(store_dir, id).context("initialize the store of the joining server")
 }

@@ -38,10 +38,10 @@ pub async fn run(data_dir: &Path) -> Result<()> {
     if recovered.unconfirmed > 0 {
         println!("kept {} changes that were not known to be committed", recovered.unconfirmed);
     }
-    for member in &recovered.lost {
+    for member in &recovered.removed_members {
         println!("removed member: {} at {}", member.name, member.peer_urls.join(", "));
     }
-    if !recovered.lost.is_empty() {
+    if !recovered.removed_members.is_empty() {
         println!(
             "writes that were not replicated to this server are lost; the removed servers rejoin it when they start"
         );

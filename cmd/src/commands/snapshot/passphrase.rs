@@ -137,7 +137,7 @@ pub fn open(passphrase: &Passphrase, sealed: &[u8]) -> Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn exactly(bytes: &[u8]) -> Passphrase {
+    fn raw_passphrase(bytes: &[u8]) -> Passphrase {
         Passphrase { bytes: bytes.to_vec(), legacy: Vec::new() }
     }
 
@@ -157,12 +157,12 @@ mod tests {
 
     #[test]
     fn snapshot_encrypted_with_a_byte_order_mark_opens_with_either_file() {
-        let marked = "\u{feff}correct horse\r\n";
+        let with_bom = "\u{feff}correct horse\r\n";
         for (file, encrypted_with) in [
-            (marked.as_bytes().to_vec(), "\u{feff}correct horse".as_bytes().to_vec()),
-            (utf16(marked), utf16("\u{feff}correct horse\r")),
+            (with_bom.as_bytes().to_vec(), "\u{feff}correct horse".as_bytes().to_vec()),
+            (utf16(with_bom), utf16("\u{feff}correct horse\r")),
         ] {
-            let sealed = seal(&exactly(&encrypted_with), b"the cluster").expect("sealed");
+            let sealed = seal(&raw_passphrase(&encrypted_with), b"the cluster").expect("sealed");
             for content in [&file[..], b"correct horse\n"] {
                 assert_eq!(open(&Passphrase::parse(content), &sealed).expect("opened"), b"the cluster");
             }
@@ -171,15 +171,15 @@ mod tests {
 
     #[test]
     fn rejects_wrong_passphrase_and_tampering() {
-        let (right, wrong) = (exactly(b"correct horse"), exactly(b"incorrect horse"));
+        let (right, wrong) = (raw_passphrase(b"correct horse"), raw_passphrase(b"incorrect horse"));
         let sealed = seal(&right, b"the cluster").expect("sealed");
         assert!(is_sealed(&sealed) && !sealed.windows(7).any(|part| part == b"cluster"));
         assert_eq!(open(&right, &sealed).expect("opened"), b"the cluster");
         assert!(open(&wrong, &sealed).is_err());
-        for at in [MAGIC.len() + 4, HEADER_LEN - 1, HEADER_LEN + 1, sealed.len() - 1] {
+        for offset in [MAGIC.len() + 4, HEADER_LEN - 1, HEADER_LEN + 1, sealed.len() - 1] {
             let mut changed = sealed.clone();
-            changed[at] ^= 1;
-            assert!(open(&right, &changed).is_err(), "changed at {at}");
+            changed[offset] ^= 1;
+            assert!(open(&right, &changed).is_err(), "changed at {offset}");
         }
         assert!(open(&right, &sealed[..HEADER_LEN - 1]).is_err());
     }

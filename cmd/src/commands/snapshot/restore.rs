@@ -14,7 +14,8 @@ use crate::util::rollback::Rollback;
 
 /// The file that identifies a cluster.
 const CA: &str = "tls/ca.crt";
-/// May have been rotated since the snapshot, so it may differ. A rotation that the snapshot records replaces it at the start.
+/// May have been rotated since the snapshot, so it may differ. A rotation that the snapshot records replaces it at
+/// startup.
 const JOIN_TOKEN: &str = "token";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,11 +62,12 @@ pub fn restore(data_dir: &Path, snapshot: Snapshot, target: Target) -> Result<Re
     let dir = if is_link { store_dir.canonicalize() } else { Ok(store_dir.clone()) };
     let config = store::Config::new(dir.with_context(|| format!("resolve {}", store_dir.display()))?);
     let restored = if has_store {
-        store::replace(&config, snapshot.image).map(|(contents, aside)| Restored { contents, replaced: Some(aside) })
+        store::replace(&config, snapshot.image)
+            .map(|(contents, backup_dir)| Restored { contents, replaced: Some(backup_dir) })
     } else {
         store::restore(&config, snapshot.image).map(|contents| Restored { contents, replaced: None })
     };
-    let restored = restored.map_err(|error| explain(error, data_dir))?;
+    let restored = restored.map_err(|error| explain_store_error(error, data_dir))?;
     rollback.commit();
     Ok(restored)
 }
@@ -94,7 +96,7 @@ fn missing_files<'a>(data_dir: &Path, files: &'a [(&'static str, Vec<u8>)]) -> R
     Ok(missing)
 }
 
-fn explain(error: store::Error, data_dir: &Path) -> anyhow::Error {
+fn explain_store_error(error: store::Error, data_dir: &Path) -> anyhow::Error {
     let data_dir = data_dir.display();
     match error {
         store::Error::InUse { .. } => anyhow!("the server in {data_dir} is running: stop it, then restore again"),
@@ -130,12 +132,14 @@ mod tests {
     fn only_the_join_token_may_differ() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("tls")).unwrap();
-        for (name, refusal) in [(CA, Some("another cluster")), ("tls/ca.key", Some("differs")), (JOIN_TOKEN, None)] {
+        for (name, expected_error) in
+            [(CA, Some("another cluster")), ("tls/ca.key", Some("differs")), (JOIN_TOKEN, None)]
+        {
             fs::write(root.path().join(name), "current").unwrap();
             let files = snapshot(&[(name, "saved")]).files;
-            match (missing_files(root.path(), &files), refusal) {
+            match (missing_files(root.path(), &files), expected_error) {
                 (Ok(missing), None) => assert!(missing.is_empty()),
-                (Err(error), Some(refusal)) => assert!(error.to_string().contains(refusal), "{error}"),
+                (Err(error), Some(expected_error)) => assert!(error.to_string().contains(expected_error), "{error}"),
                 (outcome, _) => panic!("{name}: {outcome:?}"),
             }
         }

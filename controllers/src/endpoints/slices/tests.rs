@@ -37,35 +37,35 @@ fn run(service: Option<&Service>, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice
     plan(&Input { service, pods, slices, zones: &zones, now: time(7).0 })
 }
 
-static NEXT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
+static NEXT_SLICE_ID: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
 
 /// Applies a plan as the API server would. Returns the number of writes.
 fn apply(plan: &Plan, slices: &mut Vec<Arc<EndpointSlice>>) -> usize {
     for write in plan.writes() {
         match &write.action {
             Action::Create { object, .. } => {
-                let mut made: EndpointSlice = serde_json::from_value(object.clone()).expect("a slice");
-                let name = format!("web-{}", NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
-                made.metadata.uid = Some(name.clone());
-                made.metadata.name = Some(name);
-                slices.push(Arc::new(made));
+                let mut created: EndpointSlice = serde_json::from_value(object.clone()).expect("a slice");
+                let name = format!("web-{}", NEXT_SLICE_ID.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
+                created.metadata.uid = Some(name.clone());
+                created.metadata.name = Some(name);
+                slices.push(Arc::new(created));
             }
             Action::Replace { target, object, .. } => {
-                let at = slices.iter().position(|s| object::name(&**s) == target.name).expect("a known slice");
-                slices[at] = Arc::new(serde_json::from_value(object.clone()).expect("a slice"));
+                let index = slices.iter().position(|s| object::name(&**s) == target.name).expect("a known slice");
+                slices[index] = Arc::new(serde_json::from_value(object.clone()).expect("a slice"));
             }
             Action::Delete { target, .. } => slices.retain(|s| object::name(&**s) != target.name),
-            other => panic!("not a write of slices: {other:?}"),
+            other => panic!("unexpected write: {other:?}"),
         }
     }
     plan.writes().count()
 }
 
 fn sizes(slices: &[Arc<EndpointSlice>]) -> Vec<usize> {
-    slices.iter().map(|s| of(s).len()).collect()
+    slices.iter().map(|s| endpoints_of(s).len()).collect()
 }
 
-fn of(slice: &EndpointSlice) -> &[Endpoint] {
+fn endpoints_of(slice: &EndpointSlice) -> &[Endpoint] {
     slice.endpoints.as_deref().unwrap_or_default()
 }
 
@@ -128,11 +128,11 @@ fn conditions() {
         (&publish, &unready, [true, false, false]),
         (&publish, &terminating, [true, true, true]),
     ];
-    for (i, (service, pod, wanted)) in cases.into_iter().enumerate() {
+    for (i, (service, pod, expected)) in cases.into_iter().enumerate() {
         let mut slices = Vec::new();
         apply(&run(Some(service), std::slice::from_ref(pod), &[]), &mut slices);
-        let c = of(&slices[0])[0].conditions.clone().expect("conditions");
-        assert_eq!([c.ready, c.serving, c.terminating], wanted.map(Some), "case {i}");
+        let c = endpoints_of(&slices[0])[0].conditions.clone().expect("conditions");
+        assert_eq!([c.ready, c.serving, c.terminating], expected.map(Some), "case {i}");
     }
     service.spec.as_mut().expect("a spec").cluster_ip = Some("None".into());
     let mut slices = Vec::new();
@@ -163,8 +163,8 @@ fn removing_selector_deletes_slices() {
     let plan = run(Some(&service), &[web(1)], &slices);
     apply(&plan, &mut slices);
     let events = plan.writes().next().and_then(|write| write.events.as_ref()).expect("an event");
-    let refused = events.on_failure.as_ref().map(|note| note.reason);
-    assert_eq!((events.regarding.name.as_deref(), refused), (Some("web"), Some("FailedToUpdateEndpointSlices")));
+    let failure_reason = events.on_failure.as_ref().map(|note| note.reason);
+    assert_eq!((events.regarding.name.as_deref(), failure_reason), (Some("web"), Some("FailedToUpdateEndpointSlices")));
     service.spec.as_mut().expect("a spec").selector = None;
     assert_eq!(apply(&run(Some(&service), &[web(1)], &slices), &mut slices), 1);
     assert!(slices.is_empty(), "its endpoints are now user-managed");
@@ -184,49 +184,50 @@ fn slices_match_pods_after_random_churn() {
             pods.remove(rng.usize(..pods.len()));
         }
         apply(&run(Some(&service), &pods, &slices), &mut slices);
-        let mut seen: Vec<String> = slices.iter().flat_map(|s| of(s)).map(|e| e.addresses[0].clone()).collect();
-        let mut wanted: Vec<String> =
+        let mut seen: Vec<String> =
+            slices.iter().flat_map(|s| endpoints_of(s)).map(|e| e.addresses[0].clone()).collect();
+        let mut expected: Vec<String> =
             pods.iter().map(|p| p.status.as_ref().and_then(|s| s.pod_ip.clone()).expect("an ip")).collect();
         seen.sort();
-        wanted.sort();
-        assert_eq!(seen, wanted);
-        assert!(slices.iter().all(|s| of(s).len() <= MAX_ENDPOINTS));
+        expected.sort();
+        assert_eq!(seen, expected);
+        assert!(slices.iter().all(|s| endpoints_of(s).len() <= MAX_ENDPOINTS));
         assert_eq!(run(Some(&service), &pods, &slices), Plan::nothing());
     }
 }
 
 #[test]
 fn traffic_distribution_sets_hints() {
-    let near = |zone: Option<&str>, node: Option<&str>| {
+    let hints_for = |zone: Option<&str>, node: Option<&str>| {
         let for_zones = zone.map(|name| vec![ForZone { name: name.to_owned() }]);
         let for_nodes = node.map(|name| vec![ForNode { name: name.to_owned() }]);
         Some(EndpointHints { for_nodes, for_zones })
     };
-    let (ready, elsewhere) = (web(0), edit(&web(0), |p| p.spec.as_mut().expect("a spec").node_name = Some("m".into())));
+    let (ready, zoneless) = (web(0), edit(&web(0), |p| p.spec.as_mut().expect("a spec").node_name = Some("m".into())));
     let terminating = edit(&ready, |p| p.metadata.deletion_timestamp = Some(time(5)));
-    for (distribution, annotation, pod, wanted) in [
+    for (distribution, annotation, pod, expected) in [
         (None, None, &ready, None),
-        (Some("PreferClose"), None, &ready, near(Some("zone-a"), None)),
-        (Some("PreferSameZone"), None, &ready, near(Some("zone-a"), None)),
-        (Some("PreferSameNode"), None, &ready, near(Some("zone-a"), Some("n"))),
+        (Some("PreferClose"), None, &ready, hints_for(Some("zone-a"), None)),
+        (Some("PreferSameZone"), None, &ready, hints_for(Some("zone-a"), None)),
+        (Some("PreferSameNode"), None, &ready, hints_for(Some("zone-a"), Some("n"))),
         // Its node is in no zone.
-        (Some("PreferSameZone"), None, &elsewhere, None),
-        (Some("PreferSameNode"), None, &elsewhere, near(None, Some("m"))),
+        (Some("PreferSameZone"), None, &zoneless, None),
+        (Some("PreferSameNode"), None, &zoneless, hints_for(None, Some("m"))),
         (Some("PreferSameNode"), None, &terminating, None),
         (Some("example.com/other"), None, &ready, None),
         (Some("PreferClose"), Some("Auto"), &ready, None),
-        (Some("PreferClose"), Some("Disabled"), &ready, near(Some("zone-a"), None)),
+        (Some("PreferClose"), Some("Disabled"), &ready, hints_for(Some("zone-a"), None)),
     ] {
         let mut service = service();
         service.spec.as_mut().expect("a spec").traffic_distribution = distribution.map(str::to_owned);
         service.metadata.annotations = annotation.map(|mode| pairs(&[(TOPOLOGY_MODE_ANNOTATIONS[1], mode)]));
         let mut slices = Vec::new();
         apply(&run(Some(&service), std::slice::from_ref(pod), &[]), &mut slices);
-        assert_eq!(of(&slices[0])[0].hints, wanted, "{distribution:?} {annotation:?}");
+        assert_eq!(endpoints_of(&slices[0])[0].hints, expected, "{distribution:?} {annotation:?}");
         // Unsetting the field removes the hints.
         service.spec.as_mut().expect("a spec").traffic_distribution = None;
         apply(&run(Some(&service), std::slice::from_ref(pod), &slices), &mut slices);
-        assert_eq!(of(&slices[0])[0].hints, None, "{distribution:?} {annotation:?}");
+        assert_eq!(endpoints_of(&slices[0])[0].hints, None, "{distribution:?} {annotation:?}");
     }
 }
 
@@ -236,18 +237,18 @@ fn creates_slices_before_deleting() {
     let pods = [web(0)];
     let mut slices = Vec::new();
     apply(&run(Some(&service), &pods, &[]), &mut slices);
-    let shown = |plan: &Plan| -> Vec<Vec<&str>> {
+    let verbs = |plan: &Plan| -> Vec<Vec<&str>> {
         let verb = |write: &Write| match &write.action {
             Action::Create { .. } => "create",
             Action::Delete { .. } => "delete",
-            other => panic!("neither: {other:?}"),
+            other => panic!("unexpected write: {other:?}"),
         };
         plan.steps.iter().map(|step| step.writes.iter().map(verb).collect()).collect()
     };
     // The Service was re-created with the same name, so the old slice is replaced.
-    let mut again = service.clone();
-    again.metadata.uid = Some("another".to_owned());
-    assert_eq!(shown(&run(Some(&again), &pods, &slices)), [["create"], ["delete"]]);
+    let mut recreated = service.clone();
+    recreated.metadata.uid = Some("another".to_owned());
+    assert_eq!(verbs(&run(Some(&recreated), &pods, &slices)), [["create"], ["delete"]]);
     service.spec.as_mut().expect("a spec").ports = Some(vec![ServicePort { port: 81, ..ServicePort::default() }]);
-    assert_eq!(shown(&run(Some(&service), &pods, &slices)), [["create"], ["delete"]]);
+    assert_eq!(verbs(&run(Some(&service), &pods, &slices)), [["create"], ["delete"]]);
 }

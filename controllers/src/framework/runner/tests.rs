@@ -41,7 +41,7 @@ impl Controller for ServiceCounter {
 /// Returns an executor for a cluster with one namespace and one Service, in which Services cannot be listed.
 async fn cluster_with_unlistable_services() -> (FakeServer, Executor) {
     let fake = FakeServer::default();
-    fake.state().garbled = "services";
+    fake.state().undecodable_resource = "services";
     let client = fake.client();
     let namespace: Namespace = from_value(json!({"metadata": {"name": "a"}})).expect("a namespace");
     let service: Service = from_value(json!({"metadata": {"name": "s", "namespace": "a"}})).expect("a service");
@@ -63,7 +63,7 @@ async fn unsynced_cache_defers_reconcile_until_it_syncs() {
     let mut tasks = JoinSet::new();
     tasks.spawn(run_controller(controller, executor, Triggers::new()));
     assert_eq!(within_deadline(attempts.recv()).await, Attempt::Started { failure: None });
-    fake.state().garbled = "";
+    fake.state().undecodable_resource = "";
     // Exactly one more attempt follows. It is not a retry after a failure, and it sees the whole list.
     assert_eq!(within_deadline(attempts.recv()).await, Attempt::Started { failure: None });
     assert_eq!(within_deadline(attempts.recv()).await, Attempt::Read { services: 1 });
@@ -79,8 +79,8 @@ async fn unsynced_cache_defers_mapper_without_losing_change() {
         all_keys(&services)
     });
     within_deadline(calls.recv()).await;
-    assert!(triggers.from.is_empty());
-    fake.state().garbled = "";
-    let request = within_deadline(triggers.from.recv()).await;
+    assert!(triggers.receiver.is_empty());
+    fake.state().undecodable_resource = "";
+    let request = within_deadline(triggers.receiver.recv()).await;
     assert!(matches!(&request, Enqueue::Key(key, _) if *key == Key::new("a", "s")), "{request:?}");
 }

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{ConfigMap, Pod},
-    events::v1::Event as Told,
+    events::v1::Event as EventObject,
 };
 use kube::{
     Api, Client, Resource, ResourceExt,
@@ -16,7 +16,7 @@ use kube::{
     runtime::{
         controller::{Action, Controller},
         events::{Event, EventType, Recorder, Reporter},
-        finalizer::{Event as Turn, finalizer},
+        finalizer::{Event as FinalizerEvent, finalizer},
         wait::{await_condition, conditions},
         watcher,
     },
@@ -24,35 +24,35 @@ use kube::{
 use serde_json::json;
 use tokio::{io::AsyncReadExt, time::timeout};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-struct Failure(String);
+struct ReconcileError(String);
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for ReconcileError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for ReconcileError {}
 
-fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure(error.to_string())
+fn failed(error: impl std::fmt::Display) -> ReconcileError {
+    ReconcileError(error.to_string())
 }
 
 /// The context of each reconciliation.
-struct Shared {
+struct ReconcileContext {
     client: Client,
     recorder: Recorder,
 }
 
 /// Applies a shop's Deployment, or finalizes a deleted shop.
-async fn reconcile(shop: Arc<ConfigMap>, context: Arc<Shared>) -> Result<Action, Failure> {
+async fn reconcile(shop: Arc<ConfigMap>, context: Arc<ReconcileContext>) -> Result<Action, ReconcileError> {
     let shops: Api<ConfigMap> = Api::default_namespaced(context.client.clone());
     let turn = finalizer(&shops, "shops.example.com/closing", shop, |turn| async {
         match turn {
-            Turn::Apply(shop) => {
+            FinalizerEvent::Apply(shop) => {
                 let deployments: Api<Deployment> = Api::default_namespaced(context.client.clone());
                 let name = shop.name_any();
                 let config = json!({
@@ -65,7 +65,7 @@ async fn reconcile(shop: Arc<ConfigMap>, context: Arc<Shared>) -> Result<Action,
                 let params = PatchParams::apply("shops");
                 deployments.patch(&name, &params, &Patch::Apply(config)).await.map_err(failed)?;
             }
-            Turn::Cleanup(shop) => {
+            FinalizerEvent::Cleanup(shop) => {
                 let event = Event {
                     type_: EventType::Normal,
                     reason: "Closed".into(),
@@ -78,7 +78,7 @@ async fn reconcile(shop: Arc<ConfigMap>, context: Arc<Shared>) -> Result<Action,
         }
         Ok(Action::await_change())
     });
-    turn.await.map_err(|error: kube::runtime::finalizer::Error<Failure>| failed(error))
+    turn.await.map_err(|error: kube::runtime::finalizer::Error<ReconcileError>| failed(error))
 }
 
 #[tokio::main]
@@ -87,7 +87,7 @@ async fn main() -> Result<()> {
     let shops: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let deployments: Api<Deployment> = Api::default_namespaced(client.clone());
     let recorder = Recorder::new(client.clone(), Reporter { controller: "shops".into(), instance: None });
-    let context = Arc::new(Shared { client: client.clone(), recorder });
+    let context = Arc::new(ReconcileContext { client: client.clone(), recorder });
     let controller = Controller::new(shops.clone(), watcher::Config::default().labels("shop=yes"))
         .owns(deployments.clone(), watcher::Config::default())
         .run(reconcile, |_, _, _| Action::requeue(Duration::from_millis(100)), context);
@@ -96,7 +96,7 @@ async fn main() -> Result<()> {
             eprintln!("{error}: {error:?}");
         }
     }));
-    timeout(PATIENCE, customer(client, shops, deployments)).await?
+    timeout(TIMEOUT, customer(client, shops, deployments)).await?
 }
 
 async fn customer(client: Client, shops: Api<ConfigMap>, deployments: Api<Deployment>) -> Result<()> {
@@ -112,7 +112,7 @@ async fn customer(client: Client, shops: Api<ConfigMap>, deployments: Api<Deploy
     let mut process = pods.exec(&pod, ["sh", "-c", "echo $((6 * 7)); exit 3"], &AttachParams::default()).await?;
     let (mut said, status) = (String::new(), process.take_status().context("a status")?);
     process.stdout().context("an output")?.read_to_string(&mut said).await?;
-    let status = status.await.context("how it ended")?;
+    let status = status.await.context("an exit status")?;
     ensure!(said == "42\n" && status.reason.as_deref() == Some("NonZeroExitCode"), "{said:?} {status:?}");
     println!("served");
 
@@ -125,11 +125,11 @@ async fn customer(client: Client, shops: Api<ConfigMap>, deployments: Api<Deploy
     shops.delete("corner", &DeleteParams::default()).await?;
     await_condition(shops, "corner", conditions::is_deleted(&shop)).await?;
     await_condition(deployments.clone(), "corner", conditions::is_deleted(&deployment)).await?;
-    let told: Api<Told> = Api::default_namespaced(client);
-    let told: Vec<Told> = told.list(&ListParams::default().fields("reason=Closed")).await?.items;
+    let told: Api<EventObject> = Api::default_namespaced(client);
+    let told: Vec<EventObject> = told.list(&ListParams::default().fields("reason=Closed")).await?.items;
     ensure!(told.len() == 1, "{told:?}");
     let seen = watcher::watcher(deployments, watcher::Config::default()).take(1).try_collect::<Vec<_>>().await?;
-    ensure!(seen.len() == 1, "a watch has begun");
+    ensure!(seen.len() == 1, "the watch delivered no event");
     println!("closed");
     Ok(())
 }

@@ -52,7 +52,7 @@ const CASES: [(&str, Option<&str>); 22] = [
 ];
 
 /// A backend on port 9 that upgrades to a protocol in which it sends a greeting and then echoes.
-const SWITCH: &str = r"while read -r line && [ ${#line} -gt 1 ]; do :; done
+const UPGRADE_BACKEND: &str = r"while read -r line && [ ${#line} -gt 1 ]; do :; done
     printf 'HTTP/1.1 101 Go\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\nhello\n'; cat";
 
 #[test]
@@ -60,18 +60,19 @@ fn ingress_routing_is_conformant() -> Result<()> {
     let cluster = Cluster::start("led", &["a"])?;
     deploy(&cluster)?;
     let (node, ca) = (&cluster.workers[0].host.address, cluster.path("tls.crt"));
-    let curl =
-        |args: &str| cluster.x.sh(&format!("curl -sSi -m 10 --cacert {} --connect-to ::{node}: {args}", ca.display()));
-    cluster.wait("answers of both pods", seconds(60), || {
+    let curl = |args: &str| {
+        cluster.client_host.sh(&format!("curl -sSi -m 10 --cacert {} --connect-to ::{node}: {args}", ca.display()))
+    };
+    cluster.wait("responses from both pods", seconds(60), || {
         let responses = curl("'https://foo.bar.com/[1-8]'")?;
         let pods: BTreeSet<&str> = responses.split_whitespace().filter(|word| word.starts_with("web-")).collect();
         Ok((pods.len() == 2).then_some(()))
     })?;
     for (url, service) in CASES {
         let target = url.split_once("//").unwrap_or_default().1;
-        let wanted = service.map_or(" 404 ".to_owned(), |service| format!("{service} GET {target} HTTP/1.1 curl/"));
+        let expected = service.map_or(" 404 ".to_owned(), |service| format!("{service} GET {target} HTTP/1.1 curl/"));
         let response = cluster.wait("endpoints", seconds(20), || served(curl(&format!("'{url}'"))?))?;
-        ensure!(response.contains(&wanted), "{url} is not answered with {wanted:?}:\n{response}");
+        ensure!(response.contains(&expected), "{url} is not answered with {expected:?}:\n{response}");
     }
     let status_ip =
         |name: &str| cluster.kubectl(&["get", "ingress", name, "-o=jsonpath={.status.loadBalancer.ingress[*].ip}"]);
@@ -80,19 +81,20 @@ fn ingress_routing_is_conformant() -> Result<()> {
 
     let unrequested = cluster.wait("endpoints", seconds(20), || served(curl("http://switch/")?))?;
     ensure!(unrequested.starts_with("HTTP/1.1 502"), "an unrequested upgrade was passed on: {unrequested}");
-    let talk = format!(
+    let script = format!(
         r#"exec 3<>/dev/tcp/{node}/80; printf "GET / HTTP/1.1\r\nhost: switch\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n" >&3
            while read -r line <&3 && [ "$line" != hello ]; do echo $line; done; echo again >&3; head -1 <&3"#
     );
-    let received = cluster.x.sh(&format!("timeout 20 bash -c '{talk}'"))?;
+    let received = cluster.client_host.sh(&format!("timeout 20 bash -c '{script}'"))?;
     ensure!(received.starts_with("HTTP/1.1 101 Go") && received.ends_with("\nagain\n"), "{received}");
 
     cluster.apply(&ingress("rest", json!({"defaultBackend": backend("rest")})).to_string())?;
     cluster.wait("default backend", seconds(20), || Ok(curl("http://any/")?.contains(" 200 ").then_some(())))?;
     for (method, target) in [("GET", "my-host/sub-path"), ("POST", "some-host/"), ("PUT", "a/b"), ("DELETE", "a/b")] {
         let response = curl(&format!("-X {method} http://{target}"))?;
-        let wanted = ["content-length: ", "content-type: ", "date: ", "server: ", &format!("rest {method} {target} ")];
-        ensure!(wanted.iter().all(|part| response.contains(part)), "{method} {target}:\n{response}");
+        let expected =
+            ["content-length: ", "content-type: ", "date: ", "server: ", &format!("rest {method} {target} ")];
+        ensure!(expected.iter().all(|part| response.contains(part)), "{method} {target}:\n{response}");
     }
     Ok(())
 }
@@ -106,7 +108,7 @@ fn served(response: String) -> Result<Option<String>> {
 fn deploy(cluster: &Cluster) -> Result<()> {
     let pair = rcgen::generate_simple_self_signed(["foo.bar.com".to_owned()])?;
     fs::write(cluster.path("tls.crt"), pair.cert.pem())?;
-    let mut all =
+    let mut objects =
         vec![json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()}})];
     let echo = "$request_method $http_host$request_uri $server_protocol $http_user_agent $hostname\\n";
@@ -114,23 +116,23 @@ fn deploy(cluster: &Cluster) -> Result<()> {
         (8000..).zip(SERVICES).map(|(port, name)| format!("server {{ listen {port}; return 200 '{name} {echo}'; }}"));
     let conf = format!("daemon off; user root; pid /tmp/pid; events {{}} http {{ {} }}", String::from_iter(servers));
     let run = r#"nc -ll -p 9 -e sh -c "$SWITCH" & printf %s "$CONF" >/tmp/conf; exec nginx -c /tmp/conf"#;
-    all.extend(["web-0", "web-1"].map(|name| {
+    objects.extend(["web-0", "web-1"].map(|name| {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "web"}},
             "spec": {"containers": [{"name": "c", "image": "nginx:latest", "command": ["sh", "-c", run],
-                "env": [{"name": "CONF", "value": conf}, {"name": "SWITCH", "value": SWITCH}],
+                "env": [{"name": "CONF", "value": conf}, {"name": "SWITCH", "value": UPGRADE_BACKEND}],
                 "readinessProbe": {"tcpSocket": {"port": 8000}, "periodSeconds": 1}}]}})
     }));
-    all.extend((8000..).zip(SERVICES).chain([(9, "switch")]).map(|(port, name)| {
+    objects.extend((8000..).zip(SERVICES).chain([(9, "switch")]).map(|(port, name)| {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
             "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": port}]}})
     }));
     let rules: Vec<Value> = RULES.into_iter().chain([("switch", "/", "Prefix", "switch")]).map(rule).collect();
-    all.push(ingress(
+    objects.push(ingress(
         "classy",
         json!({"ingressClassName": "other", "rules": [rule(("classy", "/", "Prefix", "rest"))]}),
     ));
-    all.push(ingress("rules", json!({"tls": [{"hosts": ["foo.bar.com"], "secretName": "tls"}], "rules": rules})));
-    cluster.create(&all)?;
+    objects.push(ingress("rules", json!({"tls": [{"hosts": ["foo.bar.com"], "secretName": "tls"}], "rules": rules})));
+    cluster.create(&objects)?;
     cluster.pods_ready("app=web", 2, seconds(60)).map(drop)
 }
 

@@ -56,7 +56,7 @@ impl Mesh {
         let mut cluster = Cluster::start_with(test, &[], Families::Both)?;
         cluster.network.route()?;
         let hosts: Vec<Host> =
-            NODES.iter().map(|(name, at)| cluster.network.host(test, name, at)).collect::<Result<_>>()?;
+            NODES.iter().map(|(name, address)| cluster.network.host(test, name, address)).collect::<Result<_>>()?;
         hosts.iter().try_for_each(Host::enable_v6)?;
         prepare(&cluster, &hosts)?;
         NODES.iter().zip(hosts).try_for_each(|((name, _), host)| cluster.join(name, host))?;
@@ -72,19 +72,19 @@ impl Mesh {
     /// Waits until each pod reaches every other without SNAT, in both families, directly and through its Service, with
     /// small and large payloads. Also checks DNS and exec.
     fn wait_connected(&self) -> Result<()> {
-        for (from, (to, service)) in self.pods.iter().flat_map(|from| self.ends().map(move |to| (from, to))) {
+        for (from, (to, service)) in self.pods.iter().flat_map(|from| self.destinations().map(move |to| (from, to))) {
             for family in [0, 1].into_iter().filter(|_| from.name != to.name) {
-                let wanted = Outcome::Responded(to.name.clone(), from.ips[family]);
-                for at in [SocketAddr::new(to.ips[family], 8080), SocketAddr::new(service[family], 80)] {
-                    self.cluster.wait(&format!("answer to {} from {at}", from.name), seconds(30), || {
-                        let outcomes = ["TCP", "UDP"].map(|protocol| from.probe(protocol, at));
-                        ensure!(outcomes.iter().all(|outcome| *outcome == wanted), "{outcomes:?}");
-                        from.exchange_bulk(at).map(Some)
+                let expected = Outcome::Responded(to.name.clone(), from.ips[family]);
+                for address in [SocketAddr::new(to.ips[family], 8080), SocketAddr::new(service[family], 80)] {
+                    self.cluster.wait(&format!("response to {} from {address}", from.name), seconds(30), || {
+                        let outcomes = ["TCP", "UDP"].map(|protocol| from.probe(protocol, address));
+                        ensure!(outcomes.iter().all(|outcome| *outcome == expected), "{outcomes:?}");
+                        from.exchange_bulk(address).map(Some)
                     })?;
                 }
             }
         }
-        self.ends().try_for_each(|(pod, service)| {
+        self.destinations().try_for_each(|(pod, service)| {
             let name = format!("{}.default.svc.cluster.local", pod.name);
             self.cluster.wait(&format!("address of {name}"), seconds(30), || {
                 let output = self.cluster.kubectl(&["exec", &pod.name, "--", "nslookup", "-type=a", &name])?;
@@ -93,7 +93,7 @@ impl Mesh {
         })
     }
 
-    fn ends(&self) -> impl Iterator<Item = (&Netns, &[IpAddr; 2])> {
+    fn destinations(&self) -> impl Iterator<Item = (&Netns, &[IpAddr; 2])> {
         self.pods.iter().zip(&self.services)
     }
 
@@ -116,8 +116,8 @@ fn nft(host: &Host, rules: &str) -> Result<()> {
 #[test]
 fn only_cross_subnet_traffic_is_tunnelled() -> Result<()> {
     let mesh = Mesh::start("links", |_, _| Ok(()))?;
-    for (from, to, wanted) in [(0, 1, false), (1, 0, false), (0, 2, true), (2, 1, true)] {
-        ensure!(mesh.is_tunnelled(from, to)? == [wanted; 2], "{}", mesh.host(from).sh("ip route; ip -6 route")?);
+    for (from, to, expected) in [(0, 1, false), (1, 0, false), (0, 2, true), (2, 1, true)] {
+        ensure!(mesh.is_tunnelled(from, to)? == [expected; 2], "{}", mesh.host(from).sh("ip route; ip -6 route")?);
     }
     Ok(())
 }
@@ -128,12 +128,12 @@ fn node_behind_nat_is_fully_connected() -> Result<()> {
         nft(&cluster.network.router(), MASQUERADE)?;
         hosts[2].block_kubelet_port()
     })?;
-    let external = Netns::host("x", &mesh.cluster.x)?;
+    let external = Netns::host("x", &mesh.cluster.client_host)?;
     external.serve(8080)?;
-    let seen = mesh.pods[2].probe_patiently((external.ips[0], 8080).into());
+    let outcome = mesh.pods[2].probe_with_long_timeout((external.ips[0], 8080).into());
     ensure!(
-        seen == Outcome::Responded("x".to_owned(), [10, 77, 0, 254].into()),
-        "expected the router's address: {seen:?}"
+        outcome == Outcome::Responded("x".to_owned(), [10, 77, 0, 254].into()),
+        "expected the router's address: {outcome:?}"
     );
     Ok(())
 }
@@ -142,13 +142,13 @@ fn node_behind_nat_is_fully_connected() -> Result<()> {
 #[test]
 fn pod_network_works_with_mtu_1280() -> Result<()> {
     let mesh = Mesh::start("mtu", |cluster, hosts| {
-        let narrow = "for link in $(ip -o link | sed -En 's/^[0-9]+: (eth0|p-[a-z]+|br[0-9]+)[@:].*/\\1/p'); do
+        let set_mtu = "for link in $(ip -o link | sed -En 's/^[0-9]+: (eth0|p-[a-z]+|br[0-9]+)[@:].*/\\1/p'); do
                         ip link set $link mtu 1280 || exit; done";
-        let others = [&cluster.m, &cluster.x, cluster.registry.host(), &cluster.network.router()];
-        hosts.iter().chain(others).try_for_each(|host| host.sh(narrow).map(drop))
+        let others = [&cluster.server_host, &cluster.client_host, cluster.registry.host(), &cluster.network.router()];
+        hosts.iter().chain(others).try_for_each(|host| host.sh(set_mtu).map(drop))
     })?;
-    let size = mesh.cluster.kubectl(&["exec", "c", "--", "cat", "/sys/class/net/eth0/mtu"])?;
-    ensure!(size.trim() == "1280", "{size}");
+    let mtu = mesh.cluster.kubectl(&["exec", "c", "--", "cat", "/sys/class/net/eth0/mtu"])?;
+    ensure!(mtu.trim() == "1280", "{mtu}");
     Ok(())
 }
 
@@ -156,18 +156,21 @@ fn pod_network_works_with_mtu_1280() -> Result<()> {
 #[test]
 fn pods_stay_reachable_when_node_ip_changes() -> Result<()> {
     let mut mesh = Mesh::start("moved", |_, _| Ok(()))?;
-    for (address, is_far) in [("10.77.0.22", false), ("10.78.0.22", true)] {
+    for (address, is_behind_router) in [("10.77.0.22", false), ("10.78.0.22", true)] {
         let Cluster { network, workers, .. } = &mut mesh.cluster;
         network.move_host("b", &mut workers[1].host, address)?;
         workers[1].host.enable_v6()?;
-        let wanted = format!("{address} {} b", mesh.host(1).address_v6());
-        mesh.cluster.wait(&format!("node at {wanted}"), seconds(30), || {
-            let has = mesh.cluster.kubectl(&["get", "node", "b", "-o=jsonpath={.status.addresses[*].address}"])?;
-            ensure!(has == wanted, "it is at {has}");
+        let expected = format!("{address} {} b", mesh.host(1).address_v6());
+        mesh.cluster.wait(&format!("node at {expected}"), seconds(30), || {
+            let actual = mesh.cluster.kubectl(&["get", "node", "b", "-o=jsonpath={.status.addresses[*].address}"])?;
+            ensure!(actual == expected, "the addresses are {actual}");
             Ok(Some(()))
         })?;
         mesh.wait_connected()?;
-        ensure!((mesh.is_tunnelled(0, 1)?, mesh.is_tunnelled(2, 1)?) == ([is_far; 2], [!is_far; 2]), "at {address}");
+        ensure!(
+            (mesh.is_tunnelled(0, 1)?, mesh.is_tunnelled(2, 1)?) == ([is_behind_router; 2], [!is_behind_router; 2]),
+            "at {address}"
+        );
     }
     Ok(())
 }
@@ -185,8 +188,8 @@ fn rules_are_restored_after_flush() -> Result<()> {
         mesh.cluster.wait("services and the policy", seconds(10), || {
             let reaches_service =
                 |from: &Netns| matches!(from.probe("TCP", (mesh.services[2][0], 80).into()), Outcome::Responded(..));
-            let is_silent = |ip: &IpAddr| mesh.pods[0].probe("TCP", (*ip, 9090).into()) == Outcome::TimedOut;
-            Ok((mesh.pods.iter().all(reaches_service) && mesh.pods[2].ips.iter().all(is_silent)).then_some(()))
+            let times_out = |ip: &IpAddr| mesh.pods[0].probe("TCP", (*ip, 9090).into()) == Outcome::TimedOut;
+            Ok((mesh.pods.iter().all(reaches_service) && mesh.pods[2].ips.iter().all(times_out)).then_some(()))
         })?;
         mesh.wait_connected()?;
     }
@@ -199,10 +202,10 @@ fn host_firewalls_pass_pod_traffic_and_keep_their_rules() -> Result<()> {
         hosts.iter().zip([STRICT, FIREWALLD, STRICT]).try_for_each(|(host, rules)| nft(host, rules))?;
         nft(&hosts[2], FIREWALLD)
     })?;
-    let external = Netns::host("x", &mesh.cluster.x)?;
+    let external = Netns::host("x", &mesh.cluster.client_host)?;
     external.serve(9090)?;
-    let at = (external.ips[0], 9090).into();
-    let outcomes = [mesh.pods[0].probe("TCP", at), mesh.pods[1].probe_patiently(at)];
+    let address = (external.ips[0], 9090).into();
+    let outcomes = [mesh.pods[0].probe("TCP", address), mesh.pods[1].probe_with_long_timeout(address)];
     ensure!(matches!(outcomes, [Outcome::TimedOut, Outcome::Responded(..)]), "{outcomes:?}");
     Ok(())
 }
@@ -210,36 +213,42 @@ fn host_firewalls_pass_pod_traffic_and_keep_their_rules() -> Result<()> {
 #[test]
 fn pod_traffic_recovers_from_address_conflict() -> Result<()> {
     let mesh = Mesh::start("twice", |_, _| Ok(()))?;
-    let (x, [a, b, _]) = (&mesh.cluster.x, [0, 1, 2].map(|node| mesh.host(node)));
-    let external = Netns::host("x", x)?;
+    let (client_host, [a, b, _]) = (&mesh.cluster.client_host, [0, 1, 2].map(|node| mesh.host(node)));
+    let external = Netns::host("x", client_host)?;
     external.serve(8080)?;
     // A gratuitous ARP gets no reply, which arping reports as a failure.
     let announce = |ip: &str| format!("busybox arping -Uc1 -w1 -I eth0 {ip} | grep 'Sent 1 probe'");
-    let claim = |ip: &str| x.sh(&format!("ip addr add {ip}/32 dev eth0 && {}", announce(ip)));
+    let claim = |ip: &str| client_host.sh(&format!("ip addr add {ip}/32 dev eth0 && {}", announce(ip)));
     // Pod IPs are routed through their node, so claiming one has no effect.
     claim(&mesh.pods[1].ips[0].to_string())?;
-    let outcome = mesh.pods[0].probe_patiently((mesh.pods[1].ips[0], 8080).into());
+    let outcome = mesh.pods[0].probe_with_long_timeout((mesh.pods[1].ips[0], 8080).into());
     ensure!(outcome == Outcome::Responded("b".to_owned(), mesh.pods[0].ips[0]), "{outcome:?}");
 
     // Take over a node's address, then release it. The others must resolve it again, which these settings speed up.
-    let (own, soon) =
-        (x.sh("ip -br link show eth0")?, "base_reachable_time_ms=1000 delay_first_probe_time=1 locktime=0");
-    for (host, link) in [(a, "eth0"), (&mesh.cluster.m, "eth0"), (&mesh.cluster.network.router(), "br77")] {
-        host.sh(&format!("for it in {soon} retrans_time_ms=100; do sysctl -qw net.ipv4.neigh.{link}.$it; done"))?;
+    let (external_link, fast_expiry) =
+        (client_host.sh("ip -br link show eth0")?, "base_reachable_time_ms=1000 delay_first_probe_time=1 locktime=0");
+    for (host, link) in [(a, "eth0"), (&mesh.cluster.server_host, "eth0"), (&mesh.cluster.network.router(), "br77")] {
+        host.sh(&format!(
+            "for it in {fast_expiry} retrans_time_ms=100; do sysctl -qw net.ipv4.neigh.{link}.$it; done"
+        ))?;
     }
     claim(&b.address)?;
     mesh.cluster.wait("poisoned neighbor entry", seconds(10), || {
-        let known = a.sh(&format!("ip neigh show {}", b.address))?;
-        Ok(own.split_whitespace().nth(2).filter(|own| known.contains(own)).map(drop))
+        let neighbor_entry = a.sh(&format!("ip neigh show {}", b.address))?;
+        Ok(external_link
+            .split_whitespace()
+            .nth(2)
+            .filter(|external_link| neighbor_entry.contains(external_link))
+            .map(drop))
     })?;
-    x.sh(&format!("ip addr del {}/32 dev eth0", b.address))?;
+    client_host.sh(&format!("ip addr del {}/32 dev eth0", b.address))?;
     mesh.wait_connected()
 }
 
 /// As on hypervisor hosts. If bridged traffic passes through iptables, the node logs which sysctl to change.
 #[test]
 fn node_ports_work_with_a_bridged_uplink() -> Result<()> {
-    let bridged = |host: &Host| {
+    let bridge_uplink = |host: &Host| {
         let (v4, v6) = (&host.address, host.address_v6());
         host.sh(&format!(
             "set -e; ip link add out up type bridge; ip addr flush dev eth0 scope global; ip link set eth0 master out
@@ -248,24 +257,25 @@ fn node_ports_work_with_a_bridged_uplink() -> Result<()> {
              sysctl -qwe net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1"
         ))
     };
-    let mesh = Mesh::start("bridged", |_, hosts| bridged(&hosts[0]).map(drop))?;
+    let mesh = Mesh::start("bridged", |_, hosts| bridge_uplink(&hosts[0]).map(drop))?;
     for rules in ["iptables", "ip6tables"].into_iter().filter(|_| Path::new("/proc/sys/net/bridge").exists()) {
         let advice = format!("sysctl net.bridge.bridge-nf-call-{rules}=0");
         let is_logged =
             |node: &str| Ok(fs::read_to_string(mesh.cluster.path(&format!("{node}.log")))?.contains(&advice));
-        mesh.cluster.wait(&advice, seconds(10), || is_logged("a").map(|has| has.then_some(())))?;
+        mesh.cluster.wait(&advice, seconds(10), || is_logged("a").map(|actual| actual.then_some(())))?;
         ensure!(!is_logged("b")?, "the other node has no bridge");
         mesh.host(0).sh(&advice)?;
     }
-    let (external, node) = (Netns::host("x", &mesh.cluster.x)?, Netns::host("a", mesh.host(0))?);
+    let (external, node) = (Netns::host("x", &mesh.cluster.client_host)?, Netns::host("a", mesh.host(0))?);
     for (name, _) in NODES {
         let patch = ["patch", "service", name, "-p", r#"{"spec": {"type": "NodePort"}}"#];
         let port = mesh.cluster.kubectl(&[&patch[..], &["-o=jsonpath={.spec.ports[0].nodePort}"]].concat())?.parse()?;
-        for at in node.ips.map(|ip| SocketAddr::new(ip, port)) {
-            mesh.cluster.wait(&format!("answer of {name} at {at}"), seconds(10), || {
-                Ok(matches!(external.probe("TCP", at), Outcome::Responded(by, _) if by == name).then_some(()))
+        for address in node.ips.map(|ip| SocketAddr::new(ip, port)) {
+            mesh.cluster.wait(&format!("response from {name} at {address}"), seconds(10), || {
+                Ok(matches!(external.probe("TCP", address), Outcome::Responded(responder, _) if responder == name)
+                    .then_some(()))
             })?;
-            external.exchange_bulk(at)?;
+            external.exchange_bulk(address)?;
         }
     }
     Ok(())

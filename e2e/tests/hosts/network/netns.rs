@@ -40,14 +40,16 @@ pub enum Outcome {
 impl Netns {
     pub fn host(name: &str, host: &Host) -> Result<Netns> {
         let ips = [host.address.parse()?, host.address_v6().parse()?];
-        Netns::at(name, ips, &Path::new("/var/run/netns").join(&host.netns))
+        Netns::open(name, ips, &Path::new("/var/run/netns").join(&host.netns))
     }
 
     /// Creates [pods](pod) and waits until they are running.
     pub fn pods(cluster: &Cluster, pods: &[Value]) -> Result<Vec<Netns>> {
         cluster.create(pods)?;
-        let place = |pod: &Value| {
-            let text = |at: &str| pod.pointer(at).and_then(Value::as_str).with_context(|| format!("no {at} in {pod}"));
+        let open_pod_netns = |pod: &Value| {
+            let text = |pointer: &str| {
+                pod.pointer(pointer).and_then(Value::as_str).with_context(|| format!("no {pointer} in {pod}"))
+            };
             let (namespace, name) = (text("/metadata/namespace")?, text("/metadata/name")?);
             let pod = cluster.wait(&format!("running pod {name}"), seconds(60), || {
                 Ok(cluster
@@ -57,12 +59,12 @@ impl Netns {
             })?;
             let ip = |family: usize| pod["status"]["podIPs"][family]["ip"].as_str().unwrap_or_default().parse();
             let (node, uid) = (text("/spec/nodeName")?, pod["metadata"]["uid"].as_str().unwrap_or_default());
-            Netns::at(name, [ip(0)?, ip(1)?], &cluster.path(&format!("{node}-run/pods/{uid}/ns/net")))
+            Netns::open(name, [ip(0)?, ip(1)?], &cluster.path(&format!("{node}-run/pods/{uid}/ns/net")))
         };
-        pods.iter().map(place).collect()
+        pods.iter().map(open_pod_netns).collect()
     }
 
-    fn at(name: &str, ips: [IpAddr; 2], netns: &Path) -> Result<Netns> {
+    fn open(name: &str, ips: [IpAddr; 2], netns: &Path) -> Result<Netns> {
         let netns = File::open(netns).with_context(|| format!("open {}", netns.display()))?;
         let enter = move || setns(&netns, CloneFlags::CLONE_NEWNET).expect("a network namespace");
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().on_thread_start(enter).build()?;
@@ -71,9 +73,11 @@ impl Netns {
 
     /// Serves TCP and UDP in both families, replying with its name and the client's address. TCP then echoes.
     pub fn serve(&self, port: u16) -> Result<()> {
-        let (name, at) = (self.name.clone(), (Ipv6Addr::UNSPECIFIED, port));
+        let (name, bind_address) = (self.name.clone(), (Ipv6Addr::UNSPECIFIED, port));
         let greeting = move |from: SocketAddr| format!("{name} {}\n", from.ip().to_canonical());
-        let bound = self.runtime.spawn(async move { tokio::try_join!(TcpListener::bind(at), UdpSocket::bind(at)) });
+        let bound = self
+            .runtime
+            .spawn(async move { tokio::try_join!(TcpListener::bind(bind_address), UdpSocket::bind(bind_address)) });
         let ((listener, socket), greet) = (self.join(bound)?, greeting.clone());
         self.runtime.spawn(async move {
             while let Ok((mut stream, from)) = listener.accept().await {
@@ -108,7 +112,7 @@ impl Netns {
     }
 
     pub fn join<T>(&self, task: JoinHandle<T>) -> T {
-        self.runtime.block_on(task).expect("no panic")
+        self.runtime.block_on(task).expect("the task does not panic")
     }
 
     pub fn probe(&self, protocol: &'static str, to: SocketAddr) -> Outcome {
@@ -116,21 +120,21 @@ impl Netns {
     }
 
     /// Makes a TCP probe that should succeed, with a timeout long enough for a busy machine.
-    pub fn probe_patiently(&self, to: SocketAddr) -> Outcome {
+    pub fn probe_with_long_timeout(&self, to: SocketAddr) -> Outcome {
         self.join(self.start_probe("TCP", to, seconds(10)))
     }
 
     /// Sends a payload of many packets and reads the echo.
     pub fn exchange_bulk(&self, to: SocketAddr) -> Result<()> {
         const BULK_BYTES: usize = 256 << 10;
-        let both = async move {
+        let exchange = async move {
             let (read, mut write) = TcpStream::connect(to).await?.into_split();
-            let (mut read, sent, mut back) = (BufReader::new(read), vec![7; BULK_BYTES], vec![0; BULK_BYTES]);
+            let (mut read, sent, mut echoed) = (BufReader::new(read), vec![7; BULK_BYTES], vec![0; BULK_BYTES]);
             read.read_line(&mut String::new()).await?;
-            tokio::try_join!(write.write_all(&sent), read.read_exact(&mut back)).map(drop)
+            tokio::try_join!(write.write_all(&sent), read.read_exact(&mut echoed)).map(drop)
         };
-        let ended = self.join(self.runtime.spawn(async { timeout(seconds(10), both).await? }));
-        ended.with_context(|| format!("{} failed to exchange a large payload with {to}", self.name))
+        let result = self.join(self.runtime.spawn(async { timeout(seconds(10), exchange).await? }));
+        result.with_context(|| format!("{} failed to exchange a large payload with {to}", self.name))
     }
 }
 

@@ -19,30 +19,30 @@ const TIMEOUT_STEP: Duration = Duration::from_millis(150);
 #[test]
 fn connections_match_the_network_policy_model() -> Result<()> {
     let cluster = Cluster::start_with("policies", &["a", "b"], Families::Both)?;
-    let places = places(&cluster)?;
-    let ips: Vec<_> = places.iter().map(|place| place.ips).collect();
+    let endpoints = create_endpoints(&cluster)?;
+    let ips: Vec<_> = endpoints.iter().map(|endpoint| endpoint.ips).collect();
     let (mut allowed, mut forbidden) = (0, 0);
     for seed in seeds(1) {
         let scenario = PolicyScenario::new(seed, &ips);
         apply_round(&cluster, &scenario)?;
-        let calls: Vec<(PolicyConnection, bool)> =
-            scenario.calls().into_iter().map(|call| (call, allows(&scenario, &call))).collect();
+        let connections: Vec<(PolicyConnection, bool)> =
+            scenario.connections().into_iter().map(|connection| (connection, allows(&scenario, &connection))).collect();
         let mut timeout = Duration::ZERO;
         // Require two passes in a row, to rule out a transient state.
         wait("truth table", seconds(30), || {
             timeout += TIMEOUT_STEP;
-            (0..2).try_for_each(|_| check_connections(&places, &scenario, &calls, timeout)).map(Some)
+            (0..2).try_for_each(|_| check_connections(&endpoints, &scenario, &connections, timeout)).map(Some)
         })
         .with_context(|| scenario.reproduction())?;
-        allowed += calls.iter().filter(|(_, is_allowed)| *is_allowed).count();
-        forbidden += calls.iter().filter(|(_, is_allowed)| !*is_allowed).count();
+        allowed += connections.iter().filter(|(_, is_allowed)| *is_allowed).count();
+        forbidden += connections.iter().filter(|(_, is_allowed)| !*is_allowed).count();
     }
     println!("{} rounds: {allowed} calls were allowed, {forbidden} forbidden, and none differs", seeds(1).count());
     Ok(())
 }
 
 /// Creates the pods, followed by the external host.
-fn places(cluster: &Cluster) -> Result<Vec<Netns>> {
+fn create_endpoints(cluster: &Cluster) -> Result<Vec<Netns>> {
     for namespace in ["x", "y", "z"] {
         cluster.kubectl(&["create", "namespace", namespace])?;
         cluster
@@ -56,27 +56,28 @@ fn places(cluster: &Cluster) -> Result<Vec<Netns>> {
         pod["metadata"]["labels"].take();
         pod
     });
-    let mut places = Netns::pods(cluster, &pods)?;
-    for (place, worker) in
-        places.iter().flat_map(|place| Some(place).zip(cluster.workers.iter().find(|it| it.name == place.name)))
+    let mut endpoints = Netns::pods(cluster, &pods)?;
+    for (endpoint, worker) in endpoints
+        .iter()
+        .flat_map(|endpoint| Some(endpoint).zip(cluster.workers.iter().find(|it| it.name == endpoint.name)))
     {
-        let ([v4, v6], host) = (place.ips, &worker.host);
-        cluster.x.sh(&format!(
+        let ([v4, v6], host) = (endpoint.ips, &worker.host);
+        cluster.client_host.sh(&format!(
             "ip route add {v4} via {}; ip route add {v6} via {}",
             host.address,
             host.address_v6()
         ))?;
     }
-    places.push(Netns::host("outside", &cluster.x)?);
-    places.iter().try_for_each(|place| PORTS.into_iter().try_for_each(|port| place.serve(port)))?;
-    Ok(places)
+    endpoints.push(Netns::host("outside", &cluster.client_host)?);
+    endpoints.iter().try_for_each(|endpoint| PORTS.into_iter().try_for_each(|port| endpoint.serve(port)))?;
+    Ok(endpoints)
 }
 
 /// Applies a round's labels and policies, replacing those of the previous round.
 fn apply_round(cluster: &Cluster, scenario: &PolicyScenario) -> Result<()> {
     let labelled = |kind: &str, metadata: Value| json!({"apiVersion": "v1", "kind": kind, "metadata": metadata});
     let namespaces = scenario.namespaces.iter().map(|(name, labels)| json!({"name": name, "labels": labels}));
-    let pods = scenario.peers.iter().filter(|party| party.namespace.is_some());
+    let pods = scenario.peers.iter().filter(|peer| peer.namespace.is_some());
     let pods = pods.map(|it| labelled("Pod", json!({"namespace": it.namespace, "name": it.name, "labels": it.labels})));
     let round = scenario.seed.to_string();
     let policies = scenario.policies.iter().cloned().map(|mut policy| {
@@ -84,28 +85,28 @@ fn apply_round(cluster: &Cluster, scenario: &PolicyScenario) -> Result<()> {
         policy["metadata"]["labels"] = json!({"round": round});
         policy
     });
-    let all = namespaces.map(|it| labelled("Namespace", it)).chain(pods).chain(policies).map(|it| it.to_string());
-    cluster.kubectl_with_input(&["apply", "--server-side", "--field-manager=round"], &String::from_iter(all))?;
+    let manifests = namespaces.map(|it| labelled("Namespace", it)).chain(pods).chain(policies).map(|it| it.to_string());
+    cluster.kubectl_with_input(&["apply", "--server-side", "--field-manager=round"], &String::from_iter(manifests))?;
     cluster.kubectl(&["delete", "networkpolicies", "-A", "--wait=false", "-l", &format!("round!={round}")]).map(drop)
 }
 
 /// Runs all probes concurrently, because blocked ones wait for the timeout.
 fn check_connections(
-    places: &[Netns],
+    endpoints: &[Netns],
     scenario: &PolicyScenario,
-    calls: &[(PolicyConnection, bool)],
+    connections: &[(PolicyConnection, bool)],
     timeout: Duration,
 ) -> Result<()> {
-    let begin = |(call, _): &(PolicyConnection, bool)| {
-        let to = (scenario.ip(call.to, call.family), call.port).into();
-        places[call.from].start_probe(call.protocol, to, timeout)
+    let start_probe = |(connection, _): &(PolicyConnection, bool)| {
+        let to = (scenario.ip(connection.to, connection.family), connection.port).into();
+        endpoints[connection.from].start_probe(connection.protocol, to, timeout)
     };
-    let begun: Vec<_> = calls.iter().map(begin).collect();
-    let mismatches = calls.iter().zip(begun).filter_map(|((call, is_allowed), begun)| {
-        let outcome = places[call.from].join(begun);
-        let is_right =
+    let probes: Vec<_> = connections.iter().map(start_probe).collect();
+    let mismatches = connections.iter().zip(probes).filter_map(|((connection, is_allowed), probe)| {
+        let outcome = endpoints[connection.from].join(probe);
+        let is_expected =
             if *is_allowed { matches!(outcome, Outcome::Responded(..)) } else { outcome == Outcome::TimedOut };
-        (!is_right).then(|| format!("{}: {outcome:?}", scenario.describe(call)))
+        (!is_expected).then(|| format!("{}: {outcome:?}", scenario.describe(connection)))
     });
     let mismatches: Vec<String> = mismatches.collect();
     ensure!(mismatches.is_empty(), "{}", mismatches.join("\n"));

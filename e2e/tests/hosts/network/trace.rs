@@ -83,10 +83,10 @@ spec: {cidrs: [10.201.0.0/24, 'fd00:201::/120']}
 
 const EXTERNAL: [&str; 2] = ["192.0.2.5", "2001:db8::5"];
 /// Probes for a Service with two endpoints. One endpoint is missed by chance once in 2,000 runs.
-const DRAWS: usize = 12;
+const SAMPLES: usize = 12;
 
-struct Scene {
-    places: BTreeMap<String, Netns>,
+struct Fixture {
+    namespaces: BTreeMap<String, Netns>,
     /// The addresses of pods, hosts and Services.
     addresses: BTreeMap<String, [IpAddr; 2]>,
     cluster: Cluster,
@@ -94,19 +94,20 @@ struct Scene {
 
 #[test]
 fn trace_predicts_real_packets() -> Result<()> {
-    let scene = Scene::new()?;
-    for (family, (from, to, wanted)) in CASES.into_iter().flat_map(|row| [(0, row), (1, row)]) {
+    let fixture = Fixture::new()?;
+    for (family, (from, to, expected)) in CASES.into_iter().flat_map(|row| [(0, row), (1, row)]) {
         let (name, port) = to.split_once(':').context("a port")?;
         let (port, protocol) = port.strip_suffix("/udp").map_or((port, "TCP"), |port| (port, "UDP"));
-        let to = SocketAddr::new(scene.addresses[name][family], port.parse()?);
-        wait(&format!("{wanted:?} for {from} to {name} at {to}/{protocol}"), seconds(20), || {
-            let draws = if wanted.contains(',') { DRAWS } else { 1 };
-            let real: BTreeSet<Outcome> = (0..draws).map(|_| scene.places[from].probe(protocol, to)).collect();
-            let (traced, trace_output) = scene.trace(from, protocol, to)?;
+        let to = SocketAddr::new(fixture.addresses[name][family], port.parse()?);
+        wait(&format!("{expected:?} for {from} to {name} at {to}/{protocol}"), seconds(20), || {
+            let samples = if expected.contains(',') { SAMPLES } else { 1 };
+            let observed: BTreeSet<Outcome> =
+                (0..samples).map(|_| fixture.namespaces[from].probe(protocol, to)).collect();
+            let (traced, trace_output) = fixture.trace(from, protocol, to)?;
             ensure!(
-                traced == real && scene.describe(&real) == wanted,
+                traced == observed && fixture.describe(&observed) == expected,
                 "{}, and trace says\n{trace_output}",
-                scene.describe(&real)
+                fixture.describe(&observed)
             );
             Ok(Some(()))
         })?;
@@ -114,25 +115,26 @@ fn trace_predicts_real_packets() -> Result<()> {
     Ok(())
 }
 
-impl Scene {
-    fn new() -> Result<Scene> {
+impl Fixture {
+    fn new() -> Result<Fixture> {
         let cluster = Cluster::start_with("verdicts", &["a", "b"], Families::Both)?;
         let mut pods =
             [("near", "a"), ("far", "b"), ("client", "a"), ("shy", "b")].map(|it| pod("default", it.0, it.1));
         pods[0]["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": 8081}]);
         pods[..2].iter_mut().for_each(|pod| pod["metadata"]["labels"]["is"] = "both".into());
-        let mut places = Netns::pods(&cluster, &pods)?;
-        places.push(Netns::host("x", &cluster.x)?);
-        places.iter().try_for_each(|place| place.serve(8080))?;
-        let hosts = cluster.workers.iter().map(|worker| (&*worker.name, &worker.host)).chain([("m", &cluster.m)]);
-        places.extend(hosts.map(|(name, host)| Netns::host(name, host)).collect::<Result<Vec<_>>>()?);
-        let mut addresses: BTreeMap<_, _> = places.iter().map(|place| (place.name.clone(), place.ips)).collect();
+        let mut namespaces = Netns::pods(&cluster, &pods)?;
+        namespaces.push(Netns::host("x", &cluster.client_host)?);
+        namespaces.iter().try_for_each(|netns| netns.serve(8080))?;
+        let hosts =
+            cluster.workers.iter().map(|worker| (&*worker.name, &worker.host)).chain([("m", &cluster.server_host)]);
+        namespaces.extend(hosts.map(|(name, host)| Netns::host(name, host)).collect::<Result<Vec<_>>>()?);
+        let mut addresses: BTreeMap<_, _> = namespaces.iter().map(|netns| (netns.name.clone(), netns.ips)).collect();
         for (node, pod) in [("a.pods", "near"), ("b.pods", "far")] {
             addresses.insert(node.to_owned(), addresses[pod].map(node_gateway));
         }
         addresses.insert("external".to_owned(), [EXTERNAL[0].parse()?, EXTERNAL[1].parse()?]);
         for (external, node) in EXTERNAL.iter().zip(addresses["a"]) {
-            cluster.x.sh(&format!("ip route add {external} via {node}"))?;
+            cluster.client_host.sh(&format!("ip route add {external} via {node}"))?;
         }
         cluster.apply(&format!("{POLICY}{EXTRA_SERVICE_CIDR}"))?;
         cluster.create(&services(&addresses))?;
@@ -140,7 +142,11 @@ impl Scene {
             addresses
                 .insert(service["metadata"]["name"].as_str().context("a name")?.to_owned(), cluster_ips(&service)?);
         }
-        Ok(Scene { places: places.into_iter().map(|place| (place.name.clone(), place)).collect(), addresses, cluster })
+        Ok(Fixture {
+            namespaces: namespaces.into_iter().map(|netns| (netns.name.clone(), netns)).collect(),
+            addresses,
+            cluster,
+        })
     }
 
     /// Returns the outcomes that `minik8s trace` predicts, and its output.
@@ -150,17 +156,17 @@ impl Scene {
             "x" | "m" => self.addresses[from][usize::from(to.is_ipv6())].to_string(),
             pod => format!("pod/default/{pod}"),
         };
-        let mut command = self.cluster.x.command(binary()?.to_str().context("a path in UTF-8")?);
+        let mut command = self.cluster.client_host.command(binary()?.to_str().context("a path in UTF-8")?);
         command.args(["trace", &from, &format!("{to}/{protocol}"), "--kubeconfig"]).arg(self.cluster.kubeconfig());
         let output = command.output()?;
         let [stdout, stderr] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-        let is_for = |reasons: &[&str]| reasons.iter().any(|reason| stderr.contains(reason));
+        let stderr_mentions = |reasons: &[&str]| reasons.iter().any(|reason| stderr.contains(reason));
         let outcomes = match output.status.success() {
             true => stdout.lines().filter_map(|line| self.arrival(line)).collect(),
-            false if is_for(&["no process is listening", "has no ready endpoint", "has no port"]) => {
+            false if stderr_mentions(&["no process is listening", "has no ready endpoint", "has no port"]) => {
                 [Outcome::Refused].into()
             }
-            false if is_for(&["is Local", "allows only clients from", "no rule of network"]) => {
+            false if stderr_mentions(&["is Local", "allows only clients from", "no rule of network"]) => {
                 [Outcome::TimedOut].into()
             }
             false => BTreeSet::new(),
@@ -172,15 +178,15 @@ impl Scene {
     fn arrival(&self, line: &str) -> Option<Outcome> {
         let (packet, steps) = line.trim().split_once(": ")?;
         let (from, to) = packet.split_once('/')?.0.split_once(" to ")?;
-        let seen = steps.split("; ").find_map(|step| step.strip_prefix("is masqueraded as ")).unwrap_or(from);
-        let (name, seen) = (self.name(to.parse::<SocketAddr>().ok()?.ip()), seen.parse().ok()?);
+        let source_ip = steps.split("; ").find_map(|step| step.strip_prefix("is masqueraded as ")).unwrap_or(from);
+        let (name, source_ip) = (self.name(to.parse::<SocketAddr>().ok()?.ip()), source_ip.parse().ok()?);
         // For an external host, nodes know only the route.
-        (steps.contains("a process is listening") || name == "x").then_some(Outcome::Responded(name, seen))
+        (steps.contains("a process is listening") || name == "x").then_some(Outcome::Responded(name, source_ip))
     }
 
     fn describe(&self, outcomes: &BTreeSet<Outcome>) -> String {
         let describe = |outcome: &Outcome| match outcome {
-            Outcome::Responded(by, seen) => format!("{by} sees {}", self.name(*seen)),
+            Outcome::Responded(responder, source_ip) => format!("{responder} sees {}", self.name(*source_ip)),
             Outcome::Refused => "refused".to_owned(),
             Outcome::TimedOut => "silent".to_owned(),
         };
@@ -202,7 +208,8 @@ fn node_gateway(pod: IpAddr) -> IpAddr {
 
 /// Builds the Services, and EndpointSlices for those without a selector.
 fn services(addresses: &BTreeMap<String, [IpAddr; 2]>) -> Vec<Value> {
-    let port = |port: u16, more: u16| json!({"name": "tcp", "port": port, "targetPort": 8080, "nodePort": more});
+    let port =
+        |port: u16, node_port: u16| json!({"name": "tcp", "port": port, "targetPort": 8080, "nodePort": node_port});
     let udp = json!({"name": "udp", "protocol": "UDP", "port": 80, "targetPort": 8080, "nodePort": 30080});
     let only_x = [format!("{}/32", addresses["x"][0]), format!("{}/128", addresses["x"][1])];
     let specs = [
@@ -219,23 +226,24 @@ fn services(addresses: &BTreeMap<String, [IpAddr; 2]>) -> Vec<Value> {
         ("some", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": only_x, "ports": [port(8000, 30082)]})),
         ("guarded", json!({"selector": {"app": "shy"}})),
     ];
-    let mut all = Vec::from(specs.map(|(name, spec)| {
+    let mut objects = Vec::from(specs.map(|(name, spec)| {
         let mut service = service(name, "far");
         spec.as_object().into_iter().flatten().for_each(|(field, value)| service["spec"][field] = value.clone());
         service
     }));
     for (family, kind) in ["IPv4", "IPv6"].into_iter().enumerate() {
-        let at =
+        let endpoint =
             |name: &str, conditions: Value| json!({"addresses": [addresses[name][family]], "conditions": conditions});
-        let leaving = json!({"ready": false, "serving": true, "terminating": true});
+        let terminating = json!({"ready": false, "serving": true, "terminating": true});
         let unready = json!({"ready": false, "serving": false});
-        for (name, endpoints) in
-            [("leaving", vec![at("near", unready), at("far", leaving)]), ("beyond", vec![at("x", json!({}))])]
-        {
-            all.push(json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": kind,
+        for (name, endpoints) in [
+            ("leaving", vec![endpoint("near", unready), endpoint("far", terminating)]),
+            ("beyond", vec![endpoint("x", json!({}))]),
+        ] {
+            objects.push(json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": kind,
                 "metadata": {"name": format!("{name}-{family}"), "labels": {"kubernetes.io/service-name": name}},
                 "ports": [{"name": "tcp", "port": 8080}], "endpoints": endpoints}));
         }
     }
-    all
+    objects
 }

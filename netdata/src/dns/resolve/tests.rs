@@ -55,9 +55,9 @@ fn index() -> Index {
 /// Formats a lookup result: sorted record data, with additionals after `+`.
 fn lookup(name: &str, kind: RecordType) -> String {
     let texts = |records: &[Record]| {
-        let mut all: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
-        all.sort();
-        all.join(", ")
+        let mut rendered: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
+        rendered.sort();
+        rendered.join(", ")
     };
     match zone().resolve(Some(&index()), &Name::from_str(name).unwrap(), kind) {
         Resolution::Records { answers, additionals } if additionals.is_empty() => texts(&answers),
@@ -154,9 +154,9 @@ fn resolves_cluster_names() {
 
 #[test]
 fn no_nxdomain_before_caches_sync() {
-    let answer = |name: &str| zone().resolve(None, &Name::from_str(name).unwrap(), RecordType::A);
-    assert_eq!(answer("web.default.svc.cluster.local."), Resolution::NotSynced);
-    assert_eq!(answer("example.com."), Resolution::OutOfZone);
+    let resolve = |name: &str| zone().resolve(None, &Name::from_str(name).unwrap(), RecordType::A);
+    assert_eq!(resolve("web.default.svc.cluster.local."), Resolution::NotSynced);
+    assert_eq!(resolve("example.com."), Resolution::OutOfZone);
 }
 
 #[test]
@@ -170,15 +170,15 @@ fn index_drops_removed_services_and_slices() {
     let mut index = index();
     let ip: IpAddr = "10.244.1.2".parse().unwrap();
     assert_eq!(index.by_endpoint_ip(ip).count(), 1);
-    let own = Key::new("default", "own");
-    let service = index.service(&own).cloned();
-    index.set_service(&own, None);
+    let headless = Key::new("default", "own");
+    let service = index.service(&headless).cloned();
+    index.set_service(&headless, None);
     assert_eq!(index.by_endpoint_ip(ip).count(), 0, "without a service, endpoints have no names");
-    index.set_service(&own, service);
+    index.set_service(&headless, service);
     assert_eq!(index.by_endpoint_ip(ip).count(), 1);
-    let slice = index.slices(&own)[0].clone();
+    let slice = index.slices(&headless)[0].clone();
     for _ in 0..2 {
-        assert_eq!(index.set_slice(Some(&slice), None), std::slice::from_ref(&own));
+        assert_eq!(index.set_slice(Some(&slice), None), std::slice::from_ref(&headless));
         assert_eq!(index.by_endpoint_ip(ip).count(), 0);
     }
     index.set_service(&Key::new("default", "web"), None);

@@ -43,7 +43,7 @@ impl Attachments {
     }
 
     /// Returns whether a plugin handles the pod's host ports.
-    pub fn map_ports(&self, uid: &str) -> bool {
+    pub fn handles_host_ports(&self, uid: &str) -> bool {
         self.get(uid).is_some_and(|attachment| attachment.network.has_capability(PORT_MAPPINGS))
     }
 

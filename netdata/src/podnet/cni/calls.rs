@@ -88,8 +88,11 @@ impl Attachment {
         let ports: Vec<Value> = pod.spec.iter().flat_map(host_ports::ports).filter_map(port_mapping).collect();
         let arguments = [
             (PORT_MAPPINGS, (!ports.is_empty()).then(|| ports.into())),
-            (BANDWIDTH, limits(Bandwidth::of(pod)?)),
-            (IP_RANGES, ranges.map(|all| all.iter().map(|range| json!([{"subnet": range.to_string()}])).collect())),
+            (BANDWIDTH, bandwidth_limits(Bandwidth::of(pod)?)),
+            (
+                IP_RANGES,
+                ranges.map(|entries| entries.iter().map(|range| json!([{"subnet": range.to_string()}])).collect()),
+            ),
         ];
         let arguments = arguments.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         Ok(Attachment {
@@ -105,8 +108,8 @@ impl Attachment {
     }
 
     /// Builds a plugin's ADD call, given the previous plugin's result.
-    pub fn add(&self, plugin: &Plugin, before: Option<&Value>) -> Call {
-        self.call(Verb::Add, plugin, before)
+    pub fn add(&self, plugin: &Plugin, prev_result: Option<&Value>) -> Call {
+        self.call(Verb::Add, plugin, prev_result)
     }
 
     pub fn check(&self) -> Vec<Call> {
@@ -157,20 +160,20 @@ pub fn gc(network: &Network, attachments: &[Attachment]) -> Vec<Call> {
 
 /// Returns the pod's first IP of each family in a result.
 pub fn addresses(result: &Value, families: impl Iterator<Item = Family>) -> Option<Dual<IpAddr>> {
-    let of_pod = |entry: &Value| -> Option<IpAddr> {
+    let pod_ip = |entry: &Value| -> Option<IpAddr> {
         // An address that names no interface is the pod's.
         let interface = entry["interface"].as_u64().and_then(|n| result["interfaces"].get(usize::try_from(n).ok()?));
-        let is_own = interface.is_none_or(|interface| interface["name"] == POD_LINK);
-        entry["address"].as_str().filter(|_| is_own)?.split('/').next()?.parse().ok()
+        let is_pod_interface = interface.is_none_or(|interface| interface["name"] == POD_LINK);
+        entry["address"].as_str().filter(|_| is_pod_interface)?.split('/').next()?.parse().ok()
     };
-    let all: Vec<IpAddr> = result["ips"].as_array()?.iter().filter_map(of_pod).collect();
-    Dual::of(families.filter_map(|family| all.iter().copied().find(|ip| Family::of(*ip) == family)))
+    let entries: Vec<IpAddr> = result["ips"].as_array()?.iter().filter_map(pod_ip).collect();
+    Dual::from_values(families.filter_map(|family| entries.iter().copied().find(|ip| Family::of(*ip) == family)))
 }
 
 /// Returns the host-side interfaces in a result.
 pub fn host_interfaces(result: &Value) -> impl Iterator<Item = &str> {
-    let all = result["interfaces"].as_array().into_iter().flatten();
-    all.filter(|it| it["sandbox"].as_str().is_none_or(str::is_empty)).filter_map(|it| it["name"].as_str())
+    let entries = result["interfaces"].as_array().into_iter().flatten();
+    entries.filter(|it| it["sandbox"].as_str().is_none_or(str::is_empty)).filter_map(|it| it["name"].as_str())
 }
 
 /// Parses the error that a plugin printed.
@@ -183,7 +186,7 @@ pub fn parse_error(output: &[u8]) -> Option<String> {
 
 /// Builds the fields common to all calls.
 fn base_call(verb: Verb, network: &Network, plugin: &Plugin) -> Call {
-    let mut input = plugin.own.clone();
+    let mut input = plugin.extra.clone();
     // Only the runtime may set these.
     input.retain(|field, _| !["runtimeConfig", "prevResult"].contains(&field.as_str()));
     let mut input = Value::Object(input);
@@ -203,7 +206,7 @@ fn port_mapping(port: &ContainerPort) -> Option<Value> {
 }
 
 /// Builds the `bandwidth` capability. Bursts are in bits too.
-fn limits(Bandwidth { ingress, egress }: Bandwidth) -> Option<Value> {
+fn bandwidth_limits(Bandwidth { ingress, egress }: Bandwidth) -> Option<Value> {
     let mut limits = None;
     for (direction, rate) in [("ingress", ingress), ("egress", egress)] {
         let Some(rate) = rate else { continue };

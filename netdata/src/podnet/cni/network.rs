@@ -41,7 +41,7 @@ pub struct Plugin {
     pub capabilities: Map<String, Value>,
     /// Plugin-specific fields.
     #[serde(flatten)]
-    pub own: Map<String, Value>,
+    pub extra: Map<String, Value>,
 }
 
 impl Network {

@@ -54,17 +54,17 @@ pub(super) async fn run_within(limit: Duration, bin: &[PathBuf], call: &Call) ->
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("timed out after {limit:?}"),
     };
-    Err(failed(call, &reason))
+    Err(call_error(call, &reason))
 }
 
-pub fn failed(call: &Call, reason: &str) -> Error {
+pub fn call_error(call: &Call, reason: &str) -> Error {
     Error::Cni(format!("the CNI plugin {} failed ({}): {}", call.program, call.verb.name(), nft::first_lines(reason)))
 }
 
 async fn output(mut command: Command, input: String) -> io::Result<Output> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let mut child = command.spawn()?;
-    // Before the plugin has its input, and so before it starts programs of its own.
+    // Reset before the plugin gets its input, and so before it spawns child processes.
     nft::reset_oom_score(&child);
     let mut group = ProcessGroupGuard(child.id().map(|id| Pid::from_raw(id.cast_signed())));
     let stdin = child.stdin.take();
@@ -83,12 +83,12 @@ async fn output(mut command: Command, input: String) -> io::Result<Output> {
 
 /// Reads up to the limit, then drains the pipe so that the plugin does not block.
 async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
-    let mut kept = Vec::new();
+    let mut bytes = Vec::new();
     if let Some(mut pipe) = pipe {
-        (&mut pipe).take(MAX_OUTPUT_BYTES).read_to_end(&mut kept).await?;
+        (&mut pipe).take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes).await?;
         tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
     }
-    Ok(kept)
+    Ok(bytes)
 }
 
 /// Kills an abandoned plugin's process group, so that it cannot re-add what DEL removes.

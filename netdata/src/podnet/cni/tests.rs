@@ -50,7 +50,7 @@ fn runtime_config_follows_capabilities() {
     let config = json!({"name": "n", "cniVersion": "1.0.0", "plugins": [
         {"type": "a", "mtu": 1400, "runtimeConfig": 7, "capabilities": {"ipRanges": true, "bandwidth": false}},
         {"type": "b", "capabilities": {"portMappings": true, "bandwidth": true, "mac": true}}]});
-    let (attachment, before) = (attachment(&config).unwrap(), json!({"ips": []}));
+    let (attachment, prev_result) = (attachment(&config).unwrap(), json!({"ips": []}));
     let call = |program: &str, input| Call {
         verb: Verb::Add,
         program: program.to_owned(),
@@ -70,10 +70,10 @@ fn runtime_config_follows_capabilities() {
     let first = json!({"name": "n", "cniVersion": "1.0.0", "type": "a", "mtu": 1400,
         "runtimeConfig": {"ipRanges": [[{"subnet": "10.244.1.0/24"}], [{"subnet": "fd00::/64"}]]}});
     assert_eq!(attachment.add(&attachment.network.plugins[0], None), call("a", first));
-    let second = json!({"name": "n", "cniVersion": "1.0.0", "type": "b", "prevResult": before, "runtimeConfig": {
+    let second = json!({"name": "n", "cniVersion": "1.0.0", "type": "b", "prevResult": prev_result, "runtimeConfig": {
         "portMappings": [{"hostPort": 5353, "containerPort": 53, "protocol": "udp", "hostIP": ""}],
         "bandwidth": {"egressRate": 1_000_000, "egressBurst": 528_000}}});
-    assert_eq!(attachment.add(&attachment.network.plugins[1], Some(&before)), call("b", second));
+    assert_eq!(attachment.add(&attachment.network.plugins[1], Some(&prev_result)), call("b", second));
     assert!(Attachment::new(attachment.network, &[], &pod("u"), Path::new("/ns"), None).is_err(), "no podCIDR");
 }
 
@@ -92,30 +92,36 @@ fn verbs_depend_on_cni_version() {
         (config["name"], config["plugins"]) = (json!("n"), json!([{"type": "a"}, {"type": "b"}]));
         let attachment = Attachment { result: Some(json!({})), ..attachment(&config).unwrap() };
         let gc = if attachment.network.supports_gc() { calls::gc(&attachment.network, &[]) } else { Vec::new() };
-        let shown = |call: &Call| {
+        let format_call = |call: &Call| {
             let with_result = if call.input.get("prevResult").is_some() { "+" } else { "" };
             format!("{} {}{with_result}", call.verb.name(), call.program)
         };
-        let all: Vec<String> = [attachment.check(), attachment.del(), gc].concat().iter().map(shown).collect();
-        assert_eq!(all.join(", "), expected, "{config}");
+        let call_log: Vec<String> =
+            [attachment.check(), attachment.del(), gc].concat().iter().map(format_call).collect();
+        assert_eq!(call_log.join(", "), expected, "{config}");
     }
 }
 
 #[test]
 fn pod_ips_come_from_eth0() {
     let interfaces = json!([{"name": "cni0"}, {"name": "eth0", "sandbox": "/ns"}, {"name": "net1", "sandbox": "/ns"}]);
-    let on = |interface: i32, address: &str| json!({"interface": interface, "address": address});
-    let (v4, both) = (&[Family::V4][..], &[Family::V6, Family::V4][..]);
+    let ip_entry = |interface: i32, address: &str| json!({"interface": interface, "address": address});
+    let (v4, dual_stack) = (&[Family::V4][..], &[Family::V6, Family::V4][..]);
     for (ips, families, expected) in [
         (json!([{"version": "4", "address": "192.168.0.7/32"}]), v4, Some("192.168.0.7")),
         (
-            json!([on(0, "10.0.0.1/24"), on(2, "10.1.0.2/24"), on(1, "10.0.0.2/24"), on(1, "10.0.0.3/24")]),
+            json!([
+                ip_entry(0, "10.0.0.1/24"),
+                ip_entry(2, "10.1.0.2/24"),
+                ip_entry(1, "10.0.0.2/24"),
+                ip_entry(1, "10.0.0.3/24")
+            ]),
             v4,
             Some("10.0.0.2"),
         ),
-        (json!([on(1, "10.0.0.2/24"), on(-1, "fd00::2/64")]), both, Some("fd00::2,10.0.0.2")),
-        (json!([on(1, "10.0.0.2/24")]), both, Some("10.0.0.2")),
-        (json!([on(1, "fd00::2/64"), on(1, "none")]), v4, None),
+        (json!([ip_entry(1, "10.0.0.2/24"), ip_entry(-1, "fd00::2/64")]), dual_stack, Some("fd00::2,10.0.0.2")),
+        (json!([ip_entry(1, "10.0.0.2/24")]), dual_stack, Some("10.0.0.2")),
+        (json!([ip_entry(1, "fd00::2/64"), ip_entry(1, "none")]), v4, None),
         (json!(null), v4, None),
     ] {
         let result = json!({"interfaces": interfaces, "ips": ips});
@@ -139,9 +145,9 @@ impl TestDir {
     }
 
     fn plugin(&self, name: &str, script: &str) {
-        let note =
+        let log_call =
             format!("echo $CNI_COMMAND {name} $CNI_CONTAINERID $CNI_NETNS >>$CNI_PATH/calls; cat >$CNI_PATH/input");
-        fs::write(self.0.join("script"), format!("#!/bin/sh\n{note}\n{script}\n")).unwrap();
+        fs::write(self.0.join("script"), format!("#!/bin/sh\n{log_call}\n{script}\n")).unwrap();
         // A file that this process has written may still be open in the child of another test, and could not be run.
         assert!(
             std::process::Command::new("cp").args(["script", name]).current_dir(&self.0).status().unwrap().success()
@@ -174,8 +180,8 @@ impl Drop for TestDir {
     }
 }
 
-const GOOD: &str = r#"echo '{"ips": [{"address": "10.1.0.2/24"}]}'"#;
-const BAD: &str = r#"echo '{"code": 7, "msg": "no way", "details": "at all"}'; exit 1"#;
+const SUCCESS_SCRIPT: &str = r#"echo '{"ips": [{"address": "10.1.0.2/24"}]}'"#;
+const FAILURE_SCRIPT: &str = r#"echo '{"code": 7, "msg": "no way", "details": "at all"}'; exit 1"#;
 
 #[tokio::test]
 async fn added_pods_get_del_after_failure_or_config_change() {
@@ -185,9 +191,9 @@ async fn added_pods_get_del_after_failure_or_config_change() {
     };
     assert!(add("u", NETNS).await.unwrap_err().starts_with("there is no network configuration in "));
     dir.configure("20.conflist", &["good", "bad"]);
-    dir.plugin("good", GOOD);
+    dir.plugin("good", SUCCESS_SCRIPT);
     assert!(add("u", NETNS).await.unwrap_err().starts_with("the CNI plugin bad is not in "));
-    dir.plugin("bad", BAD);
+    dir.plugin("bad", FAILURE_SCRIPT);
     assert_eq!(add("u", NETNS).await.unwrap_err(), "the CNI plugin bad failed (ADD): no way: at all (code 7)");
     assert_eq!(dir.calls(), "ADD good u NS, ADD bad u NS, DEL bad u NS, DEL good u NS");
 
@@ -199,10 +205,10 @@ async fn added_pods_get_del_after_failure_or_config_change() {
     assert_eq!(dir.calls(), "ADD good u NS, ADD good rebooted /gone");
 
     // A restarted agent with a different configuration.
-    dir.plugin("other", GOOD);
+    dir.plugin("other", SUCCESS_SCRIPT);
     dir.configure("10.json", &["other"]);
     let cni = dir.cni();
-    cni.collect(Some(&cni.read().unwrap())).await.unwrap();
+    cni.collect_garbage(Some(&cni.read_config().unwrap())).await.unwrap();
     let input: Value = serde_json::from_slice(&fs::read(dir.0.join("input")).unwrap()).unwrap();
     assert_eq!(input["cni.dev/valid-attachments"], json!([{"containerID": "u", "ifname": "eth0"}]));
     assert_eq!(
@@ -211,10 +217,10 @@ async fn added_pods_get_del_after_failure_or_config_change() {
     );
     assert_eq!(dir.calls(), "DEL good rebooted, GC other, CHECK good u NS");
 
-    dir.plugin("good", BAD);
-    assert!(matches!(cni.check("u").await, PodNetworkStatus::Faulty(why) if why.contains("(CHECK): no way")));
+    dir.plugin("good", FAILURE_SCRIPT);
+    assert!(matches!(cni.check("u").await, PodNetworkStatus::Faulty(reason) if reason.contains("(CHECK): no way")));
     assert!(cni.del("u").await.is_err());
-    dir.plugin("good", GOOD);
+    dir.plugin("good", SUCCESS_SCRIPT);
     cni.del("u").await.unwrap();
     cni.del("u").await.unwrap();
     assert_eq!(dir.calls(), "CHECK good u NS, DEL good u NS, DEL good u NS");
@@ -242,11 +248,11 @@ async fn plugin_does_not_inherit_the_oom_score() {
     let call = Call { verb: Verb::Add, program: "p".to_owned(), environment: Vec::new(), input: json!({}) };
     let bin = [dir.0.clone()];
     // Any process may raise its score, but not every one may lower it.
-    let own = fs::read_to_string(SCORE).unwrap();
+    let original_score = fs::read_to_string(SCORE).unwrap();
     fs::write(SCORE, "999").unwrap();
     dir.plugin("p", &format!("cat {SCORE}; echo 0 >{SCORE}; cat {SCORE}"));
     let output = String::from_utf8(plugin::run(&bin, &call).await.unwrap()).unwrap();
-    fs::write(SCORE, own).unwrap();
+    fs::write(SCORE, original_score).unwrap();
     let scores: Vec<&str> = output.lines().collect();
     assert_eq!(scores[0], scores[1]);
 }

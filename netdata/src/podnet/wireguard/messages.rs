@@ -7,7 +7,7 @@ use std::{
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Family, OfFamily},
+    ip_family::{Family, HasIpFamily},
 };
 use netlink_packet_generic::GenlMessage;
 use netlink_packet_wireguard::{

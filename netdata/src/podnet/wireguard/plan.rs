@@ -10,7 +10,7 @@ use std::{
 use api::{
     net::{
         cidr::Cidr,
-        ip_family::{Dual, Family, OfFamily},
+        ip_family::{Dual, Family, HasIpFamily},
     },
     util::hollow::HOLLOW,
 };
@@ -81,17 +81,17 @@ pub enum Step {
     Remove(Key),
 }
 
-/// Plans the peers of the node with key `own`, using node IPs of `family`.
+/// Plans the peers of the node with key `own_key`, using node IPs of `family`.
 ///
 /// Nodes that publish the same key become one peer, so copying a key cannot displace its owner: the holder of the
 /// private key receives the packets for both, and its traffic updates the endpoint.
-pub fn plan<'a>(own: &Key, others: impl Iterator<Item = &'a Node>, family: Family) -> Plan {
+pub fn plan<'a>(own_key: &Key, others: impl Iterator<Item = &'a Node>, family: Family) -> Plan {
     let mut others: Vec<&Node> = others.filter(|node| object::label(*node, HOLLOW).is_none()).collect();
     others.sort_by_key(|node| object::name(*node));
     let mut plan = Plan::default();
     for node in others {
         let (Some(peer), Some(pods)) = (routes::peer(node, family), routes::pod_cidrs(node)) else { continue };
-        let Some(Identity { key, port }) = Identity::of(node).filter(|identity| identity.key != *own) else {
+        let Some(Identity { key, port }) = Identity::of(node).filter(|identity| identity.key != *own_key) else {
             plan.keyless.insert(object::name(node).to_owned());
             continue;
         };
@@ -111,18 +111,23 @@ impl Plan {
     pub fn steps(&self, current: &BTreeMap<Key, BTreeSet<Cidr>>, configured: &[(Key, SocketAddr)]) -> Vec<Step> {
         let configured: BTreeSet<&(Key, SocketAddr)> = configured.iter().collect();
         let set = self.peers.iter().filter_map(|(key, peer)| {
-            let stays = current.contains_key(key) && configured.contains(&(*key, peer.endpoint));
-            let (endpoint, pods) = ((!stays).then_some(peer.endpoint), peer.pods.iter().copied().collect());
-            (!stays || current.get(key) != Some(&peer.pods)).then_some(Step::Set { key: *key, endpoint, pods })
+            let endpoint_unchanged = current.contains_key(key) && configured.contains(&(*key, peer.endpoint));
+            let (endpoint, pods) =
+                ((!endpoint_unchanged).then_some(peer.endpoint), peer.pods.iter().copied().collect());
+            (!endpoint_unchanged || current.get(key) != Some(&peer.pods)).then_some(Step::Set {
+                key: *key,
+                endpoint,
+                pods,
+            })
         });
-        let gone = current.keys().filter(|key| !self.peers.contains_key(*key));
-        set.chain(gone.copied().map(Step::Remove)).collect()
+        let removed = current.keys().filter(|key| !self.peers.contains_key(*key));
+        set.chain(removed.copied().map(Step::Remove)).collect()
     }
 }
 
 /// Returns the route between two nodes, if either uses WireGuard.
-pub fn route_kind(own: &Node, other: &Node) -> Option<RouteKind> {
-    match (Identity::of(own), Identity::of(other)) {
+pub fn route_kind(local_node: &Node, other: &Node) -> Option<RouteKind> {
+    match (Identity::of(local_node), Identity::of(other)) {
         (None, None) => None,
         (Some(_), Some(other)) => Some(RouteKind::WireGuard { port: other.port }),
         (Some(_), None) | (None, Some(_)) => Some(RouteKind::Closed),
@@ -130,10 +135,10 @@ pub fn route_kind(own: &Node, other: &Node) -> Option<RouteKind> {
 }
 
 /// Overrides planned routes where WireGuard applies.
-pub fn reroute<'a>(routes: &mut Routes, own: &Node, others: impl Iterator<Item = &'a Node>) {
-    for (node, new) in others.filter_map(|node| Some((node, route_kind(own, node)?))) {
+pub fn reroute<'a>(routes: &mut Routes, local_node: &Node, others: impl Iterator<Item = &'a Node>) {
+    for (node, new) in others.filter_map(|node| Some((node, route_kind(local_node, node)?))) {
         for pods in routes::pod_cidrs(node).into_iter().flat_map(Dual::iter) {
-            routes.to.entry(pods).and_modify(|(_, way)| *way = new);
+            routes.to.entry(pods).and_modify(|(_, kind)| *kind = new);
         }
     }
 }
@@ -152,8 +157,8 @@ pub fn overhead(family: Family) -> u32 {
 /// appear on the wire. A peer accepts only this node's podCIDRs as sources, so everything else is masqueraded.
 pub fn rules(names: &Names, cluster_cidr: Dual<Cidr>) -> String {
     let Names { bridge, wireguard, .. } = names;
-    let own = format!("{{ \"lo\", \"{bridge}\", \"{wireguard}\" }}");
-    let of_family = |pods: Cidr| {
+    let allowed_links = format!("{{ \"lo\", \"{bridge}\", \"{wireguard}\" }}");
+    let family_rules = |pods: Cidr| {
         let ip = keyword(pods.family());
         let table = format!("{ip} {}", names.encryption());
         format!(
@@ -166,7 +171,7 @@ table {table} {{
   }}
   chain arriving {{
     type filter hook prerouting priority raw; policy accept;
-    iifname != {own} goto clear
+    iifname != {allowed_links} goto clear
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat + 1; policy accept;
@@ -174,13 +179,13 @@ table {table} {{
   }}
   chain leaving {{
     type filter hook postrouting priority srcnat + 10; policy accept;
-    oifname != {own} goto clear
+    oifname != {allowed_links} goto clear
   }}
 }}
 "
         )
     };
-    cluster_cidr.iter().map(of_family).collect()
+    cluster_cidr.iter().map(family_rules).collect()
 }
 
 #[cfg(test)]
@@ -197,16 +202,16 @@ mod tests {
         let annotations = annotation.map(|value| json!({ANNOTATION: value}));
         let node = json!({"metadata": {"name": format!("n{number}"), "annotations": annotations},
             "spec": {"podCIDRs": pods::<Vec<_>>(&[number])},
-            "status": {"addresses": [{"type": "InternalIP", "address": at(number, 0).ip()}]}});
+            "status": {"addresses": [{"type": "InternalIP", "address": socket_addr(number, 0).ip()}]}});
         serde_json::from_value(node).unwrap()
     }
 
     fn pods<T: FromIterator<Cidr>>(numbers: &[u8]) -> T {
-        let of = |n: &u8| [format!("10.244.{n}.0/24"), format!("fd00:{n}::/64")];
-        numbers.iter().flat_map(of).map(|text| text.parse().unwrap()).collect()
+        let cidrs_of = |n: &u8| [format!("10.244.{n}.0/24"), format!("fd00:{n}::/64")];
+        numbers.iter().flat_map(cidrs_of).map(|text| text.parse().unwrap()).collect()
     }
 
-    fn at(number: u8, port: u16) -> SocketAddr {
+    fn socket_addr(number: u8, port: u16) -> SocketAddr {
         ([192, 0, 2, number], port).into()
     }
 
@@ -217,7 +222,7 @@ mod tests {
         let values = [Some(&*good), Some(&copy), None, Some("AAAA:51820"), Some(&own), Some(&no_port), Some("")];
         let nodes: Vec<Node> = (2..).zip(values).map(|(number, values)| node(number, values)).collect();
         let expected = Plan {
-            peers: [([2; 32], Peer { endpoint: at(2, 51820), pods: pods(&[2, 3]) })].into(),
+            peers: [([2; 32], Peer { endpoint: socket_addr(2, 51820), pods: pods(&[2, 3]) })].into(),
             keyless: ["n4", "n5", "n6", "n7", "n8"].map(str::to_owned).into(),
         };
         assert_eq!(plan(&[1; 32], nodes.iter().rev(), Family::V4), expected);
@@ -226,21 +231,21 @@ mod tests {
 
     #[test]
     fn steps_contain_only_changes() {
-        let (key, here) = ([2; 32], at(2, 51820));
-        let wanted = plan(&[1; 32], [node(2, Some(&annotation_value(2, 51820)))].iter(), Family::V4);
-        assert_eq!(wanted.endpoints(), [(key, here)]);
+        let (key, endpoint_addr) = ([2; 32], socket_addr(2, 51820));
+        let desired = plan(&[1; 32], [node(2, Some(&annotation_value(2, 51820)))].iter(), Family::V4);
+        assert_eq!(desired.endpoints(), [(key, endpoint_addr)]);
         let set = |endpoint| Step::Set { key, endpoint, pods: pods(&[2]) };
         for (case, current, configured, steps) in [
-            ("new", vec![], None, vec![set(Some(here))]),
-            ("the interface was re-created", vec![], Some(here), vec![set(Some(here))]),
-            ("unchanged", vec![(key, 2)], Some(here), vec![]),
-            ("moved", vec![(key, 2)], Some(at(9, 51820)), vec![set(Some(here))]),
-            ("other pods", vec![(key, 9)], Some(here), vec![set(None)]),
-            ("another key", vec![([9; 32], 2)], None, vec![set(Some(here)), Step::Remove([9; 32])]),
+            ("new", vec![], None, vec![set(Some(endpoint_addr))]),
+            ("the interface was re-created", vec![], Some(endpoint_addr), vec![set(Some(endpoint_addr))]),
+            ("unchanged", vec![(key, 2)], Some(endpoint_addr), vec![]),
+            ("moved", vec![(key, 2)], Some(socket_addr(9, 51820)), vec![set(Some(endpoint_addr))]),
+            ("other pods", vec![(key, 9)], Some(endpoint_addr), vec![set(None)]),
+            ("another key", vec![([9; 32], 2)], None, vec![set(Some(endpoint_addr)), Step::Remove([9; 32])]),
         ] {
             let current = current.into_iter().map(|(key, number)| (key, pods(&[number]))).collect();
             assert_eq!(
-                wanted.steps(&current, configured.map(|configured| (key, configured)).as_slice()),
+                desired.steps(&current, configured.map(|configured| (key, configured)).as_slice()),
                 steps,
                 "{case}"
             );
@@ -251,13 +256,13 @@ mod tests {
     fn no_route_between_keyed_and_keyless_nodes() {
         let others = [node(2, Some(&annotation_value(2, 7))), node(3, None)];
         let peers: Vec<_> = others.iter().filter_map(|node| routes::peer(node, Family::V4)).collect();
-        for (own, ways) in [
+        for (own, expected_kinds) in [
             (Some(annotation_value(1, 51820)), [RouteKind::WireGuard { port: 7 }, RouteKind::Closed]),
             (None, [RouteKind::Closed, RouteKind::Vxlan]),
         ] {
-            let mut routes = routes::plan(&peers, at(1, 0).ip(), &[]);
+            let mut routes = routes::plan(&peers, socket_addr(1, 0).ip(), &[]);
             reroute(&mut routes, &node(1, own.as_deref()), others.iter());
-            assert_eq!(routes.to.values().map(|(_, way)| *way).collect::<Vec<_>>(), ways);
+            assert_eq!(routes.to.values().map(|(_, kind)| *kind).collect::<Vec<_>>(), expected_kinds);
         }
     }
 }

@@ -35,17 +35,17 @@ impl<'t> Rules<'t> {
     }
 
     /// Returns whether both the sender's egress rules and the receiver's ingress rules allow the packet.
-    pub fn pass(&self, packet: &Packet) -> bool {
-        [("leaving", packet.from), ("entering", packet.to)].into_iter().all(|(map, own)| {
-            let jump = format!("{own} : jump ");
+    pub fn allows_packet(&self, packet: &Packet) -> bool {
+        [("leaving", packet.from), ("entering", packet.to)].into_iter().all(|(map, pod_ip)| {
+            let jump = format!("{pod_ip} : jump ");
             let mut verdicts = self.elements.get(map).into_iter().flatten();
             let chain = verdicts.find_map(|element| element.strip_prefix(jump.as_str()));
-            chain.is_none_or(|chain| self.returns(chain, packet))
+            chain.is_none_or(|chain| self.chain_allows(chain, packet))
         })
     }
 
     /// Returns whether a chain allows the packet. Every chain ends with a drop.
-    fn returns(&self, chain: &str, packet: &Packet) -> bool {
+    fn chain_allows(&self, chain: &str, packet: &Packet) -> bool {
         self.chains[chain].iter().find_map(|rule| self.verdict(rule, packet)).expect("a verdict")
     }
 
@@ -55,42 +55,42 @@ impl<'t> Rules<'t> {
         let mut words = rule.split(' ');
         let mut next = || words.next().unwrap_or_default();
         loop {
-            let is_met = match next() {
+            let is_match = match next() {
                 "return" => return Some(true),
                 "counter" => return Some(false),
                 "ip" | "ip6" => {
                     let ip = if next() == "saddr" { packet.from } else { packet.to };
                     match next() {
-                        "!=" => !within(next(), ip),
+                        "!=" => !in_cidr(next(), ip),
                         "." => {
                             let [protocol, _, set] = [next(), next(), next()];
-                            let mut all = self.elements[&set[1..]].iter().filter_map(|it| it.split_once(" . "));
+                            let mut elements = self.elements[&set[1..]].iter().filter_map(|it| it.split_once(" . "));
                             ["th", packet.protocol].contains(&protocol)
-                                && all.any(|(ips, ports)| spans(ips, ip) && spans(ports, packet.port))
+                                && elements.any(|(ips, ports)| in_span(ips, ip) && in_span(ports, packet.port))
                         }
                         set if set.starts_with('@') => self.elements[&set[1..]].contains(&ip.to_string().as_str()),
-                        range => within(range, ip),
+                        range => in_cidr(range, ip),
                     }
                 }
                 "meta" => next() == "l4proto" && next() == packet.protocol,
                 protocol => {
                     let ports = (next(), next()).1;
-                    protocol == packet.protocol && ports.split(',').any(|span| spans(span, packet.port))
+                    protocol == packet.protocol && ports.split(',').any(|span| in_span(span, packet.port))
                 }
             };
-            if !is_met {
+            if !is_match {
                 return None;
             }
         }
     }
 }
 
-/// Returns whether `one` is in a single value or an inclusive range.
-fn spans<T: FromStr<Err: Debug> + Ord>(span: &str, one: T) -> bool {
+/// Returns whether `value` equals a single value or is in an inclusive range.
+fn in_span<T: FromStr<Err: Debug> + Ord>(span: &str, value: T) -> bool {
     let (first, last) = span.split_once('-').unwrap_or((span, span));
-    (first.parse().expect("a first one")..=last.parse().expect("a last one")).contains(&one)
+    (first.parse().expect("a valid range start")..=last.parse().expect("a valid range end")).contains(&value)
 }
 
-fn within(range: &str, ip: IpAddr) -> bool {
+fn in_cidr(range: &str, ip: IpAddr) -> bool {
     range.parse::<Cidr>().expect("a range").contains(ip)
 }

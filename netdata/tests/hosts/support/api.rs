@@ -70,7 +70,7 @@ impl Api {
     }
 
     /// Returns a collection's events after `revision`, and the current revision.
-    fn after(&self, collection: &str, revision: usize) -> (String, usize) {
+    fn events_after(&self, collection: &str, revision: usize) -> (String, usize) {
         let state = self.state.lock().unwrap();
         let new = state.log.iter().skip(revision).filter(|(c, _)| c == collection);
         (new.map(|(_, line)| line.as_str()).collect(), state.log.len())
@@ -91,7 +91,7 @@ impl Transport for Api {
                     async move {
                         let mut revision = api.revision.subscribe();
                         revision.wait_for(|r| *r > from).await.ok()?;
-                        let (lines, reached) = api.after(&collection, from);
+                        let (lines, reached) = api.events_after(&collection, from);
                         let frame = http_body_frame(lines);
                         Some((Ok::<_, BoxError>(frame), (api, reached)))
                     }
@@ -124,12 +124,12 @@ pub fn namespace(name: &str) -> Value {
 
 /// A service in `default` with one port, 80 to 8080, in TCP and UDP.
 pub fn service(name: &str, spec: Value) -> Value {
-    let mut whole = json!({"ports": [
+    let mut merged = json!({"ports": [
         {"name": "web", "port": 80, "protocol": "TCP"}, {"name": "dgram", "port": 80, "protocol": "UDP"}]});
     for (field, value) in spec.as_object().unwrap() {
-        whole[field] = value.clone();
+        merged[field] = value.clone();
     }
-    json!({"metadata": {"name": name, "namespace": "default"}, "spec": whole})
+    json!({"metadata": {"name": name, "namespace": "default"}, "spec": merged})
 }
 
 /// A service's slice with ready endpoints, each an address and its node.

@@ -20,7 +20,7 @@ use crate::routing::table::{NamespacedName, RouteTable};
 
 /// The loaded certificates, and a self-signed fallback for hosts without one.
 pub struct Certificates {
-    known: RwLock<LoadedCertificates>,
+    loaded: RwLock<LoadedCertificates>,
     fallback: Option<Arc<CertifiedKey>>,
 }
 
@@ -28,7 +28,7 @@ pub struct Certificates {
 struct LoadedCertificates {
     /// Maps hosts to Secrets.
     table: Arc<RouteTable>,
-    keys: BTreeMap<NamespacedName, Loaded>,
+    keys: BTreeMap<NamespacedName, LoadedKeyPair>,
 }
 
 /// `tls.crt` and `tls.key` of a Secret.
@@ -39,7 +39,7 @@ pub struct KeyPair {
 }
 
 #[derive(Clone)]
-struct Loaded {
+struct LoadedKeyPair {
     pem: Arc<KeyPair>,
     key: Arc<CertifiedKey>,
 }
@@ -58,29 +58,29 @@ impl Debug for SniResolver {
 
 impl Certificates {
     pub fn new() -> Certificates {
-        let made = rcgen::generate_simple_self_signed(vec!["ingress.minik8s.invalid".to_owned()]);
-        let other = made.map_err(|error| error.to_string()).and_then(|made| {
-            let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into();
-            certified(vec![made.cert.der().clone()], key)
+        let generated = rcgen::generate_simple_self_signed(vec!["ingress.minik8s.invalid".to_owned()]);
+        let fallback = generated.map_err(|error| error.to_string()).and_then(|generated| {
+            let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der()).into();
+            certified(vec![generated.cert.der().clone()], key)
         });
-        if let Err(error) = &other {
+        if let Err(error) = &fallback {
             tracing::warn!(error, "failed to generate the fallback certificate; TLS will fail for hosts without one");
         }
-        Certificates { known: RwLock::default(), fallback: other.ok().map(Arc::new) }
+        Certificates { loaded: RwLock::default(), fallback: fallback.ok().map(Arc::new) }
     }
 
     /// Loads the table's certificates. Known ones are refetched only if `refresh` is set. Returns the errors by Secret.
     pub async fn load(&self, client: &Client, table: &Arc<RouteTable>, refresh: bool) -> BTreeMap<String, String> {
-        let before = self.known.read().unwrap_or_else(PoisonError::into_inner).keys.clone();
+        let previous = self.loaded.read().unwrap_or_else(PoisonError::into_inner).keys.clone();
         let (mut keys, mut errors) = (BTreeMap::new(), BTreeMap::new());
         for secret in table.certificates() {
-            let ((namespace, name), known) = (secret, before.get(secret));
-            let key = match known.filter(|_| !refresh) {
-                Some(known) => Ok(known.clone()),
+            let ((namespace, name), cached) = (secret, previous.get(secret));
+            let key = match cached.filter(|_| !refresh) {
+                Some(cached) => Ok(cached.clone()),
                 None => match client.get::<Secret>(namespace, name).await {
-                    Ok(secret) => read(&secret),
+                    Ok(secret) => load_secret(&secret),
                     // Keep the previous certificate while the API server is unreachable.
-                    Err(error) => known.filter(|_| !error.is_not_found()).cloned().ok_or_else(|| with_causes(&error)),
+                    Err(error) => cached.filter(|_| !error.is_not_found()).cloned().ok_or_else(|| with_causes(&error)),
                 },
             };
             match key {
@@ -88,39 +88,39 @@ impl Certificates {
                 Err(error) => drop(errors.insert(format!("secret {namespace}/{name}"), error)),
             }
         }
-        *self.known.write().unwrap_or_else(PoisonError::into_inner) =
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) =
             LoadedCertificates { table: Arc::clone(table), keys };
         errors
     }
 
     /// The key pairs in use, by Secret.
     pub fn key_pairs(&self) -> Vec<(NamespacedName, Arc<KeyPair>)> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        known.keys.iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.pem))).collect()
+        let current = self.loaded.read().unwrap_or_else(PoisonError::into_inner);
+        current.keys.iter().map(|(secret, loaded)| (secret.clone(), Arc::clone(&loaded.pem))).collect()
     }
 
     /// Like [`Certificates::load`], with saved key pairs in place of a server.
     pub fn restore(&self, table: &Arc<RouteTable>, pairs: Vec<(NamespacedName, Arc<KeyPair>)>) {
         let keys = pairs.into_iter().filter_map(|(secret, pem)| Some((secret, parse(pem).ok()?))).collect();
-        *self.known.write().unwrap_or_else(PoisonError::into_inner) =
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) =
             LoadedCertificates { table: Arc::clone(table), keys };
     }
 }
 
-fn read(secret: &Secret) -> Result<Loaded, String> {
-    let part = |key: &str| {
+fn load_secret(secret: &Secret) -> Result<LoadedKeyPair, String> {
+    let field = |key: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(key));
         data.cloned().ok_or_else(|| format!("{key} is missing"))
     };
-    parse(Arc::new(KeyPair { certificate: part("tls.crt")?, key: part("tls.key")? }))
+    parse(Arc::new(KeyPair { certificate: field("tls.crt")?, key: field("tls.key")? }))
 }
 
 /// The PEM parser's own errors are dropped: they quote the offending line, which may be the whole key.
-fn parse(pem: Arc<KeyPair>) -> Result<Loaded, String> {
+fn parse(pem: Arc<KeyPair>) -> Result<LoadedKeyPair, String> {
     let chain: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(&pem.certificate.0).collect();
     let key = PrivateKeyDer::from_pem_slice(&pem.key.0).map_err(|_| "tls.key is not a private key in PEM format")?;
     let key = certified(chain.map_err(|_| "tls.crt is not in PEM format")?, key)?;
-    Ok(Loaded { pem, key: Arc::new(key) })
+    Ok(LoadedKeyPair { pem, key: Arc::new(key) })
 }
 
 fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey, String> {
@@ -138,12 +138,12 @@ fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -
 
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let known = self.certificates.known.read().unwrap_or_else(PoisonError::into_inner);
+        let current = self.certificates.loaded.read().unwrap_or_else(PoisonError::into_inner);
         let host = hello.server_name().unwrap_or_default().to_lowercase();
-        let listener = known.table.ports.get(&self.port).and_then(|routes| routes.listener(&host));
+        let listener = current.table.ports.get(&self.port).and_then(|routes| routes.listener(&host));
         let secret = listener.and_then(|listener| listener.certificate(&host));
         secret
-            .and_then(|secret| known.keys.get(secret))
+            .and_then(|secret| current.keys.get(secret))
             .map(|loaded| &loaded.key)
             .or(self.certificates.fallback.as_ref())
             .cloned()
@@ -158,12 +158,12 @@ mod tests {
     fn accepts_v1_certificates_and_rejects_mismatched_keys() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let [leaf, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.org".to_owned()]).expect("made"));
-        let mut first = leaf.cert.der().to_vec();
-        let version = first.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).expect("version 3");
-        first[version + 4] = 0;
+        let mut v1_certificate = leaf.cert.der().to_vec();
+        let version = v1_certificate.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).expect("version 3");
+        v1_certificate[version + 4] = 0;
         for (certificate, key, expected) in [
             (leaf.cert.der().clone(), &leaf, Ok(())),
-            (first.into(), &leaf, Ok(())),
+            (v1_certificate.into(), &leaf, Ok(())),
             (leaf.cert.der().clone(), &other, Err("tls.key is not the key of the first certificate in tls.crt".into())),
         ] {
             let key = PrivatePkcs8KeyDer::from(key.signing_key.serialize_der()).into();
@@ -173,16 +173,17 @@ mod tests {
 
     #[test]
     fn pem_errors_do_not_quote_the_secret() {
-        let made = rcgen::generate_simple_self_signed(["a.org".to_owned()]).expect("made");
-        let key = made.signing_key.serialize_pem();
+        let generated = rcgen::generate_simple_self_signed(["a.org".to_owned()]).expect("made");
+        let key = generated.signing_key.serialize_pem();
         for (certificate, key, field) in [
-            (made.cert.pem(), key.replace('\n', " "), "tls.key"),
-            (made.cert.pem(), key.replace('\n', "\\n"), "tls.key"),
+            (generated.cert.pem(), key.replace('\n', " "), "tls.key"),
+            (generated.cert.pem(), key.replace('\n', "\\n"), "tls.key"),
             (key.replace('\n', "\\n"), key.clone(), "tls.crt"),
         ] {
             let data = [("tls.crt", certificate), ("tls.key", key)];
             let data = data.map(|(name, text)| (name.to_owned(), ByteString(text.into_bytes())));
-            let error = read(&Secret { data: Some(data.into()), ..Secret::default() }).map(drop).expect_err("no PEM");
+            let error =
+                load_secret(&Secret { data: Some(data.into()), ..Secret::default() }).map(drop).expect_err("no PEM");
             assert!(error.starts_with(field) && error.len() < 100, "{error}");
         }
     }

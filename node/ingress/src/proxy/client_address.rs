@@ -40,8 +40,8 @@ impl TrustedProxies {
     /// Returns the last untrusted address in `X-Forwarded-For`. Earlier entries could be forged by that client.
     pub fn client(&self, proxy: IpAddr, headers: &HeaderMap) -> IpAddr {
         let mut client = proxy;
-        for seen in backwards(headers, FORWARDED_FOR) {
-            let ip = seen.parse().ok().or_else(|| seen.parse().ok().map(|with_port: SocketAddr| with_port.ip()));
+        for entry in list_items_reversed(headers, FORWARDED_FOR) {
+            let ip = entry.parse().ok().or_else(|| entry.parse().ok().map(|with_port: SocketAddr| with_port.ip()));
             let Some(ip) = ip.filter(|_| self.contains(client)) else { break };
             client = ip.to_canonical();
         }
@@ -51,22 +51,22 @@ impl TrustedProxies {
 
 /// Returns whether the client used TLS, according to `X-Forwarded-Proto`.
 pub fn is_secure(headers: &HeaderMap) -> Option<bool> {
-    backwards(headers, FORWARDED_PROTO).next().map(|scheme| scheme.eq_ignore_ascii_case("https"))
+    list_items_reversed(headers, FORWARDED_PROTO).next().map(|scheme| scheme.eq_ignore_ascii_case("https"))
 }
 
 /// Iterates a list header in reverse. Invalid UTF-8 affects only its own item, not those appended by proxies.
-fn backwards(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+fn list_items_reversed(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let items = headers.get_all(name).into_iter().rev().flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
     items.map(|item| str::from_utf8(item).unwrap_or_default().trim())
 }
 
 impl ProxyHeader {
-    pub fn parse(read: &[u8]) -> ProxyHeader {
-        if read.starts_with(V1) {
-            v1(read)
-        } else if let Some(rest) = read.strip_prefix(V2) {
-            v2(rest)
-        } else if V1.starts_with(read) || V2.starts_with(read) {
+    pub fn parse(bytes: &[u8]) -> ProxyHeader {
+        if bytes.starts_with(V1) {
+            parse_v1(bytes)
+        } else if let Some(rest) = bytes.strip_prefix(V2) {
+            parse_v2(rest)
+        } else if V1.starts_with(bytes) || V2.starts_with(bytes) {
             ProxyHeader::Incomplete
         } else {
             ProxyHeader::Absent
@@ -74,11 +74,11 @@ impl ProxyHeader {
     }
 }
 
-fn v1(read: &[u8]) -> ProxyHeader {
-    let Some(end) = read.windows(2).take(V1_MAX_LEN - 1).position(|two| two == b"\r\n") else {
-        return if read.len() < V1_MAX_LEN { ProxyHeader::Incomplete } else { ProxyHeader::Malformed };
+fn parse_v1(bytes: &[u8]) -> ProxyHeader {
+    let Some(end) = bytes.windows(2).take(V1_MAX_LEN - 1).position(|pair| pair == b"\r\n") else {
+        return if bytes.len() < V1_MAX_LEN { ProxyHeader::Incomplete } else { ProxyHeader::Malformed };
     };
-    let words: Vec<&str> = str::from_utf8(&read[..end]).unwrap_or_default().split(' ').collect();
+    let words: Vec<&str> = str::from_utf8(&bytes[..end]).unwrap_or_default().split(' ').collect();
     match words[..] {
         [_, "UNKNOWN", ..] => ProxyHeader::Present(end + 2, None),
         [_, "TCP4" | "TCP6", client, _, _, _] => client
@@ -89,27 +89,27 @@ fn v1(read: &[u8]) -> ProxyHeader {
 }
 
 /// Parses a v2 header after its signature.
-fn v2(read: &[u8]) -> ProxyHeader {
+fn parse_v2(bytes: &[u8]) -> ProxyHeader {
     const LOCAL: u8 = 0x20;
     const PROXY: u8 = 0x21;
     const TCP4: u8 = 0x11;
     const TCP6: u8 = 0x21;
-    let Some((&[command, family, high, low], rest)) = read.split_first_chunk::<4>() else {
+    let Some((&[command, family, high, low], rest)) = bytes.split_first_chunk::<4>() else {
         return ProxyHeader::Incomplete;
     };
     let length = usize::from(u16::from_be_bytes([high, low]));
-    let whole = V2.len() + 4 + length;
-    if whole > V2_MAX_LEN {
+    let total_length = V2.len() + 4 + length;
+    if total_length > V2_MAX_LEN {
         return ProxyHeader::Malformed;
     }
     let Some(addresses) = rest.get(..length) else { return ProxyHeader::Incomplete };
     let client = match (command, family) {
         (PROXY, TCP4) => addresses.first_chunk::<4>().map(|ip| IpAddr::from(*ip)),
         (PROXY, TCP6) => addresses.first_chunk::<16>().map(|ip| IpAddr::from(*ip)),
-        (PROXY | LOCAL, _) => return ProxyHeader::Present(whole, None),
+        (PROXY | LOCAL, _) => return ProxyHeader::Present(total_length, None),
         _ => None,
     };
-    client.map_or(ProxyHeader::Malformed, |ip| ProxyHeader::Present(whole, Some(ip.to_canonical())))
+    client.map_or(ProxyHeader::Malformed, |ip| ProxyHeader::Present(total_length, Some(ip.to_canonical())))
 }
 
 #[cfg(test)]
@@ -124,8 +124,8 @@ mod tests {
     fn parses_proxy_protocol_headers() {
         let from = |length, ip: &str| ProxyHeader::Present(length, Some(ip.parse().expect("an address")));
         let v2 = |rest: &[&[u8]]| [V2, &rest.concat()].concat();
-        let six = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 7).octets();
-        for (read, expected) in [
+        let ipv6 = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 7).octets();
+        for (bytes, expected) in [
             (b"PROXY TCP4 192.0.2.7 10.0.0.1 5000 80\r\nGET".to_vec(), from(39, "192.0.2.7")),
             (b"PROXY TCP6 ::ffff:192.0.2.7 ::1 5000 80\r\n".to_vec(), from(41, "192.0.2.7")),
             (b"PROXY UNKNOWN\r\n".to_vec(), ProxyHeader::Present(15, None)),
@@ -133,7 +133,7 @@ mod tests {
             (b"PROXY TCP4 192.0.2.7\r\n".to_vec(), ProxyHeader::Malformed),
             ([b"PROXY UNKNOWN", &[b' '; 93][..], b"\r\n"].concat(), ProxyHeader::Malformed),
             (v2(&[&[0x21, 0x11, 0, 15], &[192, 0, 2, 7], &[0; 11], b"GET"]), from(31, "192.0.2.7")),
-            (v2(&[&[0x21, 0x21, 0, 36], &six, &[0; 20]]), from(52, "fd00::7")),
+            (v2(&[&[0x21, 0x21, 0, 36], &ipv6, &[0; 20]]), from(52, "fd00::7")),
             (v2(&[&[0x20, 0, 0, 0]]), ProxyHeader::Present(16, None)),
             (v2(&[&[0x21, 0x11, 0, 0]]), ProxyHeader::Malformed),
             (v2(&[&[0x31, 0x11, 0, 0]]), ProxyHeader::Malformed),
@@ -141,11 +141,11 @@ mod tests {
             (b"PROPFIND / HTTP/1.1\r\n".to_vec(), ProxyHeader::Absent),
             (vec![0x16], ProxyHeader::Absent),
         ] {
-            assert_eq!(ProxyHeader::parse(&read), expected, "{}", read.escape_ascii());
+            assert_eq!(ProxyHeader::parse(&bytes), expected, "{}", bytes.escape_ascii());
             if let ProxyHeader::Present(length, _) = expected {
                 assert!(
-                    (0..length).all(|part| ProxyHeader::parse(&read[..part]) == ProxyHeader::Incomplete),
-                    "it may come in pieces"
+                    (0..length).all(|part| ProxyHeader::parse(&bytes[..part]) == ProxyHeader::Incomplete),
+                    "every prefix of a header is incomplete"
                 );
             }
         }

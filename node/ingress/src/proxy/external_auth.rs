@@ -60,10 +60,10 @@ pub fn verdict(auth: &Auth, context: &RequestContext<'_>, status: StatusCode, au
     let mut denied = Response::new(());
     *denied.status_mut() = status;
     copy_headers(&[header::WWW_AUTHENTICATE, header::SET_COOKIE], auth_headers, denied.headers_mut());
-    let to = auth.signin.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED);
-    if let Some(to) = to.and_then(|to| signin(to, context).parse().ok()) {
+    let signin_template = auth.signin.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED);
+    if let Some(location) = signin_template.and_then(|location| signin_url(location, context).parse().ok()) {
         *denied.status_mut() = StatusCode::FOUND;
-        denied.headers_mut().insert(header::LOCATION, to);
+        denied.headers_mut().insert(header::LOCATION, location);
     }
     Verdict::Denied(denied)
 }
@@ -87,22 +87,27 @@ fn copy_headers(names: &[HeaderName], from: &HeaderMap, to: &mut HeaderMap) {
 }
 
 /// Expands the sign-in URL and adds the `rd` return parameter.
-fn signin(template: &str, context: &RequestContext<'_>) -> String {
+fn signin_url(template: &str, context: &RequestContext<'_>) -> String {
     let uri = request_uri(context);
     let (host, escaped) =
         (normalize_host(context.host), form_urlencoded::byte_serialize(uri.as_bytes()).collect::<String>());
     let values: [&str; SIGNIN_VARIABLES.len()] =
         [context.scheme(), &host, context.host, context.parts.method.as_str(), uri, &escaped];
     let mut parts = template.split('$');
-    let mut to = parts.next().unwrap_or_default().to_owned();
+    let mut url = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let mut variables = SIGNIN_VARIABLES.iter().zip(values);
-        to.extend(variables.find_map(|(name, value)| Some([value, part.strip_prefix(name)?])).into_iter().flatten());
+        url.extend(variables.find_map(|(name, value)| Some([value, part.strip_prefix(name)?])).into_iter().flatten());
     }
     if template.contains("?rd=") || template.contains("&rd=") {
-        return to;
+        return url;
     }
-    format!("{to}{}rd={}://{}{escaped}", if template.contains('?') { '&' } else { '?' }, context.scheme(), context.host)
+    format!(
+        "{url}{}rd={}://{}{escaped}",
+        if template.contains('?') { '&' } else { '?' },
+        context.scheme(),
+        context.host
+    )
 }
 
 fn request_uri<'a>(context: &RequestContext<'a>) -> &'a str {
@@ -122,15 +127,15 @@ mod tests {
         Auth { url, signin: signin.map(str::to_owned), response_headers: vec![HeaderName::from_static("x-user")] }
     }
 
-    fn headers(all: &'static str) -> HeaderMap {
-        let pairs = all.split(", ").filter_map(|line| line.split_once(": "));
+    fn headers(lines: &'static str) -> HeaderMap {
+        let pairs = lines.split(", ").filter_map(|line| line.split_once(": "));
         pairs.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
     }
 
-    fn with_context<T>(host: &str, with: impl FnOnce(&RequestContext<'_>) -> T) -> T {
+    fn with_context<T>(host: &str, test: impl FnOnce(&RequestContext<'_>) -> T) -> T {
         let (mut parts, ()) = Request::post("/a?b=$host&c").body(()).expect("a request").into_parts();
         parts.headers = headers("cookie: s=1, content-length: 5, x-original-url: https://public.org/");
-        with(&RequestContext { parts: &parts, host, port: 443, is_secure: true, matched: &Path::Prefix(String::new()) })
+        test(&RequestContext { parts: &parts, host, port: 443, is_secure: true, matched: &Path::Prefix(String::new()) })
     }
 
     #[test]
@@ -148,28 +153,28 @@ mod tests {
 
     #[test]
     fn status_code_decides_verdict() {
-        let back = "%2Fa%3Fb%3D%24host%26c";
+        let escaped_uri = "%2Fa%3Fb%3D%24host%26c";
         let oauth2 = Some("https://$host/start?rd=$escaped_request_uri");
         for (status, signin, expected) in [
             (202, oauth2, "allowed with 1".to_owned()),
             (401, None, "401 ".to_owned()),
             (403, oauth2, "403 ".to_owned()),
-            (401, oauth2, format!("302 https://a.org/start?rd={back}")),
-            (401, Some("/in?rm=$request_method"), format!("302 /in?rm=POST&rd=https://a.org:8443{back}")),
+            (401, oauth2, format!("302 https://a.org/start?rd={escaped_uri}")),
+            (401, Some("/in?rm=$request_method"), format!("302 /in?rm=POST&rd=https://a.org:8443{escaped_uri}")),
             (302, oauth2, "unexpected".to_owned()),
             (500, None, "unexpected".to_owned()),
         ] {
             let (status, auth_headers) = (StatusCode::from_u16(status).expect("a code"), headers("set-cookie: s=2"));
-            let got = match with_context("a.org:8443", |context| verdict(&auth(signin), context, status, &auth_headers))
-            {
-                Verdict::Allowed(cookies) => format!("allowed with {}", cookies.len()),
-                Verdict::Denied(response) => {
-                    let to = response.headers().get(header::LOCATION).map(|to| to.to_str().expect("a text"));
-                    format!("{} {}", response.status().as_u16(), to.unwrap_or_default())
-                }
-                Verdict::Unexpected => "unexpected".to_owned(),
-            };
-            assert_eq!(got, expected);
+            let actual =
+                match with_context("a.org:8443", |context| verdict(&auth(signin), context, status, &auth_headers)) {
+                    Verdict::Allowed(cookies) => format!("allowed with {}", cookies.len()),
+                    Verdict::Denied(response) => {
+                        let to = response.headers().get(header::LOCATION).map(|to| to.to_str().expect("a text"));
+                        format!("{} {}", response.status().as_u16(), to.unwrap_or_default())
+                    }
+                    Verdict::Unexpected => "unexpected".to_owned(),
+                };
+            assert_eq!(actual, expected);
         }
     }
 

@@ -16,11 +16,11 @@ pub fn filters(annotations: &Annotations, path: &str) -> Filters {
     let cors = annotations.cors.as_ref().map(|cors| {
         json!({"type": "CORS", "cors": {
             "allowOrigins": cors.origins, "allowMethods": cors.methods, "allowHeaders": cors.headers,
-            "exposeHeaders": cors.exposed, "allowCredentials": cors.credentials, "maxAge": cors.seconds,
+            "exposeHeaders": cors.exposed, "allowCredentials": cors.credentials, "maxAge": cors.max_age_seconds,
         }})
     });
-    let all: Vec<Value> = [annotations.redirect.as_ref().map(redirect), host, cors].into_iter().flatten().collect();
-    let filters = Filters::of(&all, |_| None);
+    let specs: Vec<Value> = [annotations.redirect.as_ref().map(redirect), host, cors].into_iter().flatten().collect();
+    let filters = Filters::object(&specs, |_| None);
     match &annotations.rewrite_target {
         Some(new) if !path.is_empty() && new != path => filters.with_rewrite(new),
         _ => filters,
@@ -30,7 +30,7 @@ pub fn filters(annotations: &Annotations, path: &str) -> Filters {
 /// Returns the `app-root` redirect for `/`.
 pub fn app_root(annotations: &Annotations) -> Option<Filters> {
     let to = annotations.app_root.as_ref().filter(|_| !annotations.is_refused())?.parse().ok()?;
-    Some(Filters::of(&[redirect(&Redirect { to, keeps_path: false, code: 302 })], |_| None))
+    Some(Filters::object(&[redirect(&Redirect { to, keeps_path: false, code: 302 })], |_| None))
 }
 
 fn redirect(Redirect { to, keeps_path, code }: &Redirect) -> Value {
@@ -57,8 +57,8 @@ mod tests {
 
     #[test]
     fn annotations_modify_requests_and_responses() {
-        for (name, is_odd) in [("auth-url", true), ("auth-type", true), ("proxy-body-size", false)] {
-            assert_eq!(filters(&parse(name, "x"), "/").is_unsupported, is_odd, "{name}");
+        for (name, is_unsupported) in [("auth-url", true), ("auth-type", true), ("proxy-body-size", false)] {
+            assert_eq!(filters(&parse(name, "x"), "/").is_unsupported, is_unsupported, "{name}");
         }
         let (mut parts, ()) = Request::new(()).into_parts();
         filters(&parse("upstream-vhost", "b.org"), "/").apply_to_request(&mut parts, &Path::Prefix("/".to_owned()));
@@ -86,8 +86,9 @@ mod tests {
             ("app-root", "/app", Some((302, "http://a.org/app?y"))),
             ("rewrite-target", "/new", None),
         ] {
-            let wishes = parse(name, to);
-            let response = app_root(&wishes).unwrap_or_else(|| filters(&wishes, "/")).local_response(&context);
+            let annotations = parse(name, to);
+            let response =
+                app_root(&annotations).unwrap_or_else(|| filters(&annotations, "/")).local_response(&context);
             let actual =
                 response.as_ref().map(|response| (response.status().as_u16(), &response.headers()[header::LOCATION]));
             assert_eq!(actual.map(|(code, to)| (code, to.to_str().expect("a text"))), expected, "{name}");

@@ -32,10 +32,10 @@ pub struct CompactFilters(Option<Box<Filters>>);
 impl From<Filters> for CompactFilters {
     fn from(filters: Filters) -> CompactFilters {
         let Filters { request, response, host, path, redirect, cors, mirrors, is_unsupported } = &filters;
-        let are_any =
+        let has_filters =
             [host.is_some(), path.is_some(), redirect.is_some(), cors.is_some(), !mirrors.is_empty(), *is_unsupported];
-        let are_any = are_any.contains(&true) || [request, response] != [&Headers::default(); 2];
-        CompactFilters(are_any.then(|| Box::new(filters)))
+        let has_filters = has_filters.contains(&true) || [request, response] != [&Headers::default(); 2];
+        CompactFilters(has_filters.then(|| Box::new(filters)))
     }
 }
 
@@ -81,7 +81,7 @@ struct Cors {
     headers: Vec<String>,
     exposed: Vec<String>,
     credentials: bool,
-    seconds: Option<i64>,
+    max_age_seconds: Option<i64>,
 }
 
 /// A backend that receives copies of requests. Its responses are discarded.
@@ -118,29 +118,29 @@ impl RequestContext<'_> {
 }
 
 impl Filters {
-    pub fn of(spec: &[Value], target: impl Fn(&Value) -> Option<Target>) -> Filters {
+    pub fn object(spec: &[Value], target: impl Fn(&Value) -> Option<Target>) -> Filters {
         let mut filters = Filters::default();
         for filter in spec {
             match str_field(filter, "type") {
-                "RequestHeaderModifier" => match Headers::of(&filter["requestHeaderModifier"]) {
+                "RequestHeaderModifier" => match Headers::object(&filter["requestHeaderModifier"]) {
                     Some(headers) => filters.request = headers,
                     None => filters.is_unsupported = true,
                 },
-                "ResponseHeaderModifier" => match Headers::of(&filter["responseHeaderModifier"]) {
+                "ResponseHeaderModifier" => match Headers::object(&filter["responseHeaderModifier"]) {
                     Some(headers) => filters.response = headers,
                     None => filters.is_unsupported = true,
                 },
-                "RequestRedirect" => filters.redirect = Some(Redirect::of(&filter["requestRedirect"])),
+                "RequestRedirect" => filters.redirect = Some(Redirect::object(&filter["requestRedirect"])),
                 "URLRewrite" => {
                     let new = &filter["urlRewrite"];
                     filters.host = non_empty_str(new, "hostname").and_then(|host| host.parse().ok());
-                    filters.path = NewPath::of(&new["path"]);
+                    filters.path = NewPath::object(&new["path"]);
                     filters.is_unsupported |= filters.host.is_none() && non_empty_str(new, "hostname").is_some()
                         || filters.path.is_none() && new["path"].is_object();
                 }
                 "RequestMirror" => {
                     let (mirror, fraction) = (&filter["requestMirror"], &filter["requestMirror"]["fraction"]);
-                    let number = |of: &Value, key| int(of, key).and_then(|number| u64::try_from(number).ok());
+                    let number = |object: &Value, key| int(object, key).and_then(|number| u64::try_from(number).ok());
                     let (numerator, denominator) = match (number(mirror, "percent"), number(fraction, "numerator")) {
                         (Some(percent), _) => (percent, 100),
                         (None, Some(numerator)) => (numerator, number(fraction, "denominator").unwrap_or(100)),
@@ -148,7 +148,7 @@ impl Filters {
                     };
                     filters.mirrors.push(Mirror { to: target(&mirror["backendRef"]), numerator, denominator });
                 }
-                "CORS" => filters.cors = Some(Cors::of(&filter["cors"])),
+                "CORS" => filters.cors = Some(Cors::object(&filter["cors"])),
                 _ => filters.is_unsupported = true,
             }
         }
@@ -218,7 +218,7 @@ impl Filters {
 
 impl Headers {
     /// Returns `None` if any name or value is invalid; skipping it would leave the client's own header in place.
-    fn of(spec: &Value) -> Option<Headers> {
+    fn object(spec: &Value) -> Option<Headers> {
         let pair =
             |field: &Value| Some((str_field(field, "name").parse().ok()?, str_field(field, "value").parse().ok()?));
         let remove = items(spec, "remove").iter().map(|name| name.as_str()?.parse::<HeaderName>().ok());
@@ -243,7 +243,7 @@ impl Headers {
 }
 
 impl NewPath {
-    fn of(spec: &Value) -> Option<NewPath> {
+    fn object(spec: &Value) -> Option<NewPath> {
         match str_field(spec, "type") {
             "ReplaceFullPath" => Some(NewPath::Full(str_field(spec, "replaceFullPath").to_owned())),
             "ReplacePrefixMatch" => Some(NewPath::Prefix(str_field(spec, "replacePrefixMatch").to_owned())),
@@ -252,16 +252,16 @@ impl NewPath {
     }
 
     fn rewrite(&self, path: &str, matched: &Path) -> String {
-        let whole = match (self, matched.rest(path)) {
-            (NewPath::Full(whole), _) => whole.clone(),
-            (NewPath::Prefix(begin), Some(rest)) => format!("{}{rest}", begin.trim_end_matches('/')),
+        let new_path = match (self, matched.rest(path)) {
+            (NewPath::Full(new_path), _) => new_path.clone(),
+            (NewPath::Prefix(prefix), Some(rest)) => format!("{}{rest}", prefix.trim_end_matches('/')),
             (NewPath::Prefix(_), None) => path.to_owned(),
             (NewPath::Template(new), _) => match matched {
                 Path::Pattern(pattern) => expand_captures(pattern, path, new),
                 Path::Exact(_) | Path::Prefix(_) | Path::StringPrefix(_) | Path::Method(_) => new.clone(),
             },
         };
-        if whole.starts_with('/') { whole } else { format!("/{whole}") }
+        if new_path.starts_with('/') { new_path } else { format!("/{new_path}") }
     }
 }
 
@@ -283,13 +283,13 @@ fn expand_captures(pattern: &Regex, path: &str, new: &str) -> String {
 }
 
 impl Redirect {
-    fn of(spec: &Value) -> Redirect {
+    fn object(spec: &Value) -> Redirect {
         let code = int(spec, "statusCode").and_then(|code| StatusCode::from_u16(u16::try_from(code).ok()?).ok());
         Redirect {
             scheme: non_empty_str(spec, "scheme").map(str::to_owned),
             host: non_empty_str(spec, "hostname").map(str::to_owned),
             port: int(spec, "port").and_then(|port| u16::try_from(port).ok()),
-            path: NewPath::of(&spec["path"]),
+            path: NewPath::object(&spec["path"]),
             code: code.unwrap_or(StatusCode::FOUND),
         }
     }
@@ -313,26 +313,26 @@ impl Redirect {
 }
 
 impl Cors {
-    fn of(spec: &Value) -> Cors {
-        let texts = |key| items(spec, key).iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    fn object(spec: &Value) -> Cors {
+        let strings = |key| items(spec, key).iter().filter_map(Value::as_str).map(str::to_owned).collect();
         Cors {
-            origins: texts("allowOrigins"),
-            methods: texts("allowMethods"),
-            headers: texts("allowHeaders"),
-            exposed: texts("exposeHeaders"),
+            origins: strings("allowOrigins"),
+            methods: strings("allowMethods"),
+            headers: strings("allowHeaders"),
+            exposed: strings("exposeHeaders"),
             credentials: is_true(spec, "allowCredentials"),
-            seconds: int(spec, "maxAge"),
+            max_age_seconds: int(spec, "maxAge"),
         }
     }
 
     fn is_allowed(&self, origin: &str) -> bool {
-        let fits = |allowed: &String| match allowed.split_once('*') {
-            Some((begin, end)) => {
-                origin.len() >= begin.len() + end.len() && origin.starts_with(begin) && origin.ends_with(end)
+        let matches_origin = |allowed: &String| match allowed.split_once('*') {
+            Some((prefix, suffix)) => {
+                origin.len() >= prefix.len() + suffix.len() && origin.starts_with(prefix) && origin.ends_with(suffix)
             }
             None => origin.eq_ignore_ascii_case(allowed),
         };
-        self.origins.iter().any(fits)
+        self.origins.iter().any(matches_origin)
     }
 
     /// Adds the CORS response headers if the origin is allowed.
@@ -344,7 +344,7 @@ impl Cors {
         if self.credentials {
             response.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         }
-        put(response, header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.join(", "));
+        insert_non_empty(response, header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.join(", "));
         true
     }
 
@@ -354,23 +354,23 @@ impl Cors {
             return;
         }
         // Echo the request for `*`, because browsers take it literally when credentials are sent.
-        let listed = |all: &[String], name: HeaderName| match all.iter().any(|one| one == "*") {
+        let allowed_or_echoed = |values: &[String], name: HeaderName| match values.iter().any(|entry| entry == "*") {
             true => request.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned(),
-            false => all.join(", "),
+            false => values.join(", "),
         };
-        let methods = listed(&self.methods, header::ACCESS_CONTROL_REQUEST_METHOD);
-        let headers = listed(&self.headers, header::ACCESS_CONTROL_REQUEST_HEADERS);
-        put(response, header::ACCESS_CONTROL_ALLOW_METHODS, methods);
-        put(response, header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
-        put(
+        let methods = allowed_or_echoed(&self.methods, header::ACCESS_CONTROL_REQUEST_METHOD);
+        let headers = allowed_or_echoed(&self.headers, header::ACCESS_CONTROL_REQUEST_HEADERS);
+        insert_non_empty(response, header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        insert_non_empty(response, header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
+        insert_non_empty(
             response,
             header::ACCESS_CONTROL_MAX_AGE,
-            self.seconds.map(|seconds| seconds.to_string()).unwrap_or_default(),
+            self.max_age_seconds.map(|seconds| seconds.to_string()).unwrap_or_default(),
         );
     }
 }
 
-fn put(headers: &mut HeaderMap, name: HeaderName, value: String) {
+fn insert_non_empty(headers: &mut HeaderMap, name: HeaderName, value: String) {
     if let Some(value) = HeaderValue::try_from(value).ok().filter(|value| !value.is_empty()) {
         headers.insert(name, value);
     }
@@ -384,7 +384,7 @@ mod tests {
     use super::*;
 
     fn filters(kind: &str, field: &str, value: Value) -> Filters {
-        Filters::of(&[json!({"type": kind, field: value})], |_| None)
+        Filters::object(&[json!({"type": kind, field: value})], |_| None)
     }
 
     fn request(uri: &str, headers: &[(&str, &str)]) -> Parts {
@@ -449,16 +449,16 @@ mod tests {
         let mut parts = request("/", &[("x-set", "old"), ("x-add", "some"), ("x-gone", "y")]);
         filters("RequestHeaderModifier", "requestHeaderModifier", changes)
             .apply_to_request(&mut parts, &Path::Exact("/".to_owned()));
-        let all: Vec<_> = parts.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
-        assert_eq!(all, [("x-set", &b"new"[..]), ("x-add", b"some"), ("x-add", b"more")]);
+        let values: Vec<_> = parts.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
+        assert_eq!(values, [("x-set", &b"new"[..]), ("x-add", b"some"), ("x-add", b"more")]);
         assert!(filters("ExtensionRef", "extensionRef", json!({})).is_unsupported);
     }
 
     #[test]
     fn cors_responds_to_preflight() {
-        let cors = |origin: &str, more: Value| {
+        let cors = |origin: &str, overrides: Value| {
             let mut cors = json!({"allowOrigins": [origin], "allowMethods": ["GET", "PUT"], "maxAge": 5});
-            cors.as_object_mut().expect("a filter").extend(more.as_object().expect("words").clone());
+            cors.as_object_mut().expect("a filter").extend(overrides.as_object().expect("an object").clone());
             filters("CORS", "cors", cors)
         };
         let (origin, matched) = ("https://x.y.bar.com", Path::Prefix("/".to_owned()));

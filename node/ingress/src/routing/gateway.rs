@@ -39,31 +39,31 @@ pub type GatewayServices = BTreeMap<String, Arc<Service>>;
 pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewayServices) {
     for gateway in graph.gateways() {
         for listener in listeners(gateway).iter().filter(|listener| listener.rejection.is_none()) {
-            let Some((at, protocol)) = node_port(services, listener) else { continue };
+            let Some((listen_port, protocol)) = node_port(services, listener) else { continue };
             // A listener claims its hostname even without routes.
-            let table = table.listener(at, listener.host, listener.port, protocol);
-            let certificate = graph.certificates(listener).ok().and_then(|all| all.first().copied());
+            let table = table.listener(listen_port, listener.host, listener.port, protocol);
+            let certificate = graph.certificates(listener).ok().and_then(|secrets| secrets.first().copied());
             if let Some(secret) = certificate.filter(|_| matches!(protocol, Protocol::Https | Protocol::TlsTerminate)) {
                 table.add_certificate("", (secret.namespace.to_owned(), secret.name.to_owned()));
             }
         }
     }
     for route in graph.routes() {
-        let all: Vec<Route> = route.rules().iter().flat_map(|rule| routes(graph, route, rule)).collect();
+        let compiled_routes: Vec<Route> = route.rules().iter().flat_map(|rule| routes(graph, route, rule)).collect();
         let attached = graph.parents(route).into_iter().filter_map(|parent| graph.attach(route, parent).ok());
         for listener in attached.flatten() {
-            let Some((at, protocol)) = node_port(services, &listener) else { continue };
-            let table = table.listener(at, listener.host, listener.port, protocol);
+            let Some((listen_port, protocol)) = node_port(services, &listener) else { continue };
+            let table = table.listener(listen_port, listener.host, listener.port, protocol);
             for host in route.hosts().into_iter().filter(|host| hostnames_intersect(host, listener.host)) {
-                all.iter().for_each(|route| table.add(host, route.clone()));
+                compiled_routes.iter().for_each(|route| table.add(host, route.clone()));
             }
         }
     }
-    for policy in graph.all("backendtlspolicies") {
-        let trust = Arc::new(backend_tls(policy));
+    for policy in graph.list_objects("backendtlspolicies") {
+        let backend_policy = Arc::new(backend_tls(policy));
         for (service, port) in targets(policy) {
             let ports = table.backend_tls.entry(Key::new(meta::namespace(policy), service)).or_default();
-            ports.entry(port.to_owned()).or_insert_with(|| Arc::clone(&trust));
+            ports.entry(port.to_owned()).or_insert_with(|| Arc::clone(&backend_policy));
         }
     }
 }
@@ -72,7 +72,7 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
 fn node_port(services: &GatewayServices, listener: &Listener<'_>) -> Option<(u16, Protocol)> {
     let service = services.get(meta::uid(listener.gateway))?;
     let port = service.ports.iter().find(|port| port.number == listener.port)?;
-    let node_port = port.node_port.filter(|_| service.sort == ServiceKind::NodePort);
+    let node_port = port.node_port.filter(|_| service.kind == ServiceKind::NodePort);
     Some((node_port.unwrap_or(port.number), listener.protocol?))
 }
 
@@ -91,14 +91,14 @@ fn routes(graph: GatewayGraph<'_>, route: api::net::gateway::Route<'_>, spec: &V
     let meter = |service: &str| Meter::new(&route.kind.kind, key.clone(), service);
     let backend = |spec: &Value| Backend {
         weight: int(spec, "weight").map_or(1, |weight| u64::try_from(weight).unwrap_or_default()),
-        filters: Filters::of(items(spec, "filters"), target).into(),
+        filters: Filters::object(items(spec, "filters"), target).into(),
         to: target(spec),
         meter: meter(str_field(spec, "name")),
     };
     let (limits, retry) = (&spec["timeouts"], &spec["retry"]);
     let codes = items(retry, "codes").iter().filter_map(|code| u16::try_from(code.as_u64()?).ok());
     let rule = Arc::new(Rule {
-        filters: Filters::of(items(spec, "filters"), target).into(),
+        filters: Filters::object(items(spec, "filters"), target).into(),
         meter: meter(""),
         backends: items(spec, "backendRefs").iter().map(backend).collect(),
         request_timeout: parse_timeout(limits, "request"),
@@ -114,12 +114,12 @@ fn routes(graph: GatewayGraph<'_>, route: api::net::gateway::Route<'_>, spec: &V
         },
         ..Rule::default()
     });
-    let (matches, any) = (items(spec, "matches"), [Value::Null]);
+    let (matches, match_all) = (items(spec, "matches"), [Value::Null]);
     // A rule without matches applies to every request.
-    let all = if matches.is_empty() { &any[..] } else { matches };
+    let match_specs = if matches.is_empty() { &match_all[..] } else { matches };
     let budget = route.pattern_budget();
     let conditions =
-        all.iter().filter_map(|spec| if is_grpc { grpc_match(spec, budget) } else { http_match(spec, budget) });
+        match_specs.iter().filter_map(|spec| if is_grpc { grpc_match(spec, budget) } else { http_match(spec, budget) });
     conditions.map(|matcher| Route { matcher, rule: Arc::clone(&rule) }).collect()
 }
 
@@ -137,7 +137,7 @@ fn compile(spec: &Value, budget: Budget) -> Option<regex::Regex> {
     budget.compile(&anchored_pattern(spec))
 }
 
-fn named<N: for<'n> TryFrom<&'n str>>(spec: &Value, budget: Budget) -> Option<(N, ValueMatch)> {
+fn name_value_match<N: for<'n> TryFrom<&'n str>>(spec: &Value, budget: Budget) -> Option<(N, ValueMatch)> {
     let (name, value) = (N::try_from(str_field(spec, "name")).ok()?, str_field(spec, "value"));
     let value = if is_pattern(spec) {
         ValueMatch::Pattern(compile(spec, budget)?)
@@ -158,8 +158,11 @@ fn http_match(spec: &Value, budget: Budget) -> Option<RouteMatch> {
     };
     Some(RouteMatch {
         method: non_empty_str(spec, "method").map(str::parse).transpose().ok()?,
-        headers: items(spec, "headers").iter().map(|header| named(header, budget)).collect::<Option<_>>()?,
-        query: items(spec, "queryParams").iter().map(|parameter| named(parameter, budget)).collect::<Option<_>>()?,
+        headers: items(spec, "headers").iter().map(|header| name_value_match(header, budget)).collect::<Option<_>>()?,
+        query: items(spec, "queryParams")
+            .iter()
+            .map(|parameter| name_value_match(parameter, budget))
+            .collect::<Option<_>>()?,
         ..RouteMatch::path(path)
     })
 }
@@ -175,7 +178,7 @@ fn grpc_match(spec: &Value, budget: Budget) -> Option<RouteMatch> {
         (None, Some(name)) => Path::Method(name.to_owned()),
     };
     Some(RouteMatch {
-        headers: items(spec, "headers").iter().map(|header| named(header, budget)).collect::<Option<_>>()?,
+        headers: items(spec, "headers").iter().map(|header| name_value_match(header, budget)).collect::<Option<_>>()?,
         ..RouteMatch::path(path)
     })
 }
@@ -191,13 +194,14 @@ fn backend_tls(policy: &Value) -> BackendTls {
     if identities.is_empty() {
         identities.push(Identity::Host(name.clone()));
     }
-    let are_known = non_empty_str(validation, "wellKnownCACertificates").is_some();
-    let named = ca_config_maps(policy).unwrap_or_default().into_iter();
+    let uses_system_roots = non_empty_str(validation, "wellKnownCACertificates").is_some();
+    let config_maps = ca_config_maps(policy).unwrap_or_default().into_iter();
     BackendTls {
         policy: (namespace.to_owned(), meta::name(policy).to_owned()),
         name,
         identities,
-        authorities: (!are_known).then(|| named.map(|name| (namespace.to_owned(), name.to_owned())).collect()),
+        authorities: (!uses_system_roots)
+            .then(|| config_maps.map(|name| (namespace.to_owned(), name.to_owned())).collect()),
     }
 }
 
@@ -210,9 +214,9 @@ mod tests {
     use super::*;
 
     fn objects() -> Objects {
-        let listener = |name: &str, port: u16, protocol: &str, more: Value| {
+        let listener = |name: &str, port: u16, protocol: &str, overrides: Value| {
             let mut listener = json!({"name": name, "port": port, "protocol": protocol});
-            listener.as_object_mut().expect("a listener").extend(more.as_object().expect("words").clone());
+            listener.as_object_mut().expect("a listener").extend(overrides.as_object().expect("an object").clone());
             listener
         };
         let gateway = |name: &str, listeners: &[Value]| {
@@ -220,7 +224,7 @@ mod tests {
                 "spec": {"gatewayClassName": "own", "listeners": listeners}})
         };
         let secure = json!({"hostname": "*.example.com", "tls": {"certificateRefs": [{"name": "shown"}]}});
-        let passed = json!({"hostname": "a.org", "tls": {"mode": "Passthrough"}});
+        let passthrough = json!({"hostname": "a.org", "tls": {"mode": "Passthrough"}});
         let route = |name: &str, spec: Value| json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec});
         let to = |name: &str| json!([{"name": name, "port": 80}]);
         let header = json!([{"name": "Version", "value": "2"}]);
@@ -229,7 +233,7 @@ mod tests {
             "gatewayclasses": [{"metadata": {"name": "own"}, "spec": {"controllerName": CONTROLLER}}],
             "gateways": [
                 gateway("first", &[listener("web", 80, "HTTP", json!({})), listener("tls", 443, "HTTPS", secure),
-                    listener("through", 443, "TLS", passed)]),
+                    listener("through", 443, "TLS", passthrough)]),
                 gateway("late", &[listener("web", 80, "HTTP", json!({}))]),
                 gateway("new", &[listener("web", 80, "HTTP", json!({}))]),
             ],
@@ -277,8 +281,12 @@ mod tests {
         ]);
         add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services);
         let table = table.sorted();
-        assert_eq!(table.ports.keys().copied().collect::<Vec<_>>(), [80, 443, 30080], "one has no service yet");
-        for (at, host, path, version, expected) in [
+        assert_eq!(
+            table.ports.keys().copied().collect::<Vec<_>>(),
+            [80, 443, 30080],
+            "the Gateway without a Service has no port"
+        );
+        for (listen_port, host, path, version, expected) in [
             (80, "a.org", "/", "1", "any"),
             (80, "a.org", "/new/x", "1", "new"),
             (80, "a.org", "/x", "2", "new"),
@@ -295,20 +303,22 @@ mod tests {
             (30080, "a.org", "/new", "1", ""),
         ] {
             let request = Request::get(path).header("version", version).body(()).expect("a request");
-            let found =
-                table.ports[&at].listener(host).and_then(|listener| listener.find(host, &request.into_parts().0));
+            let found = table.ports[&listen_port]
+                .listener(host)
+                .and_then(|listener| listener.find(host, &request.into_parts().0));
             let to = found.and_then(|route| route.rule.backends[0].to.as_ref());
-            assert_eq!(to.map_or("", |to| &*to.service.name), expected, "{at} {host} {path} {version}");
+            assert_eq!(to.map_or("", |to| &*to.service.name), expected, "{listen_port} {host} {path} {version}");
         }
         let (late, stream) = (table.ports[&30080].listener("b.org"), table.ports[&443].listener("a.org"));
         assert_eq!(late.map(|listener| listener.port), Some(80), "the listener keeps its own port");
         let to = stream.and_then(|listener| listener.stream("a.org").1).and_then(|rule| rule.backends[0].to.as_ref());
         assert_eq!(to.map(|to| &*to.service.name), Some("stream"));
-        let shown = |host: &str| table.ports[&443].listener(host)?.certificate(host).map(|secret| secret.1.as_str());
-        assert_eq!((shown("b.example.com"), shown("a.org")), (Some("shown"), None));
-        let trust = &table.backend_tls[&Key::new("n", "any")][""];
+        let secret_name =
+            |host: &str| table.ports[&443].listener(host)?.certificate(host).map(|secret| secret.1.as_str());
+        assert_eq!((secret_name("b.example.com"), secret_name("a.org")), (Some("shown"), None));
+        let backend_policy = &table.backend_tls[&Key::new("n", "any")][""];
         assert_eq!(
-            (&trust.identities[..], trust.authorities.as_ref().map(Vec::len)),
+            (&backend_policy.identities[..], backend_policy.authorities.as_ref().map(Vec::len)),
             (&[Identity::Host("any.org".to_owned())][..], Some(1))
         );
     }

@@ -24,28 +24,28 @@ const INGRESS_PORTS: [(u16, Protocol); 2] = [(80, Protocol::Http), (443, Protoco
 /// Adds the served Ingresses to the table. On conflict, the older one wins.
 pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>]) {
     let is_ours = |ingress: &&Arc<Ingress>| is_served(ingress, classes) && !object::is_deleting(&***ingress);
-    let mut ours: Vec<&Arc<Ingress>> = ingresses.iter().filter(is_ours).collect();
-    ours.sort_by_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(&***ingress)));
+    let mut served: Vec<&Arc<Ingress>> = ingresses.iter().filter(is_ours).collect();
+    served.sort_by_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(&***ingress)));
     let mut default_backends = Vec::new();
-    for ingress in ours {
+    for ingress in served {
         let (settings, Some(spec)) = (Annotations::of(ingress), &ingress.spec) else { continue };
         if settings.is_canary() {
             continue;
         }
         let namespace = object::namespace(&**ingress);
-        let any = Host { ingress, settings: &settings, name: "", redirects_to_https: false };
+        let any_host = IngressHost { ingress, settings: &settings, name: "", redirects_to_https: false };
         default_backends.extend(
             spec.default_backend
                 .as_ref()
-                .and_then(|backend| Some((any.backend_rule("", backend)?, settings.guards.ports))),
+                .and_then(|backend| Some((any_host.backend_rule("", backend)?, settings.guards.ports))),
         );
         for rule in spec.rules.iter().flatten() {
             let name = rule.host.as_deref().unwrap_or_default();
-            let is_shown =
-                |hosts: &Vec<String>| hosts.is_empty() || hosts.iter().any(|shown| host_matches(shown, name));
-            let has_certificate = spec.tls.iter().flatten().any(|tls| tls.hosts.as_ref().is_none_or(is_shown));
+            let covers_host =
+                |hosts: &Vec<String>| hosts.is_empty() || hosts.iter().any(|tls_host| host_matches(tls_host, name));
+            let has_certificate = spec.tls.iter().flatten().any(|tls| tls.hosts.as_ref().is_none_or(covers_host));
             let redirects_to_https = settings.force_ssl_redirect || settings.ssl_redirect && has_certificate;
-            Host { name, redirects_to_https, ..any }.add(table, rule);
+            IngressHost { name, redirects_to_https, ..any_host }.add(table, rule);
         }
         for tls in spec.tls.iter().flatten() {
             let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
@@ -63,25 +63,25 @@ pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<In
 }
 
 fn https_listener(table: &mut RouteTable) -> &mut Listener {
-    let [_, (at, protocol)] = INGRESS_PORTS;
-    table.listener(at, "", at, protocol)
+    let [_, (port, protocol)] = INGRESS_PORTS;
+    table.listener(port, "", port, protocol)
 }
 
 fn add_route(table: &mut RouteTable, host: &str, ports: Ports, matcher: RouteMatch, rule: &Arc<Rule>) {
     // An Ingress wildcard matches exactly one label.
     let dots = host.starts_with('*').then(|| host.matches('.').count());
     let matcher = RouteMatch { dots, ..matcher };
-    for (at, protocol) in INGRESS_PORTS {
+    for (port, protocol) in INGRESS_PORTS {
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };
         let placeholder = || Arc::new(Rule { availability: Availability::OtherPortOnly, ..Rule::default() });
         let rule = if is_served { Arc::clone(rule) } else { placeholder() };
-        table.listener(at, "", at, protocol).add(host, Route { matcher: matcher.clone(), rule });
+        table.listener(port, "", port, protocol).add(host, Route { matcher: matcher.clone(), rule });
     }
 }
 
 /// One host of an ingress.
 #[derive(Clone, Copy)]
-struct Host<'i> {
+struct IngressHost<'i> {
     ingress: &'i Ingress,
     settings: &'i Annotations,
     /// Empty for any.
@@ -89,17 +89,17 @@ struct Host<'i> {
     redirects_to_https: bool,
 }
 
-impl Host<'_> {
+impl IngressHost<'_> {
     fn add(self, table: &mut RouteTable, spec: &IngressRule) {
         // Consecutive paths to one backend share a rule, unless cookies or rewrites differ by path.
-        let are_alike = self.settings.cookie.is_none() && !self.settings.has_patterns();
-        let all = spec.http.as_ref().map_or(&[][..], |http| &http.paths);
+        let can_share_rule = self.settings.cookie.is_none() && !self.settings.has_patterns();
+        let http_paths = spec.http.as_ref().map_or(&[][..], |http| &http.paths);
         let mut paths: Vec<(RouteMatch, Arc<Rule>)> = Vec::new();
-        for alike in all.chunk_by(|one, next| are_alike && one.backend == next.backend) {
-            let Some(rule) = self.backend_rule(alike[0].path.as_deref().unwrap_or_default(), &alike[0].backend) else {
+        for group in http_paths.chunk_by(|entry, next| can_share_rule && entry.backend == next.backend) {
+            let Some(rule) = self.backend_rule(group[0].path.as_deref().unwrap_or_default(), &group[0].backend) else {
                 continue;
             };
-            paths.extend(alike.iter().filter_map(|path| self.route(path, Arc::clone(&rule))));
+            paths.extend(group.iter().filter_map(|path| self.route(path, Arc::clone(&rule))));
         }
         let ports = self.settings.guards.ports;
         let is_passthrough =
@@ -150,13 +150,14 @@ impl Host<'_> {
         let name = port.name.clone().filter(|name| !name.is_empty()).map(Port::Name);
         // Scope the cookie to the path, since other paths of the host use the same name. A semicolon would start
         // another cookie attribute.
-        let below = (path.starts_with('/') && !path.contains(';') && !settings.has_patterns()).then(|| path.to_owned());
+        let cookie_path =
+            (path.starts_with('/') && !path.contains(';') && !settings.has_patterns()).then(|| path.to_owned());
         let to = Target {
             service: Key::new(object::namespace(self.ingress), &*service.name),
             port: name.or(port.number.map(Port::Number))?,
             protocol: settings.backend_protocol,
             connect_timeout: settings.connect_timeout,
-            cookie: settings.cookie.clone().map(|cookie| Cookie { path: cookie.path.or(below), ..cookie }),
+            cookie: settings.cookie.clone().map(|cookie| Cookie { path: cookie.path.or(cookie_path), ..cookie }),
             is_ingress_backend: true,
         };
         let backends =
@@ -166,7 +167,7 @@ impl Host<'_> {
 
     /// Returns the settings common to all rules of this host.
     fn rule(self) -> Rule {
-        let gate = self.settings.auth.clone().map(|auth| {
+        let external_auth = self.settings.auth.clone().map(|auth| {
             let backend = match &auth.url.server {
                 AuthServer::Service(service, port) => {
                     let protocol = BackendProtocol { is_grpc: false, is_tls: auth.url.is_tls };
@@ -183,7 +184,7 @@ impl Host<'_> {
             availability: if self.settings.is_refused() { Availability::Refused } else { Availability::Served },
             redirects_to_https: self.redirects_to_https,
             sources,
-            external_auth: gate.map(Box::new),
+            external_auth: external_auth.map(Box::new),
             limits,
             meter: self.meter(""),
             ..Rule::default()
@@ -247,10 +248,10 @@ mod tests {
         let public = json!({"ingressClassName": "public", "rules": [rule("public.org", &[("/", "Prefix", "ours")])]});
         let class = json!({"metadata": {"name": "public"}, "spec": {"controller": "minik8s.io/ingress"}});
         let class: IngressClass = from_value(class).expect("a class");
-        let all =
+        let ingresses =
             [ingress("b", 31, second), ingress("a", 30, first), ingress("c", 29, other), ingress("d", 29, public)];
         let mut table = RouteTable::default();
-        add(&mut table, &all, &[Arc::new(class)]);
+        add(&mut table, &ingresses, &[Arc::new(class)]);
         let table = table.sorted();
         for (host, path, service) in [
             ("a.example.com", "/", "root"),
@@ -276,9 +277,9 @@ mod tests {
         let listener = table.ports[&443].listener("").expect("a listener");
         let secret = |host: &str| listener.certificate(host).map(|secret| secret.1.as_str());
         assert_eq!((secret("a.example.com"), secret("b.org")), (Some("s"), Some("all")));
-        let mut none = RouteTable::default();
-        add(&mut none, &[], &[]);
-        assert!(none.ports.is_empty(), "nothing listens where there is nothing to serve");
+        let mut empty_table = RouteTable::default();
+        add(&mut empty_table, &[], &[]);
+        assert!(empty_table.ports.is_empty(), "nothing listens where there is nothing to serve");
     }
 
     /// Returns the Service that a request is routed to.
@@ -314,17 +315,17 @@ mod tests {
     }
 
     /// Builds a table from `(host, path, annotations)` Ingresses, oldest first. Their Services are `s0`, `s1`, ...
-    fn annotated(all: &[(&str, &str, &str)]) -> RouteTable {
-        let one = |((host, path, annotation), nth): (&(&str, &str, &str), u32)| {
+    fn annotated(specs: &[(&str, &str, &str)]) -> RouteTable {
+        let entry = |((host, path, annotation), nth): (&(&str, &str, &str), u32)| {
             let spec = json!({"rules": [rule(host, &[(path, "Prefix", &format!("s{nth}"))])]});
             let mut ingress = Arc::unwrap_or_clone(ingress("i", 30 + nth, spec));
             let pair = |(name, value): (&str, &str)| (format!("nginx.ingress.kubernetes.io/{name}"), value.to_owned());
             ingress.metadata.annotations =
-                Some(annotation.split(' ').filter_map(|one| one.split_once('=')).map(pair).collect());
+                Some(annotation.split(' ').filter_map(|entry| entry.split_once('=')).map(pair).collect());
             Arc::new(ingress)
         };
         let mut table = RouteTable::default();
-        add(&mut table, &all.iter().zip(0..).map(one).collect::<Vec<_>>(), &[]);
+        add(&mut table, &specs.iter().zip(0..).map(entry).collect::<Vec<_>>(), &[]);
         table.sorted()
     }
 
@@ -357,16 +358,16 @@ mod tests {
             ("", "/", ""),
             ("open.org", "/", ""),
         ]);
-        let (beside, at) =
+        let (same_host, auth_host) =
             (|host: &str| AuthBackend::SameHost(host.to_owned()), |host: &str| AuthBackend::Host(host.to_owned()));
         for (backend, path, is_found) in [
-            (beside("a.org"), "/oauth2/auth", true),
-            (beside("a.org"), "/guarded-itself", false),
-            (beside("open.org"), "/oauth2/auth", false),
-            (beside(""), "/oauth2/auth", false),
-            (at("open.org"), "/verify", true),
-            (at("moved.org"), "/", false),
-            (at("elsewhere.org"), "/", false),
+            (same_host("a.org"), "/oauth2/auth", true),
+            (same_host("a.org"), "/guarded-itself", false),
+            (same_host("open.org"), "/oauth2/auth", false),
+            (same_host(""), "/oauth2/auth", false),
+            (auth_host("open.org"), "/verify", true),
+            (auth_host("moved.org"), "/", false),
+            (auth_host("elsewhere.org"), "/", false),
         ] {
             assert_eq!(table.auth_route(443, &backend, &get(path)).is_some(), is_found, "{backend:?} {path}");
         }
@@ -389,9 +390,13 @@ mod tests {
 
     #[test]
     fn passthrough_applies_only_for_oldest_ingress_of_host() {
-        let passed = "ssl-passthrough=true";
-        let table =
-            annotated(&[("a.org", "/", passed), ("b.org", "/", ""), ("b.org", "/x", passed), ("", "/", passed)]);
+        let passthrough = "ssl-passthrough=true";
+        let table = annotated(&[
+            ("a.org", "/", passthrough),
+            ("b.org", "/", ""),
+            ("b.org", "/x", passthrough),
+            ("", "/", passthrough),
+        ]);
         for (host, expected) in [("a.org", Protocol::TlsPassthrough), ("b.org", Protocol::Https), ("", Protocol::Https)]
         {
             assert_eq!(

@@ -14,23 +14,23 @@ pub fn endpoint_hash(endpoint: SocketAddr) -> u64 {
         IpAddr::V6(ip) => ip.to_bits(),
     };
     let parts = [(bits >> 64) as u64, bits as u64, endpoint.port().into()];
-    parts.into_iter().fold(0, |mark, part| spread(mark ^ part, u64::MAX))
+    parts.into_iter().fold(0, |hash, part| spread(hash ^ part, u64::MAX))
 }
 
 /// Returns the endpoint hash from a request's cookie.
 pub fn parse_cookie(cookie: &Cookie, request: &HeaderMap) -> Option<u64> {
-    let all = request.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let pairs = request.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let mut values =
-        all.filter_map(|one| str::from_utf8(one).ok()?.trim().strip_prefix(&cookie.name)?.strip_prefix('='));
+        pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(&cookie.name)?.strip_prefix('='));
     u64::from_str_radix(values.next()?, 16).ok()
 }
 
 /// Builds the `Set-Cookie` value.
 pub fn set_cookie(cookie: &Cookie, endpoint: SocketAddr, scheme: &str) -> Option<HeaderValue> {
-    let (name, mark, path) = (&cookie.name, endpoint_hash(endpoint), cookie.path.as_deref().unwrap_or("/"));
-    let age = cookie.seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
+    let (name, hash, path) = (&cookie.name, endpoint_hash(endpoint), cookie.path.as_deref().unwrap_or("/"));
+    let max_age = cookie.max_age_seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
     let secure = if scheme == "https" { "; Secure" } else { "" };
-    format!("{name}={mark:x}; Path={path}{age}{secure}; HttpOnly").parse().ok()
+    format!("{name}={hash:x}; Path={path}{max_age}{secure}; HttpOnly").parse().ok()
 }
 
 #[cfg(test)]
@@ -39,14 +39,14 @@ mod tests {
 
     #[test]
     fn cookie_round_trips() {
-        let cookie = Cookie { name: "route".to_owned(), path: Some("/app".to_owned()), seconds: Some(60) };
-        let [one, other] = ["10.244.1.2:80", "10.244.1.3:80"].map(|endpoint| endpoint.parse().expect("an endpoint"));
-        let pair = format!("route={:x}", endpoint_hash(one));
-        let set = set_cookie(&cookie, one, "https").expect("a cookie");
+        let cookie = Cookie { name: "route".to_owned(), path: Some("/app".to_owned()), max_age_seconds: Some(60) };
+        let [first, second] = ["10.244.1.2:80", "10.244.1.3:80"].map(|endpoint| endpoint.parse().expect("an endpoint"));
+        let pair = format!("route={:x}", endpoint_hash(first));
+        let set = set_cookie(&cookie, first, "https").expect("a cookie");
         assert_eq!(set, format!("{pair}; Path=/app; Max-Age=60; Secure; HttpOnly"));
-        assert_ne!(endpoint_hash(one), endpoint_hash(other));
+        assert_ne!(endpoint_hash(first), endpoint_hash(second));
         for (sent, expected) in [
-            (format!("routes=1; {pair}; a=b"), Some(endpoint_hash(one))),
+            (format!("routes=1; {pair}; a=b"), Some(endpoint_hash(first))),
             ("route=x".to_owned(), None),
             (String::new(), None),
         ] {

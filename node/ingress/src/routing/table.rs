@@ -54,7 +54,7 @@ pub struct Listener {
 #[derive(Debug, Default)]
 struct Routes {
     /// In match order.
-    all: Vec<Route>,
+    ordered: Vec<Route>,
     /// Built only for hosts with many routes.
     index: Option<Index>,
     /// Whether any route restricts access.
@@ -235,18 +235,18 @@ impl RouteTable {
             .values()
             .flat_map(|port_routes| port_routes.0.values())
             .flat_map(|listener| listener.hosts.values());
-        let rules = hosts.flat_map(|routes| &routes.all).map(|route| &route.rule);
+        let rules = hosts.flat_map(|routes| &routes.ordered).map(|route| &route.rule);
         rules.flat_map(|rule| rule.backends.iter().map(|backend| &backend.meter).chain([&rule.meter]))
     }
 
     /// Finds the route to an auth server. Only routes of that exact host count, since a wildcard backend might approve
     /// every request. So might the protected host's catch-all route, once the auth server's own route is gone.
-    pub fn auth_route(&self, port: u16, auth_route: &AuthBackend, request: &Parts) -> Option<&Route> {
-        let (AuthBackend::Host(host) | AuthBackend::SameHost(host)) = auth_route else { return None };
+    pub fn auth_route(&self, port: u16, auth: &AuthBackend, request: &Parts) -> Option<&Route> {
+        let (AuthBackend::Host(host) | AuthBackend::SameHost(host)) = auth else { return None };
         let routes = self.ports.get(&port)?.listener(host)?.hosts.get(&host_key(host))?;
         let route = routes.find(request, dots(host))?;
-        let takes_all = matches!(auth_route, AuthBackend::SameHost(_)) && route.matcher.path.matches("/");
-        (route.rule.external_auth.is_none() && route.rule.filters.reaches_backend() && !takes_all).then_some(route)
+        let is_catch_all = matches!(auth, AuthBackend::SameHost(_)) && route.matcher.path.matches("/");
+        (route.rule.external_auth.is_none() && route.rule.filters.reaches_backend() && !is_catch_all).then_some(route)
     }
 
     /// Sorts the routes into match order. Equally specific routes keep their insertion order.
@@ -294,7 +294,7 @@ impl PortRoutes {
 
 impl Listener {
     pub fn add(&mut self, host: &str, route: Route) {
-        self.hosts.entry(host_key(host)).or_default().all.push(route);
+        self.hosts.entry(host_key(host)).or_default().ordered.push(route);
     }
 
     /// Enables TLS passthrough for a host, unless it already has routes.
@@ -319,21 +319,25 @@ impl Listener {
     fn may_bypass_guard(&self, host: &str, request: &Parts, route: &Route) -> bool {
         let path = request.uri.path();
         let is_unusual = path.bytes().any(|byte| matches!(byte, b'%' | b';' | b'\\'))
-            || path.as_bytes().windows(2).any(|two| matches!(two, b"//" | b"/."));
+            || path.as_bytes().windows(2).any(|pair| matches!(pair, b"//" | b"/."));
         if !is_unusual || !host_keys(host).filter_map(|name| self.hosts.get(name)).any(|routes| routes.has_guard) {
             return false;
         }
         let Some(uri) = normalized(path).and_then(|path| path.parse().ok()) else { return true };
-        let mut meant = request.clone();
-        meant.uri = uri;
-        self.find(host, &meant).is_some_and(|meant| meant.rule.is_guarded() && !Arc::ptr_eq(&meant.rule, &route.rule))
+        let mut normalized_request = request.clone();
+        normalized_request.uri = uri;
+        self.find(host, &normalized_request).is_some_and(|normalized_request| {
+            normalized_request.rule.is_guarded() && !Arc::ptr_eq(&normalized_request.rule, &route.rule)
+        })
     }
 
     /// Returns the protocol for an SNI name, and the rule to use if it is not HTTP.
     pub fn stream(&self, host: &str) -> (Protocol, Option<&Arc<Rule>>) {
         match self.passthrough.get(host) {
             Some(rule) => (Protocol::TlsPassthrough, Some(rule)),
-            None => (self.protocol, host_keys(host).find_map(|name| Some(&self.hosts.get(name)?.all.first()?.rule))),
+            None => {
+                (self.protocol, host_keys(host).find_map(|name| Some(&self.hosts.get(name)?.ordered.first()?.rule)))
+            }
         }
     }
 
@@ -344,22 +348,23 @@ impl Listener {
 
 impl Routes {
     fn sort(&mut self) {
-        self.all.sort_by_key(|route| (route.matcher.rank(), route.rule.availability));
-        self.has_guard = self.all.iter().any(|route| route.rule.is_guarded());
-        self.index = (self.all.len() > MAX_LINEAR_ROUTES).then(|| Index::of(&self.all));
+        self.ordered.sort_by_key(|route| (route.matcher.rank(), route.rule.availability));
+        self.has_guard = self.ordered.iter().any(|route| route.rule.is_guarded());
+        self.index = (self.ordered.len() > MAX_LINEAR_ROUTES).then(|| Index::of(&self.ordered));
     }
 
     fn find(&self, request: &Parts, dots: usize) -> Option<&Route> {
         let Some(index) = &self.index else {
-            return self.all.iter().find(|route| route.matcher.matches(request, dots));
+            return self.ordered.iter().find(|route| route.matcher.matches(request, dots));
         };
-        let (path, holds) =
-            (request.uri.path(), |position: &&usize| self.all[**position].matcher.matches(request, dots));
-        let ends = (0..path.len()).filter(|at| path.as_bytes()[*at] == b'/').chain([path.len()]);
-        let named = ends.take_while(|end| *end <= index.longest).filter_map(|end| index.by_path.get(&path[..end]));
-        let first = named.filter_map(|positions| positions.iter().find(holds)).min();
-        let other = index.others.iter().take_while(|position| first.is_none_or(|first| *position < first)).find(holds);
-        other.or(first).map(|position| &self.all[*position])
+        let (path, is_match) =
+            (request.uri.path(), |position: &&usize| self.ordered[**position].matcher.matches(request, dots));
+        let ends = (0..path.len()).filter(|offset| path.as_bytes()[*offset] == b'/').chain([path.len()]);
+        let candidates = ends.take_while(|end| *end <= index.longest).filter_map(|end| index.by_path.get(&path[..end]));
+        let first = candidates.filter_map(|positions| positions.iter().find(is_match)).min();
+        let other =
+            index.others.iter().take_while(|position| first.is_none_or(|first| *position < first)).find(is_match);
+        other.or(first).map(|position| &self.ordered[*position])
     }
 }
 
@@ -398,22 +403,22 @@ impl Target {
 /// Normalizes a path as many backends do: decodes needless escapes, drops `;` parameters, empty segments and `.`, and
 /// treats `\` as `/`. Returns `None` if it contains `..`.
 fn normalized(path: &str) -> Option<String> {
-    let mut pieces = path.split('%');
-    let mut plain = pieces.next()?.to_owned();
-    for piece in pieces {
-        let character = piece.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()).map(char::from);
+    let mut chunks = path.split('%');
+    let mut plain = chunks.next()?.to_owned();
+    for chunk in chunks {
+        let character = chunk.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()).map(char::from);
         match character
             .filter(|character| character.is_ascii_alphanumeric() || "-._~/\\!$&'()*+,;=:@".contains(*character))
         {
-            Some(character) => plain.extend(iter::once(character).chain(piece[2..].chars())),
-            None => plain.extend(["%", piece]),
+            Some(character) => plain.extend(iter::once(character).chain(chunk[2..].chars())),
+            None => plain.extend(["%", chunk]),
         }
     }
     let mut parts: Vec<&str> = plain.split(['/', '\\']).filter_map(|part| part.split(';').next()).collect();
-    let is_nothing = |part: &&str| matches!(*part, "" | ".");
-    let is_folder = parts.last().is_some_and(is_nothing);
-    parts.retain(|part| !is_nothing(part));
-    let end = if is_folder && !parts.is_empty() { "/" } else { "" };
+    let is_empty_segment = |part: &&str| matches!(*part, "" | ".");
+    let has_trailing_slash = parts.last().is_some_and(is_empty_segment);
+    parts.retain(|part| !is_empty_segment(part));
+    let end = if has_trailing_slash && !parts.is_empty() { "/" } else { "" };
     (!parts.contains(&"..")).then(|| format!("/{}{end}", parts.join("/")))
 }
 
@@ -424,14 +429,14 @@ fn host_key(host: &str) -> String {
 
 /// Returns the keys that may match a host, most specific first.
 fn host_keys(host: &str) -> impl Iterator<Item = &str> {
-    let ends = (0..host.len()).filter(|at| host.as_bytes()[*at] == b'.').map(|at| &host[at..]);
+    let ends = (0..host.len()).filter(|offset| host.as_bytes()[*offset] == b'.').map(|offset| &host[offset..]);
     iter::once(host).chain(ends).chain(Some(""))
 }
 
 /// Returns whether a pattern such as `*.example.com` covers `host`.
 pub fn host_matches(hosts: &str, host: &str) -> bool {
-    let all = host_key(hosts);
-    host_keys(&host_key(host)).any(|name| name == all)
+    let pattern_key = host_key(hosts);
+    host_keys(&host_key(host)).any(|name| name == pattern_key)
 }
 
 fn dots(host: &str) -> usize {
@@ -478,11 +483,15 @@ impl RouteMatch {
 
     fn matches(&self, request: &Parts, dots: usize) -> bool {
         let has_header = |(name, expected): &(HeaderName, ValueMatch)| {
-            request.headers.get_all(name).iter().any(|had| had.to_str().is_ok_and(|had| expected.matches(had)))
+            request
+                .headers
+                .get_all(name)
+                .iter()
+                .any(|actual| actual.to_str().is_ok_and(|actual| expected.matches(actual)))
         };
         let has_query = |(name, expected): &(String, ValueMatch)| {
             let mut query = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
-            query.find(|(had, _)| had == name).is_some_and(|(_, had)| expected.matches(&had))
+            query.find(|(actual, _)| actual == name).is_some_and(|(_, actual)| expected.matches(&actual))
         };
         self.dots.is_none_or(|expected| expected == dots)
             && self.path.matches(request.uri.path())
@@ -508,8 +517,8 @@ impl Path {
 
     /// Returns the part of `path` after a matching prefix.
     pub fn rest<'p>(&self, path: &'p str) -> Option<&'p str> {
-        let Path::Prefix(begin) = self else { return None };
-        let rest = path.strip_prefix(begin.trim_end_matches('/'))?;
+        let Path::Prefix(prefix) = self else { return None };
+        let rest = path.strip_prefix(prefix.trim_end_matches('/'))?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
     }
 }
@@ -523,14 +532,14 @@ impl ValueMatch {
     }
 }
 
-/// Maps a counter uniformly to `0..of`. Consecutive values are independent, so the backend choice does not correlate
+/// Maps a counter uniformly to `0..range`. Consecutive values are independent, so the backend choice does not correlate
 /// with the endpoint choice.
-pub fn spread(counter: u64, of: u64) -> u64 {
+pub fn spread(counter: u64, range: u64) -> u64 {
     // splitmix64: <https://prng.di.unimi.it/splitmix64.c>
     let mut mixed = counter.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    let position = u128::from(mixed ^ (mixed >> 31)) * u128::from(of);
+    let position = u128::from(mixed ^ (mixed >> 31)) * u128::from(range);
     (position >> 64) as u64
 }
 
@@ -538,9 +547,9 @@ pub fn spread(counter: u64, of: u64) -> u64 {
 pub fn pick_backend(backends: &[Backend], counter: u64) -> Option<&Backend> {
     let mut position = spread(counter, backends.iter().map(|backend| backend.weight).sum());
     backends.iter().find(|backend| {
-        let is_it = position < backend.weight;
+        let is_selected = position < backend.weight;
         position = position.saturating_sub(backend.weight);
-        is_it
+        is_selected
     })
 }
 
@@ -622,13 +631,14 @@ mod tests {
             matchers.map(RouteMatch::path).chain([pattern, RouteMatch::path(Path::Method("b".into()))]).collect();
         for left_out in 0..matchers.len() - MAX_LINEAR_ROUTES {
             let all = matchers[left_out..].iter().map(|matcher| Route { matcher: matcher.clone(), rule: rule() });
-            let mut indexed = Routes { all: all.collect(), ..Routes::default() };
+            let mut indexed = Routes { ordered: all.collect(), ..Routes::default() };
             indexed.sort();
-            let scanned = Routes { all: indexed.all.clone(), ..Routes::default() };
+            let scanned = Routes { ordered: indexed.ordered.clone(), ..Routes::default() };
             for path in paths[1..].iter().chain(&["/x", "/x/b", "/a/x", "/a//b", "/a/b/c/d/e/f", "//", "*"]) {
                 let (request, ()) = Request::get(*path).body(()).expect("a request").into_parts();
-                let [one, other] = [&indexed, &scanned].map(|it| it.find(&request, 0).map(|it| Arc::as_ptr(&it.rule)));
-                assert!(indexed.index.is_some() && one == other, "{path} without {left_out}");
+                let [from_index, from_scan] =
+                    [&indexed, &scanned].map(|it| it.find(&request, 0).map(|it| Arc::as_ptr(&it.rule)));
+                assert!(indexed.index.is_some() && from_index == from_scan, "{path} without {left_out}");
             }
         }
     }
@@ -636,9 +646,9 @@ mod tests {
     #[test]
     fn most_specific_listener_owns_hostname() {
         let mut table = RouteTable::default();
-        for (at, host) in [(1, ""), (2, "*.example.com"), (3, "*.b.example.com"), (4, "a.b.example.com")] {
+        for (port, host) in [(1, ""), (2, "*.example.com"), (3, "*.b.example.com"), (4, "a.b.example.com")] {
             table
-                .listener(443, host, at, Protocol::TlsPassthrough)
+                .listener(443, host, port, Protocol::TlsPassthrough)
                 .add("", Route { matcher: RouteMatch::path(Path::Exact("".into())), rule: rule() });
         }
         for (host, expected) in [
@@ -663,7 +673,7 @@ mod tests {
             listener.add_certificate(host, ("n".to_owned(), "late".to_owned()));
         }
         let dots = ".".repeat(100_000);
-        for (host, name, shown) in [
+        for (host, name, expected_secret) in [
             ("A.example.com:443", "a.example.com", "a.example.com"),
             ("b.a.example.com", "b.a.example.com", "*.Example.com"),
             ("example.com", "example.com", ""),
@@ -672,7 +682,7 @@ mod tests {
             let found = table.ports[&443]
                 .listener(&normalize_host(host))
                 .and_then(|listener| listener.certificate(&normalize_host(host)));
-            assert_eq!((&*normalize_host(host), found.map(|secret| &*secret.1)), (name, Some(shown)));
+            assert_eq!((&*normalize_host(host), found.map(|secret| &*secret.1)), (name, Some(expected_secret)));
         }
         assert_eq!(table.certificates().len(), 3);
     }
@@ -707,8 +717,8 @@ mod tests {
         // The next counter value picks one of two endpoints; other requests use the third.
         let mut counts = [[0; 2]; 3];
         for counter in (0..3000).step_by(3) {
-            let picked = pick_backend(&all, counter).expect("one of them");
-            let position = all.iter().position(|backend| std::ptr::eq(backend, picked)).expect("its place");
+            let picked = pick_backend(&all, counter).expect("a backend");
+            let position = all.iter().position(|backend| std::ptr::eq(backend, picked)).expect("the backend's index");
             counts[position][spread(counter + 1, 2) as usize] += 1;
         }
         let is_near = |count: i32, expected: i32| (count - expected).abs() < 40;

@@ -51,17 +51,17 @@ struct Escaped<'a>(&'a [u8]);
 
 impl AccessLog {
     /// Starts the writer thread, which exits when the last clone is dropped.
-    pub fn new(to: impl Write + Send + 'static, metrics: &Arc<IngressMetrics>) -> io::Result<AccessLog> {
-        let ((lines, waiting), thread_metrics) = (sync_channel::<String>(MAX_QUEUED_LINES), Arc::clone(metrics));
+    pub fn new(output: impl Write + Send + 'static, metrics: &Arc<IngressMetrics>) -> io::Result<AccessLog> {
+        let ((lines, receiver), thread_metrics) = (sync_channel::<String>(MAX_QUEUED_LINES), Arc::clone(metrics));
         thread::Builder::new().name("access-log".into()).spawn(move || {
-            let mut to = BufWriter::new(to);
-            while let Ok(first) = waiting.recv() {
-                let all = iter::once(first).chain(waiting.try_iter());
-                for _ in all.filter(|line| to.write_all(line.as_bytes()).is_err()) {
+            let mut output = BufWriter::new(output);
+            while let Ok(first) = receiver.recv() {
+                let batch = iter::once(first).chain(receiver.try_iter());
+                for _ in batch.filter(|line| output.write_all(line.as_bytes()).is_err()) {
                     thread_metrics.dropped_log_lines.fetch_add(1, Ordering::Relaxed);
                 }
                 // Unflushed data stays buffered for the next attempt.
-                let _ = to.flush();
+                let _ = output.flush();
             }
         })?;
         Ok(AccessLog { lines, metrics: Arc::clone(metrics) })
@@ -87,22 +87,22 @@ impl RequestRecord {
         }
     }
 
-    fn line(&self, Line(before, after): &Line, took: Duration) -> String {
-        let about = self.counts.as_ref().map(|counts| &counts.route_labels).filter(|about| !about.name.is_empty());
-        let route = about.map_or("-".to_owned(), |about| format!("{}/{}", about.namespace, about.name));
+    fn line(&self, Line(before, after): &Line, elapsed: Duration) -> String {
+        let labels = self.counts.as_ref().map(|counts| &counts.route_labels).filter(|labels| !labels.name.is_empty());
+        let route = labels.map_or("-".to_owned(), |labels| format!("{}/{}", labels.namespace, labels.name));
         let endpoint = self.endpoint.map_or("-".to_owned(), |endpoint| endpoint.to_string());
-        format!("{before} {} {} {after} {:.3} {route} {endpoint}\n", self.status, self.sent, took.as_secs_f64())
+        format!("{before} {} {} {after} {:.3} {route} {endpoint}\n", self.status, self.sent, elapsed.as_secs_f64())
     }
 }
 
 impl Drop for RequestRecord {
     fn drop(&mut self) {
-        let took = self.started.elapsed();
+        let elapsed = self.started.elapsed();
         if let Some(counts) = &self.counts {
-            counts.count(self.status, took, self.sent);
+            counts.count(self.status, elapsed, self.sent);
         }
         if let Some((log, line)) = self.logged.as_deref() {
-            log.write(self.line(line, took));
+            log.write(self.line(line, elapsed));
         }
     }
 }
@@ -148,12 +148,15 @@ mod tests {
             let request = Request::get("/a?b").header("host", "a.org").header("user-agent", agent.as_bytes());
             let request = request.body(()).expect("a request");
             let mut record = RequestRecord::begin(None, client, &request);
-            record.counts =
-                Some(Arc::clone(IngressMetrics::default().of(&Meter::new("Ingress", Key::new("n", "shop"), ""))));
+            record.counts = Some(Arc::clone(IngressMetrics::default().counts_for(&Meter::new(
+                "Ingress",
+                Key::new("n", "shop"),
+                "",
+            ))));
             (record.status, record.sent, record.endpoint) = (200, 5, "10.244.1.2:80".parse().ok());
             let line = record.line(&Line::of(client, &request, Timestamp::UNIX_EPOCH), Duration::from_millis(12));
-            let begin = r#"192.0.2.7 - - [01/Jan/1970:00:00:00 +0000] "GET /a?b HTTP/1.1" 200 5 "-""#;
-            assert_eq!(line, format!("{begin} \"{expected}\" \"a.org\" 0.012 n/shop 10.244.1.2:80\n"));
+            let prefix = r#"192.0.2.7 - - [01/Jan/1970:00:00:00 +0000] "GET /a?b HTTP/1.1" 200 5 "-""#;
+            assert_eq!(line, format!("{prefix} \"{expected}\" \"a.org\" 0.012 n/shop 10.244.1.2:80\n"));
         }
     }
 

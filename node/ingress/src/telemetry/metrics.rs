@@ -21,7 +21,7 @@ const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 #[derive(Debug, Default)]
 pub struct IngressMetrics {
     /// Only routes that have had a request.
-    all: Mutex<BTreeMap<RouteLabels, Arc<Counts>>>,
+    series: Mutex<BTreeMap<RouteLabels, Arc<Counts>>>,
     /// Dropped access log lines.
     pub dropped_log_lines: AtomicU64,
 }
@@ -77,7 +77,7 @@ impl Counts {
 }
 
 impl IngressMetrics {
-    pub fn of<'m>(&self, meter: &'m Meter) -> &'m Arc<Counts> {
+    pub fn counts_for<'m>(&self, meter: &'m Meter) -> &'m Arc<Counts> {
         let new = |route_labels: &RouteLabels| {
             let (requests, received, sent) = Default::default();
             Arc::new(Counts {
@@ -89,24 +89,24 @@ impl IngressMetrics {
             })
         };
         meter.counts.get_or_init(|| {
-            Arc::clone(lock(&self.all).entry(RouteLabels::clone(&meter.route_labels)).or_insert_with_key(new))
+            Arc::clone(lock(&self.series).entry(RouteLabels::clone(&meter.route_labels)).or_insert_with_key(new))
         })
     }
 
     /// Removes the series that none of `meters` uses.
     pub fn retain<'m>(&self, meters: impl Iterator<Item = &'m Meter>) {
-        let kept: HashSet<&RouteLabels> = meters.map(|meter| &*meter.route_labels).collect();
-        lock(&self.all).retain(|route_labels, _| kept.contains(route_labels));
+        let in_use: HashSet<&RouteLabels> = meters.map(|meter| &*meter.route_labels).collect();
+        lock(&self.series).retain(|route_labels, _| in_use.contains(route_labels));
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
-        let all: Vec<Arc<Counts>> = lock(&self.all).values().cloned().collect();
-        if all.is_empty() {
+        let series: Vec<Arc<Counts>> = lock(&self.series).values().cloned().collect();
+        if series.is_empty() {
             return;
         }
         let name = "nginx_ingress_controller_requests";
         page.family(name, MetricType::Counter, "Completed requests by status class.");
-        for counts in &all {
+        for counts in &series {
             let classes = CLASSES.into_iter().zip(counts.requests.iter().map(|count| count.load(Relaxed)));
             for (class, count) in classes.filter(|(_, count)| *count > 0) {
                 page.sample(name, &[&counts.labels()[..], &[("status", class)]].concat(), count as f64);
@@ -118,9 +118,9 @@ impl IngressMetrics {
             MetricType::Histogram,
             "Time in seconds from the request headers to the end of the response.",
         );
-        all.iter().for_each(|counts| counts.duration.write_samples(page, name, &counts.labels()));
-        sizes(page, "request", &all, |counts| &counts.received);
-        sizes(page, "response", &all, |counts| &counts.sent);
+        series.iter().for_each(|counts| counts.duration.write_samples(page, name, &counts.labels()));
+        write_size_histogram(page, "request", &series, |counts| &counts.received);
+        write_size_histogram(page, "response", &series, |counts| &counts.sent);
         let name = "minik8s_ingress_access_log_dropped_lines_total";
         page.family(name, MetricType::Counter, "Access log lines dropped because the output was not read in time.");
         page.sample(name, &[], self.dropped_log_lines.load(Relaxed) as f64);
@@ -128,10 +128,15 @@ impl IngressMetrics {
 }
 
 /// Writes a histogram without buckets; dashboards use only its sum and count.
-fn sizes(page: &mut MetricsPage, of: &str, all: &[Arc<Counts>], bytes: fn(&Counts) -> &AtomicU64) {
-    let name = format!("nginx_ingress_controller_{of}_size");
-    page.family(&name, MetricType::Histogram, &format!("Size of {of} bodies in bytes."));
-    for counts in all {
+fn write_size_histogram(
+    page: &mut MetricsPage,
+    direction: &str,
+    series: &[Arc<Counts>],
+    bytes: fn(&Counts) -> &AtomicU64,
+) {
+    let name = format!("nginx_ingress_controller_{direction}_size");
+    page.family(&name, MetricType::Histogram, &format!("Size of {direction} bodies in bytes."));
+    for counts in series {
         let (labels, count) = (counts.labels(), counts.requests.iter().map(|count| count.load(Relaxed)).sum::<u64>());
         page.sample(&format!("{name}_bucket"), &[&labels[..], &[("le", "+Inf")]].concat(), count as f64);
         page.sample(&format!("{name}_sum"), &labels, bytes(counts).load(Relaxed) as f64);
@@ -152,7 +157,7 @@ mod tests {
             page.into_text()
         };
         for (name, status) in [("shop", 200), ("shop", 204), ("shop", 999), ("old", 404)] {
-            metrics.of(&meter(name)).count(status, Duration::from_millis(20), 10);
+            metrics.counts_for(&meter(name)).count(status, Duration::from_millis(20), 10);
         }
         assert_eq!(text().matches("# TYPE nginx_ingress_controller_request_duration_seconds").count(), 1);
         metrics.retain([meter("shop")].iter());

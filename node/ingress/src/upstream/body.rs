@@ -50,7 +50,7 @@ pub struct Upload {
     source: ClientBody,
     counts: Arc<Counts>,
     /// Bytes remaining under the size limit.
-    left: u64,
+    remaining: u64,
     /// Dropped once the body is sent, which [`Progress`] observes.
     stage: Option<watch::Sender<Stage>>,
     /// Likewise, for [`UploadWatch`].
@@ -105,7 +105,7 @@ enum Source {
     Http2 { body: Incoming, _slot: StreamSlot },
 }
 
-type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+type FramePoll = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
 
 impl ClientBody {
     pub fn new(body: Incoming, version: Version) -> ClientBody {
@@ -141,13 +141,14 @@ impl RequestBody {
 
     /// Wraps a client's body. Also returns a tracker if there are limits.
     pub fn limited(source: ClientBody, counts: &Arc<Counts>, limits: Limits) -> (RequestBody, Option<Progress>) {
-        let (stage, watched) = (limits != Limits::default()).then(|| watch::channel(Stage::WaitingForClient)).unzip();
-        let progress = watched.map(|stage| Progress { stage, limits });
+        let (stage, stage_channel) =
+            (limits != Limits::default()).then(|| watch::channel(Stage::WaitingForClient)).unzip();
+        let progress = stage_channel.map(|stage| Progress { stage, limits });
         if source.is_finished() {
             return (RequestBody::buffered(Bytes::new()), progress);
         }
-        let left = limits.body_size.unwrap_or(u64::MAX);
-        let upload = Upload { source, counts: Arc::clone(counts), left, stage, in_progress: Arc::default() };
+        let remaining = limits.body_size.unwrap_or(u64::MAX);
+        let upload = Upload { source, counts: Arc::clone(counts), remaining, stage, in_progress: Arc::default() };
         (RequestBody::Upload(Box::new(upload)), progress)
     }
 
@@ -182,20 +183,20 @@ impl UploadWatch {
 }
 
 impl Upload {
-    fn poll(&mut self, context: &mut Context<'_>) -> Polled {
+    fn poll(&mut self, context: &mut Context<'_>) -> FramePoll {
         let Some(body) = &mut self.source.body else { return Poll::Ready(None) };
         let polled = Pin::new(body).poll_frame(context).map_err(BodyError::Hyper);
-        let length = length(&polled);
+        let length = frame_length(&polled);
         self.counts.received.fetch_add(length, Ordering::Relaxed);
-        let (stage, polled) = match self.left.checked_sub(length) {
+        let (stage, polled) = match self.remaining.checked_sub(length) {
             None => (Stage::TooLarge, Poll::Ready(Some(Err(BodyError::TooLarge)))),
-            Some(left) => {
-                self.left = left;
+            Some(remaining) => {
+                self.remaining = remaining;
                 (if polled.is_pending() { Stage::WaitingForClient } else { Stage::WaitingForBackend }, polled)
             }
         };
-        if let Some(watched) = &self.stage {
-            watched.send_replace(stage);
+        if let Some(stage_channel) = &self.stage {
+            stage_channel.send_replace(stage);
         }
         polled
     }
@@ -203,7 +204,7 @@ impl Upload {
 
 impl Progress {
     /// Waits until a limit is exceeded. Time spent waiting for the client does not count.
-    pub async fn overrun(&mut self) -> BodyError {
+    pub async fn wait_for_limit_exceeded(&mut self) -> BodyError {
         loop {
             let is_sent = self.stage.has_changed().is_err();
             let limit = match *self.stage.borrow_and_update() {
@@ -254,7 +255,7 @@ impl ResponseBody {
     }
 }
 
-fn length(polled: &Polled) -> u64 {
+fn frame_length(polled: &FramePoll) -> u64 {
     match polled {
         Poll::Ready(Some(Ok(frame))) => frame.data_ref().map_or(0, |data| data.len() as u64),
         _ => 0,
@@ -265,7 +266,7 @@ impl hyper::body::Body for RequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll {
         match self.get_mut() {
             RequestBody::Upload(upload) => upload.poll(context),
             RequestBody::Buffered(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
@@ -291,7 +292,7 @@ impl hyper::body::Body for ResponseBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
         let polled = match &mut this.source {
             Source::Buffered(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
@@ -316,7 +317,7 @@ impl hyper::body::Body for ResponseBody {
         }
         this.read_timer = None;
         if let Some(record) = &mut this.record {
-            record.sent += length(&polled);
+            record.sent += frame_length(&polled);
         }
         polled
     }
@@ -342,22 +343,24 @@ mod tests {
 
     #[tokio::test]
     async fn timeouts_count_only_backend_time() {
-        let soon = Some(Duration::ZERO);
-        let (to_send, to_read) =
-            (Limits { send_timeout: soon, ..Limits::default() }, Limits { read_timeout: soon, ..Limits::default() });
+        let zero_timeout = Some(Duration::ZERO);
+        let (send_limit, read_limit) = (
+            Limits { send_timeout: zero_timeout, ..Limits::default() },
+            Limits { read_timeout: zero_timeout, ..Limits::default() },
+        );
         for (stage, is_sent, limits, expected) in [
-            (Stage::WaitingForClient, false, to_send, "None"),
-            (Stage::WaitingForBackend, false, to_send, "Some(TimedOut)"),
-            (Stage::WaitingForBackend, false, to_read, "None"),
-            (Stage::WaitingForBackend, true, to_send, "None"),
-            (Stage::WaitingForBackend, true, to_read, "Some(TimedOut)"),
-            (Stage::TooLarge, true, to_read, "Some(TooLarge)"),
+            (Stage::WaitingForClient, false, send_limit, "None"),
+            (Stage::WaitingForBackend, false, send_limit, "Some(TimedOut)"),
+            (Stage::WaitingForBackend, false, read_limit, "None"),
+            (Stage::WaitingForBackend, true, send_limit, "None"),
+            (Stage::WaitingForBackend, true, read_limit, "Some(TimedOut)"),
+            (Stage::TooLarge, true, read_limit, "Some(TooLarge)"),
         ] {
-            let (sender, watched) = watch::channel(stage);
+            let (sender, stage_channel) = watch::channel(stage);
             let _upload = (!is_sent).then_some(sender);
-            let mut progress = Progress { stage: watched, limits };
+            let mut progress = Progress { stage: stage_channel, limits };
             let waited = Duration::from_millis(if expected == "None" { 10 } else { 60_000 });
-            let error = timeout(waited, progress.overrun()).await.ok();
+            let error = timeout(waited, progress.wait_for_limit_exceeded()).await.ok();
             assert_eq!(format!("{error:?}"), expected, "{stage:?} {is_sent} {limits:?}");
         }
     }

@@ -44,7 +44,7 @@ pub struct BackendResolver {
     /// For TLS backends without a BackendTLSPolicy. Created on first use.
     unverified: OnceLock<Arc<ConnectionPool>>,
     /// TLS pools by BackendTLSPolicy.
-    secure: RwLock<BTreeMap<NamespacedName, TlsPool>>,
+    tls_pools: RwLock<BTreeMap<NamespacedName, TlsPool>>,
     endpoints: RwLock<Endpoints>,
     /// Recently unreachable endpoints, which are tried last.
     avoided: RwLock<BTreeSet<SocketAddr>>,
@@ -56,14 +56,14 @@ pub struct BackendResolver {
 struct Endpoints {
     revision: u64,
     /// Keyed by the port's memory address. Holding the Service prevents reuse of that address.
-    all: BTreeMap<usize, (Arc<Service>, Arc<[SocketAddr]>)>,
+    by_port: BTreeMap<usize, (Arc<Service>, Arc<[SocketAddr]>)>,
 }
 
 #[derive(Clone)]
 struct TlsPool {
-    trust: Arc<BackendTls>,
+    backend_tls: Arc<BackendTls>,
     /// The CA bundle in PEM.
-    authorities: Option<String>,
+    ca_bundle: Option<String>,
     pool: Arc<ConnectionPool>,
 }
 
@@ -74,7 +74,7 @@ impl BackendResolver {
             slices: client.cache(),
             plain: Arc::new(ConnectionPool::new(None)),
             unverified: OnceLock::new(),
-            secure: RwLock::default(),
+            tls_pools: RwLock::default(),
             endpoints: RwLock::default(),
             avoided: RwLock::default(),
             counter: AtomicU64::default(),
@@ -99,7 +99,7 @@ impl BackendResolver {
         sticky_hash: Option<u64>,
     ) -> Result<SelectedEndpoint, ProxyError> {
         let service = self.services.by_key(&to.service).ok_or(ProxyError::BackendNotFound)?;
-        if let ServiceKind::ExternalName(_) = service.sort {
+        if let ServiceKind::ExternalName(_) = service.kind {
             return Err(ProxyError::ExternalName);
         }
         if to.is_ingress_backend && service.has_ingress_guard {
@@ -111,8 +111,8 @@ impl BackendResolver {
         };
         let port = service.ports.iter().find(is_match).ok_or(ProxyError::BackendNotFound)?;
         let (name, is_http2) = (&*port.name, to.protocol.is_grpc || port.is_h2c);
-        let is_left_to_kernel = !is_http2 && to.cookie.is_none() && is_chosen_by_kernel(&service);
-        let address = match service.cluster_ips.first().filter(|_| is_left_to_kernel) {
+        let uses_cluster_ip = !is_http2 && to.cookie.is_none() && needs_cluster_ip(&service);
+        let address = match service.cluster_ips.first().filter(|_| uses_cluster_ip) {
             Some(ip) => Some(SocketAddr::new(*ip, port.number)),
             None => self.endpoint(&service, port, sticky_hash),
         };
@@ -121,11 +121,11 @@ impl BackendResolver {
                 Arc::clone(self.unverified.get_or_init(|| Arc::new(ConnectionPool::new(Some(Tls::unverified())))))
             }
             None => Arc::clone(&self.plain),
-            Some(trust) => {
-                let secure = read(&self.secure);
-                let known = secure.get(&trust.policy).filter(|known| known.trust == *trust);
+            Some(backend_tls) => {
+                let secure = read(&self.tls_pools);
+                let cached = secure.get(&backend_tls.policy).filter(|cached| cached.backend_tls == *backend_tls);
                 // Never fall back to plaintext if the CA bundle is missing.
-                Arc::clone(&known.ok_or(ProxyError::BackendUnavailable)?.pool)
+                Arc::clone(&cached.ok_or(ProxyError::BackendUnavailable)?.pool)
             }
         };
         let connect_timeout = to.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
@@ -141,47 +141,47 @@ impl BackendResolver {
     }
 
     fn endpoint(&self, service: &Arc<Service>, port: &service::Port, sticky_hash: Option<u64>) -> Option<SocketAddr> {
-        let all = self.endpoints(service, port);
-        let (first, avoided) = (spread(self.next_counter(), all.len() as u64) as usize, read(&self.avoided));
-        let (before, after) = all.split_at(first);
+        let addresses = self.endpoints(service, port);
+        let (first, avoided) = (spread(self.next_counter(), addresses.len() as u64) as usize, read(&self.avoided));
+        let (before, after) = addresses.split_at(first);
         let mut reachable = after.iter().chain(before).filter(|address| !avoided.contains(*address));
         let sticky = sticky_hash
             .and_then(|sticky_hash| reachable.clone().find(|address| endpoint_hash(**address) == sticky_hash));
-        sticky.or_else(|| reachable.next()).or(all.get(first)).copied()
+        sticky.or_else(|| reachable.next()).or(addresses.get(first)).copied()
     }
 
     fn endpoints(&self, service: &Arc<Service>, port: &service::Port) -> Arc<[SocketAddr]> {
         let (revision, key) = (self.slices.revision(), ptr::from_ref(port).addr());
-        let known = read(&self.endpoints);
-        if let Some((_, all)) = known.all.get(&key).filter(|_| known.revision == revision) {
-            return Arc::clone(all);
+        let cached = read(&self.endpoints);
+        if let Some((_, addresses)) = cached.by_port.get(&key).filter(|_| cached.revision == revision) {
+            return Arc::clone(addresses);
         }
-        drop(known);
-        let slices = self.slices.by_index(BY_SERVICE, &service.head.key.to_string());
-        let all: Arc<[SocketAddr]> = serving(&slices, &port.name).into();
-        let mut known = write(&self.endpoints);
-        if known.revision != revision {
-            *known = Endpoints { revision, all: BTreeMap::new() };
+        drop(cached);
+        let slices = self.slices.by_index(BY_SERVICE, &service.identity.key.to_string());
+        let addresses: Arc<[SocketAddr]> = serving_endpoints(&slices, &port.name).into();
+        let mut cached = write(&self.endpoints);
+        if cached.revision != revision {
+            *cached = Endpoints { revision, by_port: BTreeMap::new() };
         }
-        known.all.insert(key, (Arc::clone(service), Arc::clone(&all)));
-        all
+        cached.by_port.insert(key, (Arc::clone(service), Arc::clone(&addresses)));
+        addresses
     }
 
     /// The CA bundles in use, by BackendTLSPolicy.
     pub fn ca_bundles(&self) -> Vec<(NamespacedName, Option<String>)> {
-        read(&self.secure).iter().map(|(policy, secure)| (policy.clone(), secure.authorities.clone())).collect()
+        read(&self.tls_pools).iter().map(|(policy, secure)| (policy.clone(), secure.ca_bundle.clone())).collect()
     }
 
     /// Like `prepare`, with saved CA bundles in place of the API server.
     pub fn restore(&self, table: &RouteTable, bundles: Vec<(NamespacedName, Option<String>)>) {
         self.index_slices(table);
         let mut bundles = BTreeMap::from_iter(bundles);
-        let restored = table.backend_tls.values().flat_map(BTreeMap::values).filter_map(|trust| {
-            let authorities = bundles.remove(&trust.policy)?;
-            let pool = Arc::new(ConnectionPool::new(Some(Tls::new(trust, authorities.as_deref()).ok()?)));
-            Some((trust.policy.clone(), TlsPool { trust: Arc::clone(trust), authorities, pool }))
+        let restored = table.backend_tls.values().flat_map(BTreeMap::values).filter_map(|backend_tls| {
+            let ca_bundle = bundles.remove(&backend_tls.policy)?;
+            let pool = Arc::new(ConnectionPool::new(Some(Tls::new(backend_tls, ca_bundle.as_deref()).ok()?)));
+            Some((backend_tls.policy.clone(), TlsPool { backend_tls: Arc::clone(backend_tls), ca_bundle, pool }))
         });
-        *write(&self.secure) = restored.collect();
+        *write(&self.tls_pools) = restored.collect();
     }
 
     fn index_slices(&self, table: &RouteTable) {
@@ -194,27 +194,27 @@ impl BackendResolver {
     /// by policy.
     pub async fn prepare(&self, client: &Client, table: &RouteTable, refresh: bool) -> BTreeMap<String, String> {
         self.index_slices(table);
-        let before = read(&self.secure).clone();
-        let (mut now, mut errors) = (BTreeMap::new(), BTreeMap::new());
-        for trust in table.backend_tls.values().flat_map(BTreeMap::values) {
-            let known = before.get(&trust.policy).filter(|known| known.trust == *trust);
-            if now.contains_key(&trust.policy) || errors.contains_key(&trust.policy) {
+        let previous = read(&self.tls_pools).clone();
+        let (mut pools_by_policy, mut errors) = (BTreeMap::new(), BTreeMap::new());
+        for backend_tls in table.backend_tls.values().flat_map(BTreeMap::values) {
+            let cached = previous.get(&backend_tls.policy).filter(|cached| cached.backend_tls == *backend_tls);
+            if pools_by_policy.contains_key(&backend_tls.policy) || errors.contains_key(&backend_tls.policy) {
                 continue;
             }
-            match known.filter(|_| !refresh) {
-                Some(known) => drop(now.insert(trust.policy.clone(), known.clone())),
-                None => match load_tls_pool(client, trust, known).await {
-                    Ok(secure) => drop(now.insert(trust.policy.clone(), secure)),
-                    Err(error) => drop(errors.insert(trust.policy.clone(), error)),
+            match cached.filter(|_| !refresh) {
+                Some(cached) => drop(pools_by_policy.insert(backend_tls.policy.clone(), cached.clone())),
+                None => match load_tls_pool(client, backend_tls, cached).await {
+                    Ok(secure) => drop(pools_by_policy.insert(backend_tls.policy.clone(), secure)),
+                    Err(error) => drop(errors.insert(backend_tls.policy.clone(), error)),
                 },
             }
         }
         if refresh {
-            let pools = now.values().map(|secure| &secure.pool);
+            let pools = pools_by_policy.values().map(|secure| &secure.pool);
             pools.chain([&self.plain]).chain(self.unverified.get()).for_each(|pool| pool.close_idle());
             write(&self.avoided).clear();
         }
-        *write(&self.secure) = now;
+        *write(&self.tls_pools) = pools_by_policy;
         errors
             .into_iter()
             .map(|((namespace, name), error)| (format!("BackendTLSPolicy {namespace}/{name}"), error))
@@ -224,12 +224,12 @@ impl BackendResolver {
 
 /// Returns whether to connect through the ClusterIP, so that the kernel applies session affinity and topology hints.
 /// Avoided otherwise: it balances per connection, so pooled connections would starve new endpoints.
-fn is_chosen_by_kernel(service: &Service) -> bool {
-    service.affinity_seconds.is_some() || service.prefers_near
+fn needs_cluster_ip(service: &Service) -> bool {
+    service.affinity_seconds.is_some() || service.has_traffic_distribution
 }
 
 /// Returns a port's ready endpoints, or else its serving terminating ones.
-fn serving(slices: &[Arc<EndpointSlice>], port: &str) -> Vec<SocketAddr> {
+fn serving_endpoints(slices: &[Arc<EndpointSlice>], port: &str) -> Vec<SocketAddr> {
     let (mut ready, mut terminating) = (Vec::new(), Vec::new());
     for slice in slices {
         let Some(port) = slice.ports.iter().filter(|served| *served.name == *port).find_map(|it| it.number) else {
@@ -254,31 +254,35 @@ fn write<T>(shared: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
     shared.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn load_tls_pool(client: &Client, trust: &Arc<BackendTls>, known: Option<&TlsPool>) -> Result<TlsPool, String> {
-    let mut authorities = trust.authorities.as_ref().map(|_| String::new());
-    for (namespace, name) in trust.authorities.iter().flatten() {
+async fn load_tls_pool(
+    client: &Client,
+    backend_tls: &Arc<BackendTls>,
+    cached: Option<&TlsPool>,
+) -> Result<TlsPool, String> {
+    let mut ca_bundle = backend_tls.authorities.as_ref().map(|_| String::new());
+    for (namespace, name) in backend_tls.authorities.iter().flatten() {
         match client.get::<ConfigMap>(namespace, name).await {
             Ok(map) => {
                 let found = map.data.as_ref().and_then(|data| data.get("ca.crt"));
-                authorities
+                ca_bundle
                     .iter_mut()
-                    .for_each(|all| all.extend(found.into_iter().flat_map(|bundle| [bundle.as_str(), "\n"])));
+                    .for_each(|pem| pem.extend(found.into_iter().flat_map(|bundle| [bundle.as_str(), "\n"])));
             }
             // Missing ConfigMaps are skipped.
             Err(error) if error.is_not_found() => {}
             // Keep the previous bundle while the API server is unreachable.
-            Err(error) => return known.cloned().ok_or_else(|| with_causes(&error)),
+            Err(error) => return cached.cloned().ok_or_else(|| with_causes(&error)),
         }
     }
-    if authorities.as_ref().is_some_and(String::is_empty) {
+    if ca_bundle.as_ref().is_some_and(String::is_empty) {
         return Err("none of its ConfigMaps has certificates in ca.crt".to_owned());
     }
     // Keep the pool if nothing changed.
-    if let Some(known) = known.filter(|known| known.authorities == authorities) {
-        return Ok(known.clone());
+    if let Some(cached) = cached.filter(|cached| cached.ca_bundle == ca_bundle) {
+        return Ok(cached.clone());
     }
-    let pool = ConnectionPool::new(Some(Tls::new(trust, authorities.as_deref())?));
-    Ok(TlsPool { trust: Arc::clone(trust), authorities, pool: Arc::new(pool) })
+    let pool = ConnectionPool::new(Some(Tls::new(backend_tls, ca_bundle.as_deref())?));
+    Ok(TlsPool { backend_tls: Arc::clone(backend_tls), ca_bundle, pool: Arc::new(pool) })
 }
 
 #[cfg(test)]
@@ -294,16 +298,16 @@ mod tests {
                 "ports": [{"name": "other", "port": 1}, {"name": port, "port": 80}]});
             Arc::new(from_value::<EndpointSlice>(slice).expect("a slice"))
         };
-        let is = |ip: &str, ready: Value, serving: Value| json!({"addresses": [ip], "conditions": {"ready": ready, "serving": serving, "terminating": serving}});
-        let terminating = slice("web", json!([is("10.0.0.1", false.into(), true.into())]));
-        let starting = slice("web", json!([is("10.0.0.2", false.into(), false.into())]));
-        let ready = slice("web", json!([is("10.0.0.3", Value::Null, Value::Null), {"addresses": ["10.0.0.4"]}]));
-        let elsewhere = slice("api", json!([is("10.0.0.5", true.into(), true.into())]));
+        let endpoint = |ip: &str, ready: Value, serving: Value| json!({"addresses": [ip], "conditions": {"ready": ready, "serving": serving, "terminating": serving}});
+        let terminating = slice("web", json!([endpoint("10.0.0.1", false.into(), true.into())]));
+        let starting = slice("web", json!([endpoint("10.0.0.2", false.into(), false.into())]));
+        let ready = slice("web", json!([endpoint("10.0.0.3", Value::Null, Value::Null), {"addresses": ["10.0.0.4"]}]));
+        let other_port = slice("api", json!([endpoint("10.0.0.5", true.into(), true.into())]));
         for (slices, expected) in [
-            (vec![terminating.clone(), starting.clone(), ready, elsewhere], vec!["10.0.0.3:80", "10.0.0.4:80"]),
+            (vec![terminating.clone(), starting.clone(), ready, other_port], vec!["10.0.0.3:80", "10.0.0.4:80"]),
             (vec![terminating, starting], vec!["10.0.0.1:80"]),
         ] {
-            let found: Vec<String> = serving(&slices, "web").iter().map(SocketAddr::to_string).collect();
+            let found: Vec<String> = serving_endpoints(&slices, "web").iter().map(SocketAddr::to_string).collect();
             assert_eq!(found, expected);
         }
     }

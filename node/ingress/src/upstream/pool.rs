@@ -250,13 +250,13 @@ impl ConnectionPool {
         let has_capacity = |connection: &&mut Http2Connection| {
             !connection.sender.is_closed() && Arc::strong_count(&connection.slot) <= MAX_H2_STREAMS
         };
-        let known = lock(&self.http2).get_mut(&to.address).and_then(|all| {
-            let known = all.iter_mut().find(has_capacity)?;
-            known.is_old = false;
-            Some((known.sender.clone(), Arc::clone(&known.slot)))
+        let existing = lock(&self.http2).get_mut(&to.address).and_then(|connections| {
+            let existing = connections.iter_mut().find(has_capacity)?;
+            existing.is_old = false;
+            Some((existing.sender.clone(), Arc::clone(&existing.slot)))
         });
-        match known {
-            Some(known) => Ok(known),
+        match existing {
+            Some(existing) => Ok(existing),
             None => Box::pin(self.dial_http2(to)).await,
         }
     }
@@ -284,16 +284,16 @@ impl ConnectionPool {
 
     /// Closes the connections unused since the previous call.
     pub fn close_idle(&self) {
-        lock(&self.http1).retain(|_, all| {
-            all.retain_mut(|one| one.connection.is_idle() && !mem::replace(&mut one.is_old, true));
-            !all.is_empty()
+        lock(&self.http1).retain(|_, connections| {
+            connections.retain_mut(|idle| idle.connection.is_idle() && !mem::replace(&mut idle.is_old, true));
+            !connections.is_empty()
         });
-        lock(&self.http2).retain(|_, all| {
+        lock(&self.http2).retain(|_, connections| {
             let is_used = |connection: &Http2Connection| Arc::strong_count(&connection.slot) > 1;
-            all.retain_mut(|connection| {
+            connections.retain_mut(|connection| {
                 !connection.sender.is_closed() && (is_used(connection) || !mem::replace(&mut connection.is_old, true))
             });
-            !all.is_empty()
+            !connections.is_empty()
         });
     }
 
@@ -398,13 +398,13 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_http2_stream_does_not_block_others() {
-        const LONG: usize = 1 << 20;
+        const BODY_BYTES: usize = 1 << 20;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let to = listener.local_addr().expect("an address");
         tokio::spawn(async move {
             let (stream, _) = listener.accept().await.expect("a connection");
             let service = service_fn(|_: Request<Incoming>| async {
-                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(vec![0_u8; LONG]))))
+                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(vec![0_u8; BODY_BYTES]))))
             });
             let builder = server::conn::http2::Builder::new(TokioExecutor::new());
             builder.serve_connection(TokioIo::new(stream), service).await
@@ -418,17 +418,18 @@ mod tests {
             }
         }
         let last = responses.pop().expect("a response");
-        let read = timeout(CONNECT_TIMEOUT, last.collect()).await.expect("the others wait, and this one does not");
-        assert_eq!(read.expect("a body").to_bytes().len(), LONG);
+        let read = timeout(CONNECT_TIMEOUT, last.collect()).await.expect("stalled streams must not block this one");
+        assert_eq!(read.expect("a body").to_bytes().len(), BODY_BYTES);
     }
 
     #[tokio::test]
     async fn accepted_sockets_inherit_keepalive() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         enable_keepalive(&listener).expect("options");
-        let (_there, here) = tokio::join!(connect(peer(listener.local_addr().expect("an address"))), listener.accept());
-        let here = here.expect("a connection").0;
-        let options = (getsockopt(&here, sockopt::KeepAlive), getsockopt(&here, sockopt::TcpUserTimeout));
+        let (_client, accepted) =
+            tokio::join!(connect(peer(listener.local_addr().expect("an address"))), listener.accept());
+        let accepted = accepted.expect("a connection").0;
+        let options = (getsockopt(&accepted, sockopt::KeepAlive), getsockopt(&accepted, sockopt::TcpUserTimeout));
         assert_eq!(options, (Ok(true), Ok(USER_TIMEOUT_MS)));
     }
 }

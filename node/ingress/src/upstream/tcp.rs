@@ -34,13 +34,17 @@ impl ProxyStream {
 }
 
 impl AsyncRead for ProxyStream {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        read_buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if self.prefix.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(context, to);
+            return Pin::new(&mut self.stream).poll_read(context, read_buf);
         }
-        let length = self.prefix.len().min(to.remaining());
+        let length = self.prefix.len().min(read_buf.remaining());
         // The last split frees the buffer.
-        to.put_slice(&self.prefix.split_to(length));
+        read_buf.put_slice(&self.prefix.split_to(length));
         Poll::Ready(Ok(()))
     }
 }
@@ -53,18 +57,18 @@ impl AsyncWrite for ProxyStream {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        chunks: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let [only] = pieces {
+        if let [only] = chunks {
             return self.poll_write(context, only);
         }
-        if pieces.iter().map(|piece| piece.len()).sum::<usize>() > MAX_COALESCED_BYTES {
-            return Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
+        if chunks.iter().map(|chunk| chunk.len()).sum::<usize>() > MAX_COALESCED_BYTES {
+            return Pin::new(&mut self.stream).poll_write_vectored(context, chunks);
         }
         let mut buffer = [0; MAX_COALESCED_BYTES];
-        let mut all = ReadBuf::new(&mut buffer);
-        pieces.iter().for_each(|piece| all.put_slice(piece));
-        self.poll_write(context, all.filled())
+        let mut coalesced = ReadBuf::new(&mut buffer);
+        chunks.iter().for_each(|chunk| coalesced.put_slice(chunk));
+        self.poll_write(context, coalesced.filled())
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -93,16 +97,16 @@ mod tests {
     async fn replays_prefix_and_preserves_write_order() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let mut writer =
-            ProxyStream::new(TcpStream::connect(listener.local_addr().expect("a port")).await.expect("a call"));
-        let mut reader = ProxyStream::with_prefix(b"begin".to_vec(), listener.accept().await.expect("a caller").0);
+            ProxyStream::new(TcpStream::connect(listener.local_addr().expect("a port")).await.expect("connect"));
+        let mut reader = ProxyStream::with_prefix(b"begin".to_vec(), listener.accept().await.expect("accept").0);
         let (long, mut sent) = ([b'x'; MAX_COALESCED_BYTES - 1], b"egin".to_vec());
         let writes: [&[&[u8]]; 4] = [&[b"one"], &[b"a", b"", b"b"], &[&long, b"c"], &[&long, b"de"]];
-        for pieces in writes {
-            let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-            assert_eq!(writer.write_vectored(&slices).await.expect("a write"), pieces.concat().len());
-            sent.extend(pieces.concat());
+        for chunks in writes {
+            let slices: Vec<IoSlice<'_>> = chunks.iter().map(|chunk| IoSlice::new(chunk)).collect();
+            assert_eq!(writer.write_vectored(&slices).await.expect("a write"), chunks.concat().len());
+            sent.extend(chunks.concat());
         }
-        writer.shutdown().await.expect("an end");
+        writer.shutdown().await.expect("shut down");
         let mut rest = Vec::new();
         assert_eq!(reader.read_u8().await.expect("a byte"), b'b');
         reader.read_to_end(&mut rest).await.expect("the rest");

@@ -40,7 +40,7 @@ impl WorkerPool {
             );
         }
         *count += 1;
-        (*count - 1).checked_rem(workers.len()).map_or_else(Handle::current, |at| workers[at].handle.clone())
+        (*count - 1).checked_rem(workers.len()).map_or_else(Handle::current, |index| workers[index].handle.clone())
     }
 }
 

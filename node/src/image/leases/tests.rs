@@ -9,9 +9,9 @@ fn open(dir: &Path) -> ImageStore {
     ImageStore::open(dir, Registries::default()).unwrap()
 }
 
-fn digest(what: &str) -> String {
+fn digest(content: &str) -> String {
     use sha2::Digest;
-    format!("sha256:{}", super::super::hex(&sha2::Sha256::digest(what)))
+    format!("sha256:{}", super::super::hex(&sha2::Sha256::digest(content)))
 }
 
 /// Records an image with the named layers, as a pull would.
@@ -65,16 +65,16 @@ fn keeps_layers_leased_by_a_container() {
     other.gc(&BTreeSet::new(), Collect::Unreferenced).unwrap();
     assert_eq!(layers_exist(&other, &["a", "b", "d"]), [true, true, true]);
     // A restarted agent that has not seen any pod yet.
-    let again = open(tmp.path());
-    again.retain_leases(|user| user.pod_uid == "u1").unwrap();
-    again.gc(&BTreeSet::new(), Collect::Unused).unwrap();
-    assert_eq!(layers_exist(&again, &["a", "b"]), [true, true]);
+    let restarted = open(tmp.path());
+    restarted.retain_leases(|holder| holder.pod_uid == "u1").unwrap();
+    restarted.gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    assert_eq!(layers_exist(&restarted, &["a", "b"]), [true, true]);
     // Collected once the lease is released.
-    again.release_lease(WEB).unwrap();
-    again.release_lease(WEB).unwrap();
-    again.gc(&BTreeSet::new(), Collect::Unused).unwrap();
-    assert_eq!(layers_exist(&again, &["a", "b", "d"]), [false, false, false]);
-    assert!(again.list().unwrap().is_empty());
+    restarted.release_lease(WEB).unwrap();
+    restarted.release_lease(WEB).unwrap();
+    restarted.gc(&BTreeSet::new(), Collect::Unused).unwrap();
+    assert_eq!(layers_exist(&restarted, &["a", "b", "d"]), [false, false, false]);
+    assert!(restarted.list().unwrap().is_empty());
 }
 
 #[test]
@@ -92,11 +92,11 @@ fn leases_end_with_pod_and_boot() {
     store.acquire_lease(WEB, "default/web".to_owned(), &web).unwrap();
     store.retain_leases(|_| false).unwrap();
     assert!(!store.is_used_by(WEB) && store.remove("web").unwrap());
-    let former = tmp.path().join("images/uses/another-boot/u1");
-    fs::create_dir_all(&former).unwrap();
-    fs::write(former.join("main_0"), "torn").unwrap();
+    let stale_dir = tmp.path().join("images/uses/another-boot/u1");
+    fs::create_dir_all(&stale_dir).unwrap();
+    fs::write(stale_dir.join("main_0"), "torn").unwrap();
     open(tmp.path());
-    assert!(!former.exists());
+    assert!(!stale_dir.exists());
 }
 
 #[test]
@@ -126,15 +126,15 @@ fn pin_protects_layers_without_blocking_gc() {
     other.gc(&BTreeSet::new(), Collect::Unused).unwrap();
     assert_eq!(layers_exist(&other, &["a", "b", "c"]), [true, true, false]);
     // Its process dies: the lock is released, the file remains.
-    let left = pin.path.clone();
-    let text = fs::read(&left).unwrap();
+    let lease_path = pin.path.clone();
+    let text = fs::read(&lease_path).unwrap();
     drop(pin);
-    fs::write(&left, text).unwrap();
+    fs::write(&lease_path, text).unwrap();
     // A pull that has not locked its file yet looks the same, so only garbage collection may remove it.
-    assert_eq!((other.in_use().unwrap(), left.exists()), (BTreeSet::new(), true));
+    assert_eq!((other.in_use().unwrap(), lease_path.exists()), (BTreeSet::new(), true));
     other.gc(&BTreeSet::new(), Collect::Unused).unwrap();
     assert_eq!(layers_exist(&other, &["a", "b"]), [false, false]);
-    assert!(!left.exists());
+    assert!(!lease_path.exists());
 }
 
 /// Serves one image whose layer of `size` bytes trickles in and never completes.
@@ -203,9 +203,9 @@ async fn cancels_pull_without_waiters() {
         let (store, name) = (store.clone(), name.clone());
         tokio::spawn(async move { store.pull(&name, None, super::super::PullPolicy::Always).await })
     };
-    let until = async |what: &dyn Fn() -> bool| {
+    let wait_until = async |condition: &dyn Fn() -> bool| {
         tokio::time::timeout(Duration::from_secs(20), async {
-            while !what() {
+            while !condition() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         })
@@ -213,17 +213,17 @@ async fn cancels_pull_without_waiters() {
         .expect("in time");
     };
     let (first, second) = (pull(&store), pull(&store));
-    until(&|| store.progress(&name).is_some_and(|p| p.done > 3 && p.total == 100_000)).await;
+    wait_until(&|| store.progress(&name).is_some_and(|p| p.done > 3 && p.total == 100_000)).await;
     // A pull does not block garbage collection.
     let other = open(tmp.path());
     tokio::task::spawn_blocking(move || other.gc(&BTreeSet::new(), Collect::Unused)).await.unwrap().unwrap();
     // The pull continues while one waiter remains.
     first.abort();
     let done = store.progress(&name).unwrap().done;
-    until(&|| store.progress(&name).is_some_and(|p| p.done > done)).await;
+    wait_until(&|| store.progress(&name).is_some_and(|p| p.done > done)).await;
     second.abort();
-    until(&|| store.progress(&name).is_none()).await;
-    let scraps = |dir: &str| fs::read_dir(tmp.path().join("images").join(dir)).unwrap().count();
-    until(&|| scraps("tmp") == 0 && scraps("uses/pulls") == 0).await;
-    assert_eq!(scraps("layers"), 0);
+    wait_until(&|| store.progress(&name).is_none()).await;
+    let entry_count = |dir: &str| fs::read_dir(tmp.path().join("images").join(dir)).unwrap().count();
+    wait_until(&|| entry_count("tmp") == 0 && entry_count("uses/pulls") == 0).await;
+    assert_eq!(entry_count("layers"), 0);
 }

@@ -16,11 +16,11 @@ async fn fake_registry(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host = listener.local_addr().unwrap().to_string();
     let (sent, receiver) = tokio::sync::mpsc::unbounded_channel();
-    let answer = std::sync::Arc::new(respond);
+    let handler = std::sync::Arc::new(respond);
     tokio::spawn(async move {
         loop {
             let Ok((mut stream, _)) = listener.accept().await else { return };
-            let (answer, sent) = (std::sync::Arc::clone(&answer), sent.clone());
+            let (handler, sent) = (std::sync::Arc::clone(&handler), sent.clone());
             tokio::spawn(async move {
                 let mut request = Vec::new();
                 while !request.ends_with(b"\r\n\r\n") {
@@ -30,13 +30,13 @@ async fn fake_registry(
                     }
                 }
                 let text = String::from_utf8(request).unwrap();
-                let (head, more) = answer(text.lines().next().unwrap());
+                let (head, filler_bytes) = handler(text.lines().next().unwrap());
                 if stream.write_all(head.as_bytes()).await.is_err() {
                     return;
                 }
                 let mut count = 0;
                 let block = vec![b'a'; 64 << 10];
-                while count < more && stream.write_all(&block).await.is_ok() {
+                while count < filler_bytes && stream.write_all(&block).await.is_ok() {
                     count += block.len();
                 }
                 let _ = sent.send(count);
@@ -88,7 +88,7 @@ async fn bounds_response_sizes() {
         assert!(error.starts_with(expected), "{error}");
         // Allow for data left in socket buffers.
         let sent = sent.recv().await.unwrap() as u64;
-        assert!(sent < limit + (16 << 20), "{name}: {sent} bytes were taken");
+        assert!(sent < limit + (16 << 20), "{name}: {sent} bytes were read");
     }
 }
 
@@ -188,7 +188,7 @@ async fn fails_stalled_or_broken_download() {
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_interrupted_download() {
     /// Bytes per connection. Without range support, each connection sends this much more than the last.
-    const EACH: usize = 120_000;
+    const BYTES_PER_CONNECTION: usize = 120_000;
     let content: Vec<u8> = (0..300_000u32).flat_map(u32::to_ne_bytes).step_by(4).collect();
     for supports_ranges in [true, false] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -202,10 +202,11 @@ async fn resumes_interrupted_download() {
                     request.push(stream.read_u8().await.unwrap());
                 }
                 let text = String::from_utf8(request).unwrap().to_lowercase();
-                let wanted = text.split_once("range: bytes=").and_then(|(_, range)| range.split('-').next());
-                let from: usize = wanted.filter(|_| supports_ranges).map_or(0, |from| from.parse().unwrap());
+                let range_start = text.split_once("range: bytes=").and_then(|(_, range)| range.split('-').next());
+                let from: usize = range_start.filter(|_| supports_ranges).map_or(0, |from| from.parse().unwrap());
                 let rest = &served[from..];
-                let (code, limit) = if from > 0 { (206, EACH) } else { (200, EACH * attempt) };
+                let (code, limit) =
+                    if from > 0 { (206, BYTES_PER_CONNECTION) } else { (200, BYTES_PER_CONNECTION * attempt) };
                 let head = format!("HTTP/1.1 {code} OK\r\ncontent-length: {}\r\n\r\n", rest.len());
                 stream.write_all(head.as_bytes()).await.unwrap();
                 stream.write_all(&rest[..rest.len().min(limit)]).await.unwrap();
@@ -213,11 +214,11 @@ async fn resumes_interrupted_download() {
         });
         let registry = registry(&host);
         let mut blob = registry.blob("sha256:x", content.len() as u64).await.unwrap();
-        let mut got = Vec::new();
+        let mut downloaded = Vec::new();
         while let Some(chunk) = blob.next().await.unwrap() {
-            got.extend_from_slice(&chunk);
+            downloaded.extend_from_slice(&chunk);
         }
-        assert!(got == content, "{} bytes, {supports_ranges}", got.len());
+        assert!(downloaded == content, "{} bytes, {supports_ranges}", downloaded.len());
     }
 }
 
@@ -235,16 +236,16 @@ async fn ignores_error_after_last_byte() {
 fn stall_deadline_requires_minimum_progress() {
     let start = Instant::now();
     let second = Duration::from_secs(1);
-    let mut pace = StallDetector::new(60 * second, start);
-    pace.record(MIN_PROGRESS_BYTES - 1, start + 59 * second);
-    assert_eq!(pace.deadline(), start + 60 * second, "that was too little");
-    pace.record(1, start + 60 * second);
-    assert_eq!(pace.deadline(), start + 120 * second);
+    let mut detector = StallDetector::new(60 * second, start);
+    detector.record(MIN_PROGRESS_BYTES - 1, start + 59 * second);
+    assert_eq!(detector.deadline(), start + 60 * second, "too little progress to extend the deadline");
+    detector.record(1, start + 60 * second);
+    assert_eq!(detector.deadline(), start + 120 * second);
 }
 
 #[test]
 fn token_realm_must_be_https() {
-    for (realm, plain_http, good) in [
+    for (realm, plain_http, is_allowed) in [
         ("https://auth.example.org/token", false, true),
         ("https://auth.example.org/token", true, true),
         ("http://auth.example.org/token", true, true),
@@ -254,17 +255,17 @@ fn token_realm_must_be_https() {
         ("https://user:secret@example.org/", false, false),
         ("nonsense", false, false),
     ] {
-        assert_eq!(token_server(realm, plain_http).is_ok(), good, "{realm}");
+        assert_eq!(token_server(realm, plain_http).is_ok(), is_allowed, "{realm}");
     }
 }
 
 #[test]
 fn parses_challenges() {
     let bearer = |realm: &str, service: Option<&str>, scope: Option<&str>| {
-        let own = |text: &str| text.to_owned();
-        Some(Challenge::Bearer { realm: own(realm), service: service.map(own), scope: scope.map(own) })
+        let owned = |text: &str| text.to_owned();
+        Some(Challenge::Bearer { realm: owned(realm), service: service.map(owned), scope: scope.map(owned) })
     };
-    for (header, want) in [
+    for (header, expected) in [
         ("Basic realm=\"x\"", Some(Challenge::Basic)),
         ("basic", Some(Challenge::Basic)),
         (
@@ -277,22 +278,22 @@ fn parses_challenges() {
         ("Negotiate", None),
         ("", None),
     ] {
-        assert_eq!(Challenge::parse(header), want, "{header}");
+        assert_eq!(Challenge::parse(header), expected, "{header}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shows_error_body_only_from_the_registry() {
     let body = "{\"errors\":[{\"code\":\"TOOMANYREQUESTS\",\"message\":\"slow \\u001b[31mdown\"}]}";
-    let refusal = format!("HTTP/1.1 429 No\r\ncontent-length: {}\r\n{CLOSE}{body}", body.len());
+    let rate_limited = format!("HTTP/1.1 429 No\r\ncontent-length: {}\r\n{CLOSE}{body}", body.len());
     let (other, _) = fake_registry({
-        let refusal = refusal.clone();
-        move |_| (refusal.clone(), 0)
+        let rate_limited = rate_limited.clone();
+        move |_| (rate_limited.clone(), 0)
     })
     .await;
     let other = other.replace("127.0.0.1", "localhost");
     let (host, _) = fake_registry(move |line| match line.split(' ').nth(1).unwrap() {
-        "/v2/a/manifests/own" => (refusal.clone(), 0),
+        "/v2/a/manifests/own" => (rate_limited.clone(), 0),
         "/v2/a/manifests/missing" => (format!("HTTP/1.1 404 No\r\ncontent-length: 0\r\n{CLOSE}"), 0),
         "/v2/a/manifests/round" => (format!("HTTP/1.1 307 No\r\nlocation: round\r\ncontent-length: 0\r\n{CLOSE}"), 0),
         "/v2/a/manifests/file" => {

@@ -1,4 +1,4 @@
-//! A corpus of layers, honest and hostile.
+//! A corpus of valid and malicious layers.
 
 use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
@@ -67,17 +67,17 @@ impl Tar {
 }
 
 /// Layers unpack to `in/`; the sibling `outside/` holds a file that must stay untouched.
-struct Unpacked {
+struct UnpackDir {
     dir: tempfile::TempDir,
 }
 
-impl Unpacked {
-    fn new() -> Unpacked {
+impl UnpackDir {
+    fn new() -> UnpackDir {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("in")).unwrap();
         fs::create_dir(dir.path().join("outside")).unwrap();
         fs::write(dir.path().join("outside/secret"), "secret").unwrap();
-        Unpacked { dir }
+        UnpackDir { dir }
     }
 
     fn inside(&self) -> PathBuf {
@@ -108,7 +108,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn unpacks_regular_layer() {
-    let dest = Unpacked::new();
+    let dest = UnpackDir::new();
     let mut layer = Tar::default()
         .dir("etc/")
         .file("etc/a", "A")
@@ -125,27 +125,27 @@ fn unpacks_regular_layer() {
     let bytes = layer.add("run/pipe", b'6', "", b"").file("./etc/dot", "C").end();
     let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
     assert_eq!(dest.unpack(&gzip(&bytes)), Ok(digest));
-    let at = |p: &str| dest.inside().join(p);
-    assert_eq!(fs::read_to_string(at("etc/longer-name")).unwrap(), "B");
-    assert_eq!(fs::read_to_string(at("etc/dot")).unwrap(), "C");
-    assert_eq!(fs::read_link(at("etc/link")).unwrap(), Path::new("/etc/a"));
-    assert_eq!(fs::metadata(at("etc/a")).unwrap().ino(), fs::metadata(at("etc/hard")).unwrap().ino());
-    assert_eq!(fs::metadata(at("bin/su")).unwrap().permissions().mode() & 0o7777, 0o4755);
-    assert_eq!(fs::metadata(at("etc")).unwrap().mtime(), 1_000_000);
-    let zero = fs::symlink_metadata(at("dev/zero")).unwrap();
+    let path_in = |p: &str| dest.inside().join(p);
+    assert_eq!(fs::read_to_string(path_in("etc/longer-name")).unwrap(), "B");
+    assert_eq!(fs::read_to_string(path_in("etc/dot")).unwrap(), "C");
+    assert_eq!(fs::read_link(path_in("etc/link")).unwrap(), Path::new("/etc/a"));
+    assert_eq!(fs::metadata(path_in("etc/a")).unwrap().ino(), fs::metadata(path_in("etc/hard")).unwrap().ino());
+    assert_eq!(fs::metadata(path_in("bin/su")).unwrap().permissions().mode() & 0o7777, 0o4755);
+    assert_eq!(fs::metadata(path_in("etc")).unwrap().mtime(), 1_000_000);
+    let zero = fs::symlink_metadata(path_in("dev/zero")).unwrap();
     assert!(zero.file_type().is_char_device() && zero.rdev() == makedev(1, 5));
-    assert!(fs::symlink_metadata(at("run/pipe")).unwrap().file_type().is_fifo());
+    assert!(fs::symlink_metadata(path_in("run/pipe")).unwrap().file_type().is_fifo());
     dest.assert_untouched("honest");
 }
 
 #[test]
 fn names_unsupported_compression() {
     for head in [&b"BZh91AY&SY"[..], b"\xfd7zXZ\0", b"\x04\x22\x4d\x18"] {
-        let error = Unpacked::new().unpack(head).expect_err("not understood");
+        let error = UnpackDir::new().unpack(head).expect_err("unsupported compression");
         assert!(error.contains("compressed with bzip2, xz or lz4"), "{error}");
     }
     // A plain archive's first file name may start with the same bytes.
-    Unpacked::new().unpack(&Tar::default().file("BZh9", "x").end()).expect("a plain archive");
+    UnpackDir::new().unpack(&Tar::default().file("BZh9", "x").end()).expect("a plain archive");
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn pax_size_overrides_header_size() {
     long.set_size(700);
     long.set_cksum();
     *header = *long.as_bytes();
-    let dest = Unpacked::new();
+    let dest = UnpackDir::new();
     dest.unpack(&layer.file("last", "l").end()).unwrap();
     let read = |name: &str| fs::read_to_string(dest.inside().join(name)).unwrap();
     assert_eq!([read("model"), read("next"), read("link"), read("last")], [&*data, "n", &*data, "l"]);
@@ -176,15 +176,15 @@ fn pax_size_overrides_header_size() {
 
 #[test]
 fn whiteouts_become_overlayfs_ones() {
-    let dest = Unpacked::new();
+    let dest = UnpackDir::new();
     let layer = Tar::default()
         .file("etc/.wh.gone", "")
         .file("var/.wh..wh..opq", "")
         .file("var/new", "n")
         .file("x/.wh..wh.plnk", "");
     dest.unpack(&layer.end()).unwrap();
-    let gone = fs::symlink_metadata(dest.inside().join("etc/gone")).unwrap();
-    assert!(gone.file_type().is_char_device() && gone.rdev() == 0);
+    let whiteout = fs::symlink_metadata(dest.inside().join("etc/gone")).unwrap();
+    assert!(whiteout.file_type().is_char_device() && whiteout.rdev() == 0);
     assert!(dest.inside().join("var/new").exists());
     assert!(!dest.inside().join("x").exists());
     let mut value = [0u8; 4];
@@ -222,7 +222,7 @@ fn nothing_is_written_outside() {
         ("pax path", Tar::default().pax(&[("path", b"../outside/evil")]).file("x", "x")),
     ];
     for (case, layer) in cases {
-        let dest = Unpacked::new();
+        let dest = UnpackDir::new();
         let _ = dest.unpack(&layer.end());
         dest.assert_untouched(case);
     }
@@ -238,7 +238,7 @@ fn rejects_invalid_entries() {
     header.set_size(1 << 40);
     header.set_cksum();
     long.extend_from_slice(header.as_bytes());
-    for (case, bytes, want) in [
+    for (case, bytes, expected) in [
         ("dot dot", Tar::default().file("a/../b", "").end(), ".."),
         ("device 0/0", whiteout_device.end(), "Invalid argument"),
         ("a long name without end", long, "too long"),
@@ -256,16 +256,16 @@ fn rejects_invalid_entries() {
         ),
         ("no archive", vec![b'x'; 4096], ""),
     ] {
-        let dest = Unpacked::new();
+        let dest = UnpackDir::new();
         let error = dest.unpack(&bytes).expect_err(case);
-        assert!(error.contains(want), "{case}: {error}");
+        assert!(error.contains(expected), "{case}: {error}");
         dest.assert_untouched(case);
     }
 }
 
 #[test]
 fn bombs_are_stopped() {
-    let dest = Unpacked::new();
+    let dest = UnpackDir::new();
     let mut tar = Tar::default();
     let mut header = tar::Header::new_gnu();
     header.as_gnu_mut().unwrap().name[..4].copy_from_slice(b"zero");
@@ -286,11 +286,11 @@ fn bombs_are_stopped() {
 #[test]
 fn stops_bombs_before_disk_is_full() {
     let layer = |name: &str, bytes: usize| gzip(&Tar::default().add(name, b'0', "", &vec![0; bytes]).end());
-    let used = |dest: &Unpacked| {
+    let used = |dest: &UnpackDir| {
         fs::read_dir(dest.inside()).unwrap().flatten().map(|e| e.metadata().unwrap().len()).sum::<u64>()
     };
     // Three layers, each of which the image's size would allow.
-    let dest = Unpacked::new();
+    let dest = UnpackDir::new();
     let budget = Budget::of(5 << 20, 0, &dest.inside());
     let mut results = Vec::new();
     for name in ["a", "b", "c"] {
@@ -302,7 +302,7 @@ fn stops_bombs_before_disk_is_full() {
     );
     assert!(used(&dest) <= 5 << 20);
     // A layer within budget on a disk without enough space.
-    let dest = Unpacked::new();
+    let dest = UnpackDir::new();
     let budget = Budget::of(u64::MAX, u64::MAX, &dest.inside());
     let error = unpack(layer("d", 64 << 20).as_slice(), &budget, &dest.inside()).map(drop).unwrap_err();
     assert!(error.contains("stopped before the disk of") && error.contains("image gc"), "{error}");
@@ -327,7 +327,7 @@ fn unpacks_sparse_files_in_every_format_of_gnu_tar() {
         let mut tar = std::process::Command::new("tar");
         let archive = tar.current_dir(&source).args(format).args(["-Scf-", "holes", "next"]).output().unwrap();
         assert!(archive.status.success() && archive.stdout.len() < 1 << 20, "{format:?}");
-        let dest = Unpacked::new();
+        let dest = UnpackDir::new();
         dest.unpack(&archive.stdout).unwrap_or_else(|error| panic!("{format:?}: {error}"));
         for name in ["holes", "next"] {
             let same = fs::read(dest.inside().join(name)).unwrap() == fs::read(source.path().join(name)).unwrap();
@@ -341,7 +341,7 @@ fn unpacks_sparse_files_in_every_format_of_gnu_tar() {
 fn rejects_sparse_maps_that_do_not_match_their_data() {
     for map in ["0", "0,3", "0,5", "98,4", "5,2,0,2", "18446744073709551615,4", "x,4"] {
         let records = [("GNU.sparse.size", &b"100"[..]), ("GNU.sparse.map", map.as_bytes())];
-        let error = Unpacked::new().unpack(&Tar::default().pax(&records).file("f", "data").end()).expect_err(map);
+        let error = UnpackDir::new().unpack(&Tar::default().pax(&records).file("f", "data").end()).expect_err(map);
         assert!(error.contains("sparse"), "{map}: {error}");
     }
 }

@@ -55,7 +55,7 @@ impl Driver {
 #[derive(Default)]
 pub struct Drivers {
     pub kubelet: KubeletDirs,
-    known: Mutex<BTreeMap<String, Driver>>,
+    registered: Mutex<BTreeMap<String, Driver>>,
     /// The drivers last published, and the Node's resource version at the time.
     published: Mutex<(String, BTreeMap<String, Driver>)>,
     /// Signals a change in `volumesInUse`.
@@ -70,28 +70,29 @@ impl Drivers {
     }
 
     pub fn find(&self, name: &str) -> Result<Driver, String> {
-        let known = lock(&self.known).get(name).cloned();
-        known.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
+        let registered = lock(&self.registered).get(name).cloned();
+        registered.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
     }
 
     /// Replaces the set of drivers and publishes it.
-    pub async fn set_drivers(&self, all: Vec<Driver>, client: &Client, node: &str) {
-        let known: BTreeMap<String, Driver> = all.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
+    pub async fn set_drivers(&self, drivers: Vec<Driver>, client: &Client, node: &str) {
+        let registered: BTreeMap<String, Driver> =
+            drivers.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
         // The CSINode is deleted with the Node and undone by a restore. Both give the Node another resource version.
-        let version = match known.is_empty() {
+        let version = match registered.is_empty() {
             true => None,
             false => client.cache::<Node>().get("", node).and_then(|node| node.metadata.resource_version.clone()),
         };
-        let desired = (version.unwrap_or_default(), known.clone());
+        let desired = (version.unwrap_or_default(), registered.clone());
         if *lock(&self.published) != desired {
-            match update_csi_node(client, node, &known).await {
+            match update_csi_node(client, node, &registered).await {
                 Ok(()) => *lock(&self.published) = desired,
                 Err(error) => {
                     tracing::warn!(error = with_causes(&error), "failed to update the CSINode");
                 }
             }
         }
-        *lock(&self.known) = known;
+        *lock(&self.registered) = registered;
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
             csi::{NodeGetInfoResponse, NodeServiceCapability, node_service_capability::Rpc},
             plugin_registration::{PluginInfo, RegistrationStatus},
         },
-        watcher::{self, Plugins},
+        watcher::{self, PluginWatcher},
     },
 };
 
@@ -36,16 +36,16 @@ struct FakeDriver {
 }
 
 impl FakeDriver {
-    fn listen(&self, known: &str) {
-        let socket = self.kubelet.resolve(Path::new(known));
+    fn listen(&self, well_known: &str) {
+        let socket = self.kubelet.resolve(Path::new(well_known));
         fs::create_dir_all(socket.parent().expect("a directory")).expect("made");
         let (listener, driver) = (UnixListener::bind(socket).expect("a socket"), self.clone());
-        tokio::spawn(testing::serve(listener, move |method, body| stream::iter([driver.act(method, body)])));
+        tokio::spawn(testing::serve(listener, move |method, body| stream::iter([driver.handle(method, body)])));
     }
 
-    fn act(&self, method: &str, body: Bytes) -> Vec<u8> {
+    fn handle(&self, method: &str, body: Bytes) -> Vec<u8> {
         self.calls.lock().expect("unbroken").push(method.to_owned());
-        let path = |known: &str| self.kubelet.resolve(Path::new(known));
+        let path = |well_known: &str| self.kubelet.resolve(Path::new(well_known));
         match method {
             "GetInfo" => {
                 let endpoint = "/var/lib/kubelet/plugins/memory/csi.sock".to_owned();
@@ -68,14 +68,14 @@ impl FakeDriver {
                 let publish = NodePublishVolumeRequest::decode(body).expect("a message");
                 assert_eq!((&*publish.volume_id, publish.volume_context["size"].as_str()), ("h", "small"));
                 assert_eq!(publish.publish_context["at"], "now");
-                let place = path(&publish.target_path);
-                fs::create_dir_all(&place).expect("made");
-                mount(Some("tmpfs"), &place, Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("mounted");
+                let target = path(&publish.target_path);
+                fs::create_dir_all(&target).expect("made");
+                mount(Some("tmpfs"), &target, Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("mounted");
                 Vec::new()
             }
             "NodeUnpublishVolume" => {
-                let place = path(&NodeUnpublishVolumeRequest::decode(body).expect("a message").target_path);
-                umount2(&place, MntFlags::MNT_DETACH).expect("unmounted");
+                let target = path(&NodeUnpublishVolumeRequest::decode(body).expect("a message").target_path);
+                umount2(&target, MntFlags::MNT_DETACH).expect("unmounted");
                 Vec::new()
             }
             _ => Vec::new(),
@@ -103,12 +103,12 @@ fn client(kubelet: &KubeletDirs) -> Client {
             "status": {"attached": true, "attachmentMetadata": {"at": marker}}});
         async move { attachment.to_string() }
     };
-    let nothing = json!({"kind": "Status", "reason": "NotFound", "code": 404}).to_string();
-    let nothing = || async { (StatusCode::NOT_FOUND, nothing) };
+    let not_found = json!({"kind": "Status", "reason": "NotFound", "code": 404}).to_string();
+    let not_found = || async { (StatusCode::NOT_FOUND, not_found) };
     let router = Router::new()
         .route("/api/v1/nodes/node", get(node))
         .route("/apis/storage.k8s.io/v1/volumeattachments/{name}", get(attachment));
-    Client::in_process(router.fallback(nothing))
+    Client::in_process(router.fallback(not_found))
 }
 
 fn pod(uid: &str) -> Pod {
@@ -122,49 +122,49 @@ fn pod(uid: &str) -> Pod {
 async fn publishes_per_pod_and_unstages_after_last() {
     let tmp = tempfile::tempdir().expect("a directory");
     let kubelet = Paths::new(tmp.path()).kubelet();
-    let memory = FakeDriver { calls: Arc::default(), kubelet: kubelet.clone() };
-    memory.listen("/var/lib/kubelet/plugins/memory/csi.sock");
-    memory.listen("/var/lib/kubelet/plugins_registry/memory.sock");
+    let fake_driver = FakeDriver { calls: Arc::default(), kubelet: kubelet.clone() };
+    fake_driver.listen("/var/lib/kubelet/plugins/memory/csi.sock");
+    fake_driver.listen("/var/lib/kubelet/plugins_registry/memory.sock");
     let (client, drivers) = (client(&kubelet), Arc::new(Drivers::new(kubelet.clone())));
-    let pulse = client.watchdog().register("loop/plugins", watcher::WATCHDOG_TIMEOUT);
+    let heartbeat = client.watchdog().register("loop/plugins", watcher::WATCHDOG_TIMEOUT);
     let devices = Arc::new(dra::Drivers::new(Paths::new(tmp.path())));
     let storage = Arc::clone(&drivers);
     let plugins =
-        Plugins { client: client.clone(), node: "node".to_owned(), kubelet: kubelet.clone(), storage, devices };
-    let following = tokio::spawn(Arc::new(plugins).run(pulse));
-    let known = async {
+        PluginWatcher { client: client.clone(), node: "node".to_owned(), kubelet: kubelet.clone(), storage, devices };
+    let watcher_task = tokio::spawn(Arc::new(plugins).run(heartbeat));
+    let registered = async {
         while drivers.find("memory").is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, known).await.expect("the driver is found");
-    assert_eq!(memory.calls(), "GetInfo NodeGetInfo NotifyRegistrationStatus");
+    tokio::time::timeout(DEADLINE, registered).await.expect("the driver is found");
+    assert_eq!(fake_driver.calls(), "GetInfo NodeGetInfo NotifyRegistrationStatus");
 
     let csi = json!({"driver": "memory", "volumeHandle": "h", "volumeAttributes": {"size": "small"}});
     let volume = from_value(json!({"metadata": {"name": "v"}, "spec": {"csi": csi}})).expect("a volume");
     let claim = from_value(json!({"metadata": {"name": "c", "namespace": "n"}})).expect("a claim");
     let claimed = BoundClaim { claim: Arc::new(claim), volume: Arc::new(volume) };
     let sources = Sources { claimed: [("c".to_owned(), Ok(claimed))].into(), ..Sources::default() };
-    let (stop, stops) = watch::channel(false);
-    let provide = async |pod: &Pod| mount_volumes(&client, &drivers, pod, &sources, stops.clone()).await;
+    let (stop, terminating) = watch::channel(false);
+    let mount_pod = async |pod: &Pod| mount_volumes(&client, &drivers, pod, &sources, terminating.clone()).await;
     let (first, second) = (pod("first"), pod("second"));
     for (pod, expected) in [
         (&first, "NodeGetCapabilities NodeStageVolume NodePublishVolume"),
         (&first, ""),
         (&second, "NodeGetCapabilities NodeStageVolume NodePublishVolume"),
     ] {
-        assert_eq!((provide(pod).await, memory.calls().as_str()), (Ok(()), expected));
+        assert_eq!((mount_pod(pod).await, fake_driver.calls().as_str()), (Ok(()), expected));
     }
     assert!(mounts::is_mounted(&mount_point(&kubelet, &first, "v").expect("a place")));
     assert_eq!(in_use(&kubelet), ["kubernetes.io/csi/memory^h"]);
     for (pod, expected) in
         [("first", "NodeUnpublishVolume"), ("first", ""), ("second", "NodeUnpublishVolume NodeUnstageVolume")]
     {
-        assert_eq!((release(&drivers, pod).await, memory.calls().as_str()), (Ok(()), expected));
+        assert_eq!((release(&drivers, pod).await, fake_driver.calls().as_str()), (Ok(()), expected));
     }
     assert!(in_use(&kubelet).is_empty() && children(&kubelet.resolve(Path::new(PODS))).is_empty());
     drop(stop);
-    following.abort();
+    watcher_task.abort();
 }
 
 #[tokio::test]
@@ -172,9 +172,9 @@ async fn fs_group_is_applied_once_per_mount() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     let tmp = tempfile::tempdir().expect("a directory");
     let kubelet = Paths::new(tmp.path()).kubelet();
-    let memory = FakeDriver { calls: Arc::default(), kubelet: kubelet.clone() };
+    let fake_driver = FakeDriver { calls: Arc::default(), kubelet: kubelet.clone() };
     let socket = "/var/lib/kubelet/plugins/memory/csi.sock";
-    memory.listen(socket);
+    fake_driver.listen(socket);
     let client = client(&kubelet);
     let csi = json!({"driver": "memory", "volumeHandle": "h", "fsType": "ext4", "volumeAttributes": {"size": "small"}});
     let volume = json!({"metadata": {"name": "v"}, "spec": {"csi": csi, "accessModes": ["ReadWriteOnce"]}});
@@ -183,26 +183,26 @@ async fn fs_group_is_applied_once_per_mount() {
     let sources = Sources { claimed: [("c".to_owned(), Ok(claimed))].into(), ..Sources::default() };
     let mut pod = pod("p");
     pod.spec.get_or_insert_default().security_context = from_value(json!({"fsGroup": 999})).expect("a context");
-    let top = mount_point(&kubelet, &pod, "v").expect("a place");
-    let (_stop, stops) = watch::channel(false);
+    let mount_dir = mount_point(&kubelet, &pod, "v").expect("a place");
+    let (_stop, terminating) = watch::channel(false);
     // Each call starts with no state in memory, as a restarted agent does.
     let mount = async || {
         let drivers = Drivers::new(kubelet.clone());
         let driver = Driver::probe("memory", kubelet.resolve(Path::new(socket))).await.expect("a driver");
         drivers.set_drivers(vec![driver], &client, "node").await;
-        mount_volumes(&client, &drivers, &pod, &sources, stops.clone()).await.expect("mounted");
-        let meta = fs::metadata(&top).expect("a directory");
-        (meta.gid(), meta.mode() & 0o7777, memory.calls().contains("NodePublishVolume"))
+        mount_volumes(&client, &drivers, &pod, &sources, terminating.clone()).await.expect("mounted");
+        let meta = fs::metadata(&mount_dir).expect("a directory");
+        (meta.gid(), meta.mode() & 0o7777, fake_driver.calls().contains("NodePublishVolume"))
     };
     let first = mount().await;
-    fs::set_permissions(&top, fs::Permissions::from_mode(0o700)).expect("changed");
+    fs::set_permissions(&mount_dir, fs::Permissions::from_mode(0o700)).expect("changed");
     let refreshed = mount().await;
     let earlier_release = json!({"driverName": "memory", "volumeHandle": "h", "stagingPath": null});
-    fs::write(top.with_file_name(RECORD), earlier_release.to_string()).expect("written");
+    fs::write(mount_dir.with_file_name(RECORD), earlier_release.to_string()).expect("written");
     let upgraded = mount().await;
-    mounts::unmount_below(&top).expect("unmounted");
+    mounts::unmount_below(&mount_dir).expect("unmounted");
     let rebooted = mount().await;
-    mounts::unmount_below(&top).expect("unmounted");
+    mounts::unmount_below(&mount_dir).expect("unmounted");
     let (applied, untouched) = ((999, 0o3777, true), (999, 0o700, false));
     assert_eq!([first, refreshed, upgraded, rebooted], [applied, untouched, untouched, applied]);
 }

@@ -17,9 +17,11 @@ pub struct DeviceAllocation {
     pub env: BTreeMap<String, String>,
     pub edits: Edits,
     /// CDI device names.
-    pub named: BTreeSet<String>,
+    #[serde(rename = "named")]
+    pub cdi_names: BTreeSet<String>,
     /// Whether the plugin requires `PreStartContainer`.
-    pub is_asked: bool,
+    #[serde(rename = "isAsked")]
+    pub pre_start_required: bool,
 }
 
 /// A pod's allocations by container and resource.
@@ -35,7 +37,7 @@ pub struct Candidates {
 }
 
 /// Computes the available devices. `others` are the allocations of other pods.
-pub fn offer<'a>(
+pub fn find_candidates<'a>(
     spec: &PodSpec,
     container: &str,
     resource: &str,
@@ -43,22 +45,23 @@ pub fn offer<'a>(
     allocations: &PodAllocations,
     others: &[PodAllocations],
 ) -> Candidates {
-    let taken = |pod: &PodAllocations, overlaps: &dyn Fn(&str) -> bool| -> BTreeSet<String> {
-        let allocation = pod.iter().filter(|(name, _)| overlaps(name)).filter_map(|(_, all)| all.get(resource));
+    let allocated_ids = |pod: &PodAllocations, overlaps: &dyn Fn(&str) -> bool| -> BTreeSet<String> {
+        let allocation =
+            pod.iter().filter(|(name, _)| overlaps(name)).filter_map(|(_, by_resource)| by_resource.get(resource));
         allocation.flat_map(|allocation| allocation.ids.iter().cloned()).collect()
     };
-    let mut busy: BTreeSet<String> = others.iter().flat_map(|pod| taken(pod, &|_| true)).collect();
-    busy.extend(taken(allocations, &|name| can_overlap(spec, container, name)));
-    let kept = taken(allocations, &|_| true);
-    let (reusable, free) = healthy.filter(|id| !busy.contains(*id)).cloned().partition(|id| kept.contains(id));
+    let mut busy: BTreeSet<String> = others.iter().flat_map(|pod| allocated_ids(pod, &|_| true)).collect();
+    busy.extend(allocated_ids(allocations, &|name| can_overlap(spec, container, name)));
+    let owned_by_pod = allocated_ids(allocations, &|_| true);
+    let (reusable, free) = healthy.filter(|id| !busy.contains(*id)).cloned().partition(|id| owned_by_pod.contains(id));
     Candidates { reusable, free }
 }
 
 /// Picks `count` devices, honoring the plugin's preference. Returns `None` if there are too few.
-pub fn choose(offer: &Candidates, count: usize, preferred: &[String]) -> Option<Vec<String>> {
-    let is_available = |id: &&String| offer.reusable.contains(id) || offer.free.contains(id);
+pub fn choose(candidates: &Candidates, count: usize, preferred: &[String]) -> Option<Vec<String>> {
+    let is_available = |id: &&String| candidates.reusable.contains(id) || candidates.free.contains(id);
     let mut chosen: Vec<String> = Vec::with_capacity(count);
-    for id in offer.reusable.iter().chain(preferred.iter().filter(is_available)).chain(&offer.free) {
+    for id in candidates.reusable.iter().chain(preferred.iter().filter(is_available)).chain(&candidates.free) {
         if chosen.len() < count && !chosen.contains(id) {
             chosen.push(id.clone());
         }
@@ -67,19 +70,20 @@ pub fn choose(offer: &Candidates, count: usize, preferred: &[String]) -> Option<
 }
 
 /// Whether two containers of a pod can run concurrently. An init container overlaps only with earlier sidecars.
-fn can_overlap(spec: &PodSpec, one: &str, other: &str) -> bool {
-    let before: Vec<&Container> = spec.init_containers.iter().flatten().collect();
+fn can_overlap(spec: &PodSpec, first: &str, second: &str) -> bool {
+    let init_containers: Vec<&Container> = spec.init_containers.iter().flatten().collect();
     // The index of a run-to-completion init container; `None` for any other.
     let init_index = |name: &str| {
-        let at = before.iter().position(|container| container.name == name)?;
-        (!is_sidecar(before[at].restart_policy.as_deref())).then_some(at)
+        let index = init_containers.iter().position(|container| container.name == name)?;
+        (!is_sidecar(init_containers[index].restart_policy.as_deref())).then_some(index)
     };
-    let begins = |name: &str| before.iter().position(|container| container.name == name).unwrap_or(usize::MAX);
-    match (init_index(one), init_index(other)) {
+    let start_order =
+        |name: &str| init_containers.iter().position(|container| container.name == name).unwrap_or(usize::MAX);
+    match (init_index(first), init_index(second)) {
         (None, None) => true,
-        (Some(_), Some(_)) => one == other,
-        (Some(at), None) => begins(other) < at,
-        (None, Some(at)) => begins(one) < at,
+        (Some(_), Some(_)) => first == second,
+        (Some(index), None) => start_order(second) < index,
+        (None, Some(index)) => start_order(first) < index,
     }
 }
 
@@ -96,7 +100,7 @@ mod tests {
             "containers": [{"name": "main"}, {"name": "more"}],
         }))
         .expect("a spec");
-        for (one, other, expected) in [
+        for (first, second, expected) in [
             ("main", "more", true),
             ("main", "side", true),
             ("main", "first", false),
@@ -105,9 +109,9 @@ mod tests {
             ("second", "side", true),
         ] {
             assert_eq!(
-                (can_overlap(&spec, one, other), can_overlap(&spec, other, one)),
+                (can_overlap(&spec, first, second), can_overlap(&spec, second, first)),
                 (expected, expected),
-                "{one} and {other}"
+                "{first} and {second}"
             );
         }
     }
@@ -118,7 +122,7 @@ mod tests {
             "initContainers": [{"name": "first"}], "containers": [{"name": "main"}, {"name": "more"}],
         }))
         .expect("a spec");
-        let has = |container: &str, resource: &str, ids: &[&str]| -> PodAllocations {
+        let allocated = |container: &str, resource: &str, ids: &[&str]| -> PodAllocations {
             let allocation = DeviceAllocation {
                 ids: ids.iter().map(|id| (*id).to_owned()).collect(),
                 ..DeviceAllocation::default()
@@ -126,10 +130,10 @@ mod tests {
             [(container.to_owned(), [(resource.to_owned(), allocation)].into())].into()
         };
         let healthy: Vec<String> = ["0", "1", "2", "3", "4"].map(str::to_owned).into();
-        let mut allocations = has("first", "v.com/gpu", &["3"]);
-        allocations.extend(has("more", "v.com/gpu", &["4"]));
-        let others = [has("main", "v.com/gpu", &["0"]), has("main", "v.com/nic", &["1"])];
-        let found = offer(&spec, "main", "v.com/gpu", healthy.iter(), &allocations, &others);
+        let mut allocations = allocated("first", "v.com/gpu", &["3"]);
+        allocations.extend(allocated("more", "v.com/gpu", &["4"]));
+        let others = [allocated("main", "v.com/gpu", &["0"]), allocated("main", "v.com/nic", &["1"])];
+        let found = find_candidates(&spec, "main", "v.com/gpu", healthy.iter(), &allocations, &others);
         assert_eq!(found, Candidates { reusable: vec!["3".to_owned()], free: vec!["1".to_owned(), "2".to_owned()] });
         let chosen = |count, preferred: &str| choose(&found, count, &[preferred.to_owned()]).map(|ids| ids.join(" "));
         assert_eq!(chosen(1, "2").as_deref(), Some("3"));

@@ -72,18 +72,19 @@ fn resolve(specs: &[Spec], names: &BTreeSet<String>) -> Result<Edits, String> {
     let (mut edits, mut used) = (Edits::default(), BTreeSet::new());
     for name in names {
         let (kind, device) = name.split_once('=').ok_or_else(|| format!("{name:?} is not a valid CDI device name"))?;
-        let of_kind = specs.iter().enumerate().filter(|(_, spec)| spec.kind == kind);
-        let all = of_kind.flat_map(|(at, spec)| spec.devices.iter().map(move |found| (spec.rank, at, found)));
-        let all: Vec<_> = all.filter(|(.., found)| found.name == device).collect();
-        let first = all.iter().map(|(rank, ..)| *rank).max();
-        let mut first = all.into_iter().filter(|(rank, ..)| Some(*rank) == first);
-        let (at, device) = match (first.next(), first.next()) {
-            (Some((_, at, device)), None) => (at, device),
+        let specs_of_kind = specs.iter().enumerate().filter(|(_, spec)| spec.kind == kind);
+        let matches = specs_of_kind
+            .flat_map(|(spec_index, spec)| spec.devices.iter().map(move |found| (spec.rank, spec_index, found)));
+        let matches: Vec<_> = matches.filter(|(.., found)| found.name == device).collect();
+        let top_rank = matches.iter().map(|(rank, ..)| *rank).max();
+        let mut top_matches = matches.into_iter().filter(|(rank, ..)| Some(*rank) == top_rank);
+        let (spec_index, device) = match (top_matches.next(), top_matches.next()) {
+            (Some((_, spec_index, device)), None) => (spec_index, device),
             (None, _) => return Err(format!("unresolvable CDI devices {name}")),
             (Some(_), Some(_)) => return Err(format!("conflicting files describe CDI device {name}")),
         };
-        if used.insert(at) {
-            edits.extend(specs[at].container_edits.clone());
+        if used.insert(spec_index) {
+            edits.extend(specs[spec_index].container_edits.clone());
         }
         edits.extend(device.container_edits.clone());
     }

@@ -16,7 +16,7 @@ pub fn read<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, 
 }
 
 /// Reads the checkpoints of all pods except the one in `dir`.
-pub fn others<T: DeserializeOwned + Default>(pods: &Path, dir: &Path, name: &str) -> Result<Vec<T>, String> {
+pub fn read_other_pods<T: DeserializeOwned + Default>(pods: &Path, dir: &Path, name: &str) -> Result<Vec<T>, String> {
     let failed = |error: io::Error| format!("read {}: {error}", pods.display());
     let entries = match fs::read_dir(pods) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -43,14 +43,14 @@ mod tests {
     #[test]
     fn corrupt_checkpoint_is_an_error() {
         let tmp = tempfile::tempdir().expect("a directory");
-        let (pods, own) = (tmp.path().join("pods"), tmp.path().join("pods/a"));
-        let all = || others::<Vec<u8>>(&pods, &own, "x");
-        assert_eq!((all(), read::<Vec<u8>>(&own, "x")), (Ok(Vec::new()), Ok(Vec::new())));
-        write(&own, "x", &[1]).expect("written");
+        let (pods, pod_dir) = (tmp.path().join("pods"), tmp.path().join("pods/a"));
+        let read_others = || read_other_pods::<Vec<u8>>(&pods, &pod_dir, "x");
+        assert_eq!((read_others(), read::<Vec<u8>>(&pod_dir, "x")), (Ok(Vec::new()), Ok(Vec::new())));
+        write(&pod_dir, "x", &[1]).expect("written");
         write(&pods.join("b"), "x", &[2]).expect("written");
-        assert_eq!((all(), read(&own, "x")), (Ok(vec![vec![2]]), Ok(vec![1_u8])));
+        assert_eq!((read_others(), read(&pod_dir, "x")), (Ok(vec![vec![2]]), Ok(vec![1_u8])));
         fs::create_dir(pods.join("c")).expect("made");
         fs::write(pods.join("c/x"), "[").expect("written");
-        assert!(all().is_err_and(|error| error.contains("c/x")));
+        assert!(read_others().is_err_and(|error| error.contains("c/x")));
     }
 }

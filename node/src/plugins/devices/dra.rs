@@ -110,10 +110,10 @@ impl PreparedClaim {
 /// The node's DRA drivers.
 pub struct Drivers {
     paths: Paths,
-    known: Mutex<BTreeMap<String, Driver>>,
+    registered: Mutex<BTreeMap<String, Driver>>,
     /// When each missing driver disappeared.
-    gone: Mutex<BTreeMap<String, Instant>>,
-    /// Whether `gone` was seeded from existing ResourceSlices.
+    missing_since: Mutex<BTreeMap<String, Instant>>,
+    /// Whether `missing_since` was seeded from existing ResourceSlices.
     seeded: AtomicBool,
     /// Per-claim locks by UID, since pods may share a claim.
     claim_locks: KeyedMutex,
@@ -121,36 +121,40 @@ pub struct Drivers {
 
 impl Drivers {
     pub fn new(paths: Paths) -> Drivers {
-        let (known, gone) = (Mutex::default(), Mutex::default());
-        Drivers { paths, known, gone, seeded: AtomicBool::default(), claim_locks: KeyedMutex::default() }
+        let (registered, missing_since) = (Mutex::default(), Mutex::default());
+        Drivers { paths, registered, missing_since, seeded: AtomicBool::default(), claim_locks: KeyedMutex::default() }
     }
 
     /// Replaces the set of drivers, and deletes the ResourceSlices of those that stay away.
-    pub async fn set_drivers(&self, all: Vec<Driver>, client: &Client, node: &str) {
+    pub async fn set_drivers(&self, registered: Vec<Driver>, client: &Client, node: &str) {
         if !self.seeded.load(Ordering::Acquire) {
             match node_slices(client, node).await {
                 Ok(slices) => {
                     let drivers = slices.into_iter().map(|slice| (slice.spec.driver, Instant::now()));
-                    lock(&self.gone).extend(drivers);
+                    lock(&self.missing_since).extend(drivers);
                     self.seeded.store(true, Ordering::Release);
                 }
                 Err(error) => tracing::debug!(%error, "failed to list ResourceSlices"),
             }
         }
-        let now: BTreeMap<String, Driver> = all.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
-        let before = std::mem::replace(&mut *lock(&self.known), now.clone());
-        let lost: Vec<String> = {
-            let mut gone = lock(&self.gone);
-            gone.extend(before.into_keys().filter(|name| !now.contains_key(name)).map(|name| (name, Instant::now())));
-            gone.retain(|name, _| !now.contains_key(name));
-            gone.iter()
+        let current: BTreeMap<String, Driver> =
+            registered.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
+        let previous = std::mem::replace(&mut *lock(&self.registered), current.clone());
+        let expired: Vec<String> = {
+            let mut missing_since = lock(&self.missing_since);
+            missing_since.extend(
+                previous.into_keys().filter(|name| !current.contains_key(name)).map(|name| (name, Instant::now())),
+            );
+            missing_since.retain(|name, _| !current.contains_key(name));
+            missing_since
+                .iter()
                 .filter(|(_, since)| since.elapsed() > SLICE_CLEANUP_DELAY)
                 .map(|(name, _)| name.clone())
                 .collect()
         };
-        for driver in lost {
+        for driver in expired {
             match delete_slices(client, node, &driver).await {
-                Ok(()) => drop(lock(&self.gone).remove(&driver)),
+                Ok(()) => drop(lock(&self.missing_since).remove(&driver)),
                 Err(error) => {
                     tracing::debug!(driver, %error, "failed to delete the ResourceSlices of a removed driver")
                 }
@@ -159,13 +163,13 @@ impl Drivers {
     }
 
     fn find(&self, name: &str) -> Result<Driver, String> {
-        let known = lock(&self.known).get(name).cloned();
-        known.ok_or_else(|| format!("DRA driver {name} is not registered"))
+        let registered = lock(&self.registered).get(name).cloned();
+        registered.ok_or_else(|| format!("DRA driver {name} is not registered"))
     }
 
     /// Prepares a pod's claims.
     pub async fn prepare(&self, client: &Client, pod: &Pod) -> Result<(), String> {
-        let made = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
+        let claim_statuses = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
         let claims = pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default();
         if claims.is_empty() {
             return Ok(());
@@ -173,14 +177,14 @@ impl Drivers {
         let failed = |reason: String| format!("failed to prepare dynamic resources: {reason}");
         let dir = self.paths.pod(object::uid(pod)).map_err(|error| error.to_string())?;
         for claim in claims {
-            let name =
-                name_of(claim, made).ok_or_else(|| failed(format!("claim {} has not been created yet", claim.name)))?;
+            let name = name_of(claim, claim_statuses)
+                .ok_or_else(|| failed(format!("claim {} has not been created yet", claim.name)))?;
             let found = client.get::<ResourceClaim>(object::namespace(pod), name).await;
             let found = found.map_err(|error| failed(with_causes(&error)))?;
             if !is_reserved_for(&found, object::uid(pod)) {
                 return Err(failed(format!("resource claim {name} is not reserved for the pod")));
             }
-            let results = results(&found);
+            let results = allocation_results(&found);
             let prepared = PreparedClaim {
                 claim: claim.name.clone(),
                 namespace: object::namespace(&found).to_owned(),
@@ -194,18 +198,18 @@ impl Drivers {
                 self.find(&driver).map_err(failed)?;
             }
             let _guard = self.claim_locks.acquire(&prepared.uid).await;
-            let mut ready = read(&dir)?;
-            ready.retain(|other| other.claim != prepared.claim);
-            ready.push(prepared.clone());
-            checkpoint::write(&dir, CHECKPOINT_FILE, &ready)?;
+            let mut prepared_claims = read_checkpoint(&dir)?;
+            prepared_claims.retain(|other| other.claim != prepared.claim);
+            prepared_claims.push(prepared.clone());
+            checkpoint::write(&dir, CHECKPOINT_FILE, &prepared_claims)?;
             let mut devices = Vec::new();
             for driver in drivers_for(results, PREPARE) {
                 devices.extend(self.prepare_one(&driver, &prepared).await.map_err(failed)?);
             }
-            if let Some(prepared) = ready.last_mut() {
+            if let Some(prepared) = prepared_claims.last_mut() {
                 prepared.devices = devices;
             }
-            checkpoint::write(&dir, CHECKPOINT_FILE, &ready)?;
+            checkpoint::write(&dir, CHECKPOINT_FILE, &prepared_claims)?;
         }
         Ok(())
     }
@@ -239,36 +243,38 @@ impl Drivers {
         let Driver { endpoint, service, .. } = self.find(driver)?;
         let work =
             async { GrpcClient::connect_unix(&endpoint).await?.call(&format!("{service}/{rpc}"), request).await };
-        let done = tokio::time::timeout(CALL_TIMEOUT, work).await;
-        let done = done.map_err(|_| format!("DRA driver {driver} timed out on {rpc} after {CALL_TIMEOUT:?}"))?;
-        done.map_err(|error: grpc::Error| format!("DRA driver {driver}, {rpc}: {error}"))
+        let result = tokio::time::timeout(CALL_TIMEOUT, work).await;
+        let result = result.map_err(|_| format!("DRA driver {driver} timed out on {rpc} after {CALL_TIMEOUT:?}"))?;
+        result.map_err(|error: grpc::Error| format!("DRA driver {driver}, {rpc}: {error}"))
     }
 
     /// Returns the CDI device names of a container's claims.
-    pub fn names(&self, pod: &Pod, container: &Container) -> Result<BTreeSet<String>, String> {
-        let held = self.held(pod, container)?;
-        Ok(held.into_iter().flat_map(|held| held.devices).flat_map(|device| device.names).collect())
+    pub fn cdi_names(&self, pod: &Pod, container: &Container) -> Result<BTreeSet<String>, String> {
+        let by_claim = self.claim_devices(pod, container)?;
+        Ok(by_claim.into_iter().flat_map(|by_claim| by_claim.devices).flat_map(|device| device.names).collect())
     }
 
     /// Returns a container's devices by claim.
-    pub fn held(&self, pod: &Pod, container: &Container) -> Result<Vec<ClaimDevices>, String> {
+    pub fn claim_devices(&self, pod: &Pod, container: &Container) -> Result<Vec<ClaimDevices>, String> {
         let references = container.resources.as_ref().and_then(|it| it.claims.as_deref()).unwrap_or_default();
         if references.is_empty() {
             return Ok(Vec::new());
         }
-        let ready = read(&self.paths.pod(object::uid(pod)).map_err(|error| error.to_string())?)?;
-        let mut held = Vec::new();
+        let prepared_claims = read_checkpoint(&self.paths.pod(object::uid(pod)).map_err(|error| error.to_string())?)?;
+        let mut by_claim = Vec::new();
         for reference in references {
-            let claim = ready.iter().find(|ready| ready.claim == reference.name);
+            let claim = prepared_claims.iter().find(|prepared_claims| prepared_claims.claim == reference.name);
             let claim = claim.ok_or_else(|| format!("claim {} has not been prepared", reference.name))?;
-            let is_meant = |device: &&Device| {
-                let is_it = |request: &String| reference.request.as_ref().is_none_or(|it| base(request) == base(it));
-                device.requests.is_empty() || device.requests.iter().any(is_it)
+            let is_requested = |device: &&Device| {
+                let matches_request = |request: &String| {
+                    reference.request.as_ref().is_none_or(|it| parent_request(request) == parent_request(it))
+                };
+                device.requests.is_empty() || device.requests.iter().any(matches_request)
             };
-            let devices = claim.devices.iter().filter(is_meant).cloned().collect();
-            held.push(ClaimDevices { namespace: claim.namespace.clone(), name: claim.name.clone(), devices });
+            let devices = claim.devices.iter().filter(is_requested).cloned().collect();
+            by_claim.push(ClaimDevices { namespace: claim.namespace.clone(), name: claim.name.clone(), devices });
         }
-        Ok(held)
+        Ok(by_claim)
     }
 
     /// Unprepares a pod's claims, except those that other pods on the node use.
@@ -277,10 +283,10 @@ impl Drivers {
         if !dir.join(CHECKPOINT_FILE).exists() {
             return Ok(());
         }
-        let mut ready = read(&dir)?;
-        while let Some(claim) = ready.last() {
+        let mut prepared_claims = read_checkpoint(&dir)?;
+        while let Some(claim) = prepared_claims.last() {
             let _guard = self.claim_locks.acquire(&claim.uid).await;
-            let others = checkpoint::others::<Vec<PreparedClaim>>(&self.paths.pods(), &dir, CHECKPOINT_FILE)?;
+            let others = checkpoint::read_other_pods::<Vec<PreparedClaim>>(&self.paths.pods(), &dir, CHECKPOINT_FILE)?;
             let is_used = others.iter().flatten().any(|other| other.uid == claim.uid);
             for driver in claim.drivers.iter().filter(|_| !is_used) {
                 let request = NodeUnprepareResourcesRequest { claims: vec![claim.message()] };
@@ -290,19 +296,19 @@ impl Drivers {
                     return Err(format!("{UNPREPARE} failed for ResourceClaim {}: {error}", claim.name));
                 }
             }
-            ready.pop();
-            checkpoint::write(&dir, CHECKPOINT_FILE, &ready)?;
+            prepared_claims.pop();
+            checkpoint::write(&dir, CHECKPOINT_FILE, &prepared_claims)?;
         }
         std::fs::remove_file(dir.join(CHECKPOINT_FILE)).map_err(|error| format!("remove {CHECKPOINT_FILE}: {error}"))
     }
 }
 
 /// Strips the subrequest from a request name.
-fn base(request: &str) -> &str {
+fn parent_request(request: &str) -> &str {
     request.split('/').next().unwrap_or_default()
 }
 
-fn results(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
+fn allocation_results(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
     let devices = claim.status.as_ref().and_then(|status| status.allocation.as_ref()?.devices.as_ref());
     devices.and_then(|devices| devices.results.as_deref()).unwrap_or_default()
 }
@@ -315,7 +321,7 @@ fn drivers_for(results: &[DeviceRequestAllocationResult], rpc: &str) -> BTreeSet
     results.iter().filter(|result| !skips(result)).map(|result| result.driver.clone()).collect()
 }
 
-fn read(dir: &Path) -> Result<Vec<PreparedClaim>, String> {
+fn read_checkpoint(dir: &Path) -> Result<Vec<PreparedClaim>, String> {
     checkpoint::read(dir, CHECKPOINT_FILE)
 }
 

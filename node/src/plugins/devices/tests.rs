@@ -25,8 +25,8 @@ fn listen(socket: &Path, calls: CallLog) -> JoinSet<()> {
     let listener = UnixListener::bind(socket).expect("a socket");
     let mut plugin = JoinSet::new();
     plugin.spawn(testing::serve(listener, move |method, body| {
-        let (reply, with) = respond(method, body);
-        calls.lock().expect("unbroken").push(format!("{method} {with}").trim_end().to_owned());
+        let (reply, arguments) = respond(method, body);
+        calls.lock().expect("unbroken").push(format!("{method} {arguments}").trim_end().to_owned());
         // Keep the `ListAndWatch` stream open.
         let rest = stream::pending().take(usize::from(method == "ListAndWatch"));
         stream::iter([reply]).chain(rest)
@@ -86,25 +86,25 @@ fn respond(method: &str, body: Bytes) -> (Vec<u8>, String) {
     }
 }
 
-async fn register(node: &Path, resource: &str) -> Result<Empty, grpc::Error> {
+async fn register(kubelet_socket: &Path, resource: &str) -> Result<Empty, grpc::Error> {
     let plugin = RegisterRequest {
         version: VERSION.to_owned(),
         endpoint: "gpu.sock".to_owned(),
         resource_name: resource.to_owned(),
         options: Some(DevicePluginOptions { pre_start_required: true, get_preferred_allocation_available: true }),
     };
-    GrpcClient::connect_unix(node).await?.call("/v1beta1.Registration/Register", &plugin).await
+    GrpcClient::connect_unix(kubelet_socket).await?.call("/v1beta1.Registration/Register", &plugin).await
 }
 
-async fn amounts(devices: &Devices, expected: (usize, usize)) {
+async fn wait_for_counts(devices: &Devices, expected: (usize, usize)) {
     let mut changes = devices.changes();
     let wait = async {
-        while devices.amounts().get(RESOURCE) != Some(&expected) {
+        while devices.resource_counts().get(RESOURCE) != Some(&expected) {
             changes.changed().await.expect("a change");
         }
     };
     let in_time = tokio::time::timeout(DEADLINE, wait).await;
-    in_time.unwrap_or_else(|_| panic!("not {expected:?}, but {:?}", devices.amounts()));
+    in_time.unwrap_or_else(|_| panic!("not {expected:?}, but {:?}", devices.resource_counts()));
 }
 
 fn pod(uid: &str) -> Pod {
@@ -112,17 +112,17 @@ fn pod(uid: &str) -> Pod {
     from_value(json!({"metadata": {"name": uid, "uid": uid}, "spec": {"containers": containers}})).expect("a pod")
 }
 
-async fn provide(devices: &Devices, pod: &Pod) -> Result<DeviceEdits, String> {
-    devices.provide(pod, &pod.spec.as_ref().expect("a spec").containers[0]).await
+async fn allocate_first_container(devices: &Devices, pod: &Pod) -> Result<DeviceEdits, String> {
+    devices.allocate_for_container(pod, &pod.spec.as_ref().expect("a spec").containers[0]).await
 }
 
 /// Starts a device manager, as a fresh agent does.
-async fn begin(paths: &Paths) -> (Arc<Devices>, JoinSet<()>) {
+async fn start_manager(paths: &Paths) -> (Arc<Devices>, JoinSet<()>) {
     let (devices, mut running) = (Arc::new(Devices::new(paths.clone())), JoinSet::new());
-    let pulse = client::Watchdog::default().register("loop/devices", WATCHDOG_TIMEOUT);
+    let heartbeat = client::Watchdog::default().register("loop/devices", WATCHDOG_TIMEOUT);
     let (manager, socket) = (Arc::clone(&devices), paths.kubelet().resolve(Path::new(PLUGIN_DIR)).join(SOCKET));
     let _ = fs::remove_file(&socket);
-    running.spawn(async move { manager.run(pulse).await });
+    running.spawn(async move { manager.run(heartbeat).await });
     let listening = async {
         while GrpcClient::connect_unix(&socket).await.is_err() {
             tokio::task::yield_now().await;
@@ -136,19 +136,19 @@ async fn begin(paths: &Paths) -> (Arc<Devices>, JoinSet<()>) {
 async fn allocations_survive_agent_restart() {
     let tmp = tempfile::tempdir().expect("a directory");
     let paths = Paths::new(tmp.path());
-    let at = paths.kubelet().resolve(Path::new(PLUGIN_DIR));
-    let (devices, node) = begin(&paths).await;
+    let plugin_dir = paths.kubelet().resolve(Path::new(PLUGIN_DIR));
+    let (devices, node) = start_manager(&paths).await;
     let calls = CallLog::default();
     let take_calls = || std::mem::take(&mut *calls.lock().expect("unbroken")).join("; ");
-    let plugin = listen(&at.join("gpu.sock"), Arc::clone(&calls));
-    let refused = register(&at.join(SOCKET), "gpu").await.expect_err("a refusal").to_string();
-    assert!(refused.starts_with("gRPC status 3: the ResourceName \"gpu\" is invalid"), "{refused}");
-    register(&at.join(SOCKET), RESOURCE).await.expect("registered");
-    amounts(&devices, (3, 2)).await;
+    let plugin = listen(&plugin_dir.join("gpu.sock"), Arc::clone(&calls));
+    let error = register(&plugin_dir.join(SOCKET), "gpu").await.expect_err("the registration is rejected").to_string();
+    assert!(error.starts_with("gRPC status 3: the ResourceName \"gpu\" is invalid"), "{error}");
+    register(&plugin_dir.join(SOCKET), RESOURCE).await.expect("registered");
+    wait_for_counts(&devices, (3, 2)).await;
     assert_eq!(take_calls(), "ListAndWatch");
 
     let (first, second, third) = (pod("1"), pod("2"), pod("3"));
-    let provided = provide(&devices, &first).await.expect("a device");
+    let device_edits = allocate_first_container(&devices, &first).await.expect("a device");
     assert_eq!(take_calls(), "GetPreferredAllocation 1 of a,b; Allocate b; PreStartContainer b");
     let edits = Edits {
         device_nodes: vec![DeviceNode {
@@ -166,8 +166,8 @@ async fn allocations_survive_agent_restart() {
         annotations: [("v.com/note".to_owned(), "x".to_owned())].into(),
         ..Edits::default()
     };
-    assert_eq!(provided, DeviceEdits { env: vec![("GPU".to_owned(), "b".to_owned())], edits });
-    assert_eq!(provide(&devices, &second).await.expect("a device").env[0].1, "a");
+    assert_eq!(device_edits, DeviceEdits { env: vec![("GPU".to_owned(), "b".to_owned())], edits });
+    assert_eq!(allocate_first_container(&devices, &second).await.expect("a device").env[0].1, "a");
     take_calls();
     let describe = |id: &str, topology| ContainerDevices {
         resource_name: RESOURCE.to_owned(),
@@ -176,28 +176,28 @@ async fn allocations_survive_agent_restart() {
     };
     let topology = pod_resources::TopologyInfo { nodes: vec![pod_resources::NumaNode { id: 1 }] };
     let (a, b) = (describe("a", None), describe("b", Some(topology)));
-    assert_eq!(devices.held("1"), [("c".to_owned(), vec![b.clone()])].into());
-    assert_eq!(devices.usable(), [a, b]);
+    assert_eq!(devices.allocated_to("1"), [("c".to_owned(), vec![b.clone()])].into());
+    assert_eq!(devices.allocatable(), [a, b]);
 
     // A restarted agent keeps its allocations and waits for the plugin.
     drop((devices, node));
-    let (devices, _node) = begin(&paths).await;
-    assert_eq!(devices.amounts(), [(RESOURCE.to_owned(), (0, 0))].into());
+    let (devices, _node) = start_manager(&paths).await;
+    assert_eq!(devices.resource_counts(), [(RESOURCE.to_owned(), (0, 0))].into());
     drop(plugin);
-    let plugin = listen(&at.join("gpu.sock"), Arc::clone(&calls));
-    register(&at.join(SOCKET), RESOURCE).await.expect("registered");
-    amounts(&devices, (3, 2)).await;
-    assert_eq!(provide(&devices, &first).await, Ok(provided));
+    let plugin = listen(&plugin_dir.join("gpu.sock"), Arc::clone(&calls));
+    register(&plugin_dir.join(SOCKET), RESOURCE).await.expect("registered");
+    wait_for_counts(&devices, (3, 2)).await;
+    assert_eq!(allocate_first_container(&devices, &first).await, Ok(device_edits));
     assert_eq!(take_calls(), "ListAndWatch; PreStartContainer b");
 
     // The third waits until another pod has ended.
-    let waiting = provide(&devices, &third);
-    let ending = async { devices.release("1").await.expect("released") };
-    let (got, ()) = tokio::join!(waiting, ending);
-    assert_eq!(got.expect("a device").env[0].1, "b");
+    let waiting = allocate_first_container(&devices, &third);
+    let release = async { devices.release("1").await.expect("released") };
+    let (allocated, ()) = tokio::join!(waiting, release);
+    assert_eq!(allocated.expect("a device").env[0].1, "b");
 
     drop(plugin);
-    amounts(&devices, (3, 0)).await;
+    wait_for_counts(&devices, (3, 0)).await;
 }
 
 /// Serves a fake DRA driver that returns CDI names and records its calls.
@@ -213,13 +213,13 @@ fn serve_dra(socket: &Path, calls: CallLog) -> JoinSet<()> {
             cdi_device_ids: vec![format!("v.com/gpu={name}")],
             ..messages::dra::Device::default()
         };
-        let ready = messages::dra::NodePrepareResourceResponse {
+        let prepared = messages::dra::NodePrepareResourceResponse {
             devices: ["one", "two"].map(device).into(),
             error: String::new(),
         };
         let reply = match method {
             "NodePrepareResources" => {
-                messages::dra::NodePrepareResourcesResponse { claims: [(claim.uid, ready)].into() }.encode_to_vec()
+                messages::dra::NodePrepareResourcesResponse { claims: [(claim.uid, prepared)].into() }.encode_to_vec()
             }
             _ => messages::dra::NodeUnprepareResourcesResponse::default().encode_to_vec(),
         };
@@ -247,7 +247,7 @@ async fn unprepares_claim_after_last_pod() {
             "resourceClaims": [{"name": "gpu", "resourceClaimName": "c"}]});
         from_value(json!({"metadata": {"name": uid, "namespace": "n", "uid": uid}, "spec": spec})).expect("a pod")
     };
-    let missing = drivers.prepare(&client, &pod("1")).await.expect_err("nobody");
+    let missing = drivers.prepare(&client, &pod("1")).await.expect_err("the driver is not registered");
     assert_eq!(missing, "failed to prepare dynamic resources: DRA driver v.com is not registered");
 
     let _driver = serve_dra(&tmp.path().join("dra.sock"), Arc::clone(&calls));
@@ -257,14 +257,14 @@ async fn unprepares_claim_after_last_pod() {
         drivers.prepare(&client, &pod(uid)).await.expect("ready");
         assert_eq!(take_calls(), "NodePrepareResources c");
     }
-    let refused = drivers.prepare(&client, &pod("3")).await.expect_err("another's");
-    assert_eq!(refused, "failed to prepare dynamic resources: resource claim c is not reserved for the pod");
+    let error = drivers.prepare(&client, &pod("3")).await.expect_err("the claim is reserved for other pods");
+    assert_eq!(error, "failed to prepare dynamic resources: resource claim c is not reserved for the pod");
 
     // Only what is on disk counts, as after a restart.
-    let names = dra::Drivers::new(paths).names(&pod("1"), &pod("1").spec.expect("a spec").containers[0]);
+    let names = dra::Drivers::new(paths).cdi_names(&pod("1"), &pod("1").spec.expect("a spec").containers[0]);
     assert_eq!(names, Ok(["v.com/gpu=two".to_owned()].into()));
     drivers.release("1").await.expect("released");
-    assert_eq!(take_calls(), "", "another pod has it");
+    assert_eq!(take_calls(), "", "another pod still uses the claim");
     drivers.release("2").await.expect("released");
     assert_eq!(take_calls(), "NodeUnprepareResources c");
 }

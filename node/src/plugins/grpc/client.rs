@@ -39,7 +39,7 @@ pub struct GrpcClient {
 }
 
 impl GrpcClient {
-    pub async fn over(
+    pub async fn from_stream(
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         host: &str,
         max_bytes: usize,
@@ -63,7 +63,7 @@ impl GrpcClient {
         };
         let stream: io::Result<UnixStream> = connected.await;
         let stream = stream.map_err(|error| Error::Connection(format!("{}: {error}", socket.display())))?;
-        GrpcClient::over(stream, "localhost", MAX_MESSAGE_BYTES).await
+        GrpcClient::from_stream(stream, "localhost", MAX_MESSAGE_BYTES).await
     }
 
     /// Makes a unary call. `method` is a path such as `/grpc.health.v1.Health/Check`.
@@ -109,7 +109,7 @@ impl<R> ResponseStream<R> {
     }
 }
 
-/// Tells the peer's error statuses from transport and protocol failures.
+/// Distinguishes the peer's error statuses from transport and protocol failures.
 fn call_error(status: &Status, max_bytes: usize) -> Error {
     if status.metadata().contains_key(FROM_PEER) {
         return Error::Status { code: status.code(), message: status.message().to_owned() };
@@ -184,7 +184,7 @@ mod tests {
             future::ready(Ok::<_, Infallible>(response))
         });
         tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(server), service));
-        GrpcClient::over(client, "localhost", 16).await?.call("/a.B/C", &()).await
+        GrpcClient::from_stream(client, "localhost", 16).await?.call("/a.B/C", &()).await
     }
 
     #[tokio::test]
@@ -221,7 +221,7 @@ mod tests {
     #[tokio::test]
     async fn closed_connection_is_not_a_status() {
         let (client, server) = tokio::io::duplex(1 << 16);
-        let mut client = GrpcClient::over(client, "localhost", 16).await.expect("a connection");
+        let mut client = GrpcClient::from_stream(client, "localhost", 16).await.expect("a connection");
         drop(server);
         let result = client.call::<()>("/a.B/C", &()).await;
         assert!(matches!(result, Err(Error::Connection(_))), "{result:?}");

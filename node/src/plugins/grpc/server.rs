@@ -59,18 +59,18 @@ pub async fn serve<F>(
 ) where
     F: Future<Output = Result<Vec<u8>, Error>> + Send,
 {
-    let mut callers = JoinSet::new();
+    let mut connections = JoinSet::new();
     loop {
-        while callers.len() >= MAX_CONNECTIONS {
-            callers.join_next().await;
+        while connections.len() >= MAX_CONNECTIONS {
+            connections.join_next().await;
         }
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        while callers.try_join_next().is_some() {}
+        while connections.try_join_next().is_some() {}
         let handler = handler.clone();
-        callers.spawn(async move {
+        connections.spawn(async move {
             // Connection errors concern only that client.
             let _ = tokio::time::timeout(CONNECTION_LIFETIME, serve_connection(stream, methods, handler)).await;
         });
@@ -146,7 +146,7 @@ struct Calls {
     decoder: Decoder<'static>,
     /// A header block that continues in the next frame.
     header_block: Vec<u8>,
-    called: HashMap<u32, Option<&'static str>>,
+    method_by_stream: HashMap<u32, Option<&'static str>>,
     bodies: HashMap<u32, BytesMut>,
 }
 
@@ -157,15 +157,15 @@ impl Calls {
     fn new(methods: &'static [&'static str]) -> Calls {
         let mut decoder = Decoder::new();
         decoder.set_max_allowed_table_size(DEFAULT_HEADER_TABLE_BYTES);
-        Calls { methods, decoder, header_block: Vec::new(), called: HashMap::new(), bodies: HashMap::new() }
+        Calls { methods, decoder, header_block: Vec::new(), method_by_stream: HashMap::new(), bodies: HashMap::new() }
     }
 
     fn on_headers(&mut self, kind: u8, flags: u8, id: u32, body: &[u8]) -> io::Result<()> {
-        let mut part = if kind == HEADERS { unpadded(flags, body) } else { body };
+        let mut chunk = if kind == HEADERS { unpadded(flags, body) } else { body };
         if kind == HEADERS && flags & PRIORITY != 0 {
-            part = part.get(5..).unwrap_or_default();
+            chunk = chunk.get(5..).unwrap_or_default();
         }
-        self.header_block.extend_from_slice(part);
+        self.header_block.extend_from_slice(chunk);
         if self.header_block.len() > WINDOW {
             return Err(io::Error::other("the request's headers are too large"));
         }
@@ -178,7 +178,7 @@ impl Calls {
             });
             // The dynamic table is out of sync after an error, so the connection cannot continue.
             decoded.map_err(io::Error::other)?;
-            self.called.insert(id, method);
+            self.method_by_stream.insert(id, method);
         }
         Ok(())
     }
@@ -197,16 +197,16 @@ impl Calls {
             Ok(None) => Err(failed("empty request")),
             Err(error) => Err(error),
         };
-        Ok(Some((self.called.remove(&id).flatten(), message)))
+        Ok(Some((self.method_by_stream.remove(&id).flatten(), message)))
     }
 }
 
 struct PendingResponse {
     id: u32,
-    begin: Vec<u8>,
+    headers: Vec<u8>,
     /// The unsent part of the message.
     message: Bytes,
-    end: Vec<u8>,
+    trailers: Vec<u8>,
 }
 
 /// Queued responses, subject to flow control.
@@ -228,11 +228,11 @@ impl Default for ResponseQueue {
 impl ResponseQueue {
     fn add(&mut self, id: u32, result: Result<Vec<u8>, Error>) {
         // Static table entry 8: `:status: 200`.
-        let (mut begin, mut end) = (vec![0x88], Vec::new());
-        header(&mut begin, "content-type", "application/grpc");
+        let (mut headers, mut trailers) = (vec![0x88], Vec::new());
+        header(&mut headers, "content-type", "application/grpc");
         let message = match result {
             Ok(message) => {
-                header(&mut end, "grpc-status", "0");
+                header(&mut trailers, "grpc-status", "0");
                 framed(&message)
             }
             Err(error) => {
@@ -240,12 +240,17 @@ impl ResponseQueue {
                     Error::Status { code, message } => (code, message),
                     Error::Connection(message) => (Code::Unknown, message),
                 };
-                header(&mut end, "grpc-status", &i32::from(code).to_string());
-                header(&mut end, "grpc-message", &encoded(&message));
+                header(&mut trailers, "grpc-status", &i32::from(code).to_string());
+                header(&mut trailers, "grpc-message", &percent_encode(&message));
                 Bytes::new()
             }
         };
-        self.waiting.push_back(PendingResponse { id, begin: frame(HEADERS, END_HEADERS, id, &begin), message, end });
+        self.waiting.push_back(PendingResponse {
+            id,
+            headers: frame(HEADERS, END_HEADERS, id, &headers),
+            message,
+            trailers,
+        });
     }
 
     fn apply_settings(&mut self, settings: &[u8]) {
@@ -258,11 +263,12 @@ impl ResponseQueue {
         }
     }
 
-    fn update_window(&mut self, id: u32, by: &[u8]) {
-        let by = by.first_chunk().map_or(0, |by| i64::from(u32::from_be_bytes(*by) & (u32::MAX >> 1)));
+    fn update_window(&mut self, id: u32, payload: &[u8]) {
+        let increment =
+            payload.first_chunk().map_or(0, |increment| i64::from(u32::from_be_bytes(*increment) & (u32::MAX >> 1)));
         match id {
-            0 => self.window += by,
-            id => *self.stream_delta.entry(id).or_default() += by,
+            0 => self.window += increment,
+            id => *self.stream_delta.entry(id).or_default() += increment,
         }
     }
 
@@ -270,21 +276,21 @@ impl ResponseQueue {
     fn flush(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         while let Some(response) = self.waiting.front_mut() {
-            out.append(&mut response.begin);
+            out.append(&mut response.headers);
             let stream_delta = self.stream_delta.entry(response.id).or_default();
             let allowed =
                 usize::try_from(self.window.min(self.initial_window + *stream_delta)).unwrap_or(0).min(MAX_FRAME_BYTES);
-            let part = response.message.split_to(allowed.min(response.message.len()));
-            if !part.is_empty() {
-                self.window -= part.len() as i64;
-                *stream_delta -= part.len() as i64;
-                out.extend(frame(DATA, 0, response.id, &part));
+            let chunk = response.message.split_to(allowed.min(response.message.len()));
+            if !chunk.is_empty() {
+                self.window -= chunk.len() as i64;
+                *stream_delta -= chunk.len() as i64;
+                out.extend(frame(DATA, 0, response.id, &chunk));
             }
             if response.message.is_empty() {
-                out.extend(frame(HEADERS, END_HEADERS | END_STREAM, response.id, &response.end));
+                out.extend(frame(HEADERS, END_HEADERS | END_STREAM, response.id, &response.trailers));
                 self.stream_delta.remove(&response.id);
                 self.waiting.pop_front();
-            } else if part.is_empty() {
+            } else if chunk.is_empty() {
                 break;
             }
         }
@@ -302,17 +308,17 @@ pub(super) fn framed(message: &[u8]) -> Bytes {
 }
 
 /// Takes the first message if it is complete.
-pub(super) fn unframed(read: &mut BytesMut, max_bytes: usize) -> Result<Option<Bytes>, Error> {
-    let Some(&[_, a, b, c, d]) = read.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+pub(super) fn unframed(buffer: &mut BytesMut, max_bytes: usize) -> Result<Option<Bytes>, Error> {
+    let Some(&[_, a, b, c, d]) = buffer.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
     if length > max_bytes {
         return Err(failed(format!("a message of {length} bytes is too long")));
     }
-    if read.len() < PREFIX_BYTES + length {
+    if buffer.len() < PREFIX_BYTES + length {
         return Ok(None);
     }
-    read.advance(PREFIX_BYTES);
-    Ok(Some(read.split_to(length).freeze()))
+    buffer.advance(PREFIX_BYTES);
+    Ok(Some(buffer.split_to(length).freeze()))
 }
 
 fn frame(kind: u8, flags: u8, id: u32, body: &[u8]) -> Vec<u8> {
@@ -344,7 +350,7 @@ fn header(out: &mut Vec<u8>, name: &str, value: &str) {
 }
 
 /// Percent-encodes a `grpc-message`.
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let plain = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b'%';
     text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
@@ -355,7 +361,7 @@ mod tests {
     use crate::plugins::grpc::GrpcClient;
 
     /// Longer than a frame may be.
-    const LONG: usize = 50_000;
+    const LONG_MESSAGE_BYTES: usize = 50_000;
     const METHODS: &[&str] = &["/v1.PodResourcesLister/List", "/v1.PodResourcesLister/Get"];
 
     #[tokio::test]
@@ -364,25 +370,25 @@ mod tests {
         let handler = |method: &'static str, message: Bytes| async move {
             match <String as prost::Message>::decode(message) {
                 Ok(text) if text.starts_with("no") => Err(Error::Status { code: Code::InvalidArgument, message: text }),
-                Ok(text) => Ok(prost::Message::encode_to_vec(&(text.repeat(LONG) + method))),
+                Ok(text) => Ok(prost::Message::encode_to_vec(&(text.repeat(LONG_MESSAGE_BYTES) + method))),
                 Err(error) => Err(failed(error)),
             }
         };
         let calls = async {
-            let mut client = GrpcClient::over(client_end, "x", 1 << 20).await.expect("a connection");
-            let refused = format!("no {}ä%", "x".repeat(300));
-            for (method, text) in [(0, "a"), (1, "b"), (1, &*refused)] {
+            let mut client = GrpcClient::from_stream(client_end, "x", 1 << 20).await.expect("a connection");
+            let invalid_input = format!("no {}ä%", "x".repeat(300));
+            for (method, text) in [(0, "a"), (1, "b"), (1, &*invalid_input)] {
                 let response = client.call::<String>(METHODS[method], &text.to_owned()).await;
                 let response = response.unwrap_or_else(|error| error.to_string());
-                let expected = [text.repeat(LONG) + METHODS[method], format!("gRPC status 3: {text}")];
+                let expected = [text.repeat(LONG_MESSAGE_BYTES) + METHODS[method], format!("gRPC status 3: {text}")];
                 assert!(expected.contains(&response), "{response}");
             }
             let unknown = client.call::<String>("/v1.PodResourcesLister/Other", &String::new()).await;
-            let unknown = unknown.expect_err("a refusal").to_string();
+            let unknown = unknown.expect_err("the method is unknown").to_string();
             assert_eq!(unknown, "gRPC status 12: unknown method");
         };
         tokio::select! {
-            ended = serve_connection(server_end, METHODS, handler) => panic!("{ended:?}"),
+            result = serve_connection(server_end, METHODS, handler) => panic!("{result:?}"),
             () = calls => {}
         }
     }
@@ -397,7 +403,7 @@ mod tests {
         {
             let block = encoder.encode([(&b":authority"[..], &b"/run/a.sock"[..]), (b":path", path.as_bytes())]);
             calls.on_headers(HEADERS, END_HEADERS, id, &block).expect("valid headers");
-            assert_eq!(calls.called[&id], expected, "{path}");
+            assert_eq!(calls.method_by_stream[&id], expected, "{path}");
         }
         assert!(calls.on_headers(HEADERS, END_HEADERS, 7, &[0xff, 0x7f]).is_err(), "an index beyond the table");
     }

@@ -21,10 +21,10 @@ pub async fn serve<S>(listener: UnixListener, handler: impl Fn(&str, Bytes) -> S
 where
     S: Stream<Item = Vec<u8>> + Send + 'static,
 {
-    let mut callers = JoinSet::new();
+    let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         let handler = handler.clone();
-        callers.spawn(async move {
+        connections.spawn(async move {
             let service = service_fn(move |request| respond(request, handler.clone()));
             drop(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await);
         });
@@ -37,10 +37,10 @@ async fn respond<S: Stream<Item = Vec<u8>>>(
 ) -> hyper::Result<Response<impl Body<Data = Bytes, Error = Infallible>>> {
     let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
     let body = request.into_body().collect().await?.to_bytes();
-    let message = unframed(&mut BytesMut::from(&*body), usize::MAX).expect("a message").expect("a whole one");
-    let mut end = HeaderMap::new();
-    end.insert("grpc-status", HeaderValue::from_static("0"));
+    let message = unframed(&mut BytesMut::from(&*body), usize::MAX).expect("a message").expect("a complete message");
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", HeaderValue::from_static("0"));
     let messages = handler(&method, message).map(|message| Frame::data(framed(&message)));
-    let frames = messages.chain(stream::once(future::ready(Frame::trailers(end)))).map(Ok);
+    let frames = messages.chain(stream::once(future::ready(Frame::trailers(trailers)))).map(Ok);
     Ok(Response::new(StreamBody::new(frames)))
 }

@@ -20,7 +20,7 @@ const PAUSE_FACTOR: i32 = 20;
 /// Measures a pod while its containers run, if it has a limit or the node has disk pressure. That includes a
 /// terminating pod, since its grace period may be long.
 pub(super) fn schedule(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
-    let is_monitored = (state.disk_pressure || ephemeral_storage::limited(pod))
+    let is_monitored = (state.disk_pressure || ephemeral_storage::has_limits(pod))
         && state.terminal.is_none()
         && state.containers.values().any(ContainerView::running);
     match (is_monitored, state.measure_at) {
@@ -43,7 +43,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod::state::{ContainerNow, Desired, Phase, Terminal};
+    use crate::pod::state::{ContainerRunState, Desired, Phase, Terminal};
 
     #[test]
     fn measures_running_pods_with_a_limit_or_under_disk_pressure() {
@@ -53,7 +53,7 @@ mod tests {
         let unlimited = Pod::default();
         let running = |measure_at: Option<i64>| {
             let mut state = PodState { measure_at: measure_at.map(at), ..PodState::default() };
-            state.view_mut("c").now = ContainerNow::Running { id: "id".to_owned(), started_at: at(0) };
+            state.view_mut("c").run_state = ContainerRunState::Running { id: "id".to_owned(), started_at: at(0) };
             state
         };
         let due = || running(Some(100));

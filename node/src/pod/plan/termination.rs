@@ -15,12 +15,12 @@ const MAX_GRACE_SECONDS: i64 = 100 * 365 * 24 * 3600;
 /// Returns whether the pod should run. Termination is final: a later request can only shorten the grace period, which
 /// counts from the first.
 pub fn desired(pod: &Pod, state: &PodState, now: Timestamp) -> Desired {
-    let of_spec = grace(pod).as_secs();
-    let of_deletion = pod.metadata.deletion_grace_period_seconds.unwrap_or(of_spec);
+    let spec_grace = grace_period(pod).as_secs();
+    let deletion_grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(spec_grace);
     let requests = [
-        pod.metadata.deletion_timestamp.is_some().then_some(of_deletion),
-        state.is_gone.then_some(of_deletion.min(FORCED_GRACE_SECONDS)),
-        state.node_shutdown.then_some(of_spec),
+        pod.metadata.deletion_timestamp.is_some().then_some(deletion_grace),
+        state.is_gone.then_some(deletion_grace.min(FORCED_GRACE_SECONDS)),
+        state.node_shutdown.then_some(spec_grace),
     ];
     let Some(requested) = requests.into_iter().flatten().min() else { return state.desired.clone() };
     match state.desired {
@@ -30,12 +30,12 @@ pub fn desired(pod: &Pod, state: &PodState, now: Timestamp) -> Desired {
 }
 
 /// The grace period in the pod's spec.
-pub(super) fn grace(pod: &Pod) -> SignedDuration {
+pub(super) fn grace_period(pod: &Pod) -> SignedDuration {
     let seconds = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
-    period(seconds.unwrap_or(DEFAULT_GRACE_SECONDS))
+    grace_duration(seconds.unwrap_or(DEFAULT_GRACE_SECONDS))
 }
 
-pub(super) fn period(seconds: i64) -> SignedDuration {
+pub(super) fn grace_duration(seconds: i64) -> SignedDuration {
     SignedDuration::from_secs(seconds.clamp(0, MAX_GRACE_SECONDS))
 }
 

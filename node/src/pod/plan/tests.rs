@@ -34,7 +34,7 @@ impl Scenario {
                 return out;
             }
             for action in plan.actions {
-                self.state.mark(&self.pod, &action, self.now);
+                self.state.mark_started(&self.pod, &action, self.now);
                 out.push(show(&action));
             }
         }
@@ -65,7 +65,7 @@ impl Scenario {
         let now = self.now;
         let view = self.state.view_mut(name);
         view.start = Step::Done;
-        view.now = ContainerNow::Running { id: "id".into(), started_at: now };
+        view.run_state = ContainerRunState::Running { id: "id".into(), started_at: now };
         self
     }
 
@@ -75,7 +75,7 @@ impl Scenario {
         let attempt = view.attempt;
         view.stopping = None;
         view.kill = None;
-        view.now = ContainerNow::Exited(Exit {
+        view.run_state = ContainerRunState::Exited(Exit {
             id: "id".into(),
             attempt,
             code,
@@ -103,7 +103,8 @@ fn show(action: &Action) -> String {
         Action::StartContainer { container, attempt } => format!("start {container} {attempt}"),
         Action::PostStart { container } => format!("hook {container}"),
         Action::Resize(change) => {
-            let names: Vec<&str> = change.containers.iter().map(|given| given.container.as_str()).collect();
+            let names: Vec<&str> =
+                change.containers.iter().map(|container_resize| container_resize.container.as_str()).collect();
             format!("resize {}", names.join(" "))
         }
         Action::PreStop { container, .. } => format!("prestop {container}"),
@@ -121,7 +122,7 @@ fn show(action: &Action) -> String {
 }
 
 #[test]
-fn a_pod_starts_everything_at_once() {
+fn starts_volumes_sandbox_and_pulls_concurrently() {
     let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x"}, {"name": "b", "image": "y"}]}));
     assert_eq!(sim.plan(), ["volumes", "sandbox", "pull a", "pull b"]);
     assert_eq!(sim.image("a").plan(), Vec::<String>::new());
@@ -174,8 +175,8 @@ fn set_memory(sim: &mut Scenario, memory: &str) {
 /// Applies a finished resize, as the worker does.
 fn resized(sim: &mut Scenario) {
     let change = resize::change(&sim.pod, &sim.state).expect("a change");
-    for given in change.containers {
-        sim.state.view_mut(&given.container).applied = Some(given.resources);
+    for container_resize in change.containers {
+        sim.state.view_mut(&container_resize.container).applied = Some(container_resize.resources);
     }
     (sim.state.cgroup, sim.state.resize) = (Some(change.pod), Step::Idle);
 }
@@ -190,7 +191,7 @@ fn resizes_running_container_in_place() {
     set_memory(&mut sim, "1Gi");
     assert_eq!(sim.plan(), ["resize a"]);
     sim.state.resize = Step::Failed(Failure::new("Error", "it uses more".into(), 1, sim.now));
-    assert_eq!((sim.plan(), sim.wake()), (Vec::new(), Some(1)), "it may use less later");
+    assert_eq!((sim.plan(), sim.wake()), (Vec::new(), Some(1)), "retried, since usage may drop");
     assert_eq!(sim.at(1).plan(), ["resize a"]);
 }
 
@@ -198,7 +199,11 @@ fn resizes_running_container_in_place() {
 fn resize_restart_skips_backoff() {
     let mut sim = resizable("RestartContainer", "OnFailure", "1Gi");
     set_memory(&mut sim, "2Gi");
-    assert_eq!(sim.plan(), ["resize ", "event Killing", "term a"], "its pod gets more before it does");
+    assert_eq!(
+        sim.plan(),
+        ["resize ", "event Killing", "term a"],
+        "the pod cgroup grows before the container restarts"
+    );
     // Reverting the resize does not cancel a stop in progress.
     set_memory(&mut sim, "1Gi");
     assert_eq!(sim.at(30).plan(), ["kill a"]);
@@ -206,7 +211,7 @@ fn resize_restart_skips_backoff() {
     sim.state.resize = Step::Idle;
     assert_eq!(sim.plan(), ["start a 1"]);
     sim.runs("a");
-    assert_eq!(sim.exits("a", 0).plan(), Vec::<String>::new(), "now its policy counts again");
+    assert_eq!(sim.exits("a", 0).plan(), Vec::<String>::new(), "the restart policy applies again");
 }
 
 #[test]
@@ -217,7 +222,7 @@ fn oom_killed_container_restarts_after_pod_resize() {
     assert_eq!(sim.plan(), ["resize "]);
     resized(&mut sim);
     assert_eq!(sim.plan(), ["start a 1"]);
-    assert_eq!(sim.runs("a").plan(), Vec::<String>::new(), "it began with what it was granted");
+    assert_eq!(sim.runs("a").plan(), Vec::<String>::new(), "it started with its allocated resources");
 }
 
 #[test]
@@ -315,12 +320,12 @@ fn failures_are_retried_when_due() {
     assert_eq!((sim.plan(), sim.wake()), (Vec::new(), Some(3)), "woken to show the back-off");
     assert_eq!((sim.at(3).plan(), sim.wake()), (Vec::new(), Some(10)));
     assert_eq!(sim.at(10).plan(), ["pull c"]);
-    let failed = |sim: &Scenario| sim.state.view("c").image.failure().map(|failure| failure.tries);
-    assert_eq!(failed(&sim), Some(1), "that is shown meanwhile");
+    let pull_failures = |sim: &Scenario| sim.state.view("c").image.failure().map(|failure| failure.tries);
+    assert_eq!(pull_failures(&sim), Some(1), "the last failure is reported during the retry");
     sim.state.view_mut("c").image = ImageStep::Failed(Failure::pull("ErrImagePull", "no".into(), 1, second(10)));
     sim.pod.spec.as_mut().expect("a spec").containers[0].image = Some("y".into());
     assert_eq!(sim.plan(), ["pull c"]);
-    assert_eq!(failed(&sim), None, "another image has not failed yet");
+    assert_eq!(pull_failures(&sim), None, "another image has not failed yet");
     sim.image("c").plan();
     let failure = Failure::new("CreateContainerConfigError", "no such map".into(), 5, second(10));
     sim.state.view_mut("c").start = Step::Failed(failure);
@@ -445,7 +450,7 @@ fn stop_waits_for_creation_in_progress() {
 }
 
 #[test]
-fn a_deadline_ends_the_pod() {
+fn active_deadline_fails_pod() {
     let mut sim = Scenario::new(json!({
         "containers": [{"name": "c", "image": "x"}], "activeDeadlineSeconds": 60, "terminationGracePeriodSeconds": 5,
     }));
@@ -454,7 +459,7 @@ fn a_deadline_ends_the_pod() {
     assert_eq!((sim.runs("c").plan(), sim.wake()), (Vec::new(), Some(60)));
     assert_eq!(sim.at(60).plan(), ["finish Failed", "event Killing", "term c"]);
     assert_eq!(sim.at(65).plan(), ["kill c"]);
-    assert_eq!(sim.exits("c", 137).plan(), ["teardown"], "nothing restarts after the end");
+    assert_eq!(sim.exits("c", 137).plan(), ["teardown"], "a terminal pod restarts nothing");
     assert_eq!(sim.state.terminal.as_ref().and_then(|t| t.reason.as_deref()), Some("DeadlineExceeded"));
 }
 
@@ -481,9 +486,9 @@ fn unhealthy_and_changed_containers_are_replaced() {
 #[test]
 fn huge_grace_period_does_not_overflow() {
     let hook = json!({"preStop": {"exec": {"command": ["x"]}}});
-    type Happens = fn(&mut Scenario) -> &mut Scenario;
+    type Trigger = fn(&mut Scenario) -> &mut Scenario;
     // (what happens to the pod, what is planned)
-    let table: [(&str, Happens, &[&str]); 5] = [
+    let table: [(&str, Trigger, &[&str]); 5] = [
         ("it is deleted", |sim| sim.stop(i64::MAX), &["event Killing", "prestop c", "event Killing", "term d"]),
         (
             "a probe fails",
@@ -503,13 +508,13 @@ fn huge_grace_period_does_not_overflow() {
             &["event Killing", "term d"],
         ),
         (
-            "its time is up",
+            "its active deadline passes",
             |sim| sim.at(60),
             &["finish Failed", "event Killing", "prestop c", "event Killing", "term d"],
         ),
         ("it ends", |sim| sim.exits("c", 0).exits("d", 0), &["finish Succeeded", "teardown"]),
     ];
-    for (what, happens, expected) in table {
+    for (case, trigger, expected) in table {
         let mut sim = Scenario::new(json!({
             "containers": [{"name": "c", "image": "x", "lifecycle": hook}, {"name": "d", "image": "x"}],
             "restartPolicy": "Never", "activeDeadlineSeconds": 60, "terminationGracePeriodSeconds": i64::MAX,
@@ -517,8 +522,8 @@ fn huge_grace_period_does_not_overflow() {
         sim.plan();
         sim.ready().image("c").image("d").plan();
         sim.runs("c").runs("d");
-        happens(&mut sim);
-        assert_eq!(sim.plan(), expected, "{what}");
+        trigger(&mut sim);
+        assert_eq!(sim.plan(), expected, "{case}");
     }
 }
 
@@ -563,7 +568,7 @@ fn rejected_pod_never_starts() {
     let containers = json!([{"name": "a", "image": "x"}]);
     let profile = |kind: &str| json!({"appArmorProfile": {"type": kind, "localhostProfile": "p"}});
     let confined = json!([{"name": "a", "image": "x", "securityContext": profile("Localhost")}]);
-    let free = json!([{"name": "a", "image": "x", "securityContext": profile("Unconfined")}]);
+    let unconfined = json!([{"name": "a", "image": "x", "securityContext": profile("Unconfined")}]);
     for (spec, rejection) in [
         (
             json!({"containers": containers, "securityContext": {"sysctls": [{"name": "kernel.msgmax", "value": "1"}]}}),
@@ -578,7 +583,7 @@ fn rejected_pod_never_starts() {
             Some(("AppArmor", "Cannot enforce AppArmor: this node has no profiles")),
         ),
         (json!({"containers": confined}), Some(("AppArmor", "Cannot enforce AppArmor: this node has no profiles"))),
-        (json!({"containers": free, "os": {"name": "linux"}, "securityContext": profile("Localhost")}), None),
+        (json!({"containers": unconfined, "os": {"name": "linux"}, "securityContext": profile("Localhost")}), None),
         (json!({"containers": containers, "securityContext": profile("RuntimeDefault")}), None),
     ] {
         let mut sim = Scenario::new(spec);
@@ -587,11 +592,11 @@ fn rejected_pod_never_starts() {
             continue;
         };
         assert_eq!(sim.plan(), [format!("event {reason}").as_str(), "finish Failed", "teardown"]);
-        let terminal = sim.state.terminal.clone().expect("an end");
+        let terminal = sim.state.terminal.clone().expect("a terminal state");
         assert_eq!(terminal.reason.as_deref(), Some(reason));
         assert_eq!(terminal.message, Some(format!("Pod was rejected: {message}")));
     }
-    let mut sim = Scenario::new(json!({"containers": free}));
+    let mut sim = Scenario::new(json!({"containers": unconfined}));
     sim.state.rejection = Some(("OutOfcpu", "too little".to_owned()));
     assert_eq!(sim.plan(), ["event OutOfcpu", "finish Failed", "teardown"]);
 }
@@ -605,7 +610,7 @@ fn evicted_pod_is_killed_immediately() {
     sim.state.eviction = Some("too much".into());
     assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "kill a"]);
     assert_eq!(sim.exits("a", 137).plan(), ["teardown"]);
-    let terminal = sim.state.terminal.clone().expect("an end");
+    let terminal = sim.state.terminal.clone().expect("a terminal state");
     assert_eq!((terminal.reason.as_deref(), terminal.message.as_deref()), (Some("Evicted"), Some("too much")));
 
     // A long grace period does not delay eviction.
@@ -618,7 +623,7 @@ fn evicted_pod_is_killed_immediately() {
 }
 
 #[test]
-fn volumes_follow_the_api_until_the_pod_has_stopped() {
+fn refreshes_volumes_until_pod_has_stopped() {
     let mut sim = Scenario::new(json!({"containers": [{"name": "c", "image": "x"}]}));
     sim.plan();
     sim.ready().image("c").plan();
@@ -626,7 +631,11 @@ fn volumes_follow_the_api_until_the_pod_has_stopped() {
     assert_eq!((sim.plan(), sim.wake()), (Vec::new(), Some(60)));
     assert_eq!((sim.at(60).plan(), sim.wake()), (vec!["refresh".to_owned()], None));
     sim.state.refresh_at = Some(second(61));
-    assert_eq!(sim.at(61).stop(30).plan(), ["event Killing", "term c", "refresh"], "it still reads them");
+    assert_eq!(
+        sim.at(61).stop(30).plan(),
+        ["event Killing", "term c", "refresh"],
+        "a terminating container still reads its volumes"
+    );
     sim.state.refresh_at = Some(second(62));
     assert_eq!(sim.at(62).exits("c", 143).plan(), ["teardown"]);
     assert_eq!(sim.wake(), None);
@@ -641,17 +650,18 @@ fn probes_follow_container_state() {
             {"name": "c", "image": "x", "startupProbe": probe, "livenessProbe": probe, "readinessProbe": probe},
         ],
     }));
-    let apply = |sim: &Scenario| -> Vec<ProbeKind> { probes(&sim.pod, &sim.state).iter().map(|p| p.kind).collect() };
+    let active_probes =
+        |sim: &Scenario| -> Vec<ProbeKind> { probes(&sim.pod, &sim.state).iter().map(|p| p.kind).collect() };
     sim.plan();
     sim.ready().image("i").plan();
-    assert_eq!(apply(sim.runs("i")), [], "an init container has none");
+    assert_eq!(active_probes(sim.runs("i")), [], "an init container has none");
     sim.exits("i", 0).image("c").plan();
-    assert_eq!(apply(&sim), [], "it is being started");
-    assert_eq!(apply(sim.runs("c")), [ProbeKind::Startup]);
+    assert_eq!(active_probes(&sim), [], "it is being started");
+    assert_eq!(active_probes(sim.runs("c")), [ProbeKind::Startup]);
     sim.state.view_mut("c").probes.startup = Some(true);
-    assert_eq!(apply(&sim), [ProbeKind::Liveness, ProbeKind::Readiness]);
+    assert_eq!(active_probes(&sim), [ProbeKind::Liveness, ProbeKind::Readiness]);
     sim.state.view_mut("c").kill = Some(KillRequest { message: "liveness".into(), grace_seconds: None });
-    assert_eq!(apply(&sim), [ProbeKind::Readiness]);
+    assert_eq!(active_probes(&sim), [ProbeKind::Readiness]);
     sim.state.view_mut("c").kill = None;
-    assert_eq!(apply(sim.stop(30)), [ProbeKind::Readiness], "no liveness probe while terminating");
+    assert_eq!(active_probes(sim.stop(30)), [ProbeKind::Readiness], "no liveness probe while terminating");
 }

@@ -23,7 +23,7 @@ fn pod_state() -> PodState {
 
 fn running() -> ContainerView {
     ContainerView {
-        now: ContainerNow::Running { id: "abc".into(), started_at: second(1) },
+        run_state: ContainerRunState::Running { id: "abc".into(), started_at: second(1) },
         start: Step::Done,
         image: ImageStep::Present { id: "sha256:1".into(), reference: "x@sha256:2".into() },
         ..ContainerView::default()
@@ -41,7 +41,7 @@ fn exited(code: i32) -> ContainerView {
         started_at: Some(second(1)),
         finished_at: second(5),
     };
-    ContainerView { now: ContainerNow::Exited(exit), ..running() }
+    ContainerView { run_state: ContainerRunState::Exited(exit), ..running() }
 }
 
 fn status_json(pod: &Pod, pod_state: &PodState, now: i64) -> Value {
@@ -107,10 +107,11 @@ fn reports_all_containers_restarting() {
 fn reports_applied_resources() {
     let requests = |cpu: &str| json!({"requests": {"cpu": cpu}});
     let mut pod = pod(json!({"containers": [{"name": "c", "image": "x", "resources": requests("2")}]}));
-    let waits = json!({"conditions": [{"type": PENDING, "status": "True", "reason": DEFERRED, "message": "full"}]});
-    let given = serde_json::from_value(requests("1")).expect("resources");
+    let pending_status =
+        json!({"conditions": [{"type": PENDING, "status": "True", "reason": DEFERRED, "message": "full"}]});
+    let applied = serde_json::from_value(requests("1")).expect("resources");
     let mut pod_state = pod_state();
-    pod_state.containers.insert("c".into(), ContainerView { applied: Some(given), ..running() });
+    pod_state.containers.insert("c".into(), ContainerView { applied: Some(applied), ..running() });
     let failure = Failure::new(FAILED, "why".into(), 0, second(0));
     // (the resize step, whether another is pending, the expected conditions)
     let table = [
@@ -120,7 +121,7 @@ fn reports_applied_resources() {
     ];
     for (resize, is_waiting, expected) in table {
         pod_state.resize = resize;
-        pod.status = is_waiting.then(|| serde_json::from_value(waits.clone()).expect("a status"));
+        pod.status = is_waiting.then(|| serde_json::from_value(pending_status.clone()).expect("a status"));
         let status = status_json(&pod, &pod_state, 9);
         assert_eq!(conditions(&status)[5..], expected);
         let container = &status["containerStatuses"][0];
@@ -137,8 +138,8 @@ fn reports_applied_resources() {
 fn reports_waiting_reasons() {
     let failure = |reason: &str| Failure::new(reason, "why".into(), 0, second(0));
     let image = |reason: &str| ContainerView { image: ImageStep::Failed(failure(reason)), ..ContainerView::default() };
-    let again = ContainerView {
-        image: ImageStep::Pulling { before: Some(failure("ErrImagePull")) },
+    let retrying = ContainerView {
+        image: ImageStep::Pulling { previous_failure: Some(failure("ErrImagePull")) },
         ..ContainerView::default()
     };
     let create =
@@ -153,7 +154,7 @@ fn reports_waiting_reasons() {
         (ContainerView::default(), 1, "ContainerCreating", Value::Null),
         (image("ErrImagePull"), 1, "ErrImagePull", json!("why")),
         (image("ErrImagePull"), 4, "ImagePullBackOff", json!("Back-off pulling image \"x\": ErrImagePull: why")),
-        (again, 11, "ImagePullBackOff", json!("Back-off pulling image \"x\": ErrImagePull: why")),
+        (retrying, 11, "ImagePullBackOff", json!("Back-off pulling image \"x\": ErrImagePull: why")),
         (image("InvalidImageName"), 9, "InvalidImageName", json!("why")),
         (create, 1, "CreateContainerConfigError", json!("why")),
         (backoff, 6, "CrashLoopBackOff", json!("back-off 1m20s restarting failed container=c pod=p_ns(u)")),
@@ -210,7 +211,7 @@ fn probes_and_gates_decide_readiness() {
     });
     let mut pod = pod(spec);
     let mut pod_state = pod_state();
-    let mut see = |startup: Option<bool>, readiness: Option<bool>, pod: &Pod| {
+    let mut readiness_with = |startup: Option<bool>, readiness: Option<bool>, pod: &Pod| {
         let mut view = running();
         view.probes.startup = startup;
         view.probes.readiness = readiness;
@@ -220,13 +221,16 @@ fn probes_and_gates_decide_readiness() {
         (container["started"] == true, container["ready"] == true, conditions(&status)[2].clone())
     };
     let unready = || "Ready=False:ContainersNotReady".to_owned();
-    assert_eq!(see(None, None, &pod), (false, false, unready()));
-    assert_eq!(see(Some(true), None, &pod), (true, false, unready()));
-    assert_eq!(see(Some(true), Some(false), &pod), (true, false, unready()));
-    assert_eq!(see(Some(true), Some(true), &pod), (true, true, "Ready=False:ReadinessGatesNotReady".to_owned()));
+    assert_eq!(readiness_with(None, None, &pod), (false, false, unready()));
+    assert_eq!(readiness_with(Some(true), None, &pod), (true, false, unready()));
+    assert_eq!(readiness_with(Some(true), Some(false), &pod), (true, false, unready()));
+    assert_eq!(
+        readiness_with(Some(true), Some(true), &pod),
+        (true, true, "Ready=False:ReadinessGatesNotReady".to_owned())
+    );
     let gate = json!({"conditions": [{"type": "example.org/gate", "status": "True"}]});
     pod.status = Some(serde_json::from_value(gate).expect("a status"));
-    assert_eq!(see(Some(true), Some(true), &pod), (true, true, "Ready=True".to_owned()));
+    assert_eq!(readiness_with(Some(true), Some(true), &pod), (true, true, "Ready=True".to_owned()));
 }
 
 #[test]
@@ -294,7 +298,7 @@ fn termination_messages_share_twelve_kibibytes() {
     let names: Vec<String> = (0..7).map(|n| format!("c{n}")).collect();
     let pod = pod(json!({"containers": names.iter().map(|name| json!({"name": name})).collect::<Vec<_>>()}));
     let (mut pod_state, mut view) = (pod_state(), exited(1));
-    if let ContainerNow::Exited(exit) = &mut view.now {
+    if let ContainerRunState::Exited(exit) = &mut view.run_state {
         exit.message = Some("é".repeat(2048));
         view.last = Some(exit.clone());
     }

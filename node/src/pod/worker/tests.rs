@@ -56,7 +56,7 @@ struct FakeRuntimeState {
     containers: BTreeMap<(String, u32), RunState>,
     /// Remaining failures by operation.
     faults: HashMap<&'static str, u32>,
-    done: Vec<String>,
+    calls: Vec<String>,
     /// An error that the shim returns from create.
     create_error: Option<&'static str>,
     /// An image that is already present.
@@ -68,19 +68,23 @@ struct FakeRuntimeState {
 }
 
 pub(crate) struct FakeRuntime {
-    memory: Mutex<FakeRuntimeState>,
+    fake_state: Mutex<FakeRuntimeState>,
     events: broadcast::Sender<RuntimeEvent>,
     changed: Notify,
 }
 
 impl FakeRuntime {
     pub(crate) fn new() -> Arc<FakeRuntime> {
-        Arc::new(FakeRuntime { memory: Mutex::default(), events: broadcast::Sender::new(64), changed: Notify::new() })
+        Arc::new(FakeRuntime {
+            fake_state: Mutex::default(),
+            events: broadcast::Sender::new(64),
+            changed: Notify::new(),
+        })
     }
 
     pub(crate) fn run(&self, name: &str) {
         let running = RunState::Running { started_at: Timestamp::now() };
-        self.memory.lock().expect("unpoisoned").containers.insert((name.to_owned(), 0), running);
+        self.fake_state.lock().expect("unpoisoned").containers.insert((name.to_owned(), 0), running);
     }
 
     fn step(
@@ -88,20 +92,20 @@ impl FakeRuntime {
         operation: &'static str,
         subject: &str,
     ) -> Result<std::sync::MutexGuard<'_, FakeRuntimeState>, Error> {
-        let mut memory = self.memory.lock().expect("unpoisoned");
-        if let Some(left) = memory.faults.get_mut(operation).filter(|left| **left > 0) {
-            *left -= 1;
-            let source = std::io::Error::other("told to fail");
+        let mut fake_state = self.fake_state.lock().expect("unpoisoned");
+        if let Some(remaining) = fake_state.faults.get_mut(operation).filter(|remaining| **remaining > 0) {
+            *remaining -= 1;
+            let source = std::io::Error::other("injected failure");
             return Err(Error::Io { operation, path: subject.into(), source });
         }
-        memory.done.push(format!("{operation} {subject}"));
+        fake_state.calls.push(format!("{operation} {subject}"));
         self.changed.notify_waiters();
-        Ok(memory)
+        Ok(fake_state)
     }
 
-    pub(crate) fn end(&self, name: &str, code: i32) {
-        let mut memory = self.memory.lock().expect("unpoisoned");
-        let current = memory.containers.iter_mut().filter(|((n, _), _)| n == name).last();
+    pub(crate) fn exit_container(&self, name: &str, code: i32) {
+        let mut fake_state = self.fake_state.lock().expect("unpoisoned");
+        let current = fake_state.containers.iter_mut().filter(|((n, _), _)| n == name).last();
         let ((_, attempt), state) = current.expect("a container");
         *state = RunState::Exited(crate::runtime::Exit {
             code,
@@ -110,25 +114,25 @@ impl FakeRuntime {
             started_at: None,
             finished_at: Timestamp::now(),
         });
-        let what = RuntimeChange::Exited { name: name.to_owned(), attempt: *attempt };
-        let _ = self.events.send(RuntimeEvent { pod_uid: "u".to_owned(), what });
+        let change = RuntimeChange::Exited { name: name.to_owned(), attempt: *attempt };
+        let _ = self.events.send(RuntimeEvent { pod_uid: "u".to_owned(), change });
     }
 
-    fn count(&self, wanted: &str) -> usize {
-        self.memory.lock().expect("unpoisoned").done.iter().filter(|done| done.as_str() == wanted).count()
+    fn count(&self, call: &str) -> usize {
+        self.fake_state.lock().expect("unpoisoned").calls.iter().filter(|calls| calls.as_str() == call).count()
     }
 
-    async fn wait_for(&self, wanted: &str, times: usize) {
+    async fn wait_for(&self, call: &str, times: usize) {
         let wait = async {
             loop {
                 let changed = self.changed.notified();
-                if self.count(wanted) >= times {
+                if self.count(call) >= times {
                     return;
                 }
                 changed.await;
             }
         };
-        timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("{wanted} was not done {times} times"));
+        timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("{call} was not done {times} times"));
     }
 }
 
@@ -157,7 +161,7 @@ impl ContainerRuntime for FakeRuntime {
     }
 
     fn image(&self, _: &str) -> Option<Image> {
-        self.memory.lock().expect("unpoisoned").image.clone()
+        self.fake_state.lock().expect("unpoisoned").image.clone()
     }
 
     fn mount_image<'a>(&'a self, mount: ImageMount<'a>) -> BackendFuture<'a, ()> {
@@ -166,8 +170,8 @@ impl ContainerRuntime for FakeRuntime {
 
     fn create_sandbox<'a>(&'a self, spec: &'a SandboxSpec) -> BackendFuture<'a, Sandbox> {
         Box::pin(async move {
-            let mut memory = self.step("sandbox", &spec.uid)?;
-            assert!(memory.sandboxes.insert(spec.uid.clone()), "a pod has one sandbox");
+            let mut fake_state = self.step("sandbox", &spec.uid)?;
+            assert!(fake_state.sandboxes.insert(spec.uid.clone()), "a pod has one sandbox");
             let (uid, spec) = (spec.uid.clone(), spec.clone());
             Ok(Sandbox { uid, spec, netns: Some(PathBuf::from("/netns")), state: SandboxState::Ready })
         })
@@ -183,13 +187,13 @@ impl ContainerRuntime for FakeRuntime {
     fn remove_sandbox<'a>(&'a self, pod_uid: &'a str) -> BackendFuture<'a, ()> {
         Box::pin(async move {
             {
-                let mut memory = self.step("unsandbox", pod_uid)?;
-                memory.sandboxes.remove(pod_uid);
-                memory.containers.clear();
+                let mut fake_state = self.step("unsandbox", pod_uid)?;
+                fake_state.sandboxes.remove(pod_uid);
+                fake_state.containers.clear();
             }
             // The shim exits while the removal is in progress.
-            let what = RuntimeChange::ShimLost;
-            let _ = self.events.send(RuntimeEvent { pod_uid: pod_uid.to_owned(), what });
+            let change = RuntimeChange::ShimLost;
+            let _ = self.events.send(RuntimeEvent { pod_uid: pod_uid.to_owned(), change });
             tokio::task::yield_now().await;
             Ok(())
         })
@@ -197,23 +201,23 @@ impl ContainerRuntime for FakeRuntime {
 
     fn create_container<'a>(&'a self, spec: &'a ContainerSpec) -> BackendFuture<'a, ContainerId> {
         Box::pin(async move {
-            let mut memory = self.step("create", &spec.name)?;
-            if let Some(message) = memory.create_error {
+            let mut fake_state = self.step("create", &spec.name)?;
+            if let Some(message) = fake_state.create_error {
                 let (subject, message) = (spec.name.clone(), message.to_owned());
                 return Err(Error::Shim { operation: "create", subject, message });
             }
-            assert!(memory.sandboxes.contains(&spec.pod_uid), "a container needs a sandbox");
-            let fresh = memory.containers.insert((spec.name.clone(), spec.attempt), RunState::Created);
-            assert_eq!(fresh, None, "an attempt is created once");
+            assert!(fake_state.sandboxes.contains(&spec.pod_uid), "a container needs a sandbox");
+            let previous = fake_state.containers.insert((spec.name.clone(), spec.attempt), RunState::Created);
+            assert_eq!(previous, None, "an attempt is created once");
             Ok(ContainerId { pod_uid: spec.pod_uid.clone(), name: spec.name.clone(), attempt: spec.attempt })
         })
     }
 
     fn start<'a>(&'a self, id: &'a ContainerId) -> BackendFuture<'a, ()> {
         Box::pin(async move {
-            let mut memory = self.step("start", &id.name)?;
+            let mut fake_state = self.step("start", &id.name)?;
             let state = RunState::Running { started_at: Timestamp::now() };
-            memory.containers.insert((id.name.clone(), id.attempt), state);
+            fake_state.containers.insert((id.name.clone(), id.attempt), state);
             Ok(())
         })
     }
@@ -222,7 +226,7 @@ impl ContainerRuntime for FakeRuntime {
         Box::pin(async move {
             let ignores_sigterm = self.step("signal", &format!("{} {signal}", id.name))?.ignores_sigterm;
             if signal == 9 || !ignores_sigterm {
-                self.end(&id.name, 128 + signal);
+                self.exit_container(&id.name, 128 + signal);
             }
             Ok(())
         })
@@ -230,18 +234,18 @@ impl ContainerRuntime for FakeRuntime {
 
     fn remove<'a>(&'a self, id: &'a ContainerId) -> BackendFuture<'a, ()> {
         Box::pin(async move {
-            self.step("remove", &id.local())?.containers.remove(&(id.name.clone(), id.attempt));
+            self.step("remove", &id.local_name())?.containers.remove(&(id.name.clone(), id.attempt));
             Ok(())
         })
     }
 
     fn status<'a>(&'a self, pod_uid: &'a str) -> BackendFuture<'a, Vec<ContainerState>> {
         Box::pin(async move {
-            let mut memory = self.memory.lock().expect("unpoisoned");
-            memory.panic_after = memory.panic_after.and_then(|left| left.checked_sub(1));
-            if memory.panic_after == Some(0) {
-                drop(memory);
-                panic!("told to break down");
+            let mut fake_state = self.fake_state.lock().expect("unpoisoned");
+            fake_state.panic_after = fake_state.panic_after.and_then(|remaining| remaining.checked_sub(1));
+            if fake_state.panic_after == Some(0) {
+                drop(fake_state);
+                panic!("injected panic");
             }
             let show = |((name, attempt), state): (&(String, u32), &RunState)| ContainerState {
                 id: ContainerId { pod_uid: pod_uid.to_owned(), name: name.clone(), attempt: *attempt },
@@ -249,7 +253,7 @@ impl ContainerRuntime for FakeRuntime {
                 image: "sha256:1".to_owned(),
                 state: state.clone(),
             };
-            Ok(memory.containers.iter().map(show).collect())
+            Ok(fake_state.containers.iter().map(show).collect())
         })
     }
 
@@ -321,7 +325,7 @@ impl Transport for Api {
                 let mut faults = api.faults.lock().expect("unpoisoned");
                 if *faults > 0 {
                     *faults -= 1;
-                    return Err("the cable is cut".into());
+                    return Err("injected connection failure".into());
                 }
                 let patch: Value = serde_json::from_slice(request.body())?;
                 assert_eq!(patch["metadata"]["uid"], "u");
@@ -354,7 +358,7 @@ impl Transport for Api {
 struct Fixture {
     runtime: Arc<FakeRuntime>,
     api: Api,
-    range: watch::Sender<Option<Dual<Cidr>>>,
+    pod_cidrs: watch::Sender<Option<Dual<Cidr>>>,
     context: Arc<Context>,
     handle: Handle,
     task: JoinHandle<()>,
@@ -367,14 +371,18 @@ fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({"metadata": meta, "spec": spec})).expect("a pod")
 }
 
-fn runtime(memory: FakeRuntimeState) -> Arc<FakeRuntime> {
-    Arc::new(FakeRuntime { memory: Mutex::new(memory), events: broadcast::Sender::new(64), changed: Notify::new() })
+fn runtime(fake_state: FakeRuntimeState) -> Arc<FakeRuntime> {
+    Arc::new(FakeRuntime {
+        fake_state: Mutex::new(fake_state),
+        events: broadcast::Sender::new(64),
+        changed: Notify::new(),
+    })
 }
 
 fn context(
     runtime: &Arc<FakeRuntime>,
     api: &Api,
-    range: &watch::Sender<Option<Dual<Cidr>>>,
+    pod_cidrs: &watch::Sender<Option<Dual<Cidr>>>,
     tmp: &Path,
 ) -> Arc<Context> {
     let client = Client::new(api.clone());
@@ -387,7 +395,7 @@ fn context(
         services: client.cache(),
         client,
         runtime: Arc::clone(runtime) as Arc<dyn ContainerRuntime>,
-        network: Arc::new(fake_network::FakeNetwork(range.clone())),
+        network: Arc::new(fake_network::FakeNetwork(pod_cidrs.clone())),
         events: Events::new(recorder),
         paths: Paths::new(tmp),
         node: crate::podenv::env::NodeView { ips: vec!["192.0.2.1".to_owned()], ..Default::default() },
@@ -403,39 +411,41 @@ impl Fixture {
     fn new(spec: Value, prepare: impl FnOnce(&mut FakeRuntimeState, &Api)) -> Fixture {
         let pod = pod(spec);
         let tmp = tempfile::tempdir().expect("a directory");
-        let (mut memory, api) = (FakeRuntimeState::default(), Api::default());
-        prepare(&mut memory, &api);
-        let (runtime, range) = (runtime(memory), watch::Sender::new(None));
-        let context = context(&runtime, &api, &range, tmp.path());
+        let (mut fake_state, api) = (FakeRuntimeState::default(), Api::default());
+        prepare(&mut fake_state, &api);
+        let (runtime, pod_cidrs) = (runtime(fake_state), watch::Sender::new(None));
+        let context = context(&runtime, &api, &pod_cidrs, tmp.path());
         let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::new(pod.clone()), is_gone: false });
         let signals = Arc::new(Signals::default());
-        let origin = WorkerSeed { pod: Arc::new(pod.clone()), ran: None, found: Some(RuntimePod::default()) };
-        let (mut changes, look) = (runtime.events(), Arc::clone(&signals));
+        let seed = WorkerSeed { pod: Arc::new(pod.clone()), started_from: None, found: Some(RuntimePod::default()) };
+        let (mut changes, worker_signals) = (runtime.events(), Arc::clone(&signals));
         tokio::spawn(async move {
             while let Ok(event) = changes.recv().await {
-                look.lost.fetch_or(matches!(event.what, RuntimeChange::ShimLost), Ordering::AcqRel);
-                look.wake.notify_one();
+                worker_signals
+                    .check_sandbox
+                    .fetch_or(matches!(event.change, RuntimeChange::ShimLost), Ordering::AcqRel);
+                worker_signals.wake.notify_one();
             }
         });
-        let task = tokio::spawn(run(Arc::clone(&context), origin, receiver, Arc::clone(&signals)));
-        Fixture { runtime, api, range, context, handle: Handle { desired, signals }, task, pod, tmp }
+        let task = tokio::spawn(run(Arc::clone(&context), seed, receiver, Arc::clone(&signals)));
+        Fixture { runtime, api, pod_cidrs, context, handle: Handle { desired, signals }, task, pod, tmp }
     }
 
-    async fn status(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+    async fn status(&self, description: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         match timeout(DEADLINE, self.api.status(predicate)).await {
             Ok(status) => status,
             Err(_) => panic!(
-                "{what} is not reached: {:#}\n{:?}",
+                "{description} is not reached: {:#}\n{:?}",
                 self.api.0.status.lock().expect("unpoisoned"),
-                self.runtime.memory.lock().expect("unpoisoned").done
+                self.runtime.fake_state.lock().expect("unpoisoned").calls
             ),
         }
     }
 
     async fn ready(&self) -> Value {
         self.status("readiness", |status| {
-            let all = status["conditions"].as_array().into_iter().flatten();
-            all.into_iter().any(|c| c["type"] == "Ready" && c["status"] == "True")
+            let conditions = status["conditions"].as_array().into_iter().flatten();
+            conditions.into_iter().any(|c| c["type"] == "Ready" && c["status"] == "True")
         })
         .await
     }
@@ -461,13 +471,13 @@ impl Fixture {
     }
 }
 
-fn plain() -> Value {
+fn basic_spec() -> Value {
     json!({"containers": [{"name": "c", "image": "x:1"}]})
 }
 
 #[tokio::test]
 async fn runs_and_deletes_pod() {
-    let mut fixture = Fixture::new(plain(), |_, _| {});
+    let mut fixture = Fixture::new(basic_spec(), |_, _| {});
     let status = fixture.ready().await;
     assert_eq!((&status["phase"], &status["podIP"]), (&json!("Running"), &json!("10.244.0.9")));
     assert_eq!(status["containerStatuses"][0]["imageID"], "docker.io/library/x@sha256:2");
@@ -476,23 +486,23 @@ async fn runs_and_deletes_pod() {
     fixture.delete(30);
     fixture.deleted().await;
     assert_eq!(fixture.runtime.count("signal c 15"), 1);
-    let (removed, looked_for) = (fixture.runtime.count("unsandbox u"), fixture.runtime.count("list sandboxes"));
-    assert_eq!((removed, looked_for), (1, 0), "teardown must not trigger a sandbox check");
+    let (removed, listed) = (fixture.runtime.count("unsandbox u"), fixture.runtime.count("list sandboxes"));
+    assert_eq!((removed, listed), (1, 0), "teardown must not trigger a sandbox check");
     let last = fixture.api.0.status.lock().expect("unpoisoned").clone();
     assert_eq!(
         (&last["phase"], &last["containerStatuses"][0]["state"]["terminated"]["exitCode"]),
         (&json!("Failed"), &json!(143))
     );
     fixture.handle.desired.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: true });
-    timeout(DEADLINE, &mut fixture.task).await.expect("an end").expect("no panic");
+    timeout(DEADLINE, &mut fixture.task).await.expect("the worker exits").expect("no panic");
     assert!(!fixture.tmp.path().join("agent/pods/u").exists());
-    assert!(fixture.runtime.memory.lock().expect("unpoisoned").sandboxes.is_empty());
+    assert!(fixture.runtime.fake_state.lock().expect("unpoisoned").sandboxes.is_empty());
 }
 
 #[tokio::test]
 async fn retries_runtime_failures() {
-    let fixture = Fixture::new(plain(), |memory, _| {
-        memory.faults = [("sandbox", 1), ("create", 1)].into();
+    let fixture = Fixture::new(basic_spec(), |fake_state, _| {
+        fake_state.faults = [("sandbox", 1), ("create", 1)].into();
     });
     let waiting = |s: &Value| s["containerStatuses"][0]["state"]["waiting"]["reason"] == "CreateContainerError";
     fixture.status("the failure", waiting).await;
@@ -502,38 +512,38 @@ async fn retries_runtime_failures() {
 
 #[tokio::test]
 async fn start_failure_terminates_container() {
-    let mut spec = plain();
+    let mut spec = basic_spec();
     spec["restartPolicy"] = json!("Never");
     let missing = "exec: \"nosuch\": executable file not found in $PATH";
     // A missing command fails at create; everything else at start.
-    for (memory, message) in [
+    for (fake_state, message) in [
         (FakeRuntimeState { create_error: Some(missing), ..FakeRuntimeState::default() }, missing),
-        (FakeRuntimeState { faults: [("start", 1)].into(), ..FakeRuntimeState::default() }, "told to fail"),
+        (FakeRuntimeState { faults: [("start", 1)].into(), ..FakeRuntimeState::default() }, "injected failure"),
     ] {
-        let fixture = Fixture::new(spec.clone(), |fresh, _| *fresh = memory);
-        let status = fixture.status("the end", |s| s["phase"] == "Failed").await;
-        let ended = &status["containerStatuses"][0]["state"]["terminated"];
-        assert_eq!((&ended["reason"], &ended["exitCode"]), (&json!("StartError"), &json!(128)));
-        assert!(ended["message"].as_str().is_some_and(|m| m.contains(message)), "{ended}");
+        let fixture = Fixture::new(spec.clone(), |initial, _| *initial = fake_state);
+        let status = fixture.status("phase Failed", |s| s["phase"] == "Failed").await;
+        let terminated = &status["containerStatuses"][0]["state"]["terminated"];
+        assert_eq!((&terminated["reason"], &terminated["exitCode"]), (&json!("StartError"), &json!(128)));
+        assert!(terminated["message"].as_str().is_some_and(|m| m.contains(message)), "{terminated}");
     }
 }
 
 #[tokio::test]
 async fn retries_status_writes() {
-    let fixture = Fixture::new(plain(), |_, api| *api.0.faults.lock().expect("unpoisoned") = 4);
+    let fixture = Fixture::new(basic_spec(), |_, api| *api.0.faults.lock().expect("unpoisoned") = 4);
     fixture.ready().await;
-    fixture.runtime.end("c", 3);
+    fixture.runtime.exit_container("c", 3);
     let status = fixture.status("the restart", |s| s["containerStatuses"][0]["restartCount"] == 1).await;
     assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 3);
     fixture.ready().await;
-    fixture.runtime.end("c", 4);
+    fixture.runtime.exit_container("c", 4);
     let crash = |s: &Value| s["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff";
     fixture.status("the back-off", crash).await;
 }
 
 #[tokio::test]
 async fn rewrites_overwritten_status() {
-    let mut fixture = Fixture::new(plain(), |_, _| {});
+    let mut fixture = Fixture::new(basic_spec(), |_, _| {});
     let mut status = fixture.ready().await;
     let writes = || *fixture.api.0.writes.lock().expect("unpoisoned");
     let before = writes();
@@ -542,8 +552,8 @@ async fn rewrites_overwritten_status() {
     }
     *fixture.api.0.status.lock().expect("unpoisoned") = Value::Null;
     fixture.pod.status = serde_json::from_value(status).expect("a status");
-    let given_up = REVISION * (1 + before) + 1;
-    fixture.pod.metadata.resource_version = Some(given_up.to_string());
+    let overwritten_revision = REVISION * (1 + before) + 1;
+    fixture.pod.metadata.resource_version = Some(overwritten_revision.to_string());
     fixture.handle.desired.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: false });
     fixture.ready().await;
     assert_eq!(writes(), before + 1, "one write per overwrite");
@@ -551,12 +561,12 @@ async fn rewrites_overwritten_status() {
 
 #[tokio::test]
 async fn force_deletion_overrides_grace_period() {
-    let mut fixture = Fixture::new(plain(), |memory, _| memory.ignores_sigterm = true);
+    let mut fixture = Fixture::new(basic_spec(), |fake_state, _| fake_state.ignores_sigterm = true);
     fixture.ready().await;
     fixture.delete(3600);
     fixture.runtime.wait_for("signal c 15", 1).await;
     fixture.handle.desired.send_replace(DesiredPod { pod: Arc::new(fixture.pod.clone()), is_gone: true });
-    timeout(DEADLINE, &mut fixture.task).await.expect("an end").expect("no panic");
+    timeout(DEADLINE, &mut fixture.task).await.expect("the worker exits").expect("no panic");
     assert_eq!(fixture.runtime.count("signal c 9"), 1, "what ignores SIGTERM is killed");
     assert!(!fixture.api.0.deleted.load(Ordering::Acquire), "there is nothing to delete");
 }
@@ -564,7 +574,7 @@ async fn force_deletion_overrides_grace_period() {
 #[tokio::test]
 async fn restarts_crashed_worker_of_deleted_pod() {
     let tmp = tempfile::tempdir().expect("a directory");
-    let pod = pod(plain());
+    let pod = pod(basic_spec());
     checkpoint::save(&Paths::new(tmp.path()).pod("u").expect("a path"), &pod).expect("saved");
     let running = RunState::Running { started_at: Timestamp::now() };
     let runtime = runtime(FakeRuntimeState {
@@ -575,34 +585,34 @@ async fn restarts_crashed_worker_of_deleted_pod() {
         ..FakeRuntimeState::default()
     });
     let context = context(&runtime, &Api::default(), &watch::Sender::new(None), tmp.path());
-    let (pods, pulse) =
+    let (pods, heartbeat) =
         (context.client.cache(), client::Watchdog::default().register("pods", manager::WATCHDOG_TIMEOUT));
     let node = OwnNode { nodes: context.client.cache(), registration: watch::channel(RegistrationState::Ready).1 };
-    let managing = tokio::spawn(Manager::new(context, pods, node).run(pulse));
+    let manager_task = tokio::spawn(Manager::new(context, pods, node).run(heartbeat));
     runtime.wait_for("unsandbox u", 1).await;
     assert_eq!(tmp.path().join("agent/log-links").read_dir().expect("links to its logs").count(), 1);
-    managing.abort();
+    manager_task.abort();
 }
 
 #[tokio::test]
 async fn a_lost_shim_is_replaced() {
-    let fixture = Fixture::new(plain(), |_, _| {});
+    let fixture = Fixture::new(basic_spec(), |_, _| {});
     fixture.ready().await;
-    let lost = RuntimeEvent { pod_uid: "u".to_owned(), what: RuntimeChange::ShimLost };
+    let lost = RuntimeEvent { pod_uid: "u".to_owned(), change: RuntimeChange::ShimLost };
     fixture.runtime.events.send(lost).expect("a listener");
     fixture.runtime.wait_for("start c", 2).await;
     fixture.status("the restart", |s| s["containerStatuses"][0]["restartCount"] == 1).await;
     fixture.ready().await;
-    assert_eq!(fixture.runtime.count("unsandbox u"), 1, "remains are removed first");
+    assert_eq!(fixture.runtime.count("unsandbox u"), 1, "the old sandbox is removed first");
 }
 
 #[tokio::test]
 async fn evicts_pod_on_signal() {
-    let fixture = Fixture::new(plain(), |_, _| {});
+    let fixture = Fixture::new(basic_spec(), |_, _| {});
     fixture.ready().await;
-    fixture.handle.signals.evicted.set("the disk is full".to_owned()).expect("said once");
+    fixture.handle.signals.evicted.set("the disk is full".to_owned()).expect("set once");
     fixture.handle.signals.wake.notify_one();
-    let status = fixture.status("the end", |s| s["phase"] == "Failed").await;
+    let status = fixture.status("phase Failed", |s| s["phase"] == "Failed").await;
     assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!("the disk is full")));
     fixture.runtime.wait_for("unsandbox u", 1).await;
 }
@@ -610,35 +620,39 @@ async fn evicts_pod_on_signal() {
 #[tokio::test]
 async fn node_shutdown_stops_pod_and_keeps_files() {
     let volume = json!({"name": "v", "emptyDir": {}});
-    let fixture = Fixture::new(json!({"containers": plain()["containers"], "volumes": [volume]}), |_, _| {});
+    let fixture = Fixture::new(json!({"containers": basic_spec()["containers"], "volumes": [volume]}), |_, _| {});
     let before = fixture.ready().await;
     let file = fixture.tmp.path().join("agent/pods/u/volumes/v/file");
     std::fs::write(&file, "kept").expect("written");
-    timeout(DEADLINE, fixture.context.shutdown.terminate_pods()).await.expect("an end");
+    timeout(DEADLINE, fixture.context.shutdown.terminate_pods()).await.expect("the pods terminate");
     assert_eq!((fixture.runtime.count("signal c 15"), fixture.runtime.count("unsandbox u")), (1, 1));
     assert!(file.exists() && fixture.tmp.path().join("agent/pods/u/pod.json").exists());
-    let after = fixture.status("the end", |s| s["conditions"] != before["conditions"]).await;
-    let ready = after["conditions"].as_array().into_iter().flatten().find(|c| c["type"] == "Ready").expect("a word");
+    let after = fixture.status("the shutdown status", |s| s["conditions"] != before["conditions"]).await;
+    let ready =
+        after["conditions"].as_array().into_iter().flatten().find(|c| c["type"] == "Ready").expect("a Ready condition");
     assert_eq!((&ready["status"], &ready["reason"]), (&json!("False"), &json!("NodeShutdown")));
-    assert_eq!(after["containerStatuses"], before["containerStatuses"], "it comes back");
+    assert_eq!(
+        after["containerStatuses"], before["containerStatuses"],
+        "container statuses are kept across a node shutdown"
+    );
 }
 
 #[tokio::test]
 async fn recreates_sandbox_after_pod_cidr_change() {
-    let fixture = Fixture::new(plain(), |_, _| {});
-    let look = |range: &str| {
-        fixture.range.send_replace(Some(range.parse().expect("a range")));
-        fixture.handle.signals.lost.store(true, Ordering::Release);
+    let fixture = Fixture::new(basic_spec(), |_, _| {});
+    let set_pod_cidr = |pod_cidrs: &str| {
+        fixture.pod_cidrs.send_replace(Some(pod_cidrs.parse().expect("a range")));
+        fixture.handle.signals.check_sandbox.store(true, Ordering::Release);
         fixture.handle.signals.wake.notify_one();
     };
     fixture.ready().await;
-    look(INITIAL_CIDR); // A check alone does not re-create the sandbox.
-    look("10.244.5.0/24");
+    set_pod_cidr(INITIAL_CIDR); // A check alone does not re-create the sandbox.
+    set_pod_cidr("10.244.5.0/24");
     fixture
         .status("the restart", |s| s["podIP"] == "10.244.5.9" && s["containerStatuses"][0]["restartCount"] == 1)
         .await;
     fixture.ready().await;
-    assert_eq!(fixture.runtime.count("unsandbox u"), 1, "what was at the former address is removed");
+    assert_eq!(fixture.runtime.count("unsandbox u"), 1, "the sandbox with the old IP is removed");
 }
 
 #[tokio::test]
@@ -646,8 +660,8 @@ async fn a_job_ends_and_keeps_its_status() {
     let spec = json!({"containers": [{"name": "c", "image": "x:1"}], "restartPolicy": "Never"});
     let fixture = Fixture::new(spec, |_, _| {});
     fixture.runtime.wait_for("start c", 1).await;
-    fixture.runtime.end("c", 0);
-    let status = fixture.status("the end", |s| s["phase"] == "Succeeded").await;
+    fixture.runtime.exit_container("c", 0);
+    let status = fixture.status("phase Succeeded", |s| s["phase"] == "Succeeded").await;
     assert_eq!(status["podIP"], "10.244.0.9");
     fixture.runtime.wait_for("unsandbox u", 1).await;
 }

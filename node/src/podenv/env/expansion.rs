@@ -34,17 +34,20 @@ pub fn exec_size(length: usize) -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLong;
 
-/// Replaces `$(NAME)`. `$$` is a dollar sign, and an unknown name stays as written. Stops before the result exceeds `max`
-/// bytes.
+/// Replaces `$(NAME)`. `$$` is a dollar sign, and an unknown name stays as written. Stops before the result exceeds
+/// `max` bytes.
 pub fn expand<'a>(text: &str, max: usize, lookup: impl Fn(&str) -> Option<&'a str>) -> Result<String, TooLong> {
     let mut out = String::with_capacity(text.len().min(max));
-    let mut push = |piece: &str| (out.len() + piece.len() <= max).then(|| out.push_str(piece)).ok_or(TooLong);
+    let mut push = |chunk: &str| (out.len() + chunk.len() <= max).then(|| out.push_str(chunk)).ok_or(TooLong);
     // No reference begins after the last parenthesis. Searching for its end each time would take quadratic time.
     let tail = text.len() - text.rfind(')').map_or(0, |at| at + 1);
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {
         push(before)?;
-        let reference = after.strip_prefix('(').filter(|open| open.len() > tail).and_then(|open| open.split_once(')'));
+        let reference = after
+            .strip_prefix('(')
+            .filter(|after_paren| after_paren.len() > tail)
+            .and_then(|after_paren| after_paren.split_once(')'));
         rest = match reference {
             Some((name, after)) => {
                 match lookup(name) {
@@ -73,20 +76,20 @@ pub struct Arguments<F> {
 
 impl<'a, F: Fn(&str) -> Option<&'a str>> Arguments<F> {
     /// Expands the list in `field`. Errors name the field and never a value, which may come from a Secret.
-    pub fn expand(&mut self, field: &str, words: &[String]) -> Result<Vec<String>, ConfigError> {
+    pub fn expand(&mut self, field: &str, arguments: &[String]) -> Result<Vec<String>, ConfigError> {
         let ExecLimits { string, total } = self.limits;
         let mut out = Vec::new();
-        for (index, word) in words.iter().enumerate() {
-            let word = expand(word, string - 1, &self.lookup).map_err(|TooLong| {
+        for (index, argument) in arguments.iter().enumerate() {
+            let argument = expand(argument, string - 1, &self.lookup).map_err(|TooLong| {
                 ConfigError(format!("{field}[{index}] is longer than {string} bytes, the limit of exec"))
             })?;
-            self.used += exec_size(word.len());
+            self.used += exec_size(argument.len());
             if self.used > total {
                 return Err(ConfigError(format!(
                     "command, args and environment are larger than {total} bytes at {field}[{index}], the limit of exec"
                 )));
             }
-            out.push(word);
+            out.push(argument);
         }
         Ok(out)
     }

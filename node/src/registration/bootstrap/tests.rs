@@ -50,23 +50,23 @@ fn reuses_stored_certificate_while_usable() {
     save(tmp.path(), &issued("n1", "192.0.2.1")).expect("saved");
     let mode = fs::metadata(tmp.path().join(IDENTITY)).expect("a file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    let kept = load(tmp.path()).expect("readable").expect("whole");
-    let hash = hex(&Sha256::digest(first_der(&kept.ca).expect("a CA")));
-    let own = Token { text: String::new(), ca_hash: hash };
+    let stored = load(tmp.path()).expect("readable").expect("a complete identity");
+    let hash = hex(&Sha256::digest(first_der(&stored.ca).expect("a CA")));
+    let matching = Token { text: String::new(), ca_hash: hash };
     let other = Token { text: String::new(), ca_hash: "00".repeat(32) };
     // (name, address, token, now, good)
     let table = [
         ("n1", "192.0.2.1", None, "2026-06-01T00:00:00Z", true),
-        ("n1", "192.0.2.1", Some(&own), "2026-06-01T00:00:00Z", true),
-        ("n1", "192.0.2.1", Some(&own), "2026-11-01T00:00:00Z", false),
-        ("n1", "192.0.2.1", Some(&own), "2025-12-31T00:00:00Z", false),
+        ("n1", "192.0.2.1", Some(&matching), "2026-06-01T00:00:00Z", true),
+        ("n1", "192.0.2.1", Some(&matching), "2026-11-01T00:00:00Z", false),
+        ("n1", "192.0.2.1", Some(&matching), "2025-12-31T00:00:00Z", false),
         ("n1", "192.0.2.1", None, "2025-12-31T00:00:00Z", true),
         ("n1", "192.0.2.1", None, "2026-11-01T00:00:00Z", true),
         ("n1", "192.0.2.1", None, "2027-01-02T00:00:00Z", false),
         ("n1", "192.0.2.1", Some(&other), "2026-06-01T00:00:00Z", false),
         ("n1", "192.0.2.2", None, "2026-06-01T00:00:00Z", false),
     ];
-    for (name, ip, token, now, good) in table {
+    for (name, ip, token, now, expected) in table {
         let join_params = JoinParams {
             servers: &[],
             token: None,
@@ -75,9 +75,9 @@ fn reuses_stored_certificate_while_usable() {
             dir: PathBuf::new(),
         };
         let now = now.parse().expect("a time");
-        assert_eq!(is_usable(&kept, &join_params, token, now), good, "{name} {ip} {now}");
+        assert_eq!(is_usable(&stored, &join_params, token, now), expected, "{name} {ip} {now}");
     }
-    assert!(is_for_node(&kept, "n1") && !is_for_node(&kept, "n2"));
+    assert!(is_for_node(&stored, "n1") && !is_for_node(&stored, "n2"));
 }
 
 #[test]
@@ -94,41 +94,41 @@ fn remembers_joined_node_name() {
 
 #[test]
 fn rejoin_keeps_cluster_cidrs() {
-    let with = |identity: &Identity, cidr: &str| {
+    let with_cidr = |identity: &Identity, cidr: &str| {
         let cluster = Cluster { cluster_cidr: cidr.to_owned(), ..identity.cluster.clone() };
         Identity { cluster, ..identity.clone() }
     };
-    let (own, other) = (issued("n1", "192.0.2.1"), issued("n1", "192.0.2.1"));
-    let both = "10.244.0.0/16,fd00:10:244::/56";
-    for (before, cidr) in [(Some(own.clone()), "10.244.0.0/16"), (Some(other), both), (None, both)] {
-        assert_eq!(keep_cluster_settings(before, with(&own, both)).cluster.cluster_cidr, cidr);
+    let (current, other) = (issued("n1", "192.0.2.1"), issued("n1", "192.0.2.1"));
+    let dual_stack = "10.244.0.0/16,fd00:10:244::/56";
+    for (before, cidr) in [(Some(current.clone()), "10.244.0.0/16"), (Some(other), dual_stack), (None, dual_stack)] {
+        assert_eq!(keep_cluster_settings(before, with_cidr(&current, dual_stack)).cluster.cluster_cidr, cidr);
     }
 }
 
 #[test]
 fn certificate_and_key_are_replaced_together() {
     let tmp = tempfile::tempdir().expect("a directory");
-    let (former, next) = (issued("n1", "192.0.2.1"), issued("n1", "192.0.2.1"));
-    let key = || load(tmp.path()).expect("readable").map(|kept| (kept.certificate, kept.key));
-    let of = |identity: &Identity| Some((identity.certificate.clone(), identity.key.clone()));
-    let cluster = serde_json::to_string(&former.cluster).expect("JSON");
-    for (name, text) in LEGACY_FILES.iter().zip([&former.certificate, &former.key, &former.ca, &cluster]) {
+    let (old, next) = (issued("n1", "192.0.2.1"), issued("n1", "192.0.2.1"));
+    let key = || load(tmp.path()).expect("readable").map(|stored| (stored.certificate, stored.key));
+    let cert_and_key = |identity: &Identity| Some((identity.certificate.clone(), identity.key.clone()));
+    let cluster = serde_json::to_string(&old.cluster).expect("JSON");
+    for (name, text) in LEGACY_FILES.iter().zip([&old.certificate, &old.key, &old.ca, &cluster]) {
         fs::write(tmp.path().join(name), text).expect("written");
     }
-    assert_eq!(key(), of(&former), "an earlier version's files");
+    assert_eq!(key(), cert_and_key(&old), "an earlier version's files");
     // Simulate a failed write at each file.
     let files = [IDENTITY, LEGACY_SERVING].into_iter().chain(LEGACY_FILES);
     let blocked: Vec<_> = files.map(|name| tmp.path().join(format!("{name}.next"))).collect();
     for path in &blocked {
         fs::create_dir(path).expect("made");
-        assert!([of(&former), of(&next)].contains(&{
+        assert!([cert_and_key(&old), cert_and_key(&next)].contains(&{
             let _ = save(tmp.path(), &next);
             key()
         }));
         fs::remove_dir(path).expect("removed");
     }
     save(tmp.path(), &next).expect("saved");
-    assert_eq!((key(), fs::read_dir(tmp.path()).expect("a directory").count()), (of(&next), 1));
+    assert_eq!((key(), fs::read_dir(tmp.path()).expect("a directory").count()), (cert_and_key(&next), 1));
 }
 
 #[test]
@@ -136,8 +136,8 @@ fn matches_node_ip_against_serving_certificate() {
     let tmp = tempfile::tempdir().expect("a directory");
     let serving = issued("n1", "192.0.2.7").certificate;
     save(tmp.path(), &Identity { serving: Some(serving.clone()), ..issued("n1", "192.0.2.1") }).expect("saved");
-    let kept = load(tmp.path()).expect("readable").expect("whole");
-    assert_eq!(kept.serving(), serving);
+    let stored = load(tmp.path()).expect("readable").expect("a complete identity");
+    assert_eq!(stored.serving(), serving);
     let join_params = |ip: &str| JoinParams {
         servers: &[],
         token: None,
@@ -146,39 +146,39 @@ fn matches_node_ip_against_serving_certificate() {
         dir: PathBuf::new(),
     };
     let now = "2026-06-01T00:00:00Z".parse().expect("a time");
-    assert!(is_usable(&kept, &join_params("192.0.2.7"), None, now));
-    assert!(!is_usable(&kept, &join_params("192.0.2.1"), None, now));
+    assert!(is_usable(&stored, &join_params("192.0.2.7"), None, now));
+    assert!(!is_usable(&stored, &join_params("192.0.2.1"), None, now));
 }
 
 /// A server that rejects clients without a certificate.
-async fn strict(ca: &Issuer) -> String {
-    let own = leaf(ca, "server");
+async fn serve_requiring_client_cert(ca: &Issuer) -> String {
+    let server_identity = leaf(ca, "server");
     let roots = [CertificateDer::from(first_der(&ca.pem()).expect("a CA"))];
     let mut store = rustls::RootCertStore::empty();
     store.add_parsable_certificates(roots);
     let verifier = rustls::server::WebPkiClientVerifier::builder(store.into()).allow_unauthenticated();
-    let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(own.key.as_bytes()).expect("a key");
+    let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(server_identity.key.as_bytes()).expect("a key");
     let config = rustls::ServerConfig::builder()
         .with_client_cert_verifier(verifier.build().expect("a verifier"))
-        .with_single_cert(vec![first_der(&own.certificate).expect("a certificate").into()], key)
+        .with_single_cert(vec![first_der(&server_identity.certificate).expect("a certificate").into()], key)
         .expect("a configuration");
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("https://{}", listener.local_addr().expect("an address"));
-    let mut good = serde_json::to_value(&own.cluster).expect("JSON");
-    (good["certificate"], good["ca"]) = ("new".into(), ca.pem().into());
+    let mut success_body = serde_json::to_value(&server_identity.cluster).expect("JSON");
+    (success_body["certificate"], success_body["ca"]) = ("new".into(), ca.pem().into());
     let ca = ca.pem();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let Ok(stream) = acceptor.accept(stream).await else { continue };
             let response = match stream.get_ref().1.peer_certificates() {
-                Some(_) => (http::StatusCode::OK, good.to_string()),
+                Some(_) => (http::StatusCode::OK, success_body.to_string()),
                 None => (http::StatusCode::FORBIDDEN, r#"{"message": "there is a node"}"#.to_owned()),
             };
             let ca = ca.clone();
             let router = axum::Router::new()
                 .route("/cacerts", axum::routing::get(|| async { ca }))
-                .route(JOIN, axum::routing::post(|| async { response }));
+                .route(JOIN_PATH, axum::routing::post(|| async { response }));
             let service = hyper_util::service::TowerToHyperService::new(router);
             let builder = hyper_util::server::conn::auto::Builder::new(hyper_util::rt::TokioExecutor::new());
             tokio::spawn(async move {
@@ -194,13 +194,13 @@ async fn reports_join_outcomes() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (ca, other) = (issuer(), issuer());
     let token = |ca: &Issuer| format!("m8s1.{}.secret", hex(&Sha256::digest(first_der(&ca.pem()).expect("a CA"))));
-    let servers = [strict(&ca).await, strict(&ca).await];
+    let servers = [serve_requiring_client_cert(&ca).await, serve_requiring_client_cert(&ca).await];
     let [tmp, new, moved, renamed] = [(); 4].map(|()| tempfile::tempdir().expect("a directory"));
     for dir in [&tmp, &moved] {
         save(dir.path(), &leaf(&ca, "system:node:n1")).expect("saved");
     }
     save(renamed.path(), &leaf(&ca, "system:node:host")).expect("saved");
-    for (dir, token, want) in [
+    for (dir, token, expected) in [
         (new.path(), Some(token(&ca)), "there is a node"),
         // The token was not supplied again.
         (moved.path(), None, "new"),
@@ -217,9 +217,10 @@ async fn reports_join_outcomes() {
             node_ip: IpAddr::from([192, 0, 2, 9]),
             dir: dir.to_owned(),
         };
-        let joined = tokio::time::timeout(Duration::from_secs(20), identity(&join_params)).await.expect("an end");
-        let got = joined.map_or_else(|error| error.to_string(), |identity| identity.certificate);
-        assert!(got.contains(want), "{got}");
+        let joined =
+            tokio::time::timeout(Duration::from_secs(20), identity(&join_params)).await.expect("the join finishes");
+        let outcome = joined.map_or_else(|error| error.to_string(), |identity| identity.certificate);
+        assert!(outcome.contains(expected), "{outcome}");
     }
 }
 
@@ -237,6 +238,6 @@ fn machine_secret_is_stable() {
 #[tokio::test]
 async fn the_route_to_the_server_gives_the_address() {
     let found = source_address(&["https://127.0.0.1:6443".to_owned()]).await.expect("an address");
-    assert_eq!(found, outgoing(Family::V4).unwrap_or(IpAddr::from([127, 0, 0, 1])));
+    assert_eq!(found, default_route_source(Family::V4).unwrap_or(IpAddr::from([127, 0, 0, 1])));
     assert!(source_address(&["nonsense".to_owned()]).await.is_err());
 }

@@ -60,21 +60,21 @@ struct ServerState {
     requested: Notify,
 }
 
-async fn ready(State(seen): State<Arc<ServerState>>) -> Response {
-    match seen.unavailable.load(Ordering::Acquire) {
+async fn ready(State(state): State<Arc<ServerState>>) -> Response {
+    match state.unavailable.load(Ordering::Acquire) {
         true => (StatusCode::SERVICE_UNAVAILABLE, r#"{"message":"no server leads the cluster"}"#).into_response(),
         false => "ok".into_response(),
     }
 }
 
-async fn nodes(State(seen): State<Arc<ServerState>>, uri: Uri) -> Response {
+async fn nodes(State(state): State<Arc<ServerState>>, uri: Uri) -> Response {
     let watches = uri.query().is_some_and(|query| query.contains("watch="));
-    if seen.unavailable.load(Ordering::Acquire) {
+    if state.unavailable.load(Ordering::Acquire) {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
-    let count = if watches { &seen.watches } else { &seen.lists };
+    let count = if watches { &state.watches } else { &state.lists };
     count.fetch_add(1, Ordering::AcqRel);
-    seen.requested.notify_waiters();
+    state.requested.notify_waiters();
     if watches {
         let silence = futures_util::stream::pending::<Result<bytes::Bytes, std::convert::Infallible>>();
         return Body::from_stream(silence).into_response();
@@ -93,7 +93,7 @@ enum Link {
 /// A server, and the link to it.
 struct Server {
     url: String,
-    seen: Arc<ServerState>,
+    state: Arc<ServerState>,
     link: watch::Sender<Link>,
 }
 
@@ -106,14 +106,14 @@ impl Server {
         let config = Arc::new(config);
         let inner = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let outer = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let (behind, url) = (inner.local_addr().expect("bound"), outer.local_addr().expect("bound"));
-        let seen = Arc::<ServerState>::default();
+        let (backend, url) = (inner.local_addr().expect("bound"), outer.local_addr().expect("bound"));
+        let state = Arc::<ServerState>::default();
         // A stalled component is no reason to fail over.
         let router = Router::new()
             .route("/readyz", get(|| async { StatusCode::SERVICE_UNAVAILABLE }))
             .route("/readyz/etcd", get(ready))
             .route("/api/v1/nodes", get(nodes))
-            .with_state(Arc::clone(&seen));
+            .with_state(Arc::clone(&state));
         tokio::spawn(async move {
             while let Ok((stream, _)) = inner.accept().await {
                 let (acceptor, router) = (tokio_rustls::TlsAcceptor::from(Arc::clone(&config)), router.clone());
@@ -125,27 +125,27 @@ impl Server {
             }
         });
         let link = watch::Sender::new(Link::Up);
-        tokio::spawn(proxy(outer, behind, link.subscribe()));
-        Server { url: format!("https://{url}"), seen, link }
+        tokio::spawn(proxy(outer, backend, link.subscribe()));
+        Server { url: format!("https://{url}"), state, link }
     }
 
     /// Waits until this server has had more than `before` watches.
-    async fn watched(&self, before: usize, deadline: Duration) {
-        let asked = async {
+    async fn wait_for_watch(&self, before: usize, deadline: Duration) {
+        let wait = async {
             loop {
-                let asked = self.seen.requested.notified();
-                if self.seen.watches.load(Ordering::Acquire) > before {
+                let notified = self.state.requested.notified();
+                if self.state.watches.load(Ordering::Acquire) > before {
                     return;
                 }
-                asked.await;
+                notified.await;
             }
         };
-        timeout(deadline, asked).await.expect("the watch moves over in time");
+        timeout(deadline, wait).await.expect("the watch moves over in time");
     }
 }
 
 /// Proxies connections to a server while the link is up.
-async fn proxy(outer: TcpListener, behind: std::net::SocketAddr, link: watch::Receiver<Link>) {
+async fn proxy(outer: TcpListener, backend: std::net::SocketAddr, link: watch::Receiver<Link>) {
     let mut cut = link.clone();
     loop {
         let stream = tokio::select! {
@@ -154,11 +154,11 @@ async fn proxy(outer: TcpListener, behind: std::net::SocketAddr, link: watch::Re
         };
         let mut link = link.clone();
         tokio::spawn(async move {
-            let mut near = stream;
-            let mut far = TcpStream::connect(behind).await.expect("the server listens");
+            let mut downstream = stream;
+            let mut upstream = TcpStream::connect(backend).await.expect("the server listens");
             if *link.borrow() == Link::Up {
                 tokio::select! {
-                    _ = tokio::io::copy_bidirectional(&mut near, &mut far) => return,
+                    _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => return,
                     _ = link.wait_for(|link| *link != Link::Up) => {}
                 }
             }
@@ -169,7 +169,7 @@ async fn proxy(outer: TcpListener, behind: std::net::SocketAddr, link: watch::Re
 
 async fn list_nodes(client: &Client) {
     let listed = timeout(SILENT_TIMEOUT, client.list::<Node>("", &ListParams::default())).await;
-    listed.expect("an answer in time").expect("a list");
+    listed.expect("a response in time").expect("a list");
 }
 
 #[tokio::test]
@@ -190,38 +190,38 @@ async fn fails_over_from_unusable_servers() {
     timeout(FAILOVER_TIMEOUT, list_nodes(&client)).await.expect("at once");
     assert_eq!(servers.current().as_deref(), Some(&a.url[..]));
     let cache = client.cache::<Node>();
-    a.watched(0, FAILOVER_TIMEOUT).await;
+    a.wait_for_watch(0, FAILOVER_TIMEOUT).await;
 
     // A newly learned server takes over when the first is killed.
     servers.set_servers(&[format!("{}/", b.url), c.url.clone(), a.url.clone()]);
-    assert_eq!(servers.current().as_deref(), Some(&a.url[..]), "nothing is wrong with it");
+    assert_eq!(servers.current().as_deref(), Some(&a.url[..]), "a healthy server is kept");
     a.link.send_replace(Link::Cut);
-    b.watched(0, FAILOVER_TIMEOUT).await;
+    b.wait_for_watch(0, FAILOVER_TIMEOUT).await;
     list_nodes(&client).await;
     assert_eq!(servers.current().as_deref(), Some(&b.url[..]));
 
     // A server without quorum responds with errors; its watches move too.
     let c = Server::start(&ca).await;
     servers.set_servers(&[b.url.clone(), c.url.clone()]);
-    b.seen.unavailable.store(true, Ordering::Release);
-    assert!(client.list::<Node>("", &ListParams::default()).await.is_err(), "it is told so");
-    c.watched(0, FAILOVER_TIMEOUT).await;
+    b.state.unavailable.store(true, Ordering::Release);
+    assert!(client.list::<Node>("", &ListParams::default()).await.is_err(), "the server's error is returned");
+    c.wait_for_watch(0, FAILOVER_TIMEOUT).await;
     list_nodes(&client).await;
     assert_eq!(servers.current().as_deref(), Some(&c.url[..]));
 
     // A paused server keeps its connections but sends nothing.
-    b.seen.unavailable.store(false, Ordering::Release);
-    let before = b.seen.watches.load(Ordering::Acquire);
+    b.state.unavailable.store(false, Ordering::Release);
+    let before = b.state.watches.load(Ordering::Acquire);
     c.link.send_replace(Link::Silent);
-    b.watched(before, SILENT_TIMEOUT).await;
+    b.wait_for_watch(before, SILENT_TIMEOUT).await;
     list_nodes(&client).await;
     assert_eq!(servers.current().as_deref(), Some(&b.url[..]));
 
     // A server removed from the list is left even though it is healthy.
     let d = Server::start(&ca).await;
     servers.set_servers(std::slice::from_ref(&d.url));
-    d.watched(0, FAILOVER_TIMEOUT).await;
-    assert_eq!(servers.known(), std::slice::from_ref(&d.url));
+    d.wait_for_watch(0, FAILOVER_TIMEOUT).await;
+    assert_eq!(servers.known_servers(), std::slice::from_ref(&d.url));
     drop(cache);
 }
 
@@ -230,7 +230,7 @@ fn list(servers: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn servers_are_kept() {
+fn server_list_is_persisted() {
     let tmp = tempfile::tempdir().expect("a directory");
     let dir = tmp.path().join("agent");
     assert_eq!(load(&dir).expect("readable"), list(&[]));
@@ -246,9 +246,9 @@ fn servers_are_kept() {
 
 #[test]
 fn merges_stored_before_configured() {
-    let known = list(&["https://b:1", "https://c:1"]);
+    let stored = list(&["https://b:1", "https://c:1"]);
     assert_eq!(
-        merged(&known, &list(&["https://a:1/", "https://b:1"])),
+        merged(&stored, &list(&["https://a:1/", "https://b:1"])),
         list(&["https://b:1", "https://c:1", "https://a:1"])
     );
     assert_eq!(merged(&[], &list(&["https://a:1/"])), list(&["https://a:1"]));
@@ -257,10 +257,10 @@ fn merges_stored_before_configured() {
 #[test]
 fn nodes_spread_over_servers() {
     let servers = list(&["https://a:1", "https://b:1", "https://c:1"]);
-    let mut asked: Vec<String> = (0..30).filter_map(|n| preferred(&servers, &format!("node-{n}"))).collect();
-    asked.sort();
-    asked.dedup();
-    assert_eq!(asked, servers);
+    let mut chosen: Vec<String> = (0..30).filter_map(|n| preferred(&servers, &format!("node-{n}"))).collect();
+    chosen.sort();
+    chosen.dedup();
+    assert_eq!(chosen, servers);
     assert_eq!(preferred(&[], "node"), None);
 }
 
@@ -270,28 +270,28 @@ fn rejects_invalid_server_annotation() {
         let annotations = text.map(|text| serde_json::json!({api::validation::names::SERVERS_ANNOTATION: text}));
         serde_json::from_value(serde_json::json!({"metadata": {"annotations": annotations}})).expect("a slice")
     };
-    let good = "https://10.0.0.1:6443,https://[fd00::1]:7443";
-    assert_eq!(named(&slice(Some(good))), Some(list(&["https://10.0.0.1:6443", "https://[fd00::1]:7443"])));
+    let valid = "https://10.0.0.1:6443,https://[fd00::1]:7443";
+    assert_eq!(servers_in_slice(&slice(Some(valid))), Some(list(&["https://10.0.0.1:6443", "https://[fd00::1]:7443"])));
     for bad in [None, Some(""), Some("nonsense"), Some("http://10.0.0.1:6443"), Some("https://10.0.0.1:6443,")] {
-        assert_eq!(named(&slice(bad)), None, "{bad:?}");
+        assert_eq!(servers_in_slice(&slice(bad)), None, "{bad:?}");
     }
 }
 
 #[tokio::test]
 async fn detects_recreated_cluster() {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let (before, now) = (issuer(), issuer());
-    let server = Server::start(&now).await;
-    let (certificate, key) = leaf(&before);
+    let (old_ca, new_ca) = (issuer(), issuer());
+    let server = Server::start(&new_ca).await;
+    let (certificate, key) = leaf(&old_ca);
     let HttpsClient { client, .. } = Client::https(&HttpsConfig {
         servers: vec![server.url.clone()],
         preferred: None,
-        ca: before.pem().into_bytes(),
+        ca: old_ca.pem().into_bytes(),
         identity: format!("{certificate}{key}").into_bytes(),
     })
     .expect("a client");
-    let refused = client.list::<Node>("", &ListParams::default()).await.expect_err("nobody to ask");
-    let message = with_causes(&refused);
+    let error = client.list::<Node>("", &ListParams::default()).await.expect_err("no server is trusted");
+    let message = with_causes(&error);
     assert!(
         message.contains("another cluster is at this address now") && message.contains("`minik8s uninstall`"),
         "{message}"

@@ -20,7 +20,7 @@ use crate::server::{
 };
 
 /// The read size in bytes.
-pub const BLOCK: usize = 32 * 1024;
+pub const BLOCK_SIZE: usize = 32 * 1024;
 
 /// Error streams that may wait for their data streams.
 const MAX_PENDING_ERROR_STREAMS: usize = 512;
@@ -67,11 +67,11 @@ impl ForwardTransport {
     }
 }
 
-/// Runs `speak` over the byte stream carried by a WebSocket's messages.
-pub async fn tunnel<F: Future<Output = ()>>(socket: WebSocket, speak: impl FnOnce(DuplexStream) -> F) {
-    let (near, far) = duplex(BLOCK);
-    let ((mut sink, mut stream), (mut read, mut write)) = (socket.split(), split(far));
-    let inwards = async {
+/// Runs `serve` over the byte stream carried by a WebSocket's messages.
+pub async fn tunnel<F: Future<Output = ()>>(socket: WebSocket, serve: impl FnOnce(DuplexStream) -> F) {
+    let (inner, outer) = duplex(BLOCK_SIZE);
+    let ((mut sink, mut stream), (mut read, mut write)) = (socket.split(), split(outer));
+    let inbound = async {
         while let Some(Ok(message)) = stream.next().await {
             if let Message::Binary(data) = message
                 && write.write_all(&data).await.is_err()
@@ -81,8 +81,8 @@ pub async fn tunnel<F: Future<Output = ()>>(socket: WebSocket, speak: impl FnOnc
         }
         let _ = write.shutdown().await;
     };
-    let outwards = async {
-        let mut block = vec![0; BLOCK];
+    let outbound = async {
+        let mut block = vec![0; BLOCK_SIZE];
         while let Ok(count @ 1..) = read.read(&mut block).await {
             if sink.send(Message::Binary(Bytes::copy_from_slice(&block[..count]))).await.is_err() {
                 break;
@@ -90,10 +90,10 @@ pub async fn tunnel<F: Future<Output = ()>>(socket: WebSocket, speak: impl FnOnc
         }
         let _ = sink.close().await;
     };
-    // Stop as soon as output ends; `speak` would otherwise block writing to a departed client.
+    // Stop as soon as output ends; `serve` would otherwise block writing to a disconnected client.
     tokio::select! {
-        () = outwards => {}
-        _ = async { tokio::join!(inwards, speak(near)) } => {}
+        () = outbound => {}
+        _ = async { tokio::join!(inbound, serve(inner)) } => {}
     }
 }
 
@@ -118,7 +118,7 @@ impl Reader {
                     Decoded::End => return None,
                 }
                 let received = session.decoder.received();
-                received.reserve(BLOCK);
+                received.reserve(BLOCK_SIZE);
                 if io.read_buf(received).await.ok()? == 0 {
                     return None;
                 }
@@ -195,13 +195,13 @@ impl Session {
     /// Registers a stream. Returns `None` if it is invalid, and `Some(None)` for an error stream, which comes first.
     fn open(&mut self, stream: u32, headers: &[(String, String)]) -> Option<Option<Connection>> {
         let header = |name: &str| headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-        let (port, number) = (header("port")?.parse().ok()?, header("requestid").unwrap_or_default());
+        let (port, request_id) = (header("port")?.parse().ok()?, header("requestid").unwrap_or_default());
         match header("streamtype")? {
             "error" if self.errors.len() < MAX_PENDING_ERROR_STREAMS => {
-                self.errors.insert(number.to_owned(), stream);
+                self.errors.insert(request_id.to_owned(), stream);
                 Some(None)
             }
-            "data" => Some(Some(Connection { port, data: stream, error: self.errors.remove(number)? })),
+            "data" => Some(Some(Connection { port, data: stream, error: self.errors.remove(request_id)? })),
             _ => None,
         }
     }
@@ -240,7 +240,7 @@ impl Writer {
                             return;
                         }
                     }
-                    // The end of a connection is told on both of its channels.
+                    // Both channels of a connection get a FIN; count only the data channel.
                     if fin == Fin::Last && channel % 2 == 0 {
                         open -= 1;
                     }
@@ -261,8 +261,8 @@ mod tests {
 
     use super::*;
 
-    fn headers(kind: &str, port: &str, number: &str) -> Vec<(String, String)> {
-        [("streamtype", kind), ("port", port), ("requestid", number)]
+    fn headers(kind: &str, port: &str, request_id: &str) -> Vec<(String, String)> {
+        [("streamtype", kind), ("port", port), ("requestid", request_id)]
             .map(|(key, value)| (key.into(), value.into()))
             .into()
     }
@@ -283,13 +283,13 @@ mod tests {
 
     #[tokio::test]
     async fn tunnel_stops_when_client_leaves() {
-        let (mut client, server) = duplex(BLOCK);
-        let (speaking, mut over) = mpsc::channel::<()>(1);
-        let speak = |mut io: DuplexStream| async move {
-            let _speaking = speaking;
-            while io.write_all(&[0; BLOCK]).await.is_ok() {}
+        let (mut client, server) = duplex(BLOCK_SIZE);
+        let (alive, mut closed) = mpsc::channel::<()>(1);
+        let serve = |mut io: DuplexStream| async move {
+            let _alive = alive;
+            while io.write_all(&[0; BLOCK_SIZE]).await.is_ok() {}
         };
-        let handler = |upgrade: WebSocketUpgrade| async { upgrade.on_upgrade(|socket| tunnel(socket, speak)) };
+        let handler = |upgrade: WebSocketUpgrade| async { upgrade.on_upgrade(|socket| tunnel(socket, serve)) };
         tokio::spawn(async move {
             let service = TowerToHyperService::new(Router::new().route("/", get(handler)));
             let http = hyper::server::conn::http1::Builder::new();
@@ -299,8 +299,8 @@ mod tests {
                        sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
         client.write_all(request.as_bytes()).await.expect("sent");
         // More than the response head, so data is flowing.
-        client.read_exact(&mut [0; BLOCK]).await.expect("an answer");
+        client.read_exact(&mut [0; BLOCK_SIZE]).await.expect("a response");
         drop(client);
-        assert_eq!(over.recv().await, None);
+        assert_eq!(closed.recv().await, None);
     }
 }

@@ -24,8 +24,8 @@ fn decoders_survive_fuzzed_input() {
 
 /// What kubectl sends, whole and frame by frame.
 fn frames() -> Vec<Vec<u8>> {
-    let whole = KUBECTL.concat();
-    [&*whole].into_iter().chain(KUBECTL.iter().copied()).map(bytes).collect()
+    let session = KUBECTL.concat();
+    [&*session].into_iter().chain(KUBECTL.iter().copied()).map(bytes).collect()
 }
 
 fn read_frames(data: &[u8]) {
@@ -33,7 +33,7 @@ fn read_frames(data: &[u8]) {
     let runtime = Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(async {
         let channels = [Channel::Stdin, Channel::Stdout, Channel::Stderr, Channel::Error];
-        if streams.opened(&channels).await.is_ok() {
+        if streams.accept_streams(&channels).await.is_ok() {
             while streams.receive().await.is_ok() {}
         }
     });
@@ -46,7 +46,7 @@ fn messages() -> Vec<Vec<u8>> {
 
 fn read_message(data: &[u8]) {
     let data = Bytes::copy_from_slice(data);
-    for coding in [Coding::Plain, Coding::Base64] {
+    for coding in [MessageEncoding::Plain, MessageEncoding::Base64] {
         decode_message(coding, &data);
     }
 }

@@ -3,7 +3,7 @@ use super::*;
 #[test]
 fn messages_name_their_channel() {
     let size = |width, height| Some(ClientInput::Resize(Size { width, height }));
-    for (message, want) in [
+    for (message, expected_value) in [
         (&b"\0ab"[..], Some(ClientInput::Stdin(Bytes::from_static(b"ab")))),
         (b"\x04{\"Width\":80,\"Height\":24}\n", size(80, 24)),
         (b"\x04{\"Width\":80,\"Height\":24}\n{\"Width\":81,\"Height\":25}\n", size(81, 25)),
@@ -13,9 +13,9 @@ fn messages_name_their_channel() {
         (b"\x01from a client", None),
         (b"", None),
     ] {
-        assert_eq!(decode_message(Coding::Plain, &Bytes::from_static(message)), want, "{message:?}");
+        assert_eq!(decode_message(MessageEncoding::Plain, &Bytes::from_static(message)), expected_value, "{message:?}");
     }
-    for (message, want) in [
+    for (message, expected_value) in [
         (&b"0YWI="[..], Some(ClientInput::Stdin(Bytes::from_static(b"ab")))),
         (b"0", Some(ClientInput::Stdin(Bytes::new()))),
         (b"4eyJXaWR0aCI6ODAsIkhlaWdodCI6MjR9", size(80, 24)),
@@ -23,20 +23,24 @@ fn messages_name_their_channel() {
         (b"\0YWI=", None),
         (b"", None),
     ] {
-        assert_eq!(decode_message(Coding::Base64, &Bytes::from_static(message)), want, "{message:?}");
+        assert_eq!(
+            decode_message(MessageEncoding::Base64, &Bytes::from_static(message)),
+            expected_value,
+            "{message:?}"
+        );
     }
 }
 
 #[test]
-fn sizes_are_those_that_a_terminal_can_have() {
-    for (data, good) in [
+fn rejects_out_of_range_terminal_sizes() {
+    for (data, is_valid) in [
         ("{\"Width\":65535,\"Height\":0}", true),
         ("{\"Width\":65536,\"Height\":24}", false),
         ("{\"Width\":-1,\"Height\":24}", false),
         ("{\"Width\":80}", false),
         ("{\"Width\":1e99,\"Height\":24}", false),
     ] {
-        assert_eq!(ClientInput::resize(data.as_bytes()).is_some(), good, "{data}");
+        assert_eq!(ClientInput::resize(data.as_bytes()).is_some(), is_valid, "{data}");
     }
 }
 
@@ -47,13 +51,13 @@ struct Client {
 
 impl Client {
     /// Connects to a server that echoes stdin until it receives `end`.
-    async fn to_an_echo(protocol: &str) -> Client {
+    async fn connect_to_echo(protocol: &str) -> Client {
         let (mut io, server) = tokio::io::duplex(4096);
         let echo = |upgrade: Upgrade| async {
             upgrade.accept(|mut remote| async move {
                 remote.send(Channel::Stdout, b"hello").await.expect("sent");
                 loop {
-                    match remote.receive().await.expect("said") {
+                    match remote.receive().await.expect("input") {
                         ClientInput::Stdin(data) if *data == *b"end" => break,
                         ClientInput::Stdin(data) => remote.send(Channel::Stdout, &data).await.expect("sent"),
                         other => panic!("{other:?}"),
@@ -75,7 +79,7 @@ impl Client {
         io.write_all(request.as_bytes()).await.expect("sent");
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
-            head.push(io.read_u8().await.expect("an answer"));
+            head.push(io.read_u8().await.expect("a response"));
         }
         let head = String::from_utf8(head).expect("text");
         assert!(head.starts_with("HTTP/1.1 101") && head.contains(protocol), "{head}");
@@ -88,7 +92,7 @@ impl Client {
         match u8::try_from(data.len()) {
             Ok(length @ ..126) => frame.push(0x80 | length),
             _ => {
-                frame.push(0x80 | LONG);
+                frame.push(0x80 | EXTENDED_LENGTH);
                 frame.extend(u64::try_from(data.len()).expect("a length").to_be_bytes());
             }
         }
@@ -110,7 +114,7 @@ impl Client {
     async fn frame(&mut self) -> (u8, Vec<u8>) {
         let opcode = self.io.read_u8().await.expect("a frame") & 0x0f;
         let length = match self.io.read_u8().await.expect("a length") {
-            LONG => self.io.read_u64().await.expect("a length"),
+            EXTENDED_LENGTH => self.io.read_u64().await.expect("a length"),
             length => length.into(),
         };
         let mut data = vec![0; usize::try_from(length).expect("a length")];
@@ -120,7 +124,7 @@ impl Client {
 }
 
 /// In place of a length that does not fit.
-const LONG: u8 = 127;
+const EXTENDED_LENGTH: u8 = 127;
 const TEXT: u8 = 1;
 const BINARY: u8 = 2;
 const CLOSED: u8 = 8;
@@ -128,9 +132,9 @@ const PING: u8 = 9;
 const PONG: u8 = 10;
 
 #[tokio::test]
-async fn text_is_taken_like_bytes() {
+async fn accepts_text_and_binary_messages() {
     for protocol in ["v5.channel.k8s.io", "v4.channel.k8s.io", "channel.k8s.io"] {
-        let mut client = Client::to_an_echo(protocol).await;
+        let mut client = Client::connect_to_echo(protocol).await;
         assert_eq!(client.receive().await, (BINARY, b"\x01hello".to_vec()));
         client.send(TEXT, b"\0text").await;
         assert_eq!(client.receive().await, (BINARY, b"\x01text".to_vec()));
@@ -145,8 +149,8 @@ async fn text_is_taken_like_bytes() {
 }
 
 #[tokio::test]
-async fn a_file_may_come_in_one_message() {
-    let mut client = Client::to_an_echo("v4.channel.k8s.io").await;
+async fn accepts_large_stdin_message() {
+    let mut client = Client::connect_to_echo("v4.channel.k8s.io").await;
     assert_eq!(client.receive().await, (BINARY, b"\x01hello".to_vec()));
     let mut file = vec![b'x'; 20 << 20];
     file[0] = 0;
@@ -157,7 +161,7 @@ async fn a_file_may_come_in_one_message() {
 
 #[tokio::test]
 async fn base64_protocol_uses_text_messages() {
-    let mut client = Client::to_an_echo("base64.channel.k8s.io").await;
+    let mut client = Client::connect_to_echo("base64.channel.k8s.io").await;
     assert_eq!(client.receive().await, (TEXT, b"1aGVsbG8=".to_vec()));
     client.send(TEXT, b"0YWI=").await;
     assert_eq!(client.receive().await, (TEXT, b"1YWI=".to_vec()));
@@ -166,13 +170,13 @@ async fn base64_protocol_uses_text_messages() {
     assert_eq!(client.receive().await.0, CLOSED);
 }
 
-/// Measures the time to first output for a client that sends its pong after `slowness`, or never.
-async fn silence(slowness: Option<Duration>) -> Duration {
-    let mut client = Client::to_an_echo("v5.channel.k8s.io").await;
+/// Measures the time to first output for a client that sends its pong after `pong_delay`, or never.
+async fn time_to_first_output(pong_delay: Option<Duration>) -> Duration {
+    let mut client = Client::connect_to_echo("v5.channel.k8s.io").await;
     let upgraded = Instant::now();
     assert_eq!(client.frame().await.0, PING);
-    if let Some(slowness) = slowness {
-        tokio::time::sleep(slowness).await;
+    if let Some(pong_delay) = pong_delay {
+        tokio::time::sleep(pong_delay).await;
         client.send(PONG, b"").await;
     }
     assert_eq!(client.frame().await, (BINARY, b"\x01hello".to_vec()));
@@ -181,41 +185,41 @@ async fn silence(slowness: Option<Duration>) -> Duration {
 
 #[test]
 fn output_delay_is_capped_for_distant_clients() {
-    for (rtt, wanted) in [(0, 4), (1, 4), (5, 20), (50, 100), (400, 450)] {
-        assert_eq!(output_delay(Duration::from_millis(rtt)), Duration::from_millis(wanted), "{rtt} ms");
+    for (rtt, expected_millis) in [(0, 4), (1, 4), (5, 20), (50, 100), (400, 450)] {
+        assert_eq!(output_delay(Duration::from_millis(rtt)), Duration::from_millis(expected_millis), "{rtt} ms");
     }
 }
 
 #[tokio::test]
 async fn delays_output_until_client_is_ready() {
     assert!(MIN_OUTPUT_DELAY <= Duration::from_millis(5), "an exec must not become slower than that");
-    let quick = silence(Some(Duration::ZERO)).await;
+    let quick = time_to_first_output(Some(Duration::ZERO)).await;
     // The delay began slightly before the client saw the upgrade.
     assert!(quick >= MIN_OUTPUT_DELAY - Duration::from_millis(2), "{quick:?}");
-    let slow = silence(Some(Duration::from_millis(60))).await;
+    let slow = time_to_first_output(Some(Duration::from_millis(60))).await;
     assert!(slow >= Duration::from_millis(108), "{slow:?}");
-    let deaf = silence(None).await;
-    assert!(deaf >= super::PONG - Duration::from_millis(50), "{deaf:?}");
+    let without_pong = time_to_first_output(None).await;
+    assert!(without_pong >= super::PONG_TIMEOUT - Duration::from_millis(50), "{without_pong:?}");
     // Sending input ends the delay.
-    let mut client = Client::to_an_echo("v5.channel.k8s.io").await;
+    let mut client = Client::connect_to_echo("v5.channel.k8s.io").await;
     let upgraded = Instant::now();
     assert_eq!(client.frame().await.0, PING);
     client.send(BINARY, b"\0there").await;
     assert_eq!(client.frame().await, (BINARY, b"\x01hello".to_vec()));
     assert_eq!(client.frame().await, (BINARY, b"\x01there".to_vec()));
-    assert!(upgraded.elapsed() < super::PONG, "{:?}", upgraded.elapsed());
+    assert!(upgraded.elapsed() < super::PONG_TIMEOUT, "{:?}", upgraded.elapsed());
 }
 
 #[test]
 fn streams_follow_from_the_query() {
     use Channel::{Error, Resize, Stderr, Stdin, Stdout};
-    for (requested, want) in [
+    for (requested, expected_value) in [
         (&["stdout", "stderr"][..], &[Stdout, Stderr, Error][..]),
         (&["stdin", "stdout", "stderr"], &[Stdin, Stdout, Stderr, Error]),
         (&["stdin", "stdout", "stderr", "tty"], &[Stdin, Stdout, Error, Resize]),
         (&[], &[Error]),
     ] {
-        assert_eq!(expected(|name| requested.contains(&name)), want, "{requested:?}");
+        assert_eq!(expected_channels(|name| requested.contains(&name)), expected_value, "{requested:?}");
     }
 }
 
@@ -240,7 +244,7 @@ async fn serves_recorded_kubectl_session() {
     let (mut client, server) = tokio::io::duplex(4096);
     let mut streams = Streams::new(server);
     client.write_all(&frames(&KUBECTL[..4])).await.unwrap();
-    streams.opened(&expected(|name| name != "tty")).await.unwrap();
+    streams.accept_streams(&expected_channels(|name| name != "tty")).await.unwrap();
     let mut replies = [0; 32 + 3 * 26];
     client.read_exact(&mut replies).await.unwrap();
     assert_eq!(replies[..12], frames(&["800300020000001800000001"]));
@@ -252,10 +256,11 @@ async fn serves_recorded_kubectl_session() {
     assert_eq!(streams.receive().await.unwrap(), ClientInput::Stdin(Bytes::from_static(b"hello\n")));
     assert_eq!(streams.receive().await.unwrap(), ClientInput::StdinEnd);
     streams.send(Channel::Stdout, b"ok").await.unwrap();
-    let want = frames(&["80030003000000080000000900000003", "80030006000000040000000b", "00000005000000026f6b"]);
-    let mut responses = vec![0; want.len()];
+    let expected_value =
+        frames(&["80030003000000080000000900000003", "80030006000000040000000b", "00000005000000026f6b"]);
+    let mut responses = vec![0; expected_value.len()];
     client.read_exact(&mut responses).await.unwrap();
-    assert_eq!(responses, want);
+    assert_eq!(responses, expected_value);
 
     client.write_all(&frames(&KUBECTL[6..])).await.unwrap();
     Remote::Spdy(streams).end("{}").await;
@@ -271,5 +276,5 @@ async fn rejects_data_before_streams_are_open() {
     let (mut client, server) = tokio::io::duplex(4096);
     let mut streams = Streams::new(server);
     client.write_all(&frames(&[KUBECTL[0], KUBECTL[1], KUBECTL[4]])).await.unwrap();
-    assert!(streams.opened(&expected(|name| name != "tty")).await.is_err());
+    assert!(streams.accept_streams(&expected_channels(|name| name != "tty")).await.is_err());
 }

@@ -6,7 +6,7 @@ use flate2::{Decompress, FlushDecompress};
 use super::Malformed;
 
 /// A client's headers are some tens of bytes.
-const BLOCK_MAX: usize = 16 << 10;
+const MAX_BLOCK_BYTES: usize = 16 << 10;
 
 /// The dictionary's length-prefixed words, followed by its raw tail.
 const WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
@@ -16,7 +16,7 @@ const WORDS: &str = "options head post put delete trace accept accept-charset ac
     proxy-authenticate proxy-authorization range referer retry-after server te trailer transfer-encoding upgrade \
     user-agent vary via warning www-authenticate method get status 200\u{a0}OK version HTTP/1.1 url public set-cookie \
     keep-alive origin";
-const REST: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
+const DICTIONARY_TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
     203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden\
     404 Not Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug \
     Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, GMTchunked,text/html,image/png,image/jpg,image/gif,\
@@ -26,19 +26,19 @@ const REST: &str = "100101201202205206300302303304305306307402405406407408409410
 const DICTIONARY: [u8; 4] = [0xe3, 0xc6, 0xa7, 0xc2];
 
 /// Empty header blocks, for the first and for later replies: a stored zero count followed by a sync flush.
-pub(super) const NONE_FIRST: &[u8] =
+pub(super) const FIRST_EMPTY_BLOCK: &[u8] =
     &[0x78, 0xbb, 0xe3, 0xc6, 0xa7, 0xc2, 0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
-pub(super) const NONE_AGAIN: &[u8] = &[0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
+pub(super) const NEXT_EMPTY_BLOCK: &[u8] = &[0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 
 fn dictionary() -> Vec<u8> {
-    let mut all = Vec::new();
+    let mut bytes = Vec::new();
     for word in WORDS.split(' ') {
         let word = word.replace('\u{a0}', " ");
-        all.extend((word.len() as u32).to_be_bytes());
-        all.extend(word.bytes());
+        bytes.extend((word.len() as u32).to_be_bytes());
+        bytes.extend(word.bytes());
     }
-    all.extend(REST.bytes());
-    all
+    bytes.extend(DICTIONARY_TAIL.bytes());
+    bytes
 }
 
 /// The decompressor, created with the first block.
@@ -50,9 +50,9 @@ impl Inflater {
         let plain = match &mut self.0 {
             Some(stream) => inflate(stream, block)?,
             None => {
-                let [method, flags, a, b, c, d, rest @ ..] = block else { return Err(NO_START) };
+                let [method, flags, a, b, c, d, rest @ ..] = block else { return Err(BAD_DICTIONARY) };
                 if method & 0x0f != 8 || flags & 0x20 == 0 || [*a, *b, *c, *d] != DICTIONARY {
-                    return Err(NO_START);
+                    return Err(BAD_DICTIONARY);
                 }
                 // Raw deflate cannot name a dictionary, so prime the window by inflating it as a stored block.
                 let mut stream = Decompress::new(false);
@@ -68,7 +68,7 @@ impl Inflater {
     }
 }
 
-const NO_START: Malformed = Malformed("compressed headers do not begin with SPDY/3's dictionary");
+const BAD_DICTIONARY: Malformed = Malformed("compressed headers do not begin with SPDY/3's dictionary");
 
 fn inflate(stream: &mut Decompress, mut block: &[u8]) -> Result<Vec<u8>, Malformed> {
     let mut plain = Vec::new();
@@ -79,23 +79,24 @@ fn inflate(stream: &mut Decompress, mut block: &[u8]) -> Result<Vec<u8>, Malform
             .decompress(block, &mut chunk, FlushDecompress::Sync)
             .map_err(|_| Malformed("headers cannot be decompressed"))?;
         // Both are at most as long as the slices just given.
-        let (taken, made) = ((stream.total_in() - before_in) as usize, (stream.total_out() - before_out) as usize);
-        block = &block[taken..];
-        plain.extend_from_slice(&chunk[..made]);
-        if plain.len() > BLOCK_MAX {
+        let (consumed, produced) =
+            ((stream.total_in() - before_in) as usize, (stream.total_out() - before_out) as usize);
+        block = &block[consumed..];
+        plain.extend_from_slice(&chunk[..produced]);
+        if plain.len() > MAX_BLOCK_BYTES {
             return Err(Malformed("headers are too long"));
         }
-        if block.is_empty() && made < chunk.len() {
+        if block.is_empty() && produced < chunk.len() {
             return Ok(plain);
         }
-        if taken == 0 && made == 0 {
+        if consumed == 0 && produced == 0 {
             return Err(Malformed("the stream of headers has ended"));
         }
     }
 }
 
 fn pairs(mut plain: &[u8]) -> Result<Vec<(String, String)>, Malformed> {
-    let count = plain.try_get_u32().map_err(|_| CUT_OFF)?;
+    let count = plain.try_get_u32().map_err(|_| TRUNCATED)?;
     // Each pair consumes input, so the block's length bounds the count.
     let mut pairs = Vec::new();
     for _ in 0..count {
@@ -104,11 +105,11 @@ fn pairs(mut plain: &[u8]) -> Result<Vec<(String, String)>, Malformed> {
     Ok(pairs)
 }
 
-const CUT_OFF: Malformed = Malformed("a block of headers is cut off");
+const TRUNCATED: Malformed = Malformed("a block of headers is cut off");
 
 fn string(plain: &mut &[u8]) -> Result<String, Malformed> {
-    let length = plain.try_get_u32().map_err(|_| CUT_OFF)? as usize;
-    let (text, rest) = plain.split_at_checked(length).ok_or(CUT_OFF)?;
+    let length = plain.try_get_u32().map_err(|_| TRUNCATED)? as usize;
+    let (text, rest) = plain.split_at_checked(length).ok_or(TRUNCATED)?;
     *plain = rest;
     String::from_utf8(text.to_vec()).map_err(|_| Malformed("a header is not UTF-8"))
 }
@@ -129,32 +130,32 @@ mod tests {
     #[test]
     fn our_own_blocks_are_empty() {
         let mut inflater = Inflater::default();
-        assert_eq!(inflater.headers(NONE_FIRST), Ok(vec![]));
-        assert_eq!(inflater.headers(NONE_AGAIN), Ok(vec![]));
-        assert_eq!(inflater.headers(NONE_AGAIN), Ok(vec![]));
+        assert_eq!(inflater.headers(FIRST_EMPTY_BLOCK), Ok(vec![]));
+        assert_eq!(inflater.headers(NEXT_EMPTY_BLOCK), Ok(vec![]));
+        assert_eq!(inflater.headers(NEXT_EMPTY_BLOCK), Ok(vec![]));
     }
 
     #[test]
     fn rejects_malformed_blocks() {
         let stored = |plain: &[u8]| {
             let length = (plain.len() as u16).to_le_bytes();
-            let mut block = NONE_FIRST[..6].to_vec();
+            let mut block = FIRST_EMPTY_BLOCK[..6].to_vec();
             block.extend([0, length[0], length[1], !length[0], !length[1]]);
             block.extend(plain);
             block.extend([0, 0, 0, 0xff, 0xff]);
             block
         };
-        for (block, want) in [
-            (vec![], NO_START),
-            (vec![0x78, 0x9c, 1, 2, 3, 4, 5], NO_START),
+        for (block, expected) in [
+            (vec![], BAD_DICTIONARY),
+            (vec![0x78, 0x9c, 1, 2, 3, 4, 5], BAD_DICTIONARY),
             (vec![0x78, 0xbb, 0xe3, 0xc6, 0xa7, 0xc2, 0xff, 0xff], Malformed("headers cannot be decompressed")),
-            (stored(&[0, 0, 0]), CUT_OFF),
-            (stored(&[0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, b'a']), CUT_OFF),
-            (stored(&[0xff, 0xff, 0xff, 0xff]), CUT_OFF),
+            (stored(&[0, 0, 0]), TRUNCATED),
+            (stored(&[0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, b'a']), TRUNCATED),
+            (stored(&[0xff, 0xff, 0xff, 0xff]), TRUNCATED),
             (stored(&[0, 0, 0, 1, 0, 0, 0, 1, 0xff, 0, 0, 0, 0]), Malformed("a header is not UTF-8")),
-            (stored(&[0; BLOCK_MAX + 1]), Malformed("headers are too long")),
+            (stored(&[0; MAX_BLOCK_BYTES + 1]), Malformed("headers are too long")),
         ] {
-            assert_eq!(Inflater::default().headers(&block), Err(want), "{block:?}");
+            assert_eq!(Inflater::default().headers(&block), Err(expected), "{block:?}");
         }
     }
 }

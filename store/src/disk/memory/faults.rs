@@ -77,13 +77,13 @@ impl Contents {
                 1 => write(&mut surviving, *offset, bytes),
                 _ => {
                     // Each sector is written or lost independently.
-                    let mut at = 0;
-                    while at < bytes.len() {
-                        let end = bytes.len().min((offset + at) / SECTOR * SECTOR + SECTOR - offset);
+                    let mut start = 0;
+                    while start < bytes.len() {
+                        let end = bytes.len().min((offset + start) / SECTOR * SECTOR + SECTOR - offset);
                         if rng.bool() {
-                            write(&mut surviving, offset + at, &bytes[at..end]);
+                            write(&mut surviving, offset + start, &bytes[start..end]);
                         }
-                        at = end;
+                        start = end;
                     }
                 }
             }

@@ -25,9 +25,10 @@ impl Driver {
     /// If it were applied earlier and the member restarted, the member would vote by the old configuration. A former
     /// single member would elect itself while the others continue without it.
     pub(super) fn apply_committed(&mut self) -> Result<(), Error> {
-        let changes = |entry: &Entry| entry.entry_type != EntryType::EntryNormal && entry.index > self.durable.commit;
-        let waits = |entry: &Entry| changes(entry) || self.must_delay_own_removal(entry);
-        let ready = self.committed.iter().position(waits).unwrap_or(self.committed.len());
+        let is_undurable_conf_change =
+            |entry: &Entry| entry.entry_type != EntryType::EntryNormal && entry.index > self.durable.commit;
+        let must_wait = |entry: &Entry| is_undurable_conf_change(entry) || self.must_delay_own_removal(entry);
+        let ready = self.committed.iter().position(must_wait).unwrap_or(self.committed.len());
         let entries = self.committed.drain(..ready).collect();
         self.apply(entries)
     }
@@ -45,59 +46,59 @@ impl Driver {
         let now = self.now().as_millis() as u64;
         let shared = self.shared.clone();
         let mut state = shared.state_mut();
-        for Decoded { position, id, payload: what } in decoded {
-            match what {
+        for Decoded { position, id, payload: payload } in decoded {
+            match payload {
                 Payload::Empty => state.skip(position),
                 Payload::Members(members) => {
                     state.set_members(position, members);
                     replies.extend(id.map(|id| (id, Ok(CommandOutput::Done))));
                 }
-                Payload::Proposal(Proposal { at, command }) => {
+                Payload::Proposal(Proposal { proposed_at: log_time, command }) => {
                     // Keep the history's time monotonic if a clock is set back.
-                    self.at = self.at.max(at);
-                    let Applied { result, batch } = state.apply(position, self.at, &command);
+                    self.log_time = self.log_time.max(log_time);
+                    let Applied { result, batch } = state.apply(position, self.log_time, &command);
                     self.track_lease(&command, &result, now);
                     replies.extend(id.map(|id| (id, result)));
                     batches.extend(batch);
                 }
             }
         }
-        let trimmed = self.trim(&mut state, self.at);
+        let trimmed = self.trim(&mut state, self.log_time);
         self.shared.gauges.set_usage(&state);
         drop(state);
         self.applied = last;
         self.checkpoint(&trimmed.changes, trimmed.base);
         let wakeups = self.shared.hub.dispatch(&batches);
         for (id, result) in replies {
-            self.proposals.answer(id, result.map_err(Error::from));
+            self.proposals.complete(id, result.map_err(Error::from));
         }
         wakeups.wake();
-        self.expire_events(trimmed.up_to);
+        self.expire_events(trimmed.expired_revision);
         Ok(())
     }
 
     fn decode(&mut self, entry: Entry) -> Result<Decoded, Error> {
         let position = Position { index: entry.index, term: entry.term };
-        let unreadable =
-            |what: String| Error::Fatal { reason: format!("cannot decode log entry {}: {what}", entry.index) };
+        let decode_error =
+            |reason: String| Error::Fatal { reason: format!("cannot decode log entry {}: {reason}", entry.index) };
         let payload = match entry.entry_type {
             EntryType::EntryNormal if entry.data.is_empty() => Payload::Empty,
             EntryType::EntryNormal => {
-                Payload::Proposal(command::decode(entry.data.clone()).map_err(|error| unreadable(error.to_string()))?)
+                Payload::Proposal(command::decode(entry.data.clone()).map_err(|error| decode_error(error.to_string()))?)
             }
             EntryType::EntryConfChange => {
-                let change: ConfChange = parse(&entry.data).map_err(unreadable)?;
+                let change: ConfChange = parse(&entry.data).map_err(decode_error)?;
                 Payload::Members(self.apply_conf_change(&conf_change_v2(change))?)
             }
             EntryType::EntryConfChangeV2 => {
-                let change: ConfChangeV2 = parse(&entry.data).map_err(unreadable)?;
+                let change: ConfChangeV2 = parse(&entry.data).map_err(decode_error)?;
                 Payload::Members(self.apply_conf_change(&change)?)
             }
         };
         let proposer = entry.context.get(..8);
-        let mine = proposer == Some(&self.node.raft.id.to_le_bytes()[..]);
-        self.commit_is_awaited |= proposer.is_some() && !mine;
-        let id = entry.context.get(8..16).filter(|_| mine).and_then(|bytes| bytes.try_into().ok());
+        let is_local = proposer == Some(&self.node.raft.id.to_le_bytes()[..]);
+        self.commit_is_awaited |= proposer.is_some() && !is_local;
+        let id = entry.context.get(8..16).filter(|_| is_local).and_then(|bytes| bytes.try_into().ok());
         Ok(Decoded { position, id: id.map(u64::from_le_bytes), payload })
     }
 
@@ -128,30 +129,30 @@ impl Driver {
 
     /// Trims the history by age, even when there are no writes.
     pub(super) fn trim_by_age(&mut self) {
-        let at = self.at.max(self.now.unix_ms);
-        if !self.shared.state().needs_trim(&self.limits, at) {
+        let log_time = self.log_time.max(self.now.unix_ms);
+        if !self.shared.state().needs_trim(&self.limits, log_time) {
             return;
         }
         let shared = self.shared.clone();
         let mut state = shared.state_mut();
-        let trimmed = self.trim(&mut state, at);
+        let trimmed = self.trim(&mut state, log_time);
         self.shared.gauges.set_usage(&state);
         drop(state);
         self.checkpoint(&trimmed.changes, trimmed.base);
-        self.expire_events(trimmed.up_to);
+        self.expire_events(trimmed.expired_revision);
     }
 
-    /// Trims the history to its limits at time `at`.
-    fn trim(&self, state: &mut State, at: u64) -> Trimmed {
+    /// Trims the history to its limits at `log_time`.
+    fn trim(&self, state: &mut State, log_time: u64) -> Trimmed {
         let mut trimmed = Trimmed::default();
-        if state.needs_trim(&self.limits, at) {
-            trimmed.changes = state.trim(&self.limits, at);
-            let grown = self.shared.gauges.log_size().saturating_sub(self.log_bytes_compacted);
+        if state.needs_trim(&self.limits, log_time) {
+            trimmed.changes = state.trim(&self.limits, log_time);
+            let log_growth = self.shared.gauges.log_size().saturating_sub(self.log_bytes_compacted);
             let may_start = !self.snapshot_in_progress && self.now() >= self.next_snapshot;
-            let due = may_start && grown > self.sizes.compact_after.max(COMPACTION_RATIO * self.snapshot_bytes);
+            let due = may_start && log_growth > self.sizes.compact_after.max(COMPACTION_RATIO * self.snapshot_bytes);
             trimmed.base = due.then(|| state.base_image());
         }
-        trimmed.up_to = state.oldest_event() - 1;
+        trimmed.expired_revision = state.oldest_event() - 1;
         trimmed
     }
 
@@ -160,14 +161,14 @@ impl Driver {
         self.checkpointer.record_trimmed(changes);
         if let Some(base) = base {
             self.snapshot_in_progress = true;
-            self.checkpointer.snapshot(base, self.at);
+            self.checkpointer.snapshot(base, self.log_time);
         }
     }
 
     /// Tells the watch hub that events up to this revision are gone.
-    fn expire_events(&self, up_to: Revision) {
-        if up_to > self.shared.hub.expired() {
-            self.shared.hub.expire(up_to);
+    fn expire_events(&self, expired_revision: Revision) {
+        if expired_revision > self.shared.hub.expired() {
+            self.shared.hub.expire(expired_revision);
         }
     }
 }
@@ -175,7 +176,7 @@ impl Driver {
 #[derive(Default)]
 struct Trimmed {
     changes: Vec<Change>,
-    up_to: Revision,
+    expired_revision: Revision,
     /// The base to snapshot, if a snapshot is due.
     base: Option<Undo>,
 }

@@ -32,9 +32,9 @@ impl Driver {
         let raft = &self.node.raft;
         let voters = self.shared.state().members().voters.clone();
         let others = voters.into_iter().filter(|&id| id != raft.id);
-        let known =
+        let active_voters =
             others.filter_map(|id| Some((raft.prs().get(id)?, id))).filter(|(progress, _)| progress.recent_active);
-        if let Some((_, next)) = known.max_by_key(|(progress, _)| progress.matched) {
+        if let Some((_, next)) = active_voters.max_by_key(|(progress, _)| progress.matched) {
             self.node.transfer_leader(next);
         }
     }
@@ -42,13 +42,13 @@ impl Driver {
     /// Proposes a membership change. Only the leader can, and only one at a time.
     pub(super) fn change_membership(
         &mut self,
-        change_membership: MemberChange,
+        change: MemberChange,
         reply_to: oneshot::Sender<Result<CommandOutput, Error>>,
     ) {
         let waiter = Waiter { operation: "membership change", reply_to, permit: None };
         let number = self.proposals.add(self.now(), waiter);
-        if let Err(error) = self.propose_change(number, change_membership) {
-            self.proposals.answer(number, Err(error));
+        if let Err(error) = self.propose_change(number, change) {
+            self.proposals.complete(number, Err(error));
         }
     }
 
@@ -111,7 +111,7 @@ impl Driver {
 
     /// Whether a member was active recently.
     fn is_active(&self, id: u64) -> bool {
-        self.last_active.get(&id).is_some_and(|heard| *heard + INACTIVE_AFTER > self.now())
+        self.last_active.get(&id).is_some_and(|last_active| *last_active + INACTIVE_AFTER > self.now())
     }
 
     /// On the leader, records which members are active, and transfers leadership if the local disk is slow.
@@ -124,7 +124,7 @@ impl Driver {
         for (&id, _) in raft.prs().iter().filter(|(id, progress)| **id != raft.id && progress.recent_active) {
             self.last_active.insert(id, now);
         }
-        let slow = self.writing.front().is_some_and(|(_, since)| *since + SLOW_DISK < now);
+        let slow = self.writes_in_flight.front().is_some_and(|(_, since)| *since + SLOW_DISK < now);
         let cooled_down = self.last_slow_transfer.is_none_or(|last| last + SLOW_DISK_COOLDOWN < now);
         if slow && cooled_down && raft.lead_transferee.is_none() && self.stop.is_none() {
             tracing::warn!("disk is slow; transferring leadership");
@@ -140,11 +140,11 @@ impl Driver {
         let active = || voters.iter().chain(learners).copied().filter(|&id| self.is_active(id));
         self.shared.membership.send_if_modified(|published| {
             // This runs on every step and rarely changes anything, so compare before copying.
-            let same = published.leader_id == self.leader
+            let is_unchanged = published.leader_id == self.leader
                 && published.voters == *voters
                 && published.learners == *learners
                 && active().eq(published.active.iter().copied());
-            if !same {
+            if !is_unchanged {
                 *published = Membership {
                     member_id: self.node.raft.id,
                     leader_id: self.leader,
@@ -153,7 +153,7 @@ impl Driver {
                     active: active().collect(),
                 };
             }
-            !same
+            !is_unchanged
         });
     }
 
@@ -164,15 +164,15 @@ impl Driver {
         if raft.state != StateRole::Leader || entry.entry_type != EntryType::EntryConfChangeV2 {
             return false;
         }
-        let removes_me =
+        let removes_self =
             |change: &ConfChangeSingle| change.node_id == raft.id && change.change_type == ConfChangeType::RemoveNode;
-        if !parse::<ConfChangeV2>(&entry.data).is_ok_and(|change| change.changes.iter().any(removes_me)) {
+        if !parse::<ConfChangeV2>(&entry.data).is_ok_and(|change| change.changes.iter().any(removes_self)) {
             return false;
         }
         let voters = raft.prs().conf().voters().ids();
         let others: Vec<u64> = voters.iter().filter(|&id| id != raft.id).collect();
-        let knows = |id: &&u64| raft.prs().get(**id).is_some_and(|other| other.committed_index >= entry.index);
-        others.iter().filter(knows).count() * 2 <= others.len()
+        let knows_commit = |id: &&u64| raft.prs().get(**id).is_some_and(|other| other.committed_index >= entry.index);
+        others.iter().filter(knows_commit).count() * 2 <= others.len()
     }
 
     pub(super) fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<Members, Error> {

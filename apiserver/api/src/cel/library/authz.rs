@@ -28,13 +28,13 @@ impl AuthzCheck {
         (name == REQUEST_RESOURCE).then(|| Cel::AuthzCheck(Arc::new(AuthzCheck(self.0[REQUEST_RESOURCE].clone()))))
     }
 
-    fn with(&self, step: &str, value: &str) -> Value {
-        let mut all = self.0.clone();
-        if let Some(all) = all.as_object_mut() {
-            all.remove(REQUEST_RESOURCE);
-            all.insert(step.to_owned(), value.into());
+    fn with(&self, key: &str, value: &str) -> Value {
+        let mut attributes = self.0.clone();
+        if let Some(fields) = attributes.as_object_mut() {
+            fields.remove(REQUEST_RESOURCE);
+            fields.insert(key.to_owned(), value.into());
         }
-        all
+        attributes
     }
 }
 
@@ -48,8 +48,8 @@ impl CelAuthorizer {
 
     /// Returns the undecided checks: the verb, the target, and the service account if it is not the requesting user.
     pub fn pending(&self) -> Vec<Value> {
-        let all = self.lock();
-        let pending = all.iter().filter(|(_, decision)| decision.is_none());
+        let checks = self.lock();
+        let pending = checks.iter().filter(|(_, decision)| decision.is_none());
         pending.filter_map(|(check, _)| serde_json::from_str(check).ok()).collect()
     }
 
@@ -65,8 +65,8 @@ impl CelAuthorizer {
     pub(crate) fn call(&self, name: &str, args: &[Cel]) -> CallResult {
         let wrap = |check: Value| Cel::AuthzCheck(Arc::new(AuthzCheck(check)));
         Ok(Some(match (name, args) {
-            ("check", [Cel::AuthzCheck(of), Cel::String(verb)]) => {
-                let decision = *self.lock().entry(of.with("verb", verb).to_string()).or_default();
+            ("check", [Cel::AuthzCheck(pending_check), Cel::String(verb)]) => {
+                let decision = *self.lock().entry(pending_check.with("verb", verb).to_string()).or_default();
                 Cel::Decision(decision.ok_or("authorization check is pending")?)
             }
             (
@@ -93,10 +93,12 @@ mod tests {
 
     #[test]
     fn pending_checks_resolve_on_reevaluation() {
-        let (authorizer, own) =
+        let (authorizer, request_resource) =
             (CelAuthorizer::default(), json!({"group": "apps", "resource": "deployments", "name": "a"}));
         let run = |text: &str| {
-            Activation::new([]).with_authorizer(&authorizer, &own).eval_bool(&Program::parse(text).unwrap())
+            Activation::new([])
+                .with_authorizer(&authorizer, &request_resource)
+                .eval_bool(&Program::parse(text).unwrap())
         };
         let pods = "authorizer.group('').resource('pods').namespace('n').check('get').allowed()";
         for (text, check) in [

@@ -14,8 +14,9 @@ use crate::{
 };
 
 pub fn call(name: &str, args: &[Cel]) -> CallResult {
-    for family in [quantities, versions, addresses, networks, urls, formats] {
-        if let Some(found) = family(name, args)? {
+    for library in [quantity_functions, semver_functions, ip_functions, cidr_functions, url_functions, format_functions]
+    {
+        if let Some(found) = library(name, args)? {
             return Ok(Some(found));
         }
     }
@@ -26,7 +27,7 @@ fn sign(order: Ordering) -> Cel {
     Cel::Int(order as i64)
 }
 
-fn quantities(name: &str, args: &[Cel]) -> CallResult {
+fn quantity_functions(name: &str, args: &[Cel]) -> CallResult {
     let units = |units: i64| Quantity::from_units(units, Notation::Decimal);
     Ok(Some(match (name, args) {
         ("quantity", [Cel::String(text)]) => {
@@ -38,13 +39,13 @@ fn quantities(name: &str, args: &[Cel]) -> CallResult {
         ("asInteger", [Cel::Quantity(_)]) => return Err("cannot convert value to integer".to_owned()),
         ("sign", [Cel::Quantity(amount)]) => sign(amount.cmp(&Quantity::ZERO)),
         ("asApproximateFloat", [Cel::Quantity(amount)]) => Cel::Double(amount.approximate()),
-        ("add", [Cel::Quantity(one), Cel::Quantity(other)]) => Cel::Quantity(*one + *other),
-        ("add", [Cel::Quantity(one), Cel::Int(other)]) => Cel::Quantity(*one + units(*other)),
-        ("sub", [Cel::Quantity(one), Cel::Quantity(other)]) => Cel::Quantity(*one - *other),
-        ("sub", [Cel::Quantity(one), Cel::Int(other)]) => Cel::Quantity(*one - units(*other)),
-        ("isLessThan", [Cel::Quantity(one), Cel::Quantity(other)]) => Cel::Bool(one < other),
-        ("isGreaterThan", [Cel::Quantity(one), Cel::Quantity(other)]) => Cel::Bool(one > other),
-        ("compareTo", [Cel::Quantity(one), Cel::Quantity(other)]) => sign(one.cmp(other)),
+        ("add", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => Cel::Quantity(*lhs + *rhs),
+        ("add", [Cel::Quantity(lhs), Cel::Int(rhs)]) => Cel::Quantity(*lhs + units(*rhs)),
+        ("sub", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => Cel::Quantity(*lhs - *rhs),
+        ("sub", [Cel::Quantity(lhs), Cel::Int(rhs)]) => Cel::Quantity(*lhs - units(*rhs)),
+        ("isLessThan", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => Cel::Bool(lhs < rhs),
+        ("isGreaterThan", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => Cel::Bool(lhs > rhs),
+        ("compareTo", [Cel::Quantity(lhs), Cel::Quantity(rhs)]) => sign(lhs.cmp(rhs)),
         _ => return Ok(None),
     }))
 }
@@ -66,7 +67,10 @@ enum Identifier {
 
 impl Version {
     pub fn length(&self) -> usize {
-        self.prerelease.iter().map(|word| if let Identifier::Text(text) = word { text.len() } else { 1 }).sum()
+        self.prerelease
+            .iter()
+            .map(|identifier| if let Identifier::Text(text) = identifier { text.len() } else { 1 })
+            .sum()
     }
 
     fn parse(text: &str) -> Option<Version> {
@@ -77,60 +81,62 @@ impl Version {
         let (numbers, prerelease) =
             text.split_once('-').map_or((text, None), |(numbers, prerelease)| (numbers, Some(prerelease)));
         let numbers = numbers.split('.').map(|number| number.parse().ok()).collect::<Option<Vec<u64>>>()?;
-        let word = |word: &str| word.parse().map_or_else(|_| Identifier::Text(word.to_owned()), Identifier::Number);
+        let identifier = |identifier: &str| {
+            identifier.parse().map_or_else(|_| Identifier::Text(identifier.to_owned()), Identifier::Number)
+        };
         let prerelease =
-            prerelease.into_iter().flat_map(|prerelease| prerelease.split('.')).map(word).collect::<Vec<_>>();
+            prerelease.into_iter().flat_map(|prerelease| prerelease.split('.')).map(identifier).collect::<Vec<_>>();
         Some(Version { numbers: numbers.try_into().ok()?, is_release: prerelease.is_empty(), prerelease })
     }
 
     /// Also accepts `v1.2` and `01.2.3`.
     fn parse_lenient(text: &str) -> Option<Version> {
         let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
-        let (numbers, more) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
+        let (numbers, suffix) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
         let mut numbers: Vec<&str> = numbers.split('.').collect();
         numbers.resize(numbers.len().max(3), "0");
-        let plain = |number: &&str| match number.trim_start_matches('0') {
+        let strip_zeros = |number: &&str| match number.trim_start_matches('0') {
             "" if !number.is_empty() => "0".to_owned(),
             number => number.to_owned(),
         };
-        let numbers: Vec<String> = numbers.iter().map(plain).collect();
-        Version::parse(&(numbers.join(".") + more))
+        let numbers: Vec<String> = numbers.iter().map(strip_zeros).collect();
+        Version::parse(&(numbers.join(".") + suffix))
     }
 }
 
-fn versions(name: &str, args: &[Cel]) -> CallResult {
+fn semver_functions(name: &str, args: &[Cel]) -> CallResult {
     let number = |number: u64| Cel::Int(i64::try_from(number).unwrap_or(i64::MAX));
-    let read = |text: &str, is_lenient: bool| {
+    let parse = |text: &str, is_lenient: bool| {
         if is_lenient { Version::parse_lenient(text) } else { Version::parse(text) }
     };
     let is_lenient = matches!(args.get(1), Some(Cel::Bool(true)));
     Ok(Some(match (name, args) {
         ("semver", [Cel::String(text)] | [Cel::String(text), Cel::Bool(_)]) => Cel::Version(Arc::new(
-            read(text, is_lenient).ok_or_else(|| format!("{text:?} is not a valid semantic version"))?,
+            parse(text, is_lenient).ok_or_else(|| format!("{text:?} is not a valid semantic version"))?,
         )),
         ("isSemver", [Cel::String(text)] | [Cel::String(text), Cel::Bool(_)]) => {
-            Cel::Bool(read(text, is_lenient).is_some())
+            Cel::Bool(parse(text, is_lenient).is_some())
         }
         ("major", [Cel::Version(version)]) => number(version.numbers[0]),
         ("minor", [Cel::Version(version)]) => number(version.numbers[1]),
         ("patch", [Cel::Version(version)]) => number(version.numbers[2]),
-        ("isLessThan", [Cel::Version(one), Cel::Version(other)]) => Cel::Bool(one < other),
-        ("isGreaterThan", [Cel::Version(one), Cel::Version(other)]) => Cel::Bool(one > other),
-        ("compareTo", [Cel::Version(one), Cel::Version(other)]) => sign(one.cmp(other)),
+        ("isLessThan", [Cel::Version(lhs), Cel::Version(rhs)]) => Cel::Bool(lhs < rhs),
+        ("isGreaterThan", [Cel::Version(lhs), Cel::Version(rhs)]) => Cel::Bool(lhs > rhs),
+        ("compareTo", [Cel::Version(lhs), Cel::Version(rhs)]) => sign(lhs.cmp(rhs)),
         _ => return Ok(None),
     }))
 }
 
-fn address(text: &str) -> Result<IpAddr, String> {
+fn parse_ip(text: &str) -> Result<IpAddr, String> {
     let invalid = || format!("IP Address {text:?} parse error during conversion from string");
     if names::ip(text).is_empty() { text.parse().map_err(|_| invalid()) } else { Err(invalid()) }
 }
 
-fn addresses(name: &str, args: &[Cel]) -> CallResult {
+fn ip_functions(name: &str, args: &[Cel]) -> CallResult {
     Ok(Some(match (name, args) {
-        ("ip", [Cel::String(text)]) => Cel::Ip(address(text)?),
-        ("ip.isCanonical", [Cel::String(text)]) => Cel::Bool(address(text)?.to_string() == **text),
-        ("isIP", [Cel::String(text)]) => Cel::Bool(address(text).is_ok()),
+        ("ip", [Cel::String(text)]) => Cel::Ip(parse_ip(text)?),
+        ("ip.isCanonical", [Cel::String(text)]) => Cel::Bool(parse_ip(text)?.to_string() == **text),
+        ("isIP", [Cel::String(text)]) => Cel::Bool(parse_ip(text).is_ok()),
         ("family", [Cel::Ip(ip)]) => Cel::Int(if ip.is_ipv4() { 4 } else { 6 }),
         ("isUnspecified", [Cel::Ip(ip)]) => Cel::Bool(ip.is_unspecified()),
         ("isLoopback", [Cel::Ip(ip)]) => Cel::Bool(ip.is_loopback()),
@@ -141,8 +147,8 @@ fn addresses(name: &str, args: &[Cel]) -> CallResult {
         ("isLinkLocalUnicast", [Cel::Ip(ip)]) => Cel::Bool(is_link_local(*ip)),
         ("isGlobalUnicast", [Cel::Ip(ip)]) => {
             let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
-            let is_other = ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local(*ip);
-            Cel::Bool(!is_other && !is_broadcast)
+            let is_special = ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local(*ip);
+            Cel::Bool(!is_special && !is_broadcast)
         }
         _ => return Ok(None),
     }))
@@ -155,22 +161,22 @@ fn is_link_local(ip: IpAddr) -> bool {
     }
 }
 
-fn network(text: &str) -> Result<IpNet, String> {
-    let read = cidr::parse_strict(text).filter(|network| names::ip(&network.addr().to_string()).is_empty());
-    read.ok_or_else(|| format!("network address {text:?} parse error during conversion from string"))
+fn parse_cidr(text: &str) -> Result<IpNet, String> {
+    let parsed = cidr::parse_strict(text).filter(|network| names::ip(&network.addr().to_string()).is_empty());
+    parsed.ok_or_else(|| format!("network address {text:?} parse error during conversion from string"))
 }
 
-fn networks(name: &str, args: &[Cel]) -> CallResult {
+fn cidr_functions(name: &str, args: &[Cel]) -> CallResult {
     Ok(Some(match (name, args) {
-        ("cidr", [Cel::String(text)]) => Cel::Network(network(text)?),
-        ("isCIDR", [Cel::String(text)]) => Cel::Bool(network(text).is_ok()),
-        ("containsIP", [Cel::Network(of), Cel::Ip(ip)]) => Cel::Bool(of.contains(ip)),
-        ("containsIP", [Cel::Network(of), Cel::String(text)]) => Cel::Bool(of.contains(&address(text)?)),
-        ("containsCIDR", [Cel::Network(of), Cel::Network(other)]) => Cel::Bool(of.contains(other)),
-        ("containsCIDR", [Cel::Network(of), Cel::String(text)]) => Cel::Bool(of.contains(&network(text)?)),
-        ("ip", [Cel::Network(of)]) => Cel::Ip(of.addr()),
-        ("masked", [Cel::Network(of)]) => Cel::Network(of.trunc()),
-        ("prefixLength", [Cel::Network(of)]) => Cel::Int(of.prefix_len().into()),
+        ("cidr", [Cel::String(text)]) => Cel::Network(parse_cidr(text)?),
+        ("isCIDR", [Cel::String(text)]) => Cel::Bool(parse_cidr(text).is_ok()),
+        ("containsIP", [Cel::Network(cidr), Cel::Ip(ip)]) => Cel::Bool(cidr.contains(ip)),
+        ("containsIP", [Cel::Network(cidr), Cel::String(text)]) => Cel::Bool(cidr.contains(&parse_ip(text)?)),
+        ("containsCIDR", [Cel::Network(cidr), Cel::Network(rhs)]) => Cel::Bool(cidr.contains(rhs)),
+        ("containsCIDR", [Cel::Network(cidr), Cel::String(text)]) => Cel::Bool(cidr.contains(&parse_cidr(text)?)),
+        ("ip", [Cel::Network(cidr)]) => Cel::Ip(cidr.addr()),
+        ("masked", [Cel::Network(cidr)]) => Cel::Network(cidr.trunc()),
+        ("prefixLength", [Cel::Network(cidr)]) => Cel::Int(cidr.prefix_len().into()),
         _ => return Ok(None),
     }))
 }
@@ -178,14 +184,14 @@ fn networks(name: &str, args: &[Cel]) -> CallResult {
 /// The characters to percent-encode in a path.
 const PATH_ESCAPES: &AsciiSet = &{
     let (mut set, mut chars): (_, &[u8]) = (NON_ALPHANUMERIC.remove(b'%'), b"-_.~$&+,/:;=@!'()*[]");
-    while let [sign, rest @ ..] = chars {
-        set = set.remove(*sign);
+    while let [byte, rest @ ..] = chars {
+        set = set.remove(*byte);
         chars = rest;
     }
     set
 };
 
-fn urls(name: &str, args: &[Cel]) -> CallResult {
+fn url_functions(name: &str, args: &[Cel]) -> CallResult {
     Ok(Some(match (name, args) {
         ("url", [Cel::String(text)]) => Cel::Url(Arc::new(
             Url::parse(text).ok_or_else(|| format!("URL parse error during conversion from string: {text:?}"))?,
@@ -197,13 +203,13 @@ fn urls(name: &str, args: &[Cel]) -> CallResult {
         ("getPort", [Cel::Url(url)]) => Cel::string(url.name_and_port().1),
         ("getEscapedPath", [Cel::Url(url)]) => Cel::string(&utf8_percent_encode(&url.path, PATH_ESCAPES).to_string()),
         ("getQuery", [Cel::Url(url)]) => {
-            let mut all = BTreeMap::<String, Vec<Cel>>::new();
-            let plain = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
+            let mut params = BTreeMap::<String, Vec<Cel>>::new();
+            let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
             for pair in url.query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
                 let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-                all.entry(plain(key)).or_default().push(Cel::string(&plain(value)));
+                params.entry(decode(key)).or_default().push(Cel::string(&decode(value)));
             }
-            Cel::object(all.into_iter().map(|(key, values)| (key, Cel::list(values))))
+            Cel::object(params.into_iter().map(|(key, values)| (key, Cel::list(values))))
         }
         _ => return Ok(None),
     }))
@@ -238,10 +244,12 @@ fn error_unless(is_valid: bool, text: &str) -> Vec<String> {
     if is_valid { Vec::new() } else { vec![text.to_owned()] }
 }
 
-fn formats(name: &str, args: &[Cel]) -> CallResult {
-    let known = |name: &str| FORMATS.iter().find(|format| format.0 == name);
+fn format_functions(name: &str, args: &[Cel]) -> CallResult {
+    let find_format = |name: &str| FORMATS.iter().find(|format| format.0 == name);
     Ok(Some(match (name, args) {
-        ("format.named", [Cel::String(name)]) => known(name).map_or(Cel::NONE, |format| Cel::some(Cel::Format(format))),
+        ("format.named", [Cel::String(name)]) => {
+            find_format(name).map_or(Cel::NONE, |format| Cel::some(Cel::Format(format)))
+        }
         ("validate", [Cel::Format(format), Cel::String(text)]) => {
             let errors = (format.1)(text);
             if errors.is_empty() {
@@ -249,7 +257,7 @@ fn formats(name: &str, args: &[Cel]) -> CallResult {
             }
             Cel::some(Cel::list(errors.iter().map(|text| Cel::string(text)).collect()))
         }
-        (name, []) => match name.strip_prefix("format.").and_then(known) {
+        (name, []) => match name.strip_prefix("format.").and_then(find_format) {
             Some(format) => Cel::Format(format),
             None => return Ok(None),
         },

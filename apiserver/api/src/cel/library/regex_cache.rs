@@ -36,7 +36,7 @@ struct RecentPatterns<T>(Vec<(String, T)>);
 
 impl<T: Clone> RecentPatterns<T> {
     fn get(&mut self, source: &str) -> Option<T> {
-        let index = self.0.iter().position(|(known, _)| known == source)?;
+        let index = self.0.iter().position(|(pattern, _)| pattern == source)?;
         self.0[index..].rotate_left(1);
         self.0.last().map(|(_, value)| value.clone())
     }
@@ -56,7 +56,7 @@ pub fn compile(source: &str) -> Result<Regex, String> {
 fn cached(source: &str) -> Compiled {
     COMPILED.with_borrow_mut(|cache| {
         cache.get(source).unwrap_or_else(|| {
-            let regex = validation::regex::read(source);
+            let regex = validation::regex::compile_pattern(source);
             let text = regex.as_ref().map(Regex::as_str);
             let cost = text.and_then(|text| Some(compile_cost(&Parser::new().parse(text).ok()?, text)));
             let compiled = Compiled { regex, cost: cost.unwrap_or(INVALID_PATTERN_COST) };
@@ -119,9 +119,9 @@ mod tests {
     use crate::cel::{Activation, Program};
 
     fn cost(expression: &str) -> u64 {
-        let facts = Activation::new([]);
-        facts.eval(&Program::parse(expression).unwrap()).unwrap();
-        facts.cost()
+        let activation = Activation::new([]);
+        activation.eval(&Program::parse(expression).unwrap()).unwrap();
+        activation.cost()
     }
 
     #[test]

@@ -22,8 +22,17 @@ use crate::{
 };
 
 pub fn call(name: &str, args: &[Cel]) -> Result<Cel, String> {
-    for family in [operators, general, conversions, times, strings::call, lists, sets, kubernetes::call] {
-        if let Some(found) = family(name, args)? {
+    for library in [
+        operators,
+        generic_functions,
+        conversions,
+        time_functions,
+        strings::call,
+        list_functions,
+        set_functions,
+        kubernetes::call,
+    ] {
+        if let Some(found) = library(name, args)? {
             return Ok(found);
         }
     }
@@ -35,11 +44,11 @@ fn operators(name: &str, args: &[Cel]) -> CallResult {
         (LOGICAL_NOT, [Cel::Bool(is_true)]) => Cel::Bool(!is_true),
         (NEGATE, [Cel::Int(number)]) => Cel::Int(number.checked_neg().ok_or("integer overflow")?),
         (NEGATE, [Cel::Double(number)]) => Cel::Double(-number),
-        (INDEX, [from, key]) => from.at(key)?,
+        (INDEX, [from, key]) => from.index_by(key)?,
         (IN, [key, Cel::Map(map)]) => Cel::Bool(map.get(key).is_some()),
         (IN, [item, list]) => Cel::Bool(list.items().ok_or(NO_OVERLOAD)?.contains(item)),
-        (LESS | LESS_EQUALS | GREATER | GREATER_EQUALS, [one, other]) => {
-            let order = one.compare(other).ok_or(NO_OVERLOAD)?;
+        (LESS | LESS_EQUALS | GREATER | GREATER_EQUALS, [lhs, rhs]) => {
+            let order = lhs.compare(rhs).ok_or(NO_OVERLOAD)?;
             Cel::Bool(match name {
                 LESS => order.is_lt(),
                 LESS_EQUALS => order.is_le(),
@@ -47,48 +56,46 @@ fn operators(name: &str, args: &[Cel]) -> CallResult {
                 _ => order.is_ge(),
             })
         }
-        (_, [Cel::Int(one), Cel::Int(other)]) => {
+        (_, [Cel::Int(lhs), Cel::Int(rhs)]) => {
             let result = match name {
-                ADD => one.checked_add(*other),
-                SUBSTRACT => one.checked_sub(*other),
-                MULTIPLY => one.checked_mul(*other),
-                DIVIDE if *other == 0 => return Err("division by zero".to_owned()),
-                MODULO if *other == 0 => return Err("modulus by zero".to_owned()),
-                DIVIDE => one.checked_div(*other),
-                MODULO => one.checked_rem(*other),
+                ADD => lhs.checked_add(*rhs),
+                SUBSTRACT => lhs.checked_sub(*rhs),
+                MULTIPLY => lhs.checked_mul(*rhs),
+                DIVIDE if *rhs == 0 => return Err("division by zero".to_owned()),
+                MODULO if *rhs == 0 => return Err("modulus by zero".to_owned()),
+                DIVIDE => lhs.checked_div(*rhs),
+                MODULO => lhs.checked_rem(*rhs),
                 _ => return Ok(None),
             };
             Cel::Int(result.ok_or("integer overflow")?)
         }
-        (_, [Cel::Uint(one), Cel::Uint(other)]) => {
+        (_, [Cel::Uint(lhs), Cel::Uint(rhs)]) => {
             let result = match name {
-                ADD => one.checked_add(*other),
-                SUBSTRACT => one.checked_sub(*other),
-                MULTIPLY => one.checked_mul(*other),
-                DIVIDE => Some(one.checked_div(*other).ok_or("division by zero")?),
-                MODULO => Some(one.checked_rem(*other).ok_or("modulus by zero")?),
+                ADD => lhs.checked_add(*rhs),
+                SUBSTRACT => lhs.checked_sub(*rhs),
+                MULTIPLY => lhs.checked_mul(*rhs),
+                DIVIDE => Some(lhs.checked_div(*rhs).ok_or("division by zero")?),
+                MODULO => Some(lhs.checked_rem(*rhs).ok_or("modulus by zero")?),
                 _ => return Ok(None),
             };
             Cel::Uint(result.ok_or("unsigned integer overflow")?)
         }
-        (ADD, [Cel::Double(one), Cel::Double(other)]) => Cel::Double(one + other),
-        (SUBSTRACT, [Cel::Double(one), Cel::Double(other)]) => Cel::Double(one - other),
-        (MULTIPLY, [Cel::Double(one), Cel::Double(other)]) => Cel::Double(one * other),
-        (DIVIDE, [Cel::Double(one), Cel::Double(other)]) => Cel::Double(one / other),
-        (ADD, [Cel::String(one), Cel::String(other)]) => Cel::string(&[&**one, &**other].concat()),
-        (ADD, [Cel::Bytes(one), Cel::Bytes(other)]) => Cel::Bytes([&**one, &**other].concat().into()),
+        (ADD, [Cel::Double(lhs), Cel::Double(rhs)]) => Cel::Double(lhs + rhs),
+        (SUBSTRACT, [Cel::Double(lhs), Cel::Double(rhs)]) => Cel::Double(lhs - rhs),
+        (MULTIPLY, [Cel::Double(lhs), Cel::Double(rhs)]) => Cel::Double(lhs * rhs),
+        (DIVIDE, [Cel::Double(lhs), Cel::Double(rhs)]) => Cel::Double(lhs / rhs),
+        (ADD, [Cel::String(lhs), Cel::String(rhs)]) => Cel::string(&[&**lhs, &**rhs].concat()),
+        (ADD, [Cel::Bytes(lhs), Cel::Bytes(rhs)]) => Cel::Bytes([&**lhs, &**rhs].concat().into()),
         (ADD, [Cel::Time(time), Cel::Duration(nanos)] | [Cel::Duration(nanos), Cel::Time(time)]) => {
             shift_timestamp(*time, SignedDuration::from_nanos(*nanos))?
         }
         (SUBSTRACT, [Cel::Time(time), Cel::Duration(nanos)]) => {
             shift_timestamp(*time, -SignedDuration::from_nanos(*nanos))?
         }
-        (SUBSTRACT, [Cel::Time(one), Cel::Time(other)]) => checked_duration(one.duration_since(*other).as_nanos())?,
-        (ADD, [Cel::Duration(one), Cel::Duration(other)]) => checked_duration(i128::from(*one) + i128::from(*other))?,
-        (SUBSTRACT, [Cel::Duration(one), Cel::Duration(other)]) => {
-            checked_duration(i128::from(*one) - i128::from(*other))?
-        }
-        (ADD, [one, other]) => return Ok(one.joined(other)),
+        (SUBSTRACT, [Cel::Time(lhs), Cel::Time(rhs)]) => checked_duration(lhs.duration_since(*rhs).as_nanos())?,
+        (ADD, [Cel::Duration(lhs), Cel::Duration(rhs)]) => checked_duration(i128::from(*lhs) + i128::from(*rhs))?,
+        (SUBSTRACT, [Cel::Duration(lhs), Cel::Duration(rhs)]) => checked_duration(i128::from(*lhs) - i128::from(*rhs))?,
+        (ADD, [lhs, rhs]) => return Ok(lhs.concat(rhs)),
         _ => return Ok(None),
     }))
 }
@@ -97,8 +104,8 @@ fn checked_duration(nanos: i128) -> Result<Cel, String> {
     i64::try_from(nanos).map(Cel::Duration).map_err(|_| "duration overflow".to_owned())
 }
 
-fn shift_timestamp(time: Timestamp, by: SignedDuration) -> Result<Cel, String> {
-    time.checked_add(by).ok().and_then(in_range).ok_or_else(|| "timestamp overflow".to_owned())
+fn shift_timestamp(time: Timestamp, offset: SignedDuration) -> Result<Cel, String> {
+    time.checked_add(offset).ok().and_then(in_range).ok_or_else(|| "timestamp overflow".to_owned())
 }
 
 /// Rejects timestamps before the year 1.
@@ -108,7 +115,7 @@ fn in_range(time: Timestamp) -> Option<Cel> {
 }
 
 /// Functions that accept several types.
-fn general(name: &str, args: &[Cel]) -> CallResult {
+fn generic_functions(name: &str, args: &[Cel]) -> CallResult {
     let value = match (name, args) {
         ("optional.none", []) => return Ok(Some(Cel::NONE)),
         (_, [value]) => value,
@@ -129,8 +136,8 @@ fn general(name: &str, args: &[Cel]) -> CallResult {
         ("value", Cel::Optional(None)) => return Err("optional.none() dereference".to_owned()),
         ("optional.unwrap" | "unwrapOpt", list) => {
             let items = list.items().ok_or(NO_OVERLOAD)?.iter();
-            let known = |item: &Cel| if let Cel::Optional(item) = item { item.as_deref().cloned() } else { None };
-            Cel::list(items.filter_map(known).collect())
+            let unwrap = |item: &Cel| if let Cel::Optional(item) = item { item.as_deref().cloned() } else { None };
+            Cel::list(items.filter_map(unwrap).collect())
         }
         _ => return Ok(None),
     }))
@@ -182,7 +189,7 @@ fn conversions(name: &str, args: &[Cel]) -> CallResult {
 
 impl Cel {
     /// Indexes a list or a map.
-    pub fn at(&self, key: &Cel) -> Result<Cel, String> {
+    pub fn index_by(&self, key: &Cel) -> Result<Cel, String> {
         if !key.is_key() && key.double().is_none() {
             return Err("unsupported key type".to_owned());
         }
@@ -212,7 +219,7 @@ impl Cel {
 }
 
 /// Timestamp and duration accessors. A time zone is a name or a UTC offset such as `-05:00`.
-fn times(name: &str, args: &[Cel]) -> CallResult {
+fn time_functions(name: &str, args: &[Cel]) -> CallResult {
     const SECOND: i64 = 1_000_000_000;
     let (time, zone) = match args {
         [Cel::Duration(nanos)] => {
@@ -226,7 +233,9 @@ fn times(name: &str, args: &[Cel]) -> CallResult {
             return Ok(Some(Cel::Int(nanos / unit)));
         }
         [Cel::Time(time)] => (time, TimeZone::UTC),
-        [Cel::Time(time), Cel::String(name)] => (time, zone(name).ok_or_else(|| format!("unknown time zone {name}"))?),
+        [Cel::Time(time), Cel::String(name)] => {
+            (time, parse_zone(name).ok_or_else(|| format!("unknown time zone {name}"))?)
+        }
         _ => return Ok(None),
     };
     let zoned = time.to_zoned(zone);
@@ -246,48 +255,48 @@ fn times(name: &str, args: &[Cel]) -> CallResult {
     Ok(Some(Cel::Int(part)))
 }
 
-fn zone(name: &str) -> Option<TimeZone> {
+fn parse_zone(name: &str) -> Option<TimeZone> {
     let Some((hours, minutes)) = name.split_once(':') else { return TimeZone::get(name).ok() };
-    let (offset_hours, more) = (i32::from(hours.parse::<i8>().ok()?), i32::from(minutes.parse::<u8>().ok()?));
-    let more = if hours.starts_with('-') { -more } else { more };
-    Offset::from_seconds(offset_hours * 3600 + more * 60).ok().map(TimeZone::fixed)
+    let (offset_hours, offset_minutes) = (i32::from(hours.parse::<i8>().ok()?), i32::from(minutes.parse::<u8>().ok()?));
+    let offset_minutes = if hours.starts_with('-') { -offset_minutes } else { offset_minutes };
+    Offset::from_seconds(offset_hours * 3600 + offset_minutes * 60).ok().map(TimeZone::fixed)
 }
 
-fn lists(name: &str, args: &[Cel]) -> CallResult {
+fn list_functions(name: &str, args: &[Cel]) -> CallResult {
     let Some((items, args)) = args.split_first().and_then(|(list, args)| Some((list.items()?, args))) else {
         return Ok(None);
     };
-    let position = |at: Option<usize>| Cel::Int(at.map_or(-1, |at| at as i64));
+    let position = |index: Option<usize>| Cel::Int(index.map_or(-1, |index| index as i64));
     let optional = |item: Option<&Cel>| item.cloned().map_or(Cel::NONE, Cel::some);
     Ok(Some(match (name, args) {
         ("isSorted", []) => {
             let in_order = |pair: &[Cel]| Some(pair[0].compare(&pair[1])?.is_le());
-            let all = items.windows(2).map(in_order).collect::<Option<Vec<_>>>();
-            Cel::Bool(all.ok_or(NO_OVERLOAD)?.iter().all(|ordered| *ordered))
+            let ordered_pairs = items.windows(2).map(in_order).collect::<Option<Vec<_>>>();
+            Cel::Bool(ordered_pairs.ok_or(NO_OVERLOAD)?.iter().all(|ordered| *ordered))
         }
         ("sort", []) => sorted(items.iter().map(|item| (item.clone(), item.clone())).collect())?,
-        ("min" | "max", []) => extreme(name, items)?,
+        ("min" | "max", []) => min_or_max(name, items)?,
         ("sum", []) => match &items[..] {
             [] => Cel::Int(0),
             // Summing strings or lists would copy the total for every item.
-            all if !all.iter().all(|item| item.double().is_some() || matches!(item, Cel::Duration(_))) => {
+            values if !values.iter().all(|item| item.double().is_some() || matches!(item, Cel::Duration(_))) => {
                 return Err(NO_OVERLOAD.to_owned());
             }
             [first, rest @ ..] => rest.iter().try_fold(first.clone(), |sum, item| call(ADD, &[sum, item.clone()]))?,
         },
-        ("indexOf", [wanted]) => position(items.iter().position(|item| item == wanted)),
-        ("lastIndexOf", [wanted]) => position(items.iter().rposition(|item| item == wanted)),
+        ("indexOf", [needle]) => position(items.iter().position(|item| item == needle)),
+        ("lastIndexOf", [needle]) => position(items.iter().rposition(|item| item == needle)),
         ("first", []) => optional(items.first()),
         ("last", []) => optional(items.last()),
         ("reverse", []) => Cel::list(items.iter().rev().cloned().collect()),
         ("distinct", []) => {
-            let mut all = Vec::<Cel>::new();
+            let mut result = Vec::<Cel>::new();
             for item in items.iter() {
-                if !all.contains(item) {
-                    all.push(item.clone());
+                if !result.contains(item) {
+                    result.push(item.clone());
                 }
             }
-            Cel::list(all)
+            Cel::list(result)
         }
         ("slice", [Cel::Int(from), Cel::Int(to)]) => {
             let range = usize::try_from(*from).ok().zip(usize::try_from(*to).ok());
@@ -305,14 +314,14 @@ fn lists(name: &str, args: &[Cel]) -> CallResult {
     }))
 }
 
-fn flatten_into(mut all: Vec<Cel>, items: &[Cel], depth: u32) -> Vec<Cel> {
+fn flatten_into(mut result: Vec<Cel>, items: &[Cel], depth: u32) -> Vec<Cel> {
     for item in items {
         match item.items().filter(|_| depth > 0) {
-            Some(items) => all = flatten_into(all, items, depth - 1),
-            None => all.push(item.clone()),
+            Some(items) => result = flatten_into(result, items, depth - 1),
+            None => result.push(item.clone()),
         }
     }
-    all
+    result
 }
 
 /// Sorts items by their keys.
@@ -320,12 +329,12 @@ pub fn sorted(mut keyed: Vec<(Cel, Cel)>) -> Result<Cel, String> {
     if !keyed.iter().all(|(key, _)| key.compare(&keyed[0].0).is_some()) {
         return Err("list elements must be comparable".to_owned());
     }
-    keyed.sort_by(|(one, _), (other, _)| one.compare(other).unwrap_or(Ordering::Equal));
+    keyed.sort_by(|(lhs, _), (rhs, _)| lhs.compare(rhs).unwrap_or(Ordering::Equal));
     Ok(Cel::list(keyed.into_iter().map(|(_, item)| item).collect()))
 }
 
 /// Returns the minimum or maximum item.
-fn extreme(name: &str, items: &[Cel]) -> Result<Cel, String> {
+fn min_or_max(name: &str, items: &[Cel]) -> Result<Cel, String> {
     let (first, rest) = items.split_first().ok_or_else(|| format!("{name} called on empty list"))?;
     let is_better = |new: &Cel, old: &Cel| {
         let order = new.compare(old).ok_or(NO_OVERLOAD)?;
@@ -336,14 +345,14 @@ fn extreme(name: &str, items: &[Cel]) -> Result<Cel, String> {
     best.cloned()
 }
 
-fn sets(name: &str, args: &[Cel]) -> CallResult {
-    let [one, other] = args else { return Ok(None) };
-    let (Some(one), Some(other)) = (one.items(), other.items()) else { return Ok(None) };
-    let has_all = |one: &[Cel], other: &[Cel]| other.iter().all(|item| one.contains(item));
+fn set_functions(name: &str, args: &[Cel]) -> CallResult {
+    let [lhs, rhs] = args else { return Ok(None) };
+    let (Some(lhs), Some(rhs)) = (lhs.items(), rhs.items()) else { return Ok(None) };
+    let contains_all = |lhs: &[Cel], rhs: &[Cel]| rhs.iter().all(|item| lhs.contains(item));
     Ok(Some(Cel::Bool(match name {
-        "sets.contains" => has_all(one, other),
-        "sets.equivalent" => has_all(one, other) && has_all(other, one),
-        "sets.intersects" => one.iter().any(|item| other.contains(item)),
+        "sets.contains" => contains_all(lhs, rhs),
+        "sets.equivalent" => contains_all(lhs, rhs) && contains_all(rhs, lhs),
+        "sets.intersects" => lhs.iter().any(|item| rhs.contains(item)),
         _ => return Ok(None),
     })))
 }

@@ -10,22 +10,24 @@ use crate::cel::{
 
 /// Calls a string function. Indexes count characters, not bytes.
 pub fn call(name: &str, args: &[Cel]) -> CallResult {
-    if let ("join", [list, more @ ..]) = (name, args) {
+    if let ("join", [list, extra_args @ ..]) = (name, args) {
         let text = |item: &Cel| if let Cel::String(text) = item { Ok(Arc::clone(text)) } else { Err(NO_OVERLOAD) };
         let parts = list.items().ok_or(NO_OVERLOAD)?.iter().map(text).collect::<Result<Vec<_>, _>>()?;
-        return match more {
+        return match extra_args {
             [] => Ok(Some(Cel::string(&parts.concat()))),
             [Cel::String(separator)] => Ok(Some(Cel::string(&parts.join(&**separator)))),
             _ => Ok(None),
         };
     }
     let [Cel::String(text), args @ ..] = args else { return Ok(None) };
-    let char_at = |place: i64| {
-        let place = usize::try_from(place).map_err(|_| format!("index out of range: {place}"))?;
-        Ok::<_, String>(text.char_indices().map(|(at, _)| at).chain([text.len()]).nth(place))
+    let byte_offset = |position: i64| {
+        let position = usize::try_from(position).map_err(|_| format!("index out of range: {position}"))?;
+        Ok::<_, String>(text.char_indices().map(|(offset, _)| offset).chain([text.len()]).nth(position))
     };
-    let within = |place: i64| char_at(place)?.ok_or_else(|| format!("index out of range: {place}"));
-    let place = |at: Option<usize>| Cel::Int(at.map_or(-1, |at| text[..at].chars().count() as i64));
+    let checked_offset =
+        |position: i64| byte_offset(position)?.ok_or_else(|| format!("index out of range: {position}"));
+    let char_index =
+        |offset: Option<usize>| Cel::Int(offset.map_or(-1, |offset| text[..offset].chars().count() as i64));
     let list = |parts: &mut dyn Iterator<Item = &str>| Cel::list(parts.map(Cel::string).collect());
     Ok(Some(match (name, args) {
         ("contains", [Cel::String(part)]) => Cel::Bool(text.contains(&**part)),
@@ -38,13 +40,15 @@ pub fn call(name: &str, args: &[Cel]) -> CallResult {
         ("findAll", [Cel::String(pattern), rest @ ..]) => {
             list(&mut regex_cache::compile(pattern)?.find_iter(text).take(limit_arg(rest)).map(|found| found.as_str()))
         }
-        ("charAt", [Cel::Int(at)]) => Cel::string(&text[within(*at)?..].chars().take(1).collect::<String>()),
-        ("indexOf", [Cel::String(part)]) => place(text.find(&**part)),
-        ("indexOf", [Cel::String(part), Cel::Int(from)]) => {
-            place(char_at(*from)?.and_then(|from| Some(from + text[from..].find(&**part)?)))
+        ("charAt", [Cel::Int(offset)]) => {
+            Cel::string(&text[checked_offset(*offset)?..].chars().take(1).collect::<String>())
         }
-        ("lastIndexOf", [Cel::String(part)]) => place(text.rfind(&**part)),
-        ("lastIndexOf", [Cel::String(part), Cel::Int(to)]) => place(char_at(*to)?.and_then(|to| {
+        ("indexOf", [Cel::String(part)]) => char_index(text.find(&**part)),
+        ("indexOf", [Cel::String(part), Cel::Int(from)]) => {
+            char_index(byte_offset(*from)?.and_then(|from| Some(from + text[from..].find(&**part)?)))
+        }
+        ("lastIndexOf", [Cel::String(part)]) => char_index(text.rfind(&**part)),
+        ("lastIndexOf", [Cel::String(part), Cel::Int(to)]) => char_index(byte_offset(*to)?.and_then(|to| {
             let end = (0..=text.len().min(to + part.len())).rev().find(|end| text.is_char_boundary(*end))?;
             text[..end].rfind(&**part)
         })),
@@ -57,18 +61,20 @@ pub fn call(name: &str, args: &[Cel]) -> CallResult {
         }
         ("split", [Cel::String(_), Cel::Int(0)]) => Cel::list(Vec::new()),
         // An empty separator splits into characters.
-        ("split", [Cel::String(by), rest @ ..]) if by.is_empty() => {
-            let (mut parts, mut left) = (Vec::new(), &**text);
-            while let Some(char) = left.chars().next() {
-                let end = if parts.len() + 1 < limit_arg(rest) { char.len_utf8() } else { left.len() };
-                parts.push(Cel::string(&left[..end]));
-                left = &left[end..];
+        ("split", [Cel::String(delimiter), rest @ ..]) if delimiter.is_empty() => {
+            let (mut parts, mut remaining) = (Vec::new(), &**text);
+            while let Some(char) = remaining.chars().next() {
+                let end = if parts.len() + 1 < limit_arg(rest) { char.len_utf8() } else { remaining.len() };
+                parts.push(Cel::string(&remaining[..end]));
+                remaining = &remaining[end..];
             }
             Cel::list(parts)
         }
         ("split", [Cel::String(by), rest @ ..]) => list(&mut text.splitn(limit_arg(rest), &**by)),
-        ("substring", [Cel::Int(from)]) => Cel::string(&text[within(*from)?..]),
-        ("substring", [Cel::Int(from), Cel::Int(to)]) if from <= to => Cel::string(&text[within(*from)?..within(*to)?]),
+        ("substring", [Cel::Int(from)]) => Cel::string(&text[checked_offset(*from)?..]),
+        ("substring", [Cel::Int(from), Cel::Int(to)]) if from <= to => {
+            Cel::string(&text[checked_offset(*from)?..checked_offset(*to)?])
+        }
         ("substring", [Cel::Int(from), Cel::Int(to)]) => {
             return Err(format!("invalid substring range. start: {from}, end: {to}"));
         }
@@ -119,8 +125,8 @@ fn formatted(text: &str, values: &[Cel]) -> Result<String, String> {
         let precision = precision.parse::<u8>().map_err(|_| format!("invalid precision {precision:?}"))?;
         let clause = rest.chars().next().ok_or("unexpected end of string")?;
         let value = values.next().ok_or("not enough arguments to satisfy format string")?;
-        let shown = format_clause(clause, precision.into(), value);
-        out += &shown.ok_or_else(|| format!("%{clause} cannot format a value of type {}", value.type_name()))?;
+        let rendered = format_clause(clause, precision.into(), value);
+        out += &rendered.ok_or_else(|| format!("%{clause} cannot format a value of type {}", value.type_name()))?;
         out += &rest[clause.len_utf8()..];
     }
     Ok(out)
@@ -149,11 +155,11 @@ fn format_clause(clause: char, precision: usize, value: &Cel) -> Option<String> 
         ('f', value) => format!("{:.precision$}", value.double()?),
         ('e', value) => {
             let text = format!("{:.precision$e}", value.double()?);
-            let (number, power) = text.split_once('e')?;
-            let power = power.parse::<i32>().ok()?;
-            let raised = |digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth((digit as u8 - b'0').into());
-            let digits: String = format!("{:02}", power.abs()).chars().filter_map(raised).collect();
-            format!("{number}×10{}{digits}", if power < 0 { "⁻" } else { "" })
+            let (number, exponent) = text.split_once('e')?;
+            let exponent = exponent.parse::<i32>().ok()?;
+            let superscript = |digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth((digit as u8 - b'0').into());
+            let digits: String = format!("{:02}", exponent.abs()).chars().filter_map(superscript).collect();
+            format!("{number}×10{}{digits}", if exponent < 0 { "⁻" } else { "" })
         }
         _ => return None,
     })

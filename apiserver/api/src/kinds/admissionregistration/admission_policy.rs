@@ -25,13 +25,13 @@ pub fn mutating() -> Kind {
     Kind { strategy: &Mutating, ..kind("MutatingAdmissionPolicy", "mutatingadmissionpolicies", "Mutations") }
 }
 
-fn kind(kind: &'static str, plural: &'static str, what: &'static str) -> Kind {
+fn kind(kind: &'static str, plural: &'static str, count_column: &'static str) -> Kind {
     Kind {
         categories: cow_strs(&["api-extensions"]),
         scope: Scope::Cluster,
         columns: vec![
             Column::name(),
-            Column::integer(what, "The number of expressions in the policy."),
+            Column::integer(count_column, "The number of expressions in the policy."),
             Column::string("ParamKind", "The kind of the policy's parameter resources."),
             Column::age(),
         ],
@@ -58,26 +58,32 @@ impl Strategy for Validating {
         }
         let env = policy_env(errors, &path, spec);
         let message_env = env.without_authorizer();
-        let list = path.child("validations");
+        let list_path = path.child("validations");
         for (index, validation) in validations.iter().enumerate() {
-            let at = list.index(index);
-            messages(errors, &at, validation);
-            env.check(errors, &at.child("expression"), str_field(validation, "expression"), &[Type::BOOL]);
+            let field_path = list_path.index(index);
+            validate_messages(errors, &field_path, validation);
+            env.check(errors, &field_path.child("expression"), str_field(validation, "expression"), &[Type::BOOL]);
             message_env.check(
                 errors,
-                &at.child("messageExpression"),
+                &field_path.child("messageExpression"),
                 str_field(validation, "messageExpression"),
                 &[Type::STRING],
             );
         }
-        let list = path.child("auditAnnotations");
+        let list_path = path.child("auditAnnotations");
         if items(spec, "auditAnnotations").len() > MAX_AUDIT_ANNOTATIONS {
-            errors.invalid(&list, annotations, &format!("must have at most {MAX_AUDIT_ANNOTATIONS} items"));
+            errors.invalid(&list_path, annotations, &format!("must have at most {MAX_AUDIT_ANNOTATIONS} items"));
         }
         for (index, annotation) in items(spec, "auditAnnotations").iter().enumerate() {
-            let (at, key) = (list.index(index), format!("{}/{}", meta::name(object), str_field(annotation, "key")));
-            errors.invalid_each(&at.child("key"), &key, names::qualified_name(&key));
-            env.check(errors, &at.child("valueExpression"), str_field(annotation, "valueExpression"), &[Type::STRING]);
+            let (field_path, key) =
+                (list_path.index(index), format!("{}/{}", meta::name(object), str_field(annotation, "key")));
+            errors.invalid_each(&field_path.child("key"), &key, names::qualified_name(&key));
+            env.check(
+                errors,
+                &field_path.child("valueExpression"),
+                str_field(annotation, "valueExpression"),
+                &[Type::STRING],
+            );
         }
     }
 
@@ -94,15 +100,15 @@ impl Strategy for Mutating {
         require_resource_rules(errors, &path, spec);
         validate_mutable_operations(errors, &path.child("matchConstraints"), &spec["matchConstraints"]);
         let env = policy_env(errors, &path, spec).with_mutation_types();
-        let list = path.child("mutations");
+        let list_path = path.child("mutations");
         for (index, mutation) in items(spec, "mutations").iter().enumerate() {
-            let at = list.index(index);
+            let field_path = list_path.index(index);
             for (kind, key) in [("ApplyConfiguration", "applyConfiguration"), ("JSONPatch", "jsonPatch")] {
                 match (str_field(mutation, "patchType"), mutation.get(key)) {
-                    (patch_type, None) if patch_type == kind => errors.required(&at.child(key), ""),
+                    (patch_type, None) if patch_type == kind => errors.required(&field_path.child(key), ""),
                     ("ApplyConfiguration" | "JSONPatch", Some(value)) if str_field(mutation, "patchType") != kind => {
-                        errors.invalid(&at.child(key), value, "must not be specified for this patchType");
-                        errors.nested_errors(&at.child(key), NestedErrors::Suppress);
+                        errors.invalid(&field_path.child(key), value, "must not be specified for this patchType");
+                        errors.nested_errors(&field_path.child(key), NestedErrors::Suppress);
                     }
                     _ => {}
                 }
@@ -113,7 +119,7 @@ impl Strategy for Mutating {
             };
             env.check(
                 errors,
-                &at.child(key).child("expression"),
+                &field_path.child(key).child("expression"),
                 str_field(&mutation[key], "expression"),
                 &[expected_type],
             );
@@ -125,11 +131,11 @@ impl Strategy for Mutating {
     }
 }
 
-fn cells(object: &Value, what: &str) -> Vec<Value> {
+fn cells(object: &Value, list_field: &str) -> Vec<Value> {
     let spec = &object["spec"];
     let kind =
         spec.get("paramKind").map(|kind| format!("{}/{}", str_field(kind, "apiVersion"), str_field(kind, "kind")));
-    vec![items(spec, what).len().into(), kind.unwrap_or_else(|| printer::UNSET.to_owned()).into()]
+    vec![items(spec, list_field).len().into(), kind.unwrap_or_else(|| printer::UNSET.to_owned()).into()]
 }
 
 /// Requires resource rules, which determine the object types that expressions are checked against.
@@ -142,33 +148,33 @@ fn require_resource_rules(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
 }
 
 /// Rejects DELETE, which cannot be mutated.
-pub fn validate_mutable_operations(errors: &mut Errors, at: &Path<'_>, resources: &Value) {
-    let (at, rules) = (at.child("resourceRules"), items(resources, "resourceRules").iter());
+pub fn validate_mutable_operations(errors: &mut Errors, field_path: &Path<'_>, resources: &Value) {
+    let (field_path, rules) = (field_path.child("resourceRules"), items(resources, "resourceRules").iter());
     for operation in rules.flat_map(|rule| items(rule, "operations")) {
-        errors.one_of(&at.child("operations"), operation.as_str(), &["*", "CONNECT", "CREATE", "UPDATE"]);
+        errors.one_of(&field_path.child("operations"), operation.as_str(), &["*", "CONNECT", "CREATE", "UPDATE"]);
     }
 }
 
 /// Validates match conditions and variables, and returns the environment for the other expressions.
 fn policy_env(errors: &mut Errors, path: &Path<'_>, spec: &Value) -> AdmissionEnv {
     let mut env = AdmissionEnv::policy(spec);
-    common::conditions(errors, path, spec, &env);
-    let list = path.child("variables");
+    common::validate_match_conditions(errors, path, spec, &env);
+    let list_path = path.child("variables");
     for (index, variable) in items(spec, "variables").iter().enumerate() {
-        let at = list.index(index);
-        let found = env.check(errors, &at.child("expression"), str_field(variable, "expression"), &[]);
+        let field_path = list_path.index(index);
+        let found = env.check(errors, &field_path.child("expression"), str_field(variable, "expression"), &[]);
         env.add(str_field(variable, "name"), &found);
     }
     env
 }
 
-fn messages(errors: &mut Errors, at: &Path<'_>, validation: &Value) {
+fn validate_messages(errors: &mut Errors, field_path: &Path<'_>, validation: &Value) {
     for key in ["message", "messageExpression"] {
         if let Some(text) = non_empty_str(validation, key) {
             if text.trim().is_empty() {
-                errors.invalid_str(&at.child(key), text, "must not be blank");
+                errors.invalid_str(&field_path.child(key), text, "must not be blank");
             } else if key == "message" && text.trim().contains(['\n', '\r']) {
-                errors.invalid_str(&at.child(key), text, "must be one line");
+                errors.invalid_str(&field_path.child(key), text, "must be one line");
             }
         }
     }
@@ -181,11 +187,11 @@ mod tests {
     use super::*;
     use crate::meta::table;
 
-    fn policy(more: Value) -> Value {
+    fn policy(overrides: Value) -> Value {
         let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
         let mut object = json!({"metadata": {"name": "a"}, "spec": {"matchConstraints": {"resourceRules": [rule]},
             "reinvocationPolicy": "Never"}});
-        object["spec"].as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+        object["spec"].as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
         object
     }
 
@@ -197,9 +203,9 @@ mod tests {
 
     #[test]
     fn validates_validating_policies() {
-        let with_validation = |more: Value| {
+        let with_validation = |overrides: Value| {
             let mut validation = json!({"expression": "true"});
-            validation.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+            validation.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
             json!({"validations": [validation]})
         };
         let table = [
@@ -232,8 +238,8 @@ mod tests {
             ),
             (json!({"validations": [{}]}), "spec.validations[0].expression"),
         ];
-        for (more, expected) in table {
-            assert_eq!(error_fields(&validating(), policy(more.clone())), expected, "{more}");
+        for (overrides, expected) in table {
+            assert_eq!(error_fields(&validating(), policy(overrides.clone())), expected, "{overrides}");
         }
         assert_eq!(
             error_fields(
@@ -266,8 +272,8 @@ mod tests {
                 "spec.variables[0].expression",
             ),
         ];
-        for (more, expected) in table {
-            assert_eq!(error_fields(&mutating(), policy(more.clone())), expected, "{more}");
+        for (overrides, expected) in table {
+            assert_eq!(error_fields(&mutating(), policy(overrides.clone())), expected, "{overrides}");
         }
         let mut object = policy(json!({"mutations": [patch]}));
         object["spec"]["matchConstraints"]["resourceRules"][0]["operations"] = json!(["DELETE"]);

@@ -40,15 +40,16 @@ struct Validating;
 impl Strategy for Validating {
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let actions = &object["spec"]["validationActions"];
-        let has = |action: &str| items(&object["spec"], "validationActions").iter().any(|given| given == action);
-        if has("Deny") && has("Warn") {
+        let has_action =
+            |action: &str| items(&object["spec"], "validationActions").iter().any(|listed| listed == action);
+        if has_action("Deny") && has_action("Warn") {
             let path = Path::root("spec");
             errors.invalid(&path.child("validationActions"), actions, "must not contain both Deny and Warn");
         }
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        vec![parameters(object).into()]
+        vec![format_param_ref(object).into()]
     }
 }
 
@@ -61,11 +62,11 @@ impl Strategy for Mutating {
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        vec![parameters(object).into()]
+        vec![format_param_ref(object).into()]
     }
 }
 
-fn parameters(object: &Value) -> String {
+fn format_param_ref(object: &Value) -> String {
     let Some(reference) = object.pointer("/spec/paramRef") else { return printer::UNSET.to_owned() };
     match reference.get("selector") {
         Some(selector) => printer::selector(selector),
@@ -107,8 +108,8 @@ mod tests {
             (json!({"paramRef": {"name": "a", "namespace": "n"}}), "n/a"),
             (json!({"paramRef": {"selector": {"matchLabels": {"a": "b"}}}}), "a=b"),
         ];
-        for (spec, shown) in table {
-            assert_eq!(table::cells(&mutating(), &json!({"metadata": {"name": "a"}, "spec": spec}), 0)[2], shown);
+        for (spec, expected) in table {
+            assert_eq!(table::cells(&mutating(), &json!({"metadata": {"name": "a"}, "spec": spec}), 0)[2], expected);
         }
     }
 }

@@ -13,78 +13,91 @@ use crate::{
 };
 
 /// Validates a match rule. A wildcard must be the only entry.
-pub fn rule(errors: &mut Errors, at: &Path<'_>, rule: &Value) {
+pub fn rule(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
     for key in ["operations", "apiGroups", "apiVersions"] {
-        let all = items(rule, key);
-        if all.len() > 1 && all.iter().any(|item| item == "*") {
-            errors.invalid(&at.child(key), &rule[key], "if '*' is present, must not specify other values");
+        let entries = items(rule, key);
+        if entries.len() > 1 && entries.iter().any(|item| item == "*") {
+            errors.invalid(&field_path.child(key), &rule[key], "if '*' is present, must not specify other values");
         }
     }
-    let list = at.child("apiVersions");
+    let list_path = field_path.child("apiVersions");
     for (index, _) in items(rule, "apiVersions").iter().enumerate().filter(|(_, version)| *version == "") {
-        errors.required(&list.index(index), "");
+        errors.required(&list_path.index(index), "");
     }
-    resources(errors, &at.child("resources"), &rule["resources"]);
+    validate_resources(errors, &field_path.child("resources"), &rule["resources"]);
 }
 
 /// Validates `pods`, `pods/status`, `pods/*`, `*/status`, `*` (no subresources) and `*/*` (everything).
-fn resources(errors: &mut Errors, list: &Path<'_>, resources: &Value) {
-    let all: Vec<&str> = resources.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let mut earlier = Vec::new();
-    for (index, resource) in all.iter().enumerate() {
-        let at = list.index(index);
+fn validate_resources(errors: &mut Errors, list_path: &Path<'_>, resources: &Value) {
+    let entries: Vec<&str> = resources.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let mut seen = Vec::new();
+    for (index, resource) in entries.iter().enumerate() {
+        let field_path = list_path.index(index);
         if resource.is_empty() {
-            errors.required(&at, "");
+            errors.required(&field_path, "");
         }
-        let Some((of, sub)) = resource.split_once('/') else { continue };
-        for wide in [(of, "*"), ("*", sub)] {
-            if earlier.contains(&wide) {
-                errors.invalid_str(&at, resource, &format!("'{}/{}' already covers this resource", wide.0, wide.1));
+        let Some((base, subresource)) = resource.split_once('/') else { continue };
+        for wildcard in [(base, "*"), ("*", subresource)] {
+            if seen.contains(&wildcard) {
+                errors.invalid_str(
+                    &field_path,
+                    resource,
+                    &format!("'{}/{}' already covers this resource", wildcard.0, wildcard.1),
+                );
             }
         }
-        earlier.push((of, sub));
+        seen.push((base, subresource));
     }
-    if all.len() > 1 && all.contains(&"*/*") {
-        errors.invalid(list, resources, "if '*/*' is present, must not specify other resources");
+    if entries.len() > 1 && entries.contains(&"*/*") {
+        errors.invalid(list_path, resources, "if '*/*' is present, must not specify other resources");
     }
-    let last = all.iter().rfind(|resource| !resource.is_empty() && !resource.contains('/'));
-    if all.contains(&"*") && last.is_some_and(|last| *last != "*") {
-        errors.invalid(list, resources, "if '*' is present, must not specify other resources without subresources");
+    let last = entries.iter().rfind(|resource| !resource.is_empty() && !resource.contains('/'));
+    if entries.contains(&"*") && last.is_some_and(|last| *last != "*") {
+        errors.invalid(
+            list_path,
+            resources,
+            "if '*' is present, must not specify other resources without subresources",
+        );
     }
 }
 
 /// Validates a `clientConfig`: a URL or a service.
-pub fn client(errors: &mut Errors, at: &Path<'_>, client: &Value) {
+pub fn client(errors: &mut Errors, field_path: &Path<'_>, client: &Value) {
     match (client.get("url"), client.get("service")) {
-        (Some(address), None) => url(errors, &at.child("url"), address.as_str().unwrap_or_default()),
+        (Some(address), None) => validate_url(errors, &field_path.child("url"), address.as_str().unwrap_or_default()),
         (None, Some(service)) => {
-            let at = at.child("service");
-            path(errors, &at.child("path"), str_field(service, "path"));
+            let field_path = field_path.child("service");
+            validate_service_path(errors, &field_path.child("path"), str_field(service, "path"));
         }
         _ => {
-            errors.required(at, "exactly one of url or service is required");
-            errors.nested_errors(&at.child("service"), NestedErrors::Suppress);
+            errors.required(field_path, "exactly one of url or service is required");
+            errors.nested_errors(&field_path.child("service"), NestedErrors::Suppress);
         }
     }
 }
 
 /// Validates a webhook's `clientConfig`, whose service needs a name and a namespace.
-pub fn webhook(errors: &mut Errors, at: &Path<'_>, client: &Value) {
-    self::client(errors, at, client);
+pub fn webhook(errors: &mut Errors, field_path: &Path<'_>, client: &Value) {
+    self::client(errors, field_path, client);
     if let Some(service) = client.get("service").filter(|_| client.get("url").is_none()) {
         for key in ["name", "namespace"].into_iter().filter(|key| str_field(service, key).is_empty()) {
             // Kubernetes swaps the two field paths.
             let other = if key == "name" { "namespace" } else { "name" };
-            errors.required(&at.child("service").child(other), &format!("`{key}` is required"));
+            errors.required(&field_path.child("service").child(other), &format!("`{key}` is required"));
         }
     }
 }
 
 /// Validates `matchConditions`.
-pub fn conditions(errors: &mut Errors, at: &Path<'_>, of: &Value, env: &AdmissionEnv) {
-    let list = at.child("matchConditions");
-    for (index, condition) in items(of, "matchConditions").iter().enumerate() {
-        env.check(errors, &list.index(index).child("expression"), str_field(condition, "expression"), &[Type::BOOL]);
+pub fn validate_match_conditions(errors: &mut Errors, field_path: &Path<'_>, parent: &Value, env: &AdmissionEnv) {
+    let list_path = field_path.child("matchConditions");
+    for (index, condition) in items(parent, "matchConditions").iter().enumerate() {
+        env.check(
+            errors,
+            &list_path.index(index).child("expression"),
+            str_field(condition, "expression"),
+            &[Type::BOOL],
+        );
     }
 }
 
@@ -92,24 +105,26 @@ pub fn conditions(errors: &mut Errors, at: &Path<'_>, of: &Value, env: &Admissio
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 /// Validates a list of review versions.
-pub fn reviews(errors: &mut Errors, list: &Path<'_>, versions: &[Value]) {
+pub fn validate_review_versions(errors: &mut Errors, list_path: &Path<'_>, versions: &[Value]) {
     let mut seen = HashSet::new();
     for (index, version) in versions.iter().filter_map(Value::as_str).enumerate() {
         match seen.insert(version) {
-            true => errors.invalid_each(&list.index(index), version, names::dns1035_label(version)),
-            false => errors.invalid_str(&list.index(index), version, "duplicate version"),
+            true => errors.invalid_each(&list_path.index(index), version, names::dns1035_label(version)),
+            false => errors.invalid_str(&list_path.index(index), version, "duplicate version"),
         }
     }
-    if !versions.is_empty() && !REVIEW_VERSIONS.iter().any(|known| seen.contains(known)) {
-        errors.invalid(list, &versions.into(), "must include at least one of v1, v1beta1");
+    if !versions.is_empty() && !REVIEW_VERSIONS.iter().any(|supported| seen.contains(supported)) {
+        errors.invalid(list_path, &versions.into(), "must include at least one of v1, v1beta1");
     }
 }
 
 /// `https://host[:port][/path]`
-fn url(errors: &mut Errors, at: &Path<'_>, url: &str) {
-    let is_escape = |rest: &str| rest.as_bytes().get(..2).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
+fn validate_url(errors: &mut Errors, field_path: &Path<'_>, url: &str) {
+    let is_escape =
+        |rest: &str| rest.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
     if url.bytes().any(|byte| byte.is_ascii_control()) || !url.split('%').skip(1).all(is_escape) {
-        return errors.required(at, "url must be a valid URL, without control characters or invalid '%' escapes");
+        return errors
+            .required(field_path, "url must be a valid URL, without control characters or invalid '%' escapes");
     }
     let (rest, fragment) = url.split_once('#').unwrap_or((url, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -117,14 +132,14 @@ fn url(errors: &mut Errors, at: &Path<'_>, url: &str) {
     let authority = rest.strip_prefix("//").map_or("", |rest| rest.split('/').next().unwrap_or_default());
     let (user, host) = authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
     if !scheme.eq_ignore_ascii_case("https") {
-        errors.invalid_str(at, scheme, "the scheme must be 'https'");
+        errors.invalid_str(field_path, scheme, "the scheme must be 'https'");
     }
     if host.is_empty() {
-        errors.invalid_str(at, host, "host must be specified");
+        errors.invalid_str(field_path, host, "host must be specified");
     }
-    for (what, part) in [("user", user), ("fragment", non_empty(fragment)), ("query", non_empty(query))] {
+    for (component, part) in [("user", user), ("fragment", non_empty(fragment)), ("query", non_empty(query))] {
         if let Some(part) = part {
-            errors.invalid_str(at, part, &format!("the URL must not have a {what} component"));
+            errors.invalid_str(field_path, part, &format!("the URL must not have a {component} component"));
         }
     }
 }
@@ -134,56 +149,60 @@ fn non_empty(text: &str) -> Option<&str> {
 }
 
 /// Validates a service path: each segment is a DNS subdomain.
-fn path(errors: &mut Errors, at: &Path<'_>, path: &str) {
+fn validate_service_path(errors: &mut Errors, field_path: &Path<'_>, path: &str) {
     if matches!(path, "" | "/") {
         return;
     }
     if !path.starts_with('/') {
-        errors.invalid_str(at, path, "must start with '/'");
+        errors.invalid_str(field_path, path, "must start with '/'");
     }
     // Skip the first character even if it is not a slash.
     let segments = path.chars().next().map_or("", |first| &path[first.len_utf8()..]);
     for segment in segments.strip_suffix('/').unwrap_or(segments).split('/') {
         match segment {
-            "" => errors.invalid_str(at, path, "path segments may not be empty"),
-            _ => errors.invalid_each(at, path, names::dns1123_subdomain(segment)),
+            "" => errors.invalid_str(field_path, path, "path segments may not be empty"),
+            _ => errors.invalid_each(field_path, path, names::dns1123_subdomain(segment)),
         }
     }
 }
 
 /// Validates `paramKind`.
-pub fn param_kind(errors: &mut Errors, at: &Path<'_>, kind: &Value) {
+pub fn param_kind(errors: &mut Errors, field_path: &Path<'_>, kind: &Value) {
     if let Some(version) = non_empty_str(kind, "apiVersion") {
-        let at = at.child("apiVersion");
+        let field_path = field_path.child("apiVersion");
         let (group, version) = version.split_once('/').unwrap_or(("", version));
         if version.contains('/') {
-            errors.invalid_str(&at, version, "must contain at most one '/'");
+            errors.invalid_str(&field_path, version, "must contain at most one '/'");
         } else {
-            errors.invalid_joined(&at, group, &non_empty(group).map(names::dns1123_subdomain).unwrap_or_default());
-            errors.invalid_joined(&at, version, &names::dns1035_label(version));
+            errors.invalid_joined(
+                &field_path,
+                group,
+                &non_empty(group).map(names::dns1123_subdomain).unwrap_or_default(),
+            );
+            errors.invalid_joined(&field_path, version, &names::dns1035_label(version));
         }
     }
     if let Some(kind) = non_empty_str(kind, "kind") {
-        errors.invalid_joined(&at.child("kind"), kind, &names::dns1035_label(&kind.to_lowercase()));
+        errors.invalid_joined(&field_path.child("kind"), kind, &names::dns1035_label(&kind.to_lowercase()));
     }
 }
 
 /// Validates `paramRef`: a name or a selector.
-pub fn param_ref(errors: &mut Errors, at: &Path<'_>, reference: &Value) {
+pub fn param_ref(errors: &mut Errors, field_path: &Path<'_>, reference: &Value) {
     match (non_empty_str(reference, "name"), reference.get("selector")) {
-        (None, None) => errors.required(at, "one of name or selector must be specified"),
+        (None, None) => errors.required(field_path, "one of name or selector must be specified"),
         (Some(_), Some(_)) => {
             for key in ["name", "selector"] {
-                errors.forbidden(&at.child(key), "name and selector are mutually exclusive");
+                errors.forbidden(&field_path.child(key), "name and selector are mutually exclusive");
             }
-            errors.nested_errors(&at.child("selector"), NestedErrors::Report);
+            errors.nested_errors(&field_path.child("selector"), NestedErrors::Report);
         }
         _ => {}
     }
-    let at = at.child("parameterNotFoundAction");
+    let field_path = field_path.child("parameterNotFoundAction");
     match non_empty_str(reference, "parameterNotFoundAction") {
-        None => errors.required(&at, ""),
-        action => errors.one_of(&at, action, &["Allow", "Deny"]),
+        None => errors.required(&field_path, ""),
+        action => errors.one_of(&field_path, action, &["Allow", "Deny"]),
     }
 }
 

@@ -35,11 +35,15 @@ struct WebhookConfigurations;
 
 impl Strategy for WebhookConfigurations {
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        let list = Path::root("webhooks");
+        let list_path = Path::root("webhooks");
         for (index, webhook) in items(object, "webhooks").iter().enumerate() {
-            let at = list.index(index);
-            common::conditions(errors, &at, webhook, &AdmissionEnv::request());
-            common::reviews(errors, &at.child("admissionReviewVersions"), items(webhook, "admissionReviewVersions"));
+            let webhook_path = list_path.index(index);
+            common::validate_match_conditions(errors, &webhook_path, webhook, &AdmissionEnv::request());
+            common::validate_review_versions(
+                errors,
+                &webhook_path.child("admissionReviewVersions"),
+                items(webhook, "admissionReviewVersions"),
+            );
         }
     }
 

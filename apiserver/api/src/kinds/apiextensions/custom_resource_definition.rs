@@ -56,7 +56,7 @@ pub fn kind() -> Kind {
 struct CrdStrategy;
 
 /// The versions that are served, as `v1(storage),v1beta1`.
-fn served(spec: &Value) -> String {
+fn served_versions(spec: &Value) -> String {
     let versions = items(spec, "versions").iter().filter(|version| is_true(version, "served"));
     let label = |version: &Value| match is_true(version, "storage") {
         true => format!("{}(storage)", str_field(version, "name")),
@@ -70,10 +70,11 @@ fn served(spec: &Value) -> String {
 impl Strategy for CrdStrategy {
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let (spec, status) = (&object["spec"], &object["status"]);
-        let short: Vec<&str> = items(&spec["names"], "shortNames").iter().filter_map(Value::as_str).collect();
+        let short_names: Vec<&str> = items(&spec["names"], "shortNames").iter().filter_map(Value::as_str).collect();
         let mut conditions = items(status, "conditions").iter();
-        let is_established = conditions.any(|it| it["type"] == "Established" && it["status"] == "True");
-        vec![served(spec).into(), short.join(",").into(), is_established.into()]
+        let is_established =
+            conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True");
+        vec![served_versions(spec).into(), short_names.join(",").into(), is_established.into()]
     }
 
     fn default(&self, object: &mut Value) {
@@ -85,19 +86,19 @@ impl Strategy for CrdStrategy {
             }
         }
         if object.get("status").is_some_and(|status| items(status, "storedVersions").is_empty()) {
-            add_stored(object);
+            add_stored_version(object);
         }
     }
 
     fn prepare_create(&self, object: &mut Value, _context: &Context<'_>) {
         object["status"] =
             json!({"conditions": null, "acceptedNames": {"plural": "", "kind": ""}, "storedVersions": []});
-        add_stored(object);
+        add_stored_version(object);
     }
 
-    fn prepare_update(&self, new: &mut Value, _old: &Value, part: UpdateScope, _context: &Context<'_>) {
-        if part == UpdateScope::Main {
-            add_stored(new);
+    fn prepare_update(&self, new: &mut Value, _old: &Value, scope: UpdateScope, _context: &Context<'_>) {
+        if scope == UpdateScope::Main {
+            add_stored_version(new);
         }
     }
 
@@ -120,42 +121,43 @@ impl Strategy for CrdStrategy {
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
         spec::check(errors, &object["spec"]);
-        spec::names(errors, &Path::root("status").child("acceptedNames"), &object["status"]["acceptedNames"]);
+        spec::validate_names(errors, &Path::root("status").child("acceptedNames"), &object["status"]["acceptedNames"]);
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
         let (path, spec) = (Path::root("metadata"), &object["spec"]);
-        let should = format!("{}.{}", str_field(&spec["names"], "plural"), str_field(spec, "group"));
+        let expected_name = format!("{}.{}", str_field(&spec["names"], "plural"), str_field(spec, "group"));
         for key in ["generateName", "name"] {
-            if let Some(name) = non_empty_str(&object["metadata"], key).filter(|name| *name != should) {
-                errors.invalid_str(&path.child(key), name, &format!("must be {should:?}"));
+            if let Some(name) = non_empty_str(&object["metadata"], key).filter(|name| *name != expected_name) {
+                errors.invalid_str(&path.child(key), name, &format!("must be {expected_name:?}"));
             }
         }
-        stored_versions(errors, object);
-        approval(errors, object, None);
+        validate_stored_versions(errors, object);
+        validate_approval(errors, object, None);
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part != UpdateScope::Main {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope != UpdateScope::Main {
             return;
         }
         let (path, mut conditions) = (Path::root("spec"), items(&old["status"], "conditions").iter());
-        let is_established = conditions.any(|it| it["type"] == "Established" && it["status"] == "True");
-        let (to, from) = (&new["spec"], &old["spec"]);
+        let is_established =
+            conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True");
+        let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
         let names = path.child("names");
-        errors.immutable(&names.child("plural"), to["names"].get("plural"), from["names"].get("plural"));
+        errors.immutable(&names.child("plural"), new_spec["names"].get("plural"), old_spec["names"].get("plural"));
         if is_established {
-            errors.immutable(&path.child("scope"), to.get("scope"), from.get("scope"));
-            errors.immutable(&names.child("kind"), to["names"].get("kind"), from["names"].get("kind"));
+            errors.immutable(&path.child("scope"), new_spec.get("scope"), old_spec.get("scope"));
+            errors.immutable(&names.child("kind"), new_spec["names"].get("kind"), old_spec["names"].get("kind"));
             // Do not let an update break a working conversion webhook.
-            if let Some(bundle) = invalid_ca_bundle(to).filter(|_| invalid_ca_bundle(from).is_none()) {
-                let at = path.child("conversion");
-                let at = at.child("webhookClientConfig");
-                errors.invalid_str(&at.child("caBundle"), bundle, "must contain a PEM-encoded certificate");
+            if let Some(bundle) = invalid_ca_bundle(new_spec).filter(|_| invalid_ca_bundle(old_spec).is_none()) {
+                let field_path = path.child("conversion");
+                let field_path = field_path.child("webhookClientConfig");
+                errors.invalid_str(&field_path.child("caBundle"), bundle, "must contain a PEM-encoded certificate");
             }
         }
-        stored_versions(errors, new);
-        approval(errors, new, Some(old));
+        validate_stored_versions(errors, new);
+        validate_approval(errors, new, Some(old));
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -166,7 +168,7 @@ impl Strategy for CrdStrategy {
 }
 
 /// Adds the storage version to `status.storedVersions`.
-fn add_stored(object: &mut Value) {
+fn add_stored_version(object: &mut Value) {
     let versions = items(&object["spec"], "versions");
     let Some(version) = versions.iter().find(|version| version["storage"] == true) else { return };
     let mut stored = items(&object["status"], "storedVersions").to_vec();
@@ -177,21 +179,21 @@ fn add_stored(object: &mut Value) {
 }
 
 /// Checks that every stored version remains readable.
-fn stored_versions(errors: &mut Errors, object: &Value) {
+fn validate_stored_versions(errors: &mut Errors, object: &Value) {
     let (path, versions) = (Path::root("status"), items(&object["spec"], "versions"));
-    let (at, stored) = (path.child("storedVersions"), items(&object["status"], "storedVersions"));
+    let (field_path, stored) = (path.child("storedVersions"), items(&object["status"], "storedVersions"));
     if stored.is_empty() {
-        return errors.invalid(&at, &json!([]), "must have at least one stored version");
+        return errors.invalid(&field_path, &json!([]), "must have at least one stored version");
     }
-    let known: HashSet<&str> = versions.iter().map(|version| str_field(version, "name")).collect();
+    let spec_versions: HashSet<&str> = versions.iter().map(|version| str_field(version, "name")).collect();
     let names: Vec<&str> = stored.iter().filter_map(Value::as_str).collect();
     let is_missing = |version: &&Value| version["storage"] == true && !names.contains(&str_field(version, "name"));
     if let Some(version) = versions.iter().find(is_missing) {
-        errors.invalid(&at, &version["name"], "must have the storage version");
+        errors.invalid(&field_path, &version["name"], "must have the storage version");
     }
-    for (index, name) in names.into_iter().enumerate().filter(|(_, name)| !known.contains(name)) {
+    for (index, name) in names.into_iter().enumerate().filter(|(_, name)| !spec_versions.contains(name)) {
         errors.invalid_str(
-            &at.index(index),
+            &field_path.index(index),
             name,
             "must appear in spec.versions, because objects may be stored in this version",
         );
@@ -210,7 +212,7 @@ enum Approval {
 }
 
 impl Approval {
-    fn of(object: &Value) -> Approval {
+    fn from_crd(object: &Value) -> Approval {
         let is_url = |text: &str| {
             let (scheme, rest) = text.split_once("://").unwrap_or_default();
             !scheme.is_empty() && !rest.is_empty() && !rest.starts_with('/')
@@ -225,13 +227,13 @@ impl Approval {
 }
 
 /// Requires approval in the Kubernetes API groups. An update may keep the previous state.
-fn approval(errors: &mut Errors, new: &Value, old: Option<&Value>) {
+fn validate_approval(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     let group = str_field(&new["spec"], "group");
     let is_protected = ["k8s.io", "kubernetes.io"]
         .iter()
         .any(|domain| group.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')));
-    let approval = Approval::of(new);
-    if !is_protected || old.is_some_and(|old| Approval::of(old) == approval) {
+    let approval = Approval::from_crd(new);
+    if !is_protected || old.is_some_and(|old| Approval::from_crd(old) == approval) {
         return;
     }
     let (path, detail) = (Path::root("metadata"), "must be the URL of the approval, or begin with \"unapproved\"");

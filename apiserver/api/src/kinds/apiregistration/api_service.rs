@@ -45,9 +45,9 @@ impl Strategy for ApiServices {
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         let (group, version) = (str_field(spec, "group"), str_field(spec, "version"));
-        let (name, should) = (meta::name(object), format!("{version}.{group}"));
-        if !name.is_empty() && names::path_segment(name).is_empty() && name != should {
-            errors.invalid_str(&Path::root("metadata").child("name"), name, &format!("must be {should:?}"));
+        let (name, expected_name) = (meta::name(object), format!("{version}.{group}"));
+        if !name.is_empty() && names::path_segment(name).is_empty() && name != expected_name {
+            errors.invalid_str(&Path::root("metadata").child("name"), name, &format!("must be {expected_name:?}"));
         }
         if !group.is_empty() {
             errors.invalid_each(&path.child("group"), group, names::dns1123_subdomain(group));
@@ -55,19 +55,19 @@ impl Strategy for ApiServices {
             errors.required(&path.child("group"), "only v1 may have an empty group and it better be legacy kube");
         }
         errors.invalid_each(&path.child("version"), version, names::dns1035_label(version));
-        let (at, insecure) = (path.child("insecureSkipTLSVerify"), is_true(spec, "insecureSkipTLSVerify"));
+        let (insecure_path, insecure) = (path.child("insecureSkipTLSVerify"), is_true(spec, "insecureSkipTLSVerify"));
         let bundle = non_empty_str(spec, "caBundle");
         match spec.get("service") {
             None => {
                 if insecure {
-                    errors.invalid(&at, &true.into(), "local APIs may not have insecureSkipTLSVerify");
+                    errors.invalid(&insecure_path, &true.into(), "local APIs may not have insecureSkipTLSVerify");
                 }
                 if let Some(bundle) = bundle {
                     errors.invalid_str(&path.child("caBundle"), bundle, "local APIs may not have a caBundle");
                 }
             }
             Some(_) if insecure && bundle.is_some() => {
-                errors.invalid(&at, &true.into(), "may not be true if caBundle is present")
+                errors.invalid(&insecure_path, &true.into(), "may not be true if caBundle is present")
             }
             Some(_) => {}
         }
@@ -109,10 +109,10 @@ mod tests {
 
     const CONTEXT: Context<'static> = Context { now: 0, user: "", uid: "", groups: &[], extra: &[] };
 
-    fn service(name: &str, more: Value) -> Value {
+    fn service(name: &str, overrides: Value) -> Value {
         let mut object = json!({"metadata": {"name": name}, "spec": {"group": "a.b", "version": "v1",
             "groupPriorityMinimum": 1, "versionPriority": 1}});
-        object["spec"].as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+        object["spec"].as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
         ApiServices.prepare_create(&mut object, &CONTEXT);
         object
     }
@@ -130,11 +130,11 @@ mod tests {
             ("v1.a.b", json!({"service": backend, "versionPriority": 1001}), "spec.versionPriority"),
             ("v1.a.b", json!({"service": {}}), "spec.service.namespace spec.service.name"),
         ];
-        for (name, more, expected) in table {
-            let mut object = service(name, more.clone());
+        for (name, overrides, expected) in table {
+            let mut object = service(name, overrides.clone());
             kind().default(&mut object);
             let fields: Vec<String> = kind().validate(&object).into_iter().map(|cause| cause.field).collect();
-            assert_eq!(fields.join(" "), expected, "{name} {more}");
+            assert_eq!(fields.join(" "), expected, "{name} {overrides}");
         }
     }
 

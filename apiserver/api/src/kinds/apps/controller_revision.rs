@@ -48,8 +48,8 @@ mod tests {
     #[test]
     fn data_is_an_immutable_object() {
         let revision = |data: Value| json!({"metadata": {"name": "a", "namespace": "n"}, "data": data, "revision": 2});
-        for (data, causes) in [(json!({}), 0), (json!([]), 1), (json!("{}"), 1), (Value::Null, 1)] {
-            assert_eq!(kind().validate_create(&revision(data.clone())).len(), causes, "{data}");
+        for (data, error_count) in [(json!({}), 0), (json!([]), 1), (json!("{}"), 1), (Value::Null, 1)] {
+            assert_eq!(kind().validate_create(&revision(data.clone())).len(), error_count, "{data}");
         }
         assert_eq!(
             kind().validate_update(&revision(json!({"a": 1})), &revision(json!({})), UpdateScope::Main).len(),

@@ -49,10 +49,10 @@ impl Strategy for DaemonSets {
     fn default(&self, object: &mut Value) {
         workload::default(object);
         let strategy = object_mut(object_mut(object, "spec"), "updateStrategy");
-        let rolls = str_field(strategy, "type") == "RollingUpdate";
-        if rolls || strategy.get("rollingUpdate").is_some() {
+        let is_rolling_update = str_field(strategy, "type") == "RollingUpdate";
+        if is_rolling_update || strategy.get("rollingUpdate").is_some() {
             let update = object_mut(strategy, "rollingUpdate");
-            set_default(update, "maxUnavailable", i64::from(rolls));
+            set_default(update, "maxUnavailable", i64::from(is_rolling_update));
             set_default(update, "maxSurge", 0);
         }
     }
@@ -62,7 +62,7 @@ impl Strategy for DaemonSets {
         meta::set_annotation(object, TEMPLATE_GENERATION, &generation.to_string());
     }
 
-    fn prepare_update(&self, new: &mut Value, old: &Value, _part: UpdateScope, _context: &Context<'_>) {
+    fn prepare_update(&self, new: &mut Value, old: &Value, _scope: UpdateScope, _context: &Context<'_>) {
         let changed = new["spec"]["template"] != old["spec"]["template"];
         let generation = template_generation(old) + i64::from(changed);
         meta::set_annotation(new, TEMPLATE_GENERATION, &generation.to_string());
@@ -88,8 +88,8 @@ impl Strategy for DaemonSets {
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part == UpdateScope::Status {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope == UpdateScope::Status {
             workload::validate_status(errors, new, old, &[]);
         }
     }
@@ -101,8 +101,8 @@ impl Strategy for DaemonSets {
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let template = &object["spec"]["template"];
         let (containers, images) = printer::containers_and_images(template);
-        let nodes = printer::labels(&template["spec"], "nodeSelector");
-        vec![nodes.into(), containers.into(), images.into(), replica_set::selector(object).into()]
+        let node_selector = printer::labels(&template["spec"], "nodeSelector");
+        vec![node_selector.into(), containers.into(), images.into(), replica_set::selector(object).into()]
     }
 }
 

@@ -45,12 +45,12 @@ impl Strategy for Deployments {
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        workload::validate_selected(errors, object, workload::selector(&object["spec"]));
+        workload::validate_with_selector(errors, object, workload::selector(&object["spec"]));
         validate_rollout(errors, object.get("spec").unwrap_or(&Value::Null));
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part == UpdateScope::Status {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope == UpdateScope::Status {
             workload::validate_status(errors, new, old, COUNTS);
         }
     }
@@ -71,9 +71,9 @@ impl Strategy for Deployments {
 fn validate_rollout(errors: &mut Errors, spec: &Value) {
     let path = Path::root("spec");
     if let Some(deadline) = int(spec, "progressDeadlineSeconds") {
-        let at = path.child("progressDeadlineSeconds");
+        let deadline_path = path.child("progressDeadlineSeconds");
         if deadline <= int(spec, "minReadySeconds").unwrap_or_default() {
-            errors.invalid(&at, &deadline.into(), "must exceed minReadySeconds");
+            errors.invalid(&deadline_path, &deadline.into(), "must exceed minReadySeconds");
         }
     }
     let path = path.child("strategy");

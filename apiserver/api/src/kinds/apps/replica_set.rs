@@ -49,11 +49,11 @@ impl Strategy for ReplicaSets {
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        workload::validate_selected(errors, object, workload::selector(&object["spec"]));
+        workload::validate_with_selector(errors, object, workload::selector(&object["spec"]));
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part == UpdateScope::Status {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope == UpdateScope::Status {
             workload::validate_status(errors, new, old, COUNTS);
         }
     }
@@ -108,14 +108,14 @@ mod tests {
         for (mut object, expected) in table {
             kind().default(&mut object);
             assert_eq!(object["spec"]["replicas"], 1);
-            let shown: Vec<String> = kind().validate(&object).iter().map(ToString::to_string).collect();
-            assert_eq!(shown.join("; "), expected);
+            let errors: Vec<String> = kind().validate(&object).iter().map(ToString::to_string).collect();
+            assert_eq!(errors.join("; "), expected);
         }
         let old = replica_set(json!({"matchLabels": {"a": "b"}}), json!({}));
         let new = replica_set(json!({"matchLabels": {"a": "c"}}), json!({}));
-        let shown = kind().validate_update(&new, &old, UpdateScope::Main);
+        let errors = kind().validate_update(&new, &old, UpdateScope::Main);
         assert_eq!(
-            shown[0].to_string(),
+            errors[0].to_string(),
             "spec.selector: Invalid value: {\"matchLabels\":{\"a\":\"c\"}}: field is immutable"
         );
     }

@@ -63,7 +63,7 @@ impl Strategy for StatefulSets {
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (spec, path) = (&object["spec"], Path::root("spec"));
-        workload::validate_selected(errors, &with_claims(object), workload::selector(spec));
+        workload::validate_with_selector(errors, &with_claim_volumes(object), workload::selector(spec));
         let policy = str_field(spec, "podManagementPolicy");
         if !["OrderedReady", "Parallel"].contains(&policy) {
             errors.invalid_str(&path.child("podManagementPolicy"), policy, "must be OrderedReady or Parallel");
@@ -72,12 +72,12 @@ impl Strategy for StatefulSets {
         for key in ["hostname", "subdomain"] {
             errors.nested_errors(&path.child("template.spec").child(key), NestedErrors::Suppress);
         }
-        update_strategy(errors, &path.child("updateStrategy"), &spec["updateStrategy"]);
-        let list = path.child("volumeClaimTemplates");
+        validate_update_strategy(errors, &path.child("updateStrategy"), &spec["updateStrategy"]);
+        let list_path = path.child("volumeClaimTemplates");
         for (index, claim) in items(spec, "volumeClaimTemplates").iter().enumerate() {
             // The name is also a volume name.
             let name = str_field(&claim["metadata"], "name");
-            errors.invalid_each(&list.index(index).child("metadata.name"), name, names::dns1123_label(name));
+            errors.invalid_each(&list_path.index(index).child("metadata.name"), name, names::dns1123_label(name));
         }
     }
 
@@ -87,24 +87,28 @@ impl Strategy for StatefulSets {
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part != UpdateScope::Status {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope != UpdateScope::Status {
             return;
         }
         workload::validate_status(errors, new, old, COUNTS);
         let count = |key| int(&new["status"], key).unwrap_or_default();
         if count("availableReplicas") > count("readyReplicas") {
-            let at = Path::root("status.availableReplicas");
-            errors.invalid(&at, &count("availableReplicas").into(), "cannot be greater than status.readyReplicas");
+            let field_path = Path::root("status.availableReplicas");
+            errors.invalid(
+                &field_path,
+                &count("availableReplicas").into(),
+                "cannot be greater than status.readyReplicas",
+            );
         }
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut out = workload::warnings(object, old);
+        let mut warnings = workload::warnings(object, old);
         if int(&object["spec"], "revisionHistoryLimit").is_some_and(|limit| limit < 0) {
-            out.push("spec.revisionHistoryLimit: a negative value retains all historical revisions".to_owned());
+            warnings.push("spec.revisionHistoryLimit: a negative value retains all historical revisions".to_owned());
         }
-        out
+        warnings
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
@@ -120,7 +124,7 @@ fn rolling_update_mut(strategy: &mut Value) -> Option<&mut Value> {
 }
 
 /// Returns the set with a volume per claim template, replacing any volume of the same name.
-fn with_claims(object: &Value) -> Cow<'_, Value> {
+fn with_claim_volumes(object: &Value) -> Cow<'_, Value> {
     let claims = items(&object["spec"], "volumeClaimTemplates");
     if claims.is_empty() || object.pointer("/spec/template/spec").is_none() {
         return Cow::Borrowed(object);
@@ -128,23 +132,24 @@ fn with_claims(object: &Value) -> Cow<'_, Value> {
     let names: Vec<&str> = claims.iter().map(|claim| str_field(&claim["metadata"], "name")).collect();
     let mut object = object.clone();
     let pod = &mut object["spec"]["template"]["spec"];
-    let others = items(pod, "volumes").iter().filter(|volume| !names.contains(&str_field(volume, "name"))).cloned();
-    let claimed = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
-    pod["volumes"] = others.chain(claimed).collect();
+    let other_volumes =
+        items(pod, "volumes").iter().filter(|volume| !names.contains(&str_field(volume, "name"))).cloned();
+    let claim_volumes = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    pod["volumes"] = other_volumes.chain(claim_volumes).collect();
     Cow::Owned(object)
 }
 
-fn update_strategy(errors: &mut Errors, path: &Path<'_>, strategy: &Value) {
+fn validate_update_strategy(errors: &mut Errors, path: &Path<'_>, strategy: &Value) {
     let update = strategy.get("rollingUpdate");
-    let path_of_update = path.child("rollingUpdate");
+    let update_path = path.child("rollingUpdate");
     match (str_field(strategy, "type"), update) {
         ("RollingUpdate", Some(update)) => {
             if update.get("maxUnavailable").is_some() && workload::int_or_percent(update, "maxUnavailable") == 0 {
-                errors.invalid(&path_of_update.child("maxUnavailable"), &update["maxUnavailable"], "cannot be 0");
+                errors.invalid(&update_path.child("maxUnavailable"), &update["maxUnavailable"], "cannot be 0");
             }
         }
         ("OnDelete", Some(update)) => {
-            errors.invalid(&path_of_update, update, "only allowed for updateStrategy 'RollingUpdate'")
+            errors.invalid(&update_path, update, "only allowed for updateStrategy 'RollingUpdate'")
         }
         ("RollingUpdate" | "OnDelete", None) => {}
         _ => errors.invalid(path, strategy, "must be of type RollingUpdate or OnDelete"),
@@ -156,14 +161,14 @@ mod tests {
     use super::*;
     use crate::meta::table;
 
-    fn stateful_set(more: &Value) -> Value {
+    fn stateful_set(overrides: &Value) -> Value {
         let mut object = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {
             "selector": {"matchLabels": {"a": "b"}},
             "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [
                 {"name": "c", "image": "i", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]}},
             "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"],
                 "resources": {"requests": {"storage": "1Gi"}}}}]}});
-        for (key, value) in more.as_object().expect("fields of a spec") {
+        for (key, value) in overrides.as_object().expect("fields of a spec") {
             object["spec"][key] = value.clone();
         }
         kind().default(&mut object);
@@ -190,7 +195,7 @@ mod tests {
 
     #[test]
     fn reports_invalid_fields() {
-        let rolling = |more: Value| json!({"updateStrategy": {"rollingUpdate": more}});
+        let rolling = |overrides: Value| json!({"updateStrategy": {"rollingUpdate": overrides}});
         let table = [
             (rolling(json!({"maxUnavailable": "0%"})), "spec.updateStrategy.rollingUpdate.maxUnavailable"),
             (rolling(json!({"partition": -1})), "spec.updateStrategy.rollingUpdate.partition"),
@@ -200,11 +205,11 @@ mod tests {
             (json!({"serviceName": "a.b"}), "spec.serviceName"),
             (json!({"volumeClaimTemplates": []}), "spec.template.spec.containers[0].volumeMounts[0].name"),
         ];
-        for (more, expected) in table {
-            let object = stateful_set(&more);
+        for (overrides, expected) in table {
+            let object = stateful_set(&overrides);
             let causes = kind().validate(&object).into_iter().chain(kind().validate_create(&object));
             let fields: Vec<String> = causes.map(|cause| cause.field).collect();
-            assert_eq!(fields.join(" "), expected, "{more}");
+            assert_eq!(fields.join(" "), expected, "{overrides}");
         }
         let (old, new) = (stateful_set(&json!({})), stateful_set(&json!({"serviceName": "b", "replicas": 5})));
         let fields: Vec<String> =

@@ -27,7 +27,7 @@ pub fn selector(spec: &Value) -> Option<Selector> {
 }
 
 /// Runs [`validate`] if the selector is valid, and reports the selector otherwise.
-pub fn validate_selected(errors: &mut Errors, object: &Value, selector: Option<Selector>) {
+pub fn validate_with_selector(errors: &mut Errors, object: &Value, selector: Option<Selector>) {
     if selector.is_some() {
         return validate(errors, object, selector);
     }
@@ -39,33 +39,33 @@ pub fn validate_selected(errors: &mut Errors, object: &Value, selector: Option<S
 /// Validates the template of long-running pods against the selector.
 pub fn validate(errors: &mut Errors, object: &Value, selector: Option<Selector>) {
     let path = Path::root("spec");
-    let at = path.child("template");
+    let field_path = path.child("template");
     let Some(template) = object.pointer("/spec/template") else { return };
-    self::template(errors, &at, template, selector);
-    let (at, pod) = (at.child("spec"), template.get("spec").unwrap_or(&Value::Null));
+    self::validate_template(errors, &field_path, template, selector);
+    let (field_path, pod) = (field_path.child("spec"), template.get("spec").unwrap_or(&Value::Null));
     match str_field(pod, "restartPolicy") {
         "" | "Always" => {}
-        policy => errors.not_supported(&at.child("restartPolicy"), policy, &["Always"]),
+        policy => errors.not_supported(&field_path.child("restartPolicy"), policy, &["Always"]),
     }
     if pod.get("activeDeadlineSeconds").is_some() {
         errors.forbidden(
-            &at.child("activeDeadlineSeconds"),
+            &field_path.child("activeDeadlineSeconds"),
             "activeDeadlineSeconds is not supported for replicated pods",
         );
     }
 }
 
 /// Validates a template and that the selector matches it. Otherwise the controller would create pods forever.
-pub fn template(errors: &mut Errors, at: &Path<'_>, template: &Value, selector: Option<Selector>) {
+pub fn validate_template(errors: &mut Errors, field_path: &Path<'_>, template: &Value, selector: Option<Selector>) {
     if let Some(selector) = selector
         && !selector.is_everything()
         && !selector.matches_object(template)
     {
         let labels = meta::labels(template).cloned().map_or(Value::Null, Value::Object);
-        let at = at.child("metadata");
-        errors.invalid(&at.child("labels"), &labels, "`selector` does not match template `labels`");
+        let field_path = field_path.child("metadata");
+        errors.invalid(&field_path.child("labels"), &labels, "`selector` does not match template `labels`");
     }
-    pod::validate::template(errors, at, template);
+    pod::validate::template(errors, field_path, template);
 }
 
 /// Reads an integer or percentage. Returns 0 if it is neither.
@@ -82,23 +82,23 @@ pub fn warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 /// Like [`warnings`], for a template at another path.
-pub fn warnings_at(place: &str, object: &Value, old: Option<&Value>) -> Vec<String> {
-    let pointer = format!("/{}", place.replace('.', "/"));
+pub fn warnings_at(template_path: &str, object: &Value, old: Option<&Value>) -> Vec<String> {
+    let pointer = format!("/{}", template_path.replace('.', "/"));
     let template = object.pointer(&pointer).unwrap_or(&Value::Null);
     if old.is_some_and(|old| old.pointer(&pointer) == Some(template)) {
         return Vec::new();
     }
-    let mut out = Vec::new();
+    let mut warnings = Vec::new();
     let messages = names::dns1123_label(meta::name(object));
     if old.is_none() && !meta::name(object).is_empty() && !messages.is_empty() {
-        out.push(format!(
+        warnings.push(format!(
             "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is \
              recommended: {}",
             messages.join("; ")
         ));
     }
-    out.extend(pod::warnings::template(&Path::root(place), template));
-    out
+    warnings.extend(pod::warnings::template(&Path::root(template_path), template));
+    warnings
 }
 
 /// Checks that no count exceeds `replicas` and that `collisionCount` does not decrease.

@@ -47,9 +47,9 @@ impl Strategy for HorizontalPodAutoscalers {
         let Some(behavior) = object.pointer_mut("/spec/behavior") else { return };
         let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
         let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
-        let up = object_mut(behavior, "scaleUp");
-        set_default(up, "stabilizationWindowSeconds", 0);
-        set_default(up, "policies", json!([pods, percent]));
+        let scale_up = object_mut(behavior, "scaleUp");
+        set_default(scale_up, "stabilizationWindowSeconds", 0);
+        set_default(scale_up, "policies", json!([pods, percent]));
         set_default(object_mut(behavior, "scaleDown"), "policies", json!([percent]));
         for rules in ["scaleUp", "scaleDown"] {
             set_default(&mut behavior[rules], "selectPolicy", "Max");
@@ -66,7 +66,7 @@ impl Strategy for HorizontalPodAutoscalers {
             int(spec, "minReplicas").map_or_else(|| printer::UNSET.to_owned(), |min_replicas| min_replicas.to_string());
         vec![
             format!("{}/{}", str_field(target, "kind"), str_field(target, "name")).into(),
-            targets(items(spec, "metrics"), items(&object["status"], "currentMetrics")).into(),
+            format_targets(items(spec, "metrics"), items(&object["status"], "currentMetrics")).into(),
             min_replicas.into(),
             printer::number(object, "/spec/maxReplicas").into(),
             printer::number(object, "/status/currentReplicas").into(),
@@ -85,18 +85,21 @@ const SOURCES: [(&str, &str); 5] = [
 
 const MAX_METRICS_SHOWN: usize = 2;
 
-fn targets(metrics: &[Value], current: &[Value]) -> String {
-    let shown =
-        metrics.iter().enumerate().take(MAX_METRICS_SHOWN).map(|(index, metric)| target(metric, current.get(index)));
-    let shown = printer::or_none(shown.collect::<Vec<_>>().join(", "));
+fn format_targets(metrics: &[Value], current: &[Value]) -> String {
+    let formatted = metrics
+        .iter()
+        .enumerate()
+        .take(MAX_METRICS_SHOWN)
+        .map(|(index, metric)| format_target(metric, current.get(index)));
+    let formatted = printer::or_none(formatted.collect::<Vec<_>>().join(", "));
     match metrics.len().saturating_sub(MAX_METRICS_SHOWN) {
-        0 => shown,
-        more => format!("{shown} + {more} more..."),
+        0 => formatted,
+        hidden_count => format!("{formatted} + {hidden_count} more..."),
     }
 }
 
 /// `cpu: 35%/80%`
-fn target(metric: &Value, current: Option<&Value>) -> String {
+fn format_target(metric: &Value, current: Option<&Value>) -> String {
     let Some((kind, field)) = SOURCES.into_iter().find(|(kind, _)| *kind == str_field(metric, "type")) else {
         return "<unknown type>".to_owned();
     };
@@ -109,13 +112,14 @@ fn target(metric: &Value, current: Option<&Value>) -> String {
     let target_key =
         ["averageValue", "averageUtilization", "value"].into_iter().find(|key| source["target"].get(key).is_some());
     let target_key = target_key.unwrap_or_default();
-    let now = amount(current.and_then(|current| current[field]["current"].get(target_key)));
+    let current_value = amount(current.and_then(|current| current[field]["current"].get(target_key)));
     let desired = amount(source["target"].get(target_key));
-    let shown = format!("{}/{}", now.as_deref().unwrap_or("<unknown>"), desired.as_deref().unwrap_or("<auto>"));
+    let formatted =
+        format!("{}/{}", current_value.as_deref().unwrap_or("<unknown>"), desired.as_deref().unwrap_or("<auto>"));
     match (kind, target_key) {
-        ("Resource" | "ContainerResource", _) => format!("{}: {shown}", str_field(source, "name")),
-        ("Object" | "External", "averageValue") => format!("{shown} (avg)"),
-        _ => shown,
+        ("Resource" | "ContainerResource", _) => format!("{}: {formatted}", str_field(source, "name")),
+        ("Object" | "External", "averageValue") => format!("{formatted} (avg)"),
+        _ => formatted,
     }
 }
 
@@ -125,10 +129,10 @@ mod tests {
     use crate::meta::table;
 
     /// Returns an HPA with these spec fields.
-    pub fn autoscaler(more: &Value) -> Value {
+    pub fn autoscaler(overrides: &Value) -> Value {
         let mut object = json!({"apiVersion": "autoscaling/v2", "metadata": {"name": "a", "namespace": "n"}, "spec": {
             "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}, "maxReplicas": 5}});
-        for (key, value) in more.as_object().expect("fields of a spec") {
+        for (key, value) in overrides.as_object().expect("fields of a spec") {
             object["spec"][key] = value.clone();
         }
         kind().default(&mut object);
@@ -156,10 +160,10 @@ mod tests {
         let mut object = autoscaler(&json!({"metrics": [cpu, queue, cpu]}));
         object["status"] = json!({"currentReplicas": 2,
             "currentMetrics": [{"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 35, "averageValue": "1"}}}]});
-        let shown = "cpu: 35%/50%, <unknown>/30 (avg) + 1 more...";
+        let formatted = "cpu: 35%/50%, <unknown>/30 (avg) + 1 more...";
         assert_eq!(
             json!(table::cells(&kind(), &object, 0)),
-            json!(["a", "Deployment/web", shown, "1", 5, 2, "<unknown>"])
+            json!(["a", "Deployment/web", formatted, "1", 5, 2, "<unknown>"])
         );
     }
 }

@@ -46,7 +46,7 @@ struct CronJobs;
 impl Strategy for CronJobs {
     fn default(&self, object: &mut Value) {
         let job = object_mut(object_mut(object_mut(object, "spec"), "jobTemplate"), "spec");
-        job::without_scheduling(job);
+        job::drop_scheduling(job);
         if let Some(spec) = job.pointer_mut("/template/spec") {
             pod::defaults::template(spec);
         }
@@ -56,14 +56,14 @@ impl Strategy for CronJobs {
         let (spec, path) = (&object["spec"], Path::root("spec"));
         if let Some(schedule) = non_empty_str(spec, "schedule") {
             // Old clients prefix the schedule with a time zone.
-            let zoned = schedule
+            let time_zone_error = schedule
                 .contains("TZ")
                 .then(|| "cannot use TZ or CRON_TZ in schedule, use timeZone field instead".to_owned());
-            let error = zoned.or_else(|| Schedule::parse(schedule).err());
+            let error = time_zone_error.or_else(|| Schedule::parse(schedule).err());
             errors.invalid_each(&path.child("schedule"), schedule, error);
         }
         if let Some(zone) = spec.get("timeZone").and_then(Value::as_str)
-            && !is_zone(zone)
+            && !is_known_time_zone(zone)
         {
             errors.invalid_str(&path.child("timeZone"), zone, "must be a known time zone, such as Europe/Berlin");
         }
@@ -88,9 +88,9 @@ impl Strategy for CronJobs {
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut out = workload::warnings_at("spec.jobTemplate.spec.template", object, old);
-        out.extend(job::warning("spec.jobTemplate.spec", &object["spec"]["jobTemplate"]["spec"]));
-        out
+        let mut warnings = workload::warnings_at("spec.jobTemplate.spec.template", object, old);
+        warnings.extend(job::warning("spec.jobTemplate.spec", &object["spec"]["jobTemplate"]["spec"]));
+        warnings
     }
 
     fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
@@ -111,7 +111,7 @@ impl Strategy for CronJobs {
 }
 
 /// Whether a time zone is known, by exactly this name.
-fn is_zone(name: &str) -> bool {
+fn is_known_time_zone(name: &str) -> bool {
     TimeZoneDatabase::bundled().get(name).is_ok_and(|zone| zone.iana_name() == Some(name))
 }
 
@@ -122,11 +122,11 @@ mod tests {
     use super::*;
     use crate::meta::table;
 
-    fn cron_job(more: &Value) -> Value {
+    fn cron_job(overrides: &Value) -> Value {
         let mut object = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {"schedule": "@daily",
             "jobTemplate": {"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [
                 {"name": "c", "image": "i"}]}}}}}});
-        for (key, value) in more.as_object().expect("fields of a spec") {
+        for (key, value) in overrides.as_object().expect("fields of a spec") {
             object["spec"][key] = value.clone();
         }
         kind().default(&mut object);
@@ -149,14 +149,15 @@ mod tests {
             (job("manualSelector", json!(true)), "spec.jobTemplate.spec.manualSelector"),
             (job("completionMode", json!("Indexed")), "spec.jobTemplate.spec.completions"),
         ];
-        for (more, expected) in table {
-            let fields: Vec<String> = kind().validate(&cron_job(&more)).into_iter().map(|cause| cause.field).collect();
-            assert_eq!(fields.join(" "), expected, "{more}");
+        for (overrides, expected) in table {
+            let fields: Vec<String> =
+                kind().validate(&cron_job(&overrides)).into_iter().map(|cause| cause.field).collect();
+            assert_eq!(fields.join(" "), expected, "{overrides}");
         }
         let mut object = cron_job(&json!({}));
-        for (length, causes) in [(52, 0), (53, 1)] {
+        for (length, error_count) in [(52, 0), (53, 1)] {
             meta::set_name(&mut object, &"a".repeat(length));
-            assert_eq!(kind().validate_create(&object).len(), causes, "{length}");
+            assert_eq!(kind().validate_create(&object).len(), error_count, "{length}");
         }
     }
 

@@ -44,13 +44,13 @@ pub fn kind() -> Kind {
 }
 
 /// Labels set on a Job's pods. The unprefixed ones are legacy, but still in use.
-const UID: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
-const NAME: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
+const UID_LABELS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
+const NAME_LABELS: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
 
 /// Returns those labels with the Job's current UID and name.
 fn generated_labels(job: &Value) -> impl Iterator<Item = (&'static str, &str)> {
     let (uid, name) = (meta::uid(job), meta::name(job));
-    UID.into_iter().map(move |key| (key, uid)).chain(NAME.into_iter().map(move |key| (key, name)))
+    UID_LABELS.into_iter().map(move |key| (key, uid)).chain(NAME_LABELS.into_iter().map(move |key| (key, name)))
 }
 
 struct Jobs;
@@ -59,18 +59,18 @@ impl Strategy for Jobs {
     fn default(&self, object: &mut Value) {
         workload::default(object);
         let spec = object_mut(object, "spec");
-        without_scheduling(spec);
+        drop_scheduling(spec);
         if spec.get("parallelism").is_none() {
             set_default(spec, "completions", 1);
         }
-        let retries = if spec.get("backoffLimitPerIndex").is_some() { i32::MAX } else { 6 };
-        let replaced = if spec.get("podFailurePolicy").is_some() { "Failed" } else { "TerminatingOrFailed" };
+        let backoff_limit = if spec.get("backoffLimitPerIndex").is_some() { i32::MAX } else { 6 };
+        let replacement_policy = if spec.get("podFailurePolicy").is_some() { "Failed" } else { "TerminatingOrFailed" };
         for (key, value) in [
             ("parallelism", json!(1)),
-            ("backoffLimit", json!(retries)),
+            ("backoffLimit", json!(backoff_limit)),
             ("completionMode", json!("NonIndexed")),
             ("suspend", json!(false)),
-            ("podReplacementPolicy", json!(replaced)),
+            ("podReplacementPolicy", json!(replacement_policy)),
             ("manualSelector", json!(false)),
         ] {
             set_default(spec, key, value);
@@ -112,14 +112,14 @@ impl Strategy for Jobs {
         for (key, value) in generated_labels(object).filter(|(key, value)| labels[*key] != **value) {
             errors.invalid(&path.key(key), &labels[key], &format!("must be '{value}'"));
         }
-        let own = json!({"metadata": {"labels": generated_labels(object).collect::<Value>()}});
-        if Selector::from_json(&spec["selector"]).is_ok_and(|selector| !selector.matches_object(&own)) {
+        let generated = json!({"metadata": {"labels": generated_labels(object).collect::<Value>()}});
+        if Selector::from_json(&spec["selector"]).is_ok_and(|selector| !selector.matches_object(&generated)) {
             errors.invalid(&Path::root("spec.selector"), &spec["selector"], "`selector` not auto-generated");
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        match part {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        match scope {
             UpdateScope::Status => status::check(errors, new, old),
             UpdateScope::Main | UpdateScope::Approval | UpdateScope::Ephemeral | UpdateScope::Resources => {
                 update::check(errors, new, old)
@@ -128,9 +128,9 @@ impl Strategy for Jobs {
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut out = workload::warnings(object, old);
-        out.extend(spec::warning("spec", &object["spec"]));
-        out
+        let mut warnings = workload::warnings(object, old);
+        warnings.extend(spec::warning("spec", &object["spec"]));
+        warnings
     }
 
     fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
@@ -145,7 +145,7 @@ impl Strategy for Jobs {
         let duration = time::parse(str_field(status, "startTime")).map(|start| time::human_duration(end - start));
         let (containers, images) = printer::containers_and_images(&spec["template"]);
         vec![
-            state(object).into(),
+            display_status(object).into(),
             completions.into(),
             duration.unwrap_or_default().into(),
             containers.into(),
@@ -160,7 +160,7 @@ impl Strategy for Jobs {
 }
 
 /// Drops `scheduling`: gang scheduling is not implemented, and Kubernetes drops the field too.
-pub fn without_scheduling(spec: &mut Value) {
+pub fn drop_scheduling(spec: &mut Value) {
     if let Some(spec) = spec.as_object_mut() {
         spec.remove("scheduling");
     }
@@ -168,13 +168,13 @@ pub fn without_scheduling(spec: &mut Value) {
 
 /// Generates unique pod labels and a selector for them.
 fn generate_selector(job: &mut Value) {
-    let own: Vec<(&str, Value)> = generated_labels(job).map(|(key, value)| (key, value.into())).collect();
+    let generated: Vec<(&str, Value)> = generated_labels(job).map(|(key, value)| (key, value.into())).collect();
     let spec = object_mut(job, "spec");
     let labels = object_mut(object_mut(object_mut(spec, "template"), "metadata"), "labels");
-    for (key, value) in &own {
+    for (key, value) in &generated {
         set_default(labels, key, value.clone());
     }
-    let (key, uid) = &own[0];
+    let (key, uid) = &generated[0];
     set_default(object_mut(object_mut(spec, "selector"), "matchLabels"), key, uid.clone());
 }
 
@@ -190,15 +190,15 @@ fn default_labels(job: &mut Value) {
 /// Returns whether a condition is `True`.
 fn has_condition(job: &Value, condition: &str) -> bool {
     let mut conditions = items(&job["status"], "conditions").iter();
-    conditions.any(|each| str_field(each, "type") == condition && str_field(each, "status") == "True")
+    conditions.any(|entry| str_field(entry, "type") == condition && str_field(entry, "status") == "True")
 }
 
-fn state(job: &Value) -> &'static str {
-    let first =
+fn display_status(job: &Value) -> &'static str {
+    let first_true =
         |conditions: &[&'static str]| conditions.iter().copied().find(|condition| has_condition(job, condition));
     let terminating = meta::deletion_timestamp(job).map(|_| "Terminating");
-    let ended = first(&["Complete", "Failed"]).or(terminating);
-    ended.or_else(|| first(&["Suspended", "FailureTarget", "SuccessCriteriaMet"])).unwrap_or("Running")
+    let ended = first_true(&["Complete", "Failed"]).or(terminating);
+    ended.or_else(|| first_true(&["Suspended", "FailureTarget", "SuccessCriteriaMet"])).unwrap_or("Running")
 }
 
 #[cfg(test)]
@@ -209,10 +209,10 @@ mod tests {
     const CONTEXT: Context<'static> = Context { now: 0, user: "", uid: "", groups: &[], extra: &[] };
 
     /// Returns a new Job with these spec fields.
-    pub fn job(more: &Value) -> Value {
+    pub fn job(overrides: &Value) -> Value {
         let mut object = json!({"metadata": {"name": "a", "namespace": "n", "uid": "u"}, "spec": {
             "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
-        for (key, value) in more.as_object().expect("fields of a spec") {
+        for (key, value) in overrides.as_object().expect("fields of a spec") {
             object["spec"][key] = value.clone();
         }
         kind().default(&mut object);
@@ -220,7 +220,7 @@ mod tests {
         object
     }
 
-    pub fn fields(causes: Vec<crate::meta::cause::Cause>) -> String {
+    pub fn error_fields(causes: Vec<crate::meta::cause::Cause>) -> String {
         causes.into_iter().map(|cause| cause.field).collect::<Vec<_>>().join(" ")
     }
 
@@ -252,10 +252,10 @@ mod tests {
                 "",
             ),
         ];
-        for (more, expected) in table {
-            let object = job(&more);
-            assert_eq!(kind().validate(&object), [], "{more}");
-            assert_eq!(fields(kind().validate_create(&object)), expected, "{more}");
+        for (overrides, expected) in table {
+            let object = job(&overrides);
+            assert_eq!(kind().validate(&object), [], "{overrides}");
+            assert_eq!(error_fields(kind().validate_create(&object)), expected, "{overrides}");
         }
     }
 

@@ -84,9 +84,10 @@ impl Strategy for CertificateSigningRequests {
     /// <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/#request-signing-process>
     fn ttl(&self, object: &Value) -> Option<Duration> {
         let is_decided = PERMANENT_CONDITIONS.into_iter().any(|kind| condition(&object["status"], kind).is_some());
-        let seconds = match int(&object["spec"], "expirationSeconds").and_then(|life| u64::try_from(life).ok()) {
+        let seconds = match int(&object["spec"], "expirationSeconds").and_then(|lifetime| u64::try_from(lifetime).ok())
+        {
             _ if !is_decided => 24 * HOUR,
-            Some(life) => life.next_multiple_of(HOUR / 6).min(HOUR),
+            Some(lifetime) => lifetime.next_multiple_of(HOUR / 6).min(HOUR),
             None => HOUR,
         };
         Some(Duration::from_secs(seconds))
@@ -106,9 +107,9 @@ impl Strategy for CertificateSigningRequests {
         }
     }
 
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, context: &Context<'_>) {
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, context: &Context<'_>) {
         copy_field(new, old, "spec");
-        match part {
+        match scope {
             UpdateScope::Main | UpdateScope::Ephemeral | UpdateScope::Resources => return,
             // Signers cannot alter approval conditions.
             UpdateScope::Status => keep_decisions(new, old),
@@ -124,32 +125,32 @@ impl Strategy for CertificateSigningRequests {
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (spec, path) = (&object["spec"], Path::root("spec"));
-        if let Err(reason) = read_request(str_field(spec, "request")) {
+        if let Err(reason) = validate_request_pem(str_field(spec, "request")) {
             errors.invalid(&path.child("request"), &spec["request"], reason);
         }
-        let (at, signer) = (path.child("signerName"), str_field(spec, "signerName"));
-        common::signer(errors, &at, signer);
+        let (field_path, signer) = (path.child("signerName"), str_field(spec, "signerName"));
+        common::validate_signer_name(errors, &field_path, signer);
         if signer == "kubernetes.io/legacy-unknown" {
-            errors.invalid_str(&at, signer, "the legacy signerName is not allowed via this API version");
+            errors.invalid_str(&field_path, signer, "the legacy signerName is not allowed via this API version");
         }
         for (index, usage) in items(spec, "usages").iter().enumerate() {
             errors.one_of(&path.child("usages").index(index), usage.as_str(), &USAGES);
         }
         let path = Path::root("status");
         if let Some(certificate) = non_empty_str(&object["status"], "certificate")
-            && let Err(reason) = decode(certificate).and_then(|pem| common::read_certificates(&pem))
+            && let Err(reason) = decode_base64(certificate).and_then(|pem| common::read_certificates(&pem))
         {
             errors.invalid_str(&path.child("certificate"), certificate, reason);
         }
         let conditions = items(&object["status"], "conditions");
-        let has = |kind: &str| conditions.iter().any(|condition| str_field(condition, "type") == kind);
+        let has_condition = |kind: &str| conditions.iter().any(|condition| str_field(condition, "type") == kind);
         for (index, condition) in conditions.iter().enumerate() {
             let (kind, status) = (str_field(condition, "type"), str_field(condition, "status"));
             if PERMANENT_CONDITIONS.contains(&kind) && !["", "True"].contains(&status) {
                 errors.not_supported(&path.child("conditions").index(index).child("status"), status, &["True"]);
             }
         }
-        if DECISIONS.into_iter().all(has) {
+        if DECISIONS.into_iter().all(has_condition) {
             errors.invalid(
                 &path.child("conditions"),
                 &json!(DECISIONS),
@@ -158,15 +159,15 @@ impl Strategy for CertificateSigningRequests {
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
         let (path, new, old) = (Path::root("status"), &new["status"], &old["status"]);
-        let at = path.child("conditions");
+        let field_path = path.child("conditions");
         for kind in PERMANENT_CONDITIONS {
             let (new, old) = (condition(new, kind), condition(old, kind));
             if old.is_some() && new.is_none() {
-                errors.forbidden(&at, &format!("updates may not remove a condition of type {kind}"));
-            } else if new != old && part == UpdateScope::Status && DECISIONS.contains(&kind) {
-                errors.forbidden(&at, &format!("a condition of type {kind} may only be set through /approval"));
+                errors.forbidden(&field_path, &format!("updates may not remove a condition of type {kind}"));
+            } else if new != old && scope == UpdateScope::Status && DECISIONS.contains(&kind) {
+                errors.forbidden(&field_path, &format!("a condition of type {kind} may only be set through /approval"));
             }
         }
         if old.get("certificate").is_some() && new.get("certificate") != old.get("certificate") {
@@ -207,12 +208,12 @@ fn keep_decisions(object: &mut Value, old: &Value) {
 fn default_condition_times(object: &mut Value, old: &Value, now: i64) {
     let Some(status) = object.get_mut("status") else { return };
     for new in items_mut(status, "conditions") {
-        let same = condition(old, str_field(new, "type")).filter(|old| old["status"] == new["status"]);
+        let unchanged = condition(old, str_field(new, "type")).filter(|old| old["status"] == new["status"]);
         if new.get("lastUpdateTime").is_none() {
             new["lastUpdateTime"] = time::rfc3339(now).into();
         }
         if new.get("lastTransitionTime").is_none() {
-            new["lastTransitionTime"] = same
+            new["lastTransitionTime"] = unchanged
                 .and_then(|old| old.get("lastTransitionTime").cloned())
                 .unwrap_or_else(|| time::rfc3339(now).into());
         }
@@ -220,8 +221,8 @@ fn default_condition_times(object: &mut Value, old: &Value, now: i64) {
 }
 
 /// Checks a base64-encoded PEM certificate request.
-fn read_request(text: &str) -> Result<(), &'static str> {
-    let blocks = common::read_pem(&decode(text)?)?;
+fn validate_request_pem(text: &str) -> Result<(), &'static str> {
+    let blocks = common::read_pem(&decode_base64(text)?)?;
     let request = blocks.first().filter(|pem| pem.label.ends_with("CERTIFICATE REQUEST"));
     let request = request.ok_or("no PEM block of type CERTIFICATE REQUEST")?;
     X509CertificationRequest::from_der(&request.contents)
@@ -229,7 +230,7 @@ fn read_request(text: &str) -> Result<(), &'static str> {
         .map_err(|_| "PEM block is not a valid certificate request")
 }
 
-fn decode(text: &str) -> Result<Vec<u8>, &'static str> {
+fn decode_base64(text: &str) -> Result<Vec<u8>, &'static str> {
     BASE64_STANDARD.decode(text).map_err(|_| "not base64")
 }
 
@@ -304,21 +305,21 @@ mod tests {
             object["status"]["certificate"] = "aGk=".into();
             object
         };
-        let (none, approved) = (request(), with_conditions(&["Approved"]));
+        let (pending, approved) = (request(), with_conditions(&["Approved"]));
         let table = [
-            (&none, &approved, UpdateScope::Approval, ""),
-            (&none, &approved, UpdateScope::Status, "status.conditions"),
-            (&approved, &none, UpdateScope::Approval, "status.conditions"),
+            (&pending, &approved, UpdateScope::Approval, ""),
+            (&pending, &approved, UpdateScope::Status, "status.conditions"),
+            (&approved, &pending, UpdateScope::Approval, "status.conditions"),
             (&approved, &signed(approved.clone()), UpdateScope::Status, ""),
             (&signed(approved.clone()), &approved, UpdateScope::Status, "status.certificate"),
         ];
-        for (old, new, part, expected) in table {
+        for (old, new, scope, expected) in table {
             let fields: Vec<String> =
-                kind().validate_update(new, old, part).into_iter().map(|cause| cause.field).collect();
-            assert_eq!(fields.join(" "), expected, "{part:?} {new}");
+                kind().validate_update(new, old, scope).into_iter().map(|cause| cause.field).collect();
+            assert_eq!(fields.join(" "), expected, "{scope:?} {new}");
         }
         let mut new = approved.clone();
-        CertificateSigningRequests.prepare_update(&mut new, &none, UpdateScope::Approval, &CONTEXT);
+        CertificateSigningRequests.prepare_update(&mut new, &pending, UpdateScope::Approval, &CONTEXT);
         assert_eq!(new["status"]["conditions"][0]["lastTransitionTime"], "1970-01-01T00:00:00Z");
         assert_eq!(table::cells(&kind(), &signed(new), 0)[5], "Approved,Issued");
     }

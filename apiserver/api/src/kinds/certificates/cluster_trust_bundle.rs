@@ -38,12 +38,12 @@ impl Strategy for ClusterTrustBundles {
         let signer = str_field(spec, "signerName");
         for key in ["generateName", "name"] {
             if let Some(name) = non_empty_str(&object["metadata"], key) {
-                let whole = if key == "name" { name } else { name.strip_suffix('-').unwrap_or(name) };
-                errors.invalid_each(&meta.child(key), name, self::name(whole, signer));
+                let trimmed_name = if key == "name" { name } else { name.strip_suffix('-').unwrap_or(name) };
+                errors.invalid_each(&meta.child(key), name, self::validate_name(trimmed_name, signer));
             }
         }
-        common::signer(errors, &path.child("signerName"), signer);
-        anchors(errors, &path.child("trustBundle"), str_field(spec, "trustBundle"));
+        common::validate_signer_name(errors, &path.child("signerName"), signer);
+        validate_trust_anchors(errors, &path.child("trustBundle"), str_field(spec, "trustBundle"));
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
@@ -52,7 +52,7 @@ impl Strategy for ClusterTrustBundles {
 }
 
 /// Validates the name: a bundle has its signer's prefix, and only then a colon.
-fn name(name: &str, signer: &str) -> Vec<String> {
+fn validate_name(name: &str, signer: &str) -> Vec<String> {
     if signer.is_empty() {
         return match name.contains(':') {
             true => vec!["must not contain ':' without a signer".to_owned()],
@@ -66,24 +66,24 @@ fn name(name: &str, signer: &str) -> Vec<String> {
     }
 }
 
-fn anchors(errors: &mut Errors, at: &Path<'_>, bundle: &str) {
+fn validate_trust_anchors(errors: &mut Errors, path: &Path<'_>, bundle: &str) {
     if bundle.len() > MAX_BUNDLE_BYTES {
-        return errors.too_long(at, MAX_BUNDLE_BYTES);
+        return errors.too_long(path, MAX_BUNDLE_BYTES);
     }
-    let (mut messages, mut found) = (Vec::new(), BTreeMap::new());
+    let (mut messages, mut occurrences) = (Vec::new(), BTreeMap::new());
     for (index, block) in Pem::iter_from_buffer(bundle.as_bytes()).enumerate() {
         match block.map_err(|_| "not PEM").and_then(ca_certificate) {
-            Ok(certificate) => *found.entry(certificate).or_insert(0) += 1,
-            Err(what) => messages.push(format!("block {index} is {what}")),
+            Ok(certificate) => *occurrences.entry(certificate).or_insert(0) += 1,
+            Err(problem) => messages.push(format!("block {index} is {problem}")),
         }
     }
     if messages.is_empty() {
-        if found.is_empty() {
+        if occurrences.is_empty() {
             messages.push("at least one trust anchor must be provided".to_owned());
         }
-        messages.extend(found.values().filter(|times| **times > 1).map(|_| "duplicate trust anchor".to_owned()));
+        messages.extend(occurrences.values().filter(|count| **count > 1).map(|_| "duplicate trust anchor".to_owned()));
     }
-    errors.invalid_each(at, "<value omitted>", messages);
+    errors.invalid_each(path, "<value omitted>", messages);
 }
 
 /// Returns the certificate if it is a CA.
@@ -117,8 +117,8 @@ mod tests {
 
     #[test]
     fn validates_name_and_anchors() {
-        let two = CA_PEM.repeat(2);
-        let other = CA_PEM.replace("CERTIFICATE", "KEY");
+        let duplicated = CA_PEM.repeat(2);
+        let wrong_label = CA_PEM.replace("CERTIFICATE", "KEY");
         let table = [
             ("a", "", CA_PEM, ""),
             ("a:b", "", CA_PEM, "metadata.name"),
@@ -126,8 +126,8 @@ mod tests {
             ("a", "a.b/c", CA_PEM, "metadata.name"),
             ("b:c:d", "b/c", CA_PEM, "spec.signerName"),
             ("a", "", "", "spec.trustBundle"),
-            ("a", "", &two, "spec.trustBundle"),
-            ("a", "", &other, "spec.trustBundle"),
+            ("a", "", &duplicated, "spec.trustBundle"),
+            ("a", "", &wrong_label, "spec.trustBundle"),
         ];
         for (name, signer, bundle, expected) in table {
             let object = json!({"metadata": {"name": name}, "spec": {"signerName": signer, "trustBundle": bundle}});

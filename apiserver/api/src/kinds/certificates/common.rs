@@ -17,25 +17,25 @@ pub fn is_kubernetes_signer(signer: &str) -> bool {
 }
 
 /// Validates a signer name such as `example.com/signer`. Callers report an empty name.
-pub fn signer(errors: &mut Errors, at: &Path<'_>, name: &str) {
+pub fn validate_signer_name(errors: &mut Errors, field_path: &Path<'_>, name: &str) {
     let Some((domain, path)) = name.split_once('/').filter(|(_, path)| !path.contains('/')) else {
         if !name.is_empty() {
-            errors.invalid_str(at, name, "must be a domain and a name, such as example.com/clients");
+            errors.invalid_str(field_path, name, "must be a domain and a name, such as example.com/clients");
         }
         return;
     };
     if domain.len() > names::SUBDOMAIN_LIMIT {
-        errors.too_long(at, names::SUBDOMAIN_LIMIT);
+        errors.too_long(field_path, names::SUBDOMAIN_LIMIT);
     }
     // Report only the first invalid segment.
-    let first = |text: &str, rule: names::Rule| text.split('.').map(rule).find(|messages| !messages.is_empty());
-    errors.invalid_each(at, domain, first(domain, names::dns1123_label).unwrap_or_default());
+    let first_errors = |text: &str, rule: names::Rule| text.split('.').map(rule).find(|messages| !messages.is_empty());
+    errors.invalid_each(field_path, domain, first_errors(domain, names::dns1123_label).unwrap_or_default());
     if !domain.contains('.') {
-        errors.invalid_str(at, domain, "should be a domain with at least two segments separated by dots");
+        errors.invalid_str(field_path, domain, "should be a domain with at least two segments separated by dots");
     }
-    errors.invalid_each(at, path, first(path, names::dns1123_subdomain).unwrap_or_default());
+    errors.invalid_each(field_path, path, first_errors(path, names::dns1123_subdomain).unwrap_or_default());
     if name.len() > MAX_SIGNER_LEN {
-        errors.too_long(at, MAX_SIGNER_LEN);
+        errors.too_long(field_path, MAX_SIGNER_LEN);
     }
 }
 

@@ -54,7 +54,7 @@ const ISSUED: &str = "Issued";
 /// Terminal conditions; a request gets at most one.
 const TERMINAL_CONDITIONS: [&str; 3] = [ISSUED, "Denied", "Failed"];
 
-const STATUS: &str = "io.k8s.api.certificates.v1.PodCertificateRequestStatus";
+const STATUS_TYPE: &str = "io.k8s.api.certificates.v1.PodCertificateRequestStatus";
 
 const MAX_UID_LEN: usize = 128;
 const MAX_REQUEST_BYTES: usize = 10 * 1024;
@@ -78,7 +78,7 @@ impl Strategy for PodCertificateRequests {
         if signer.is_empty() {
             errors.required(&path.child("signerName"), "");
         }
-        common::signer(errors, &path.child("signerName"), signer);
+        common::validate_signer_name(errors, &path.child("signerName"), signer);
         for key in ["podName", "serviceAccountName", "nodeName"] {
             let name = str_field(spec, key);
             errors.invalid_each(&path.child(key), name, names::dns1123_subdomain(name));
@@ -96,18 +96,20 @@ impl Strategy for PodCertificateRequests {
             let detail = format!("must be between {HOUR} and {max_lifetime}");
             errors.invalid(&path.child("maxExpirationSeconds"), &lifetime.into(), &detail);
         }
-        annotations(errors, &path.child("unverifiedUserAnnotations"), spec);
-        let at = path.child("stubPKCS10Request");
-        match decode(spec) {
+        validate_annotations(errors, &path.child("unverifiedUserAnnotations"), spec);
+        let field_path = path.child("stubPKCS10Request");
+        match decode_stub_request(spec) {
             request if request.is_empty() => errors.invalid_str(&path, "", "needs `stubPKCS10Request`"),
-            request if request.len() > MAX_REQUEST_BYTES => errors.too_long(&at, MAX_REQUEST_BYTES),
-            request => errors.invalid_each(&at, "<value omitted>", check_request(&request).err().map(str::to_owned)),
+            request if request.len() > MAX_REQUEST_BYTES => errors.too_long(&field_path, MAX_REQUEST_BYTES),
+            request => {
+                errors.invalid_each(&field_path, "<value omitted>", check_request(&request).err().map(str::to_owned))
+            }
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part == UpdateScope::Status {
-            status(errors, new, &old["status"]);
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope == UpdateScope::Status {
+            validate_status(errors, new, &old["status"]);
         }
     }
 
@@ -120,33 +122,33 @@ impl Strategy for PodCertificateRequests {
 }
 
 /// Validates like object annotations, except that keys need a domain prefix.
-fn annotations(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
+fn validate_annotations(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
     let mut size = 0;
     for (key, value) in entries(spec, "unverifiedUserAnnotations") {
         size += key.len() + value.len();
         let messages = names::qualified_name(&key.to_lowercase());
         match key {
-            "" => errors.required(at, ""),
+            "" => errors.required(field_path, ""),
             _ if messages.is_empty() && !key.contains('/') => {
-                errors.invalid_str(at, key, "must have a domain before a '/'");
+                errors.invalid_str(field_path, key, "must have a domain before a '/'");
             }
-            _ => errors.invalid_each(at, key, messages),
+            _ => errors.invalid_each(field_path, key, messages),
         }
     }
     if size > names::ANNOTATIONS_LIMIT {
-        errors.too_long(at, names::ANNOTATIONS_LIMIT);
+        errors.too_long(field_path, names::ANNOTATIONS_LIMIT);
     }
 }
 
-fn decode(spec: &Value) -> Vec<u8> {
+fn decode_stub_request(spec: &Value) -> Vec<u8> {
     BASE64_STANDARD.decode(str_field(spec, "stubPKCS10Request")).unwrap_or_default()
 }
 
 /// Verifies proof of possession of the key. The rest of the request is ignored.
 fn check_request(request: &[u8]) -> Result<(), &'static str> {
-    let read = X509CertificationRequest::from_der(request).ok().filter(|(rest, _)| rest.is_empty());
-    let (_, request) = read.ok_or("is not a valid PKCS#10 certificate request")?;
-    if !is_strong(&request.certification_request_info.subject_pki) {
+    let parsed = X509CertificationRequest::from_der(request).ok().filter(|(rest, _)| rest.is_empty());
+    let (_, request) = parsed.ok_or("is not a valid PKCS#10 certificate request")?;
+    if !is_supported_key(&request.certification_request_info.subject_pki) {
         return Err("needs a key that is Ed25519, on the curve P256, P384 or P521, or RSA of 3072 or 4096 bits");
     }
     match request.verify_signature() {
@@ -156,7 +158,7 @@ fn check_request(request: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-fn is_strong(key: &SubjectPublicKeyInfo<'_>) -> bool {
+fn is_supported_key(key: &SubjectPublicKeyInfo<'_>) -> bool {
     let algorithm = &key.algorithm;
     if algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY {
         let curve = algorithm.parameters.as_ref().and_then(|curve| curve.as_oid().ok());
@@ -177,44 +179,44 @@ fn terminal_condition(status: &Value) -> Option<&str> {
 }
 
 /// Validates a status update: one terminal condition, and other fields only if issued.
-fn status(errors: &mut Errors, object: &Value, old: &Value) {
+fn validate_status(errors: &mut Errors, object: &Value, old: &Value) {
     let (path, new) = (Path::root("status"), &object["status"]);
     let conditions = path.child("conditions");
-    let mut ends = Vec::new();
+    let mut terminal_types = Vec::new();
     for (index, condition) in items(new, "conditions").iter().enumerate() {
         // Kubernetes has this extra dot in the path.
-        let at = format!("[{index}]");
-        let (at, kind) = (conditions.child(&at), str_field(condition, "type"));
+        let field_path = format!("[{index}]");
+        let (field_path, kind) = (conditions.child(&field_path), str_field(condition, "type"));
         if !TERMINAL_CONDITIONS.contains(&kind) {
-            errors.not_supported(&at.child("type"), kind, &TERMINAL_CONDITIONS);
+            errors.not_supported(&field_path.child("type"), kind, &TERMINAL_CONDITIONS);
             continue;
         }
-        errors.one_of(&at.child("status"), Some(str_field(condition, "status")), &["True"]);
-        if !ends.is_empty() {
+        errors.one_of(&field_path.child("status"), Some(str_field(condition, "status")), &["True"]);
+        if !terminal_types.is_empty() {
             errors.invalid_str(
-                &at.child("type"),
+                &field_path.child("type"),
                 kind,
                 "there may be at most one condition with type Issued, Denied or Failed",
             );
         }
-        if ends.contains(&kind) {
+        if terminal_types.contains(&kind) {
             errors.duplicate(&conditions.index(index), &kind.into());
         }
-        ends.push(kind);
+        terminal_types.push(kind);
     }
-    if !errors.0.is_empty() || !schema::is_valid_for(STATUS, new) {
+    if !errors.0.is_empty() || !schema::is_valid_for(STATUS_TYPE, new) {
         return;
     }
     let empty = Map::new();
     let fields = |status: &Value| status.as_object().unwrap_or(&empty).clone();
-    let (old_end, is_same) = (terminal_condition(old), fields(new) == fields(old));
+    let (old_terminal, is_unchanged) = (terminal_condition(old), fields(new) == fields(old));
     match terminal_condition(new) {
-        _ if is_same => {}
-        _ if old_end.is_some() => {
+        _ if is_unchanged => {}
+        _ if old_terminal.is_some() => {
             errors.invalid_str(&path, "", "immutable after PodCertificateRequest is issued, denied, or failed")
         }
         None => errors.invalid_str(&path, "", "status is immutable unless transitioning to Issued, Denied or Failed"),
-        Some(ISSUED) => issued(errors, &path, object),
+        Some(ISSUED) => validate_issued(errors, &path, object),
         Some(_) if fields(new).len() > 1 => errors.invalid_str(
             &path,
             "",
@@ -225,47 +227,47 @@ fn status(errors: &mut Errors, object: &Value, old: &Value) {
 }
 
 /// Validates the issued certificate against the request and the status fields.
-fn issued(errors: &mut Errors, path: &Path<'_>, object: &Value) {
+fn validate_issued(errors: &mut Errors, path: &Path<'_>, object: &Value) {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let (at, chain) = (path.child("certificateChain"), str_field(status, "certificateChain"));
+    let (field_path, chain) = (path.child("certificateChain"), str_field(status, "certificateChain"));
     if chain.len() > MAX_CHAIN_BYTES {
-        return errors.too_long(&at, MAX_CHAIN_BYTES);
+        return errors.too_long(&field_path, MAX_CHAIN_BYTES);
     }
-    let mut reject = |at: &Path<'_>, reason: &str| errors.invalid_str(at, "<value omitted>", reason);
+    let mut reject = |field_path: &Path<'_>, reason: &str| errors.invalid_str(field_path, "<value omitted>", reason);
     let blocks = match common::read_certificates(chain.as_bytes()) {
         Ok(blocks) => blocks,
-        Err(reason) => return reject(&at, reason),
+        Err(reason) => return reject(&field_path, reason),
     };
     let Some(leaf) = blocks.first().and_then(|block| block.parse_x509().ok()) else { return };
     for name in dns_names(&leaf) {
         if name.is_empty() || name.contains("..") {
-            reject(&at, "has a DNS name with an empty label");
+            reject(&field_path, "has a DNS name with an empty label");
         }
         if name.starts_with('.') || name.ends_with('.') {
-            reject(&at, "has a DNS name that starts or ends with a dot");
+            reject(&field_path, "has a DNS name that starts or ends with a dot");
         }
     }
-    let request = decode(spec);
+    let request = decode_stub_request(spec);
     let key = X509CertificationRequest::from_der(&request).ok();
     let key = key.map(|(_, request)| request.certification_request_info.subject_pki.raw);
     if key != Some(leaf.public_key().raw) {
-        return reject(&at, "leaf certificate was not issued to the requested public key");
+        return reject(&field_path, "leaf certificate was not issued to the requested public key");
     }
     let times = ["notBefore", "notAfter", "beginRefreshAt"];
-    let [begin, end, refresh] = times.map(|key| time::parse(str_field(status, key)));
-    let (Some(begin), Some(end), Some(refresh)) = (begin, end, refresh) else {
+    let [not_before, not_after, refresh] = times.map(|key| time::parse(str_field(status, key)));
+    let (Some(not_before), Some(not_after), Some(refresh)) = (not_before, not_after, refresh) else {
         let missing = times.into_iter().filter(|key| status.get(key).is_none());
         return missing.for_each(|key| errors.required(&path.child(key), ""));
     };
     let validity = leaf.validity();
     let max_lifetime = int(spec, "maxExpirationSeconds").unwrap_or_default();
-    if begin != validity.not_before.timestamp() {
+    if not_before != validity.not_before.timestamp() {
         reject(&path.child("notBefore"), "must be set to the NotBefore time encoded in the leaf certificate");
-    } else if end != validity.not_after.timestamp() {
+    } else if not_after != validity.not_after.timestamp() {
         reject(&path.child("notAfter"), "must be set to the NotAfter time encoded in the leaf certificate");
-    } else if !(HOUR..=max_lifetime).contains(&(end - begin)) {
-        reject(&at, "leaf certificate lifetime must be between 1 hour and maxExpirationSeconds");
-    } else if !(begin + 10 * MINUTE..=end - 10 * MINUTE).contains(&refresh) {
+    } else if !(HOUR..=max_lifetime).contains(&(not_after - not_before)) {
+        reject(&field_path, "leaf certificate lifetime must be between 1 hour and maxExpirationSeconds");
+    } else if !(not_before + 10 * MINUTE..=not_after - 10 * MINUTE).contains(&refresh) {
         reject(
             &path.child("beginRefreshAt"),
             "must be at least 10 minutes after notBefore and at least 10 minutes before notAfter",
@@ -309,7 +311,7 @@ mod tests {
         object
     }
 
-    fn fields(causes: Vec<crate::meta::cause::Cause>) -> String {
+    fn error_fields(causes: Vec<crate::meta::cause::Cause>) -> String {
         causes.into_iter().map(|cause| cause.field.replace("spec.", "")).collect::<Vec<_>>().join(" ")
     }
 
@@ -329,53 +331,54 @@ mod tests {
         for (field, value, expected) in table {
             let mut object = request();
             object["spec"][field] = value;
-            assert_eq!(fields(kind().validate_create(&object)), expected, "{object}");
+            assert_eq!(error_fields(kind().validate_create(&object)), expected, "{object}");
         }
-        let mut own = request();
-        own["spec"]["signerName"] = "kubernetes.io/pods".into();
-        own["spec"]["maxExpirationSeconds"] = (2 * DAY).into();
-        assert_eq!(fields(kind().validate_create(&own)), "maxExpirationSeconds");
+        let mut reserved_signer = request();
+        reserved_signer["spec"]["signerName"] = "kubernetes.io/pods".into();
+        reserved_signer["spec"]["maxExpirationSeconds"] = (2 * DAY).into();
+        assert_eq!(error_fields(kind().validate_create(&reserved_signer)), "maxExpirationSeconds");
     }
 
     #[test]
     fn terminal_status_is_immutable() {
-        let ended = |kind: &str, more: Value| {
+        let with_terminal_condition = |kind: &str, status: Value| {
             let mut object = request();
-            object["status"] = more;
+            object["status"] = status;
             object["status"]["conditions"] = json!([{"type": kind, "status": "True", "reason": "A", "message": "",
                 "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
             object
         };
-        let issued = |refresh: &str, end: &str, chain: &str| {
-            ended(
+        let issued = |refresh: &str, not_after: &str, chain: &str| {
+            with_terminal_condition(
                 ISSUED,
-                json!({"certificateChain": chain, "notBefore": "2026-01-01T00:00:00Z", "notAfter": end,
+                json!({"certificateChain": chain, "notBefore": "2026-01-01T00:00:00Z", "notAfter": not_after,
                 "beginRefreshAt": refresh}),
             )
         };
-        let (refresh, end) = ("2026-01-01T01:00:00Z", "2026-01-01T02:00:00Z");
-        let (open, denied, good) = (request(), ended("Denied", json!({})), issued(refresh, end, CERTIFICATE));
+        let (refresh, not_after) = ("2026-01-01T01:00:00Z", "2026-01-01T02:00:00Z");
+        let (pending, denied, valid) =
+            (request(), with_terminal_condition("Denied", json!({})), issued(refresh, not_after, CERTIFICATE));
         let table = [
-            (&open, &open, ""),
-            (&open, &denied, ""),
-            (&open, &good, ""),
-            (&good, &denied, "status"),
-            (&denied, &open, "status"),
-            (&open, &ended("Lost", json!({})), "status.conditions.[0].type"),
-            (&open, &ended("Denied", json!({"notAfter": end})), "status"),
-            (&open, &ended(ISSUED, json!({})), "status.certificateChain"),
-            (&open, &issued(end, end, CERTIFICATE), "status.beginRefreshAt"),
-            (&open, &issued(refresh, refresh, CERTIFICATE), "status.notAfter"),
+            (&pending, &pending, ""),
+            (&pending, &denied, ""),
+            (&pending, &valid, ""),
+            (&valid, &denied, "status"),
+            (&denied, &pending, "status"),
+            (&pending, &with_terminal_condition("Lost", json!({})), "status.conditions.[0].type"),
+            (&pending, &with_terminal_condition("Denied", json!({"notAfter": not_after})), "status"),
+            (&pending, &with_terminal_condition(ISSUED, json!({})), "status.certificateChain"),
+            (&pending, &issued(not_after, not_after, CERTIFICATE), "status.beginRefreshAt"),
+            (&pending, &issued(refresh, refresh, CERTIFICATE), "status.notAfter"),
             (
-                &open,
-                &ended(ISSUED, json!({"certificateChain": CERTIFICATE})),
+                &pending,
+                &with_terminal_condition(ISSUED, json!({"certificateChain": CERTIFICATE})),
                 "status.notBefore status.notAfter status.beginRefreshAt",
             ),
         ];
         for (old, new, expected) in table {
-            assert_eq!(fields(kind().validate_update(new, old, UpdateScope::Status)), expected, "{new}");
+            assert_eq!(error_fields(kind().validate_update(new, old, UpdateScope::Status)), expected, "{new}");
         }
-        let row = table::cells(&kind(), &good, 0);
+        let row = table::cells(&kind(), &valid, 0);
         assert_eq!(json!(row), json!(["a", "p", "s", "n", "a.b/c", "Issued", "<none>"]));
     }
 }

@@ -31,8 +31,8 @@ struct ComponentStatuses;
 impl Strategy for ComponentStatuses {
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let health = items(object, "conditions").iter().find(|condition| str_field(condition, "type") == "Healthy");
-        let of_health = |key: &str| health.map(|health| str_field(health, key)).unwrap_or_default();
-        let status = if of_health("status") == "True" { "Healthy" } else { "Unhealthy" };
-        vec![status.into(), of_health("message").into(), of_health("error").into()]
+        let health_field = |key: &str| health.map(|health| str_field(health, key)).unwrap_or_default();
+        let status = if health_field("status") == "True" { "Healthy" } else { "Unhealthy" };
+        vec![status.into(), health_field("message").into(), health_field("error").into()]
     }
 }

@@ -21,11 +21,11 @@ struct ConfigMaps;
 
 impl Strategy for ConfigMaps {
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        contents(errors, object);
+        validate_data(errors, object);
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
-        immutable(errors, new, old, &["data", "binaryData"]);
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
+        validate_immutable(errors, new, old, &["data", "binaryData"]);
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
@@ -37,14 +37,14 @@ impl Strategy for ConfigMaps {
 /// The limit on the total size of a ConfigMap's or Secret's values.
 pub const SIZE_LIMIT: usize = 1024 * 1024;
 
-fn contents(errors: &mut Errors, object: &Value) {
+fn validate_data(errors: &mut Errors, object: &Value) {
     let mut size = 0;
-    for part in ["data", "binaryData"] {
-        let path = Path::root(part);
-        for (key, value) in entries(object, part) {
+    for field in ["data", "binaryData"] {
+        let path = Path::root(field);
+        for (key, value) in entries(object, field) {
             // Base64 takes four bytes for three.
-            size += if part == "data" { value.len() } else { value.len() / 4 * 3 };
-            if part == "data" && object.get("binaryData").is_some_and(|binary| binary.get(key).is_some()) {
+            size += if field == "data" { value.len() } else { value.len() / 4 * 3 };
+            if field == "data" && object.get("binaryData").is_some_and(|binary| binary.get(key).is_some()) {
                 errors.invalid_str(&path.key(key), key, "duplicate of key present in binaryData");
             }
         }
@@ -55,7 +55,7 @@ fn contents(errors: &mut Errors, object: &Value) {
 }
 
 /// Rejects changes to the data or the flag once `immutable` is set.
-pub fn immutable(errors: &mut Errors, new: &Value, old: &Value, parts: &[&str]) {
+pub fn validate_immutable(errors: &mut Errors, new: &Value, old: &Value, data_fields: &[&str]) {
     if !is_true(old, "immutable") {
         return;
     }
@@ -63,9 +63,9 @@ pub fn immutable(errors: &mut Errors, new: &Value, old: &Value, parts: &[&str]) 
     if !is_true(new, "immutable") {
         errors.forbidden(&Path::root("immutable"), detail);
     }
-    for part in parts {
-        if new.get(*part) != old.get(*part) {
-            errors.forbidden(&Path::root(part), detail);
+    for field in data_fields {
+        if new.get(*field) != old.get(*field) {
+            errors.forbidden(&Path::root(field), detail);
         }
     }
 }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
     use crate::meta::cause::Cause;
 
-    fn fields(causes: Vec<Cause>) -> String {
+    fn error_fields(causes: Vec<Cause>) -> String {
         causes.into_iter().map(|cause| cause.field).collect::<Vec<_>>().join(" ")
     }
 
@@ -91,7 +91,7 @@ mod tests {
         ];
         for (mut object, expected) in table {
             object["metadata"] = json!({"name": "a", "namespace": "n"});
-            assert_eq!(fields(kind().validate(&object)), expected);
+            assert_eq!(error_fields(kind().validate(&object)), expected);
         }
     }
 
@@ -99,8 +99,8 @@ mod tests {
     fn immutable_rejects_updates() {
         let old = json!({"metadata": {"name": "a"}, "immutable": true, "data": {"a": "b"}});
         let new = json!({"metadata": {"name": "a"}, "data": {"a": "c"}});
-        assert_eq!(fields(kind().validate_update(&new, &old, UpdateScope::Main)), "immutable data");
-        assert_eq!(fields(kind().validate_update(&old, &old, UpdateScope::Main)), "");
-        assert_eq!(fields(kind().validate_update(&old, &new, UpdateScope::Main)), "");
+        assert_eq!(error_fields(kind().validate_update(&new, &old, UpdateScope::Main)), "immutable data");
+        assert_eq!(error_fields(kind().validate_update(&old, &old, UpdateScope::Main)), "");
+        assert_eq!(error_fields(kind().validate_update(&old, &new, UpdateScope::Main)), "");
     }
 }

@@ -30,7 +30,7 @@ struct EndpointsStrategy;
 
 impl Strategy for EndpointsStrategy {
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        subsets(errors, object);
+        validate_subsets(errors, object);
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
@@ -38,29 +38,29 @@ impl Strategy for EndpointsStrategy {
     }
 }
 
-fn subsets(errors: &mut Errors, object: &Value) {
-    let list = Path::root("subsets");
+fn validate_subsets(errors: &mut Errors, object: &Value) {
+    let list_path = Path::root("subsets");
     for (index, subset) in items(object, "subsets").iter().enumerate() {
-        let at = list.index(index);
+        let item_path = list_path.index(index);
         if items(subset, "addresses").is_empty() && items(subset, "notReadyAddresses").is_empty() {
-            errors.required(&at, "must specify `addresses` or `notReadyAddresses`");
+            errors.required(&item_path, "must specify `addresses` or `notReadyAddresses`");
         }
         for key in ["addresses", "notReadyAddresses"] {
-            let list = at.child(key);
+            let list_path = item_path.child(key);
             for (index, address) in items(subset, key).iter().enumerate() {
-                let (at, ip) = (list.index(index), str_field(address, "ip"));
+                let (item_path, ip) = (list_path.index(index), str_field(address, "ip"));
                 // An unparsable address also fails the endpoint address check.
                 if ip.parse::<IpAddr>().is_err() {
-                    errors.invalid_str(&at.child("ip"), ip, "must be a valid IP address");
+                    errors.invalid_str(&item_path.child("ip"), ip, "must be a valid IP address");
                 }
             }
         }
-        let list = at.child("ports");
+        let list_path = item_path.child("ports");
         let ports = items(subset, "ports");
         for (index, _) in
             ports.iter().enumerate().filter(|(_, port)| ports.len() > 1 && str_field(port, "name").is_empty())
         {
-            errors.required(&list.index(index).child("name"), "");
+            errors.required(&list_path.index(index).child("name"), "");
         }
     }
 }
@@ -69,22 +69,22 @@ const MAX_ADDRESSES_SHOWN: usize = 3;
 
 /// `10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 2 more...`
 fn ready_addresses(object: &Value) -> String {
-    let mut shown = Vec::new();
+    let mut endpoints = Vec::new();
     for subset in items(object, "subsets") {
         let addresses = items(subset, "addresses");
         let ports = items(subset, "ports");
         if ports.is_empty() {
-            shown.extend(addresses.iter().map(|address| str_field(address, "ip").to_owned()));
+            endpoints.extend(addresses.iter().map(|address| str_field(address, "ip").to_owned()));
         }
         for port in ports {
             let port = int(port, "port").unwrap_or_default();
-            shown.extend(addresses.iter().map(|address| host_and_port(str_field(address, "ip"), port)));
+            endpoints.extend(addresses.iter().map(|address| host_and_port(str_field(address, "ip"), port)));
         }
     }
-    let more = shown.len().saturating_sub(MAX_ADDRESSES_SHOWN);
-    shown.truncate(MAX_ADDRESSES_SHOWN);
-    let text = printer::or_none(shown.join(","));
-    if more == 0 { text } else { format!("{text} + {more} more...") }
+    let hidden_count = endpoints.len().saturating_sub(MAX_ADDRESSES_SHOWN);
+    endpoints.truncate(MAX_ADDRESSES_SHOWN);
+    let text = printer::or_none(endpoints.join(","));
+    if hidden_count == 0 { text } else { format!("{text} + {hidden_count} more...") }
 }
 
 fn host_and_port(ip: &str, port: i64) -> String {
@@ -123,7 +123,7 @@ mod tests {
         let object = json!({"subsets": [{"addresses": ips, "ports": [{"port": 80}]}]});
         assert_eq!(ready_addresses(&object), "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 2 more...");
         assert_eq!(ready_addresses(&json!({})), "<none>");
-        let six = json!({"subsets": [{"addresses": [{"ip": "::1"}], "ports": [{"port": 80}]}]});
-        assert_eq!(ready_addresses(&six), "[::1]:80");
+        let ipv6 = json!({"subsets": [{"addresses": [{"ip": "::1"}], "ports": [{"port": 80}]}]});
+        assert_eq!(ready_addresses(&ipv6), "[::1]:80");
     }
 }

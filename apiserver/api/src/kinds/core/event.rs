@@ -73,7 +73,7 @@ impl Strategy for Events {
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        involved_namespace(errors, object);
+        validate_involved_namespace(errors, object);
         if has_event_time(object) {
             validate_reporting_fields(errors, object);
         }
@@ -109,38 +109,38 @@ fn has_event_time(object: &Value) -> bool {
 
 /// Length limits of a new-style event's machine-readable fields and its message.
 const MAX_FIELD_LEN: usize = 128;
-const MAX_MESSAGE: usize = 1024;
+const MAX_MESSAGE_LEN: usize = 1024;
 
 fn validate_reporting_fields(errors: &mut Errors, object: &Value) {
     const DETAIL: &str = "the event has an `eventTime`";
-    let at = Path::root("reportingComponent");
+    let path = Path::root("reportingComponent");
     match str_field(object, "reportingComponent") {
-        "" => errors.required(&at, DETAIL),
-        name => errors.invalid_each(&at, name, names::qualified_name(name)),
+        "" => errors.required(&path, DETAIL),
+        name => errors.invalid_each(&path, name, names::qualified_name(name)),
     }
     const MESSAGE: &str = "message";
     for key in ["reportingInstance", "action", "reason", MESSAGE] {
-        let (at, value) = (Path::root(key), str_field(object, key));
-        let limit = if key == MESSAGE { MAX_MESSAGE } else { MAX_FIELD_LEN };
+        let (path, value) = (Path::root(key), str_field(object, key));
+        let limit = if key == MESSAGE { MAX_MESSAGE_LEN } else { MAX_FIELD_LEN };
         if value.is_empty() && key != MESSAGE {
-            errors.required(&at, DETAIL);
+            errors.required(&path, DETAIL);
         } else if value.len() > limit {
-            errors.invalid_str(&at, value, &format!("can have at most {limit} bytes"));
+            errors.invalid_str(&path, value, &format!("can have at most {limit} bytes"));
         }
     }
 }
 
 /// An event must be in its object's namespace, or in `default` or `kube-system` for cluster-scoped objects. New-style
 /// events about namespaced objects may be anywhere.
-fn involved_namespace(errors: &mut Errors, object: &Value) {
+fn validate_involved_namespace(errors: &mut Errors, object: &Value) {
     let path = Path::root("involvedObject");
     let involved = str_field(&object["involvedObject"], "namespace");
-    let own = meta::namespace(object);
-    let fine = match involved {
-        "" => matches!(own, "default" | "kube-system" | ""),
-        _ => involved == own || has_event_time(object),
+    let event_namespace = meta::namespace(object);
+    let is_valid = match involved {
+        "" => matches!(event_namespace, "default" | "kube-system" | ""),
+        _ => involved == event_namespace || has_event_time(object),
     };
-    if !fine {
+    if !is_valid {
         errors.invalid_str(&path.child("namespace"), involved, "does not match event.namespace");
     }
 }
@@ -179,10 +179,10 @@ mod tests {
             "involvedObject": {"kind": "Pod", "name": "p", "fieldPath": "spec.containers{c}"}, "count": 3,
             "firstTimestamp": time::rfc3339(0), "lastTimestamp": time::rfc3339(60),
             "source": {"component": "kubelet", "host": "n"}});
-        let shown: Vec<String> =
+        let cells: Vec<String> =
             table::cells(&kind(), &object, 90).iter().map(|v| v.to_string().replace('"', "")).collect();
         assert_eq!(
-            shown,
+            cells,
             ["30s", "Normal", "Pulled", "pod/p", "spec.containers{c}", "kubelet, n", "done", "90s", "3", "e"]
         );
         assert_eq!(kind().field(&object, "involvedObject.name").as_deref(), Some("p"));
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn validates_new_style_events() {
-        let (long, longer) = ("a".repeat(MAX_FIELD_LEN + 1), "a".repeat(MAX_MESSAGE + 1));
+        let (long, longer) = ("a".repeat(MAX_FIELD_LEN + 1), "a".repeat(MAX_MESSAGE_LEN + 1));
         for (key, value, expected) in [
             ("reportingComponent", "", "reportingComponent"),
             ("reportingComponent", "A b", "reportingComponent"),

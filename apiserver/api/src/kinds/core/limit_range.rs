@@ -30,9 +30,9 @@ pub fn kind() -> Kind {
 }
 
 /// The resource lists of a limit item.
-const PARTS: [&str; 5] = ["min", "max", "default", "defaultRequest", "maxLimitRequestRatio"];
+const LIMIT_FIELDS: [&str; 5] = ["min", "max", "default", "defaultRequest", "maxLimitRequestRatio"];
 /// Forbidden in items of type `Pod`.
-const DEFAULTS: [&str; 2] = [PARTS[2], PARTS[3]];
+const DEFAULT_FIELDS: [&str; 2] = [LIMIT_FIELDS[2], LIMIT_FIELDS[3]];
 
 struct LimitRanges;
 
@@ -59,15 +59,15 @@ impl Strategy for LimitRanges {
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let path = Path::root("spec");
-        let list = path.child("limits");
+        let list_path = path.child("limits");
         for (index, item) in items(&object["spec"], "limits").iter().enumerate() {
-            limit(errors, &list.index(index), item);
+            validate_limit(errors, &list_path.index(index), item);
         }
     }
 }
 
-fn limit(errors: &mut Errors, at: &Path<'_>, item: &Value) {
-    let (kind, path) = (str_field(item, "type"), at.child("type"));
+fn validate_limit(errors: &mut Errors, item_path: &Path<'_>, item: &Value) {
+    let (kind, path) = (str_field(item, "type"), item_path.child("type"));
     let messages = names::qualified_name(kind);
     if messages.is_empty() && !kind.contains('/') && !["Pod", "Container", "PersistentVolumeClaim"].contains(&kind) {
         errors.invalid_str(
@@ -77,39 +77,39 @@ fn limit(errors: &mut Errors, at: &Path<'_>, item: &Value) {
         );
     }
     errors.invalid_each(&path, kind, messages);
-    if kind == "PersistentVolumeClaim" && ["min", "max"].iter().all(|part| amount(item, part, "storage").is_none()) {
+    if kind == "PersistentVolumeClaim" && ["min", "max"].iter().all(|field| amount(item, field, "storage").is_none()) {
         errors.required(
-            &at.child("limits"),
+            &item_path.child("limits"),
             "either minimum or maximum storage value is required, but neither was provided",
         );
     }
     let is_known = if ["Pod", "Container"].contains(&kind) { is_container_resource } else { |_: &str| true };
     let mut resources = BTreeSet::new();
-    for part in PARTS {
-        let at = at.child(part);
-        if kind == "Pod" && DEFAULTS.contains(&part) {
-            if item.get(part).is_some() {
-                errors.forbidden(&at, "may not be specified when `type` is 'Pod'");
+    for field in LIMIT_FIELDS {
+        let item_path = item_path.child(field);
+        if kind == "Pod" && DEFAULT_FIELDS.contains(&field) {
+            if item.get(field).is_some() {
+                errors.forbidden(&item_path, "may not be specified when `type` is 'Pod'");
             }
             continue;
         }
-        for (name, _) in amounts(item, part) {
-            check_name(errors, &at.key(name), name, is_known);
+        for (name, _) in amounts(item, field) {
+            check_name(errors, &item_path.key(name), name, is_known);
             resources.insert(name);
         }
     }
-    resources.into_iter().for_each(|name| check_consistency(errors, at, item, name));
+    resources.into_iter().for_each(|name| check_consistency(errors, item_path, item, name));
 }
 
 /// Checks that a resource's bounds and defaults are consistent.
-fn check_consistency(errors: &mut Errors, at: &Path<'_>, item: &Value, name: &str) {
-    let find = |part: &str| amount(item, part, name).map(|amount| (part.to_owned(), amount));
-    let [min, max, limit, request, ratio] = PARTS.map(find);
-    let mut reject = |part: &str, detail: &str| {
-        let at = at.child(part);
-        errors.invalid(&at.key(name), &item[part][name], detail);
+fn check_consistency(errors: &mut Errors, item_path: &Path<'_>, item: &Value, name: &str) {
+    let find = |field: &str| amount(item, field, name).map(|amount| (field.to_owned(), amount));
+    let [min, max, limit, request, ratio] = LIMIT_FIELDS.map(find);
+    let mut reject = |field: &str, detail: &str| {
+        let item_path = item_path.child(field);
+        errors.invalid(&item_path.key(name), &item[field][name], detail);
     };
-    for (part, low, high) in [
+    for (field, lower_field, upper_field) in [
         ("min", &min, &max),
         ("defaultRequest", &min, &request),
         ("defaultRequest", &request, &max),
@@ -117,10 +117,10 @@ fn check_consistency(errors: &mut Errors, at: &Path<'_>, item: &Value, name: &st
         ("default", &min, &limit),
         ("default", &limit, &max),
     ] {
-        if let (Some((low, lower)), Some((high, upper))) = (low, high)
+        if let (Some((lower_field, lower)), Some((upper_field, upper))) = (lower_field, upper_field)
             && lower > upper
         {
-            reject(part, &format!("{low} value {lower} is greater than {high} value {upper}"));
+            reject(field, &format!("{lower_field} value {lower} is greater than {upper_field} value {upper}"));
         }
     }
     if let (Some((_, limit)), Some((_, request))) = (&limit, &request)
@@ -129,14 +129,14 @@ fn check_consistency(errors: &mut Errors, at: &Path<'_>, item: &Value, name: &st
     {
         reject("defaultRequest", "must equal `default`, because this resource cannot be overcommitted");
     }
-    let Some((part, ratio)) = ratio else { return };
+    let Some((field, ratio)) = ratio else { return };
     if ratio < Quantity::from_units(1, Notation::Decimal) {
-        reject(&part, "must be 1 or more");
+        reject(&field, "must be 1 or more");
     }
     if let (Some((_, min)), Some((_, max))) = (min, max)
         && i128::from(ratio.milli()) * i128::from(min.milli()) > i128::from(max.milli()) * 1000
     {
-        reject(&part, "must not be greater than max/min");
+        reject(&field, "must not be greater than max/min");
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    fn range(item: Value) -> Value {
+    fn limit_range(item: Value) -> Value {
         let mut object = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {"limits": [item]}});
         kind().default(&mut object);
         object
@@ -154,13 +154,13 @@ mod tests {
 
     #[test]
     fn derives_container_defaults() {
-        let object = range(json!({"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}}));
+        let object = limit_range(json!({"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}}));
         let item = &object["spec"]["limits"][0];
         assert_eq!(
             (&item["default"], &item["defaultRequest"]),
             (&json!({"cpu": "2"}), &json!({"cpu": "2", "memory": "1Mi"}))
         );
-        assert_eq!(range(json!({"type": "Pod", "max": {"cpu": "2"}}))["spec"]["limits"][0].get("default"), None);
+        assert_eq!(limit_range(json!({"type": "Pod", "max": {"cpu": "2"}}))["spec"]["limits"][0].get("default"), None);
     }
 
     #[test]
@@ -186,7 +186,8 @@ mod tests {
             (json!({"type": "Job"}), "type"),
         ];
         for (item, expected) in table {
-            let fields: Vec<String> = kind().validate(&range(item.clone())).into_iter().map(|c| c.field).collect();
+            let fields: Vec<String> =
+                kind().validate(&limit_range(item.clone())).into_iter().map(|c| c.field).collect();
             assert_eq!(fields.join(" ").replace("spec.limits[0].", ""), expected, "{item}");
         }
     }

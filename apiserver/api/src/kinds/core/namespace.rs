@@ -56,7 +56,7 @@ impl Strategy for Namespaces {
         // The name may have been generated since defaulting.
         self.default(object);
         let spec = object_mut(object, "spec");
-        if !items(spec, "finalizers").iter().any(|each| each == FINALIZER) {
+        if !items(spec, "finalizers").iter().any(|finalizer| finalizer == FINALIZER) {
             match spec.get_mut("finalizers").and_then(Value::as_array_mut) {
                 Some(finalizers) => finalizers.push(FINALIZER.into()),
                 None => spec["finalizers"] = vec![FINALIZER].into(),
@@ -82,9 +82,9 @@ impl Strategy for Namespaces {
         object.get("spec").is_some_and(|spec| !items(spec, "finalizers").is_empty())
     }
 
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, _context: &Context<'_>) {
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
         // Only the finalize subresource changes `spec.finalizers`.
-        if part == UpdateScope::Main {
+        if scope == UpdateScope::Main {
             copy_field(new, old, "spec");
         }
     }

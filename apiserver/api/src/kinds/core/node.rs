@@ -11,7 +11,7 @@ use crate::{
     meta::{self, table::Column},
     net::{
         cidr::Cidr,
-        ip_family::{Family, OfFamily},
+        ip_family::{Family, HasIpFamily},
     },
     validation::field::{Errors, Path, items, set_default, str_field, sync_singular_field},
 };
@@ -57,28 +57,28 @@ impl Strategy for Nodes {
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        let all = items(&object["spec"], "podCIDRs");
+        let pod_cidrs = items(&object["spec"], "podCIDRs");
         let families: HashSet<Family> =
-            all.iter().filter_map(|text| Some(text.as_str()?.parse::<Cidr>().ok()?.family())).collect();
-        if all.len() > 1 && families.len() != all.len() {
-            errors.invalid(&Path::root("spec.podCIDRs"), &all.into(), "must be one of each family");
+            pod_cidrs.iter().filter_map(|text| Some(text.as_str()?.parse::<Cidr>().ok()?.family())).collect();
+        if pod_cidrs.len() > 1 && families.len() != pod_cidrs.len() {
+            errors.invalid(&Path::root("spec.podCIDRs"), &pod_cidrs.into(), "must be one of each family");
         }
         let status = &object["status"];
         let path = Path::root("status");
-        for part in ["capacity", "allocatable"] {
-            let list = path.child(part);
-            amounts(status, part).for_each(|(name, amount)| check_amount(errors, &list.child(name), name, amount));
+        for key in ["capacity", "allocatable"] {
+            let list_path = path.child(key);
+            amounts(status, key).for_each(|(name, amount)| check_amount(errors, &list_path.child(name), name, amount));
         }
-        declared_features(errors, status);
+        validate_declared_features(errors, status);
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
         let path = Path::root("spec");
         for (key, can_set_later) in [("podCIDRs", true), ("providerID", true), ("externalID", false)] {
-            let (before, after) = (old["spec"].get(key), new["spec"].get(key));
+            let (previous, updated) = (old["spec"].get(key), new["spec"].get(key));
             match key {
-                _ if before == after || before.is_none() && can_set_later => {}
-                "providerID" => errors.immutable(&path.child(key), after, before),
+                _ if previous == updated || previous.is_none() && can_set_later => {}
+                "providerID" => errors.immutable(&path.child(key), updated, previous),
                 // Routes and pod IPs derive from the CIDRs, so they are set once.
                 _ => errors.forbidden(&path.child(key), "may not change"),
             }
@@ -94,7 +94,7 @@ impl Strategy for Nodes {
             architecture => format!("{} ({architecture})", or_unknown("kernelVersion")),
         };
         vec![
-            conditions(object).into(),
+            format_status(object).into(),
             roles(object).into(),
             address(status, "InternalIP").into(),
             address(status, "ExternalIP").into(),
@@ -105,23 +105,23 @@ impl Strategy for Nodes {
     }
 }
 
-fn unschedulable(object: &Value) -> bool {
+fn is_unschedulable(object: &Value) -> bool {
     object.pointer("/spec/unschedulable") == Some(&Value::Bool(true))
 }
 
 /// `Ready,SchedulingDisabled`
-fn conditions(object: &Value) -> String {
+fn format_status(object: &Value) -> String {
     let status = object.get("status").unwrap_or(&Value::Null);
     let ready = items(status, "conditions").iter().find(|condition| str_field(condition, "type") == "Ready");
-    let mut shown = match ready.map(|condition| str_field(condition, "status")) {
+    let mut status_text = match ready.map(|condition| str_field(condition, "status")) {
         Some("True") => "Ready".to_owned(),
         Some(_) => "NotReady".to_owned(),
         None => "Unknown".to_owned(),
     };
-    if unschedulable(object) {
-        shown += ",SchedulingDisabled";
+    if is_unschedulable(object) {
+        status_text += ",SchedulingDisabled";
     }
-    shown
+    status_text
 }
 
 /// Reads roles from `node-role.kubernetes.io/*` keys and the `kubernetes.io/role` value.
@@ -146,25 +146,25 @@ fn address(status: &Value, kind: &str) -> String {
 }
 
 /// Validates `declaredFeatures`: sorted names such as `MyFeature` or `MyFeature/subFeature`.
-fn declared_features(errors: &mut Errors, status: &Value) {
+fn validate_declared_features(errors: &mut Errors, status: &Value) {
     let path = Path::root("status");
-    let (list, mut before) = (path.child("declaredFeatures"), "");
+    let (list_path, mut previous) = (path.child("declaredFeatures"), "");
     for (index, name) in items(status, "declaredFeatures").iter().filter_map(Value::as_str).enumerate() {
-        let at = list.index(index);
-        let is_word = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric());
-        if !name.starts_with(|first: char| first.is_ascii_uppercase()) || !name.split('/').all(is_word) {
+        let item_path = list_path.index(index);
+        let is_segment = |key: &str| !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric());
+        if !name.starts_with(|first: char| first.is_ascii_uppercase()) || !name.split('/').all(is_segment) {
             errors.invalid_str(
-                &at,
+                &item_path,
                 name,
                 "must start with an uppercase letter and consist of alphanumeric segments separated by '/'",
             );
         }
-        match name.cmp(before) {
-            Ordering::Equal if index > 0 => errors.duplicate(&at, &name.into()),
-            Ordering::Less => errors.invalid_str(&at, name, "list must be sorted alphabetically"),
+        match name.cmp(previous) {
+            Ordering::Equal if index > 0 => errors.duplicate(&item_path, &name.into()),
+            Ordering::Less => errors.invalid_str(&item_path, name, "list must be sorted alphabetically"),
             _ => {}
         }
-        before = name;
+        previous = name;
     }
 }
 
@@ -206,11 +206,11 @@ mod tests {
 
     #[test]
     fn validates_declared_features() {
-        let at = |index: usize| format!("status.declaredFeatures[{index}]");
+        let item_path = |index: usize| format!("status.declaredFeatures[{index}]");
         for (features, expected) in [
             (json!(["A", "A/b", "Bc1"]), String::new()),
-            (json!(["a", "b-c"]), [at(0), at(1)].join(" ")),
-            (json!(["B", "A", "A"]), [at(1), at(2)].join(" ")),
+            (json!(["a", "b-c"]), [item_path(0), item_path(1)].join(" ")),
+            (json!(["B", "A", "A"]), [item_path(1), item_path(2)].join(" ")),
         ] {
             let object = json!({"metadata": {"name": "a"}, "status": {"declaredFeatures": features}});
             let fields: Vec<String> = kind().validate(&object).into_iter().map(|cause| cause.field).collect();
@@ -220,15 +220,15 @@ mod tests {
 
     #[test]
     fn pod_cidrs_are_set_once_per_family() {
-        let (one, other) = (json!({"podCIDR": "10.0.0.0/24"}), json!({"podCIDR": "10.0.1.0/24"}));
+        let (first_cidr, second_cidr) = (json!({"podCIDR": "10.0.0.0/24"}), json!({"podCIDR": "10.0.1.0/24"}));
         let table = [
-            (json!({}), one.clone(), ""),
+            (json!({}), first_cidr.clone(), ""),
             (json!({}), json!({"podCIDRs": ["10.0.0.0/24", "fd00::/64"]}), ""),
             (json!({}), json!({"podCIDRs": ["10.0.0.0/24", "10.0.1.0/24"]}), "spec.podCIDRs"),
             (json!({}), json!({"podCIDR": "a"}), "spec.podCIDRs[0]"),
             (json!({}), json!({"podCIDR": "10.0.0.1/24"}), "spec.podCIDRs[0]"),
-            (one.clone(), other, "spec.podCIDRs"),
-            (one, json!({}), "spec.podCIDRs"),
+            (first_cidr.clone(), second_cidr, "spec.podCIDRs"),
+            (first_cidr, json!({}), "spec.podCIDRs"),
             (json!({}), json!({"providerID": "a"}), ""),
             (json!({"providerID": "a"}), json!({"providerID": "b"}), "spec.providerID"),
             (json!({}), json!({"externalID": "a"}), "spec.externalID"),
@@ -249,13 +249,13 @@ mod tests {
         let ready = |status: &str| json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
         let mut cordoned = ready("True");
         cordoned["spec"] = json!({"unschedulable": true});
-        for (object, shown) in [
+        for (object, status_text) in [
             (ready("True"), "Ready"),
             (ready("Unknown"), "NotReady"),
             (cordoned, "Ready,SchedulingDisabled"),
             (json!({}), "Unknown"),
         ] {
-            assert_eq!(conditions(&object), shown);
+            assert_eq!(format_status(&object), status_text);
         }
         let object = json!({"metadata": {"labels": {"node-role.kubernetes.io/worker": "",
             "node-role.kubernetes.io/control-plane": "", "kubernetes.io/role": "edge"}}});

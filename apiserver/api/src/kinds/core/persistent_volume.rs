@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::{
-    persistent_volume_claim::{MOUNT_OPTIONS, phase, size, storage_class, warn_of_annotations},
+    persistent_volume_claim::{MOUNT_OPTIONS, phase, size, storage_class, warn_deprecated_annotations},
     pod::warnings::{self, Warnings},
     resource_names::{amounts, check_amount},
-    volume_source::{self, Sources},
+    volume_source::{self, VolumeSourceTypes},
 };
 use crate::{
     kind::{Context, Kind, Scope, Strategy, Subresource, UpdateScope, cow_strs},
@@ -48,7 +48,7 @@ pub fn kind() -> Kind {
 pub const PROTECTION_FINALIZER: &str = "kubernetes.io/pv-protection";
 
 /// Volume sources in the order Kubernetes checks them; the first one wins.
-const SOURCES: Sources = Sources {
+const SOURCES: VolumeSourceTypes = VolumeSourceTypes {
     kinds: &[
         "hostPath",
         "gcePersistentDisk",
@@ -77,7 +77,7 @@ const SOURCES: Sources = Sources {
 };
 
 /// Sources that do not support the mount options annotation.
-const WITHOUT_OPTIONS: [&str; 9] =
+const SOURCES_WITHOUT_MOUNT_OPTIONS: [&str; 9] =
     ["hostPath", "flocker", "fc", "flexVolume", "portworxVolume", "scaleIO", "local", "storageos", "csi"];
 
 struct PersistentVolumes;
@@ -95,21 +95,25 @@ impl Strategy for PersistentVolumes {
         meta::add_finalizer(object, PROTECTION_FINALIZER);
     }
 
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, context: &Context<'_>) {
-        const SINCE: &str = "lastPhaseTransitionTime";
-        let (UpdateScope::Status, Some(status), before) = (part, new.get_mut("status"), &old["status"]) else { return };
-        let is_same = status["phase"] == before["phase"];
-        if is_same && status.get(SINCE).is_none() {
-            copy_field(status, before, SINCE);
-        } else if !is_same && (status.get(SINCE).is_none() || status.get(SINCE) == before.get(SINCE)) {
-            status[SINCE] = time::rfc3339(context.now).into();
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, context: &Context<'_>) {
+        const TRANSITION_TIME: &str = "lastPhaseTransitionTime";
+        let (UpdateScope::Status, Some(status), old_status) = (scope, new.get_mut("status"), &old["status"]) else {
+            return;
+        };
+        let is_same_phase = status["phase"] == old_status["phase"];
+        if is_same_phase && status.get(TRANSITION_TIME).is_none() {
+            copy_field(status, old_status, TRANSITION_TIME);
+        } else if !is_same_phase
+            && (status.get(TRANSITION_TIME).is_none() || status.get(TRANSITION_TIME) == old_status.get(TRANSITION_TIME))
+        {
+            status[TRANSITION_TIME] = time::rfc3339(context.now).into();
         }
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (path, spec) = (Path::root("spec"), &object["spec"]);
-        capacity(errors, &path.child("capacity"), spec);
-        source(errors, &path, spec, meta::name(object));
+        validate_capacity(errors, &path.child("capacity"), spec);
+        validate_source(errors, &path, spec, meta::name(object));
         let policy = path.child("persistentVolumeReclaimPolicy");
         errors.one_of(&policy, non_empty_str(spec, "persistentVolumeReclaimPolicy"), &["Delete", "Recycle", "Retain"]);
         errors.one_of(&path.child("volumeMode"), spec["volumeMode"].as_str(), &["Block", "Filesystem"]);
@@ -131,15 +135,15 @@ impl Strategy for PersistentVolumes {
             }
         }
         if meta::annotation(object, MOUNT_OPTIONS).is_some()
-            && WITHOUT_OPTIONS.iter().any(|key| spec.get(key).is_some())
+            && SOURCES_WITHOUT_MOUNT_OPTIONS.iter().any(|key| spec.get(key).is_some())
         {
             let path = Path::root("metadata.annotations");
             errors.forbidden(&path.child(MOUNT_OPTIONS), "may not specify mount options for this volume type");
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part != UpdateScope::Main {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope != UpdateScope::Main {
             return;
         }
         let (new, old, path) = (&new["spec"], &old["spec"], Path::root("spec"));
@@ -168,14 +172,14 @@ impl Strategy for PersistentVolumes {
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
         let (mut out, path, spec) = (Warnings::default(), Path::root("spec"), &object["spec"]);
-        warn_of_annotations(&mut out, object);
+        warn_deprecated_annotations(&mut out, object);
         if str_field(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
             let message = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic \
                        provisioning.";
             out.warn(&path.child("persistentVolumeReclaimPolicy"), message);
         }
-        let at = path.child("nodeAffinity");
-        warnings::node_selector(&mut out, &at.child("required"), &spec["nodeAffinity"]["required"]);
+        let field_path = path.child("nodeAffinity");
+        warnings::node_selector(&mut out, &field_path.child("required"), &spec["nodeAffinity"]["required"]);
         warnings::volume_source(&mut out, &path, spec);
         out.0
     }
@@ -197,64 +201,65 @@ impl Strategy for PersistentVolumes {
 }
 
 fn is_root(path: &str) -> bool {
-    path.starts_with('/') && path.split('/').all(|part| matches!(part, "" | "."))
+    path.starts_with('/') && path.split('/').all(|field| matches!(field, "" | "."))
 }
 
-fn capacity(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
+fn validate_capacity(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
     let has_storage = spec["capacity"].get("storage").is_some();
     let mut count = 0;
     for (name, amount) in amounts(spec, "capacity") {
         count += 1;
-        check_amount(errors, &at.key(name), name, amount);
+        check_amount(errors, &field_path.key(name), name, amount);
         if amount <= Quantity::ZERO {
-            errors.invalid(&at.key(name), &amount.to_string().into(), "must be greater than zero");
+            errors.invalid(&field_path.key(name), &amount.to_string().into(), "must be greater than zero");
         }
     }
     if count == 0 {
-        errors.required(at, "");
+        errors.required(field_path, "");
     }
     if count != 1 || !has_storage {
-        errors.not_supported(at, &spec["capacity"].to_string(), &["storage"]);
+        errors.not_supported(field_path, &spec["capacity"].to_string(), &["storage"]);
     }
 }
 
 /// Validates the volume source, of which there must be exactly one.
-pub fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value, name: &str) {
+pub fn validate_source(errors: &mut Errors, path: &Path<'_>, spec: &Value, name: &str) {
     let Some((kind, source)) = SOURCES.find(errors, path, spec) else { return };
-    let at = path.child(kind);
+    let field_path = path.child(kind);
     volume_source::check(errors, path, kind, source);
-    secrets(errors, &at, kind, source);
+    validate_secret_refs(errors, &field_path, kind, source);
     if kind == "local" && spec.get("nodeAffinity").is_none() {
         errors.required(&path.child("nodeAffinity"), "Local volume requires node affinity");
     }
     if kind == "azureFile" && source["secretNamespace"] == "" {
-        errors.required(&at.child("secretNamespace"), "");
+        errors.required(&field_path.child("secretNamespace"), "");
     }
     let portal = str_field(source, "targetPortal");
     if source.get("initiatorName").is_some() && name.len() + ":".len() + portal.len() > 64 {
         let detail = "total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified";
-        errors.invalid_str(&at.child("targetPortal"), portal, detail);
+        errors.invalid_str(&field_path.child("targetPortal"), portal, detail);
     }
 }
 
 /// Validates secret references, which need a namespace because volumes have none.
-fn secrets(errors: &mut Errors, at: &Path<'_>, kind: &str, source: &Value) {
-    const PARTS: [(&str, Rule); 2] = [("name", names::dns1123_subdomain), ("namespace", names::dns1123_label)];
-    let (keys, parts): (&[&str], _) = match kind {
+fn validate_secret_refs(errors: &mut Errors, field_path: &Path<'_>, kind: &str, source: &Value) {
+    const REFERENCE_FIELDS: [(&str, Rule); 2] =
+        [("name", names::dns1123_subdomain), ("namespace", names::dns1123_label)];
+    let (keys, reference_fields): (&[&str], _) = match kind {
         "csi" => (
             &["controllerPublishSecretRef", "controllerExpandSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"],
-            &PARTS[..],
+            &REFERENCE_FIELDS[..],
         ),
-        "cinder" | "storageos" => (&["secretRef"], &PARTS[..]),
-        "iscsi" => (&["secretRef"], &PARTS[..1]),
+        "cinder" | "storageos" => (&["secretRef"], &REFERENCE_FIELDS[..]),
+        "iscsi" => (&["secretRef"], &REFERENCE_FIELDS[..1]),
         _ => return,
     };
     for (key, secret) in keys.iter().filter_map(|key| Some((key, source.get(key)?))) {
-        let at = at.child(key);
-        for (part, rule) in parts {
-            match non_empty_str(secret, part) {
-                None => errors.required(&at.child(part), ""),
-                Some(text) => errors.invalid_each(&at.child(part), text, rule(text)),
+        let field_path = field_path.child(key);
+        for (field, rule) in reference_fields {
+            match non_empty_str(secret, field) {
+                None => errors.required(&field_path.child(field), ""),
+                Some(text) => errors.invalid_each(&field_path.child(field), text, rule(text)),
             }
         }
     }
@@ -303,16 +308,16 @@ mod tests {
 
     #[test]
     fn source_is_immutable() {
-        let csi = |more: Value| {
-            volume(json!({"csi": {"driver": "a", "volumeHandle": "h", "controllerExpandSecretRef": more}}))
+        let csi = |secret_ref: Value| {
+            volume(json!({"csi": {"driver": "a", "volumeHandle": "h", "controllerExpandSecretRef": secret_ref}}))
         };
         let (mut old, secret) = (csi(Value::Null), json!({"name": "s", "namespace": "n"}));
         old["spec"]["csi"].as_object_mut().expect("fields").remove("controllerExpandSecretRef");
-        let changed = |new: &Value, old: &Value| -> Vec<String> {
+        let error_fields = |new: &Value, old: &Value| -> Vec<String> {
             kind().validate_update(new, old, UpdateScope::Main).into_iter().map(|cause| cause.field).collect()
         };
-        assert!(changed(&csi(secret.clone()), &old).is_empty(), "the expansion secret may be added");
-        assert_eq!(changed(&old, &csi(secret)), ["spec.persistentvolumesource"]);
+        assert!(error_fields(&csi(secret.clone()), &old).is_empty(), "the expansion secret may be added");
+        assert_eq!(error_fields(&old, &csi(secret)), ["spec.persistentvolumesource"]);
     }
 
     #[test]

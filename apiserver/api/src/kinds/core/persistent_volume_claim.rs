@@ -51,16 +51,16 @@ impl Strategy for PersistentVolumeClaims {
         meta::add_finalizer(object, PROTECTION_FINALIZER);
     }
 
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, _context: &Context<'_>) {
-        match part {
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
+        match scope {
             UpdateScope::Main => sync_data_source(object_mut(new, "spec"), &old["spec"]),
             // Kubernetes has this field behind a feature gate that is off by default.
             _ => drop(object_mut(new, "status").as_object_mut().and_then(|status| status.remove("healthStatus"))),
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part == UpdateScope::Main {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope == UpdateScope::Main {
             validate_spec_update(errors, new, old)
         } else {
             validate_status(errors, &new["status"])
@@ -69,11 +69,11 @@ impl Strategy for PersistentVolumeClaims {
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut out = Warnings::default();
-        warn_of_annotations(&mut out, object);
+        warn_deprecated_annotations(&mut out, object);
         let path = Path::root("spec");
-        let at = path.child("resources");
-        for part in ["requests", "limits"] {
-            warnings::bytes(&mut out, &at.child(part), &object["spec"]["resources"][part]);
+        let field_path = path.child("resources");
+        for key in ["requests", "limits"] {
+            warnings::fractional_bytes(&mut out, &field_path.child(key), &object["spec"]["resources"][key]);
         }
         out.0
     }
@@ -110,14 +110,14 @@ pub fn size(amounts: &Value) -> &str {
     non_empty_str(amounts, "storage").unwrap_or("0")
 }
 
-pub fn warn_of_annotations(out: &mut Warnings, object: &Value) {
+pub fn warn_deprecated_annotations(out: &mut Warnings, object: &Value) {
     let path = Path::root("metadata.annotations");
-    for (key, instead) in [
+    for (key, notice) in [
         (CLASS_ANNOTATION, r#"deprecated since v1.8; use "storageClassName" attribute instead"#),
         (MOUNT_OPTIONS, r#"deprecated since v1.31; use "mountOptions" attribute instead"#),
     ] {
         if meta::annotation(object, key).is_some() {
-            out.warn(&path.key(key), instead);
+            out.warn(&path.key(key), notice);
         }
     }
 }
@@ -136,9 +136,9 @@ fn sync_data_source(spec: &mut Value, old: &Value) {
         let kind = (non_empty_str(source, "apiGroup").unwrap_or_default(), str_field(source, "kind"));
         [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")].contains(&kind)
     };
-    let had_one = old.get(SOURCE).or_else(|| old.get(REFERENCE)).is_some();
+    let had_source = old.get(SOURCE).or_else(|| old.get(REFERENCE)).is_some();
     match (fields.get(SOURCE).cloned(), fields.get(REFERENCE).cloned()) {
-        (Some(source), None) if had_one || is_known(&source) => drop(fields.insert(REFERENCE.to_owned(), source)),
+        (Some(source), None) if had_source || is_known(&source) => drop(fields.insert(REFERENCE.to_owned(), source)),
         (Some(_), None) => drop(fields.remove(SOURCE)),
         (None, Some(mut reference)) if non_empty_str(&reference, "namespace").is_none() => {
             // `dataSource` has no namespace field.
@@ -159,8 +159,8 @@ fn validate_spec_update(errors: &mut Errors, new: &Value, old: &Value) {
     if str_field(old, "volumeName").is_empty() {
         copy_field(&mut masked, old, "volumeName");
     }
-    let named = new.get("storageClassName").filter(|_| old.get("storageClassName").is_none());
-    let sets_class = named.is_some_and(|name| old_class.is_none_or(|class| name == class));
+    let new_class = new.get("storageClassName").filter(|_| old.get("storageClassName").is_none());
+    let sets_class = new_class.is_some_and(|name| old_class.is_none_or(|class| name == class));
     if sets_class {
         copy_field(&mut masked, old, "storageClassName");
     }
@@ -182,9 +182,9 @@ fn validate_spec_update(errors: &mut Errors, new: &Value, old: &Value) {
     let size = |amounts: &Value, key| amount(amounts, key, "storage").unwrap_or_default();
     let requested = size(&new["resources"], "requests");
     if requested < size(&old["resources"], "requests") && requested <= size(status, "capacity") {
-        let at = path.child("resources");
-        let at = at.child("requests");
-        errors.forbidden(&at.child("storage"), "field can not be less than status.capacity");
+        let field_path = path.child("resources");
+        let field_path = field_path.child("requests");
+        errors.forbidden(&field_path.child("storage"), "field can not be less than status.capacity");
     }
     errors.immutable(&Path::root("volumeMode"), new.get("volumeMode"), old.get("volumeMode"));
     let has_class = status.get("currentVolumeAttributesClassName").is_some();
@@ -194,7 +194,7 @@ fn validate_spec_update(errors: &mut Errors, new: &Value, old: &Value) {
 }
 
 /// The valid `allocatedResourceStatuses`.
-const RESIZING: [&str; 5] = [
+const RESIZE_STATUSES: [&str; 5] = [
     "ControllerResizeInProgress",
     "ControllerResizeInfeasible",
     "NodeResizePending",
@@ -205,9 +205,9 @@ const RESIZING: [&str; 5] = [
 fn validate_status(errors: &mut Errors, status: &Value) {
     let path = Path::root("status");
     for key in ["capacity", "allocatedResources"] {
-        let at = path.child(key);
+        let field_path = path.child(key);
         for (name, amount) in amounts(status, key).filter(|(_, amount)| amount.is_negative()) {
-            errors.invalid(&at.key(name), &amount.to_string().into(), "must be greater than or equal to 0");
+            errors.invalid(&field_path.key(name), &amount.to_string().into(), "must be greater than or equal to 0");
         }
     }
     for key in ["allocatedResources", "allocatedResourceStatuses"] {
@@ -218,7 +218,7 @@ fn validate_status(errors: &mut Errors, status: &Value) {
         }
     }
     for (_, progress) in entries(status, "allocatedResourceStatuses") {
-        errors.one_of(&path.child("allocatedResourceStatuses"), Some(progress), &RESIZING);
+        errors.one_of(&path.child("allocatedResourceStatuses"), Some(progress), &RESIZE_STATUSES);
     }
 }
 
@@ -241,7 +241,7 @@ mod tests {
         object
     }
 
-    fn fields(causes: Vec<Cause>) -> String {
+    fn error_fields(causes: Vec<Cause>) -> String {
         causes.into_iter().map(|cause| cause.field).collect::<Vec<_>>().join(" ")
     }
 
@@ -261,7 +261,7 @@ mod tests {
             for (key, value) in spec.as_object().expect("fields") {
                 object["spec"][key] = value.clone();
             }
-            assert_eq!(fields(kind().validate(&object)), expected, "{spec}");
+            assert_eq!(error_fields(kind().validate(&object)), expected, "{spec}");
         }
     }
 
@@ -269,8 +269,8 @@ mod tests {
     fn bound_claim_can_expand() {
         let change = |old: &Value, pointer: &str, value: Value| {
             let mut new = old.clone();
-            *new.pointer_mut(pointer).expect("it is there") = value;
-            fields(kind().validate_update(&new, old, UpdateScope::Main))
+            *new.pointer_mut(pointer).expect("the pointer exists") = value;
+            error_fields(kind().validate_update(&new, old, UpdateScope::Main))
         };
         const SIZE: &str = "/spec/resources/requests/storage";
         assert_eq!(change(&claim(), SIZE, json!("2Gi")), "spec");
@@ -279,10 +279,10 @@ mod tests {
         assert_eq!(change(&bound(), "/spec/resources", json!({})), "spec.resources.requests.storage");
         assert_eq!(change(&bound(), "/spec/volumeName", json!("w")), "spec");
         assert_eq!(change(&claim(), "/spec/volumeMode", json!("Block")), "spec volumeMode");
-        let mut unnamed = claim();
-        unnamed["spec"].as_object_mut().expect("fields").remove("storageClassName");
+        let mut classless = claim();
+        classless["spec"].as_object_mut().expect("fields").remove("storageClassName");
         assert_eq!(
-            fields(kind().validate_update(&bound(), &unnamed, UpdateScope::Main)),
+            error_fields(kind().validate_update(&bound(), &classless, UpdateScope::Main)),
             "",
             "class and volume name can be set once"
         );
@@ -290,15 +290,19 @@ mod tests {
 
     #[test]
     fn syncs_data_source_fields() {
-        let own = json!({"kind": "PersistentVolumeClaim", "name": "b"});
+        let pvc_source = json!({"kind": "PersistentVolumeClaim", "name": "b"});
         let job = json!({"apiGroup": "batch", "kind": "Job", "name": "b"});
-        let [near, far] = ["", "m"].map(|at| json!({"kind": "PersistentVolumeClaim", "name": "b", "namespace": at}));
+        let [same_namespace, cross_namespace] =
+            ["", "m"].map(|field_path| json!({"kind": "PersistentVolumeClaim", "name": "b", "namespace": field_path}));
         let table = [
-            (json!({"dataSource": own}), json!({"dataSource": own, "dataSourceRef": own})),
+            (json!({"dataSource": pvc_source}), json!({"dataSource": pvc_source, "dataSourceRef": pvc_source})),
             (json!({"dataSourceRef": job}), json!({"dataSource": job, "dataSourceRef": job})),
-            (json!({"dataSourceRef": near}), json!({"dataSource": own, "dataSourceRef": near})),
+            (
+                json!({"dataSourceRef": same_namespace}),
+                json!({"dataSource": pvc_source, "dataSourceRef": same_namespace}),
+            ),
             (json!({"dataSource": job}), json!({})),
-            (json!({"dataSourceRef": far}), json!({})),
+            (json!({"dataSourceRef": cross_namespace}), json!({})),
         ];
         for (mut spec, expected) in table {
             sync_data_source(&mut spec, &Value::Null);

@@ -101,10 +101,10 @@ impl Strategy for Pods {
         profile_annotations::copy_apparmor_to_fields(object);
     }
 
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, _context: &Context<'_>) {
-        match part {
-            UpdateScope::Main => prepare::changed_pod(new, old),
-            UpdateScope::Resources => update::keep_all_but_resources(new, old),
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
+        match scope {
+            UpdateScope::Main => prepare::restore_server_fields(new, old),
+            UpdateScope::Resources => update::prepare_resize(new, old),
             UpdateScope::Status | UpdateScope::Ephemeral | UpdateScope::Approval => {}
         }
     }
@@ -112,7 +112,7 @@ impl Strategy for Pods {
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (path, spec) = (Path::root("spec"), object.get("spec").unwrap_or(&Value::Null));
         validate::spec(errors, &path, spec);
-        validate::tokens(errors, &path.child("volumes"), spec);
+        validate::validate_token_projections(errors, &path.child("volumes"), spec);
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
@@ -132,13 +132,13 @@ impl Strategy for Pods {
         if old.is_some() { Vec::new() } else { warnings::pod(object) }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
         profile_annotations::validate_update(errors, new, old);
-        match part {
+        match scope {
             UpdateScope::Main => update::validate(errors, new, old),
-            UpdateScope::Ephemeral => update::ephemeral(errors, new, old),
-            UpdateScope::Resources => update::resources(errors, new, old),
-            UpdateScope::Status => update::nomination(errors, new, old),
+            UpdateScope::Ephemeral => update::validate_ephemeral(errors, new, old),
+            UpdateScope::Resources => update::validate_resize(errors, new, old),
+            UpdateScope::Status => update::validate_nomination(errors, new, old),
             UpdateScope::Approval => {}
         }
     }

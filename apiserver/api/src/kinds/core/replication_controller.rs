@@ -32,11 +32,11 @@ impl Strategy for ReplicationControllers {
     fn default(&self, object: &mut Value) {
         workload::default(object);
         let Some(labels) = object.pointer("/spec/template/metadata/labels").cloned() else { return };
-        let empty = |value: Option<&Value>| value.and_then(Value::as_object).is_none_or(serde_json::Map::is_empty);
-        if empty(object.pointer("/spec/selector")) {
+        let is_empty = |value: Option<&Value>| value.and_then(Value::as_object).is_none_or(serde_json::Map::is_empty);
+        if is_empty(object.pointer("/spec/selector")) {
             object["spec"]["selector"] = labels.clone();
         }
-        if empty(object.pointer("/metadata/labels")) {
+        if is_empty(object.pointer("/metadata/labels")) {
             object_mut(object, "metadata")["labels"] = labels;
         }
     }
@@ -48,8 +48,8 @@ impl Strategy for ReplicationControllers {
         workload::validate(errors, object, Some(selector));
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part == UpdateScope::Status {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope == UpdateScope::Status {
             workload::validate_status(errors, new, old, replica_set::COUNTS);
         }
     }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The object count quota resources.
-const OBJECTS: [&str; 9] = [
+const OBJECT_COUNT_RESOURCES: [&str; 9] = [
     "configmaps",
     "persistentvolumeclaims",
     "pods",
@@ -45,7 +45,7 @@ pub fn is_quota_resource(name: &str) -> bool {
     match name.split_once('.') {
         Some(("requests", rest)) => rest == "storage" || is_container_resource(rest),
         Some(("limits", rest)) => is_container_resource(rest) && !rest.starts_with("hugepages-"),
-        _ => name.contains('/') || is_container_resource(name) || OBJECTS.contains(&name),
+        _ => name.contains('/') || is_container_resource(name) || OBJECT_COUNT_RESOURCES.contains(&name),
     }
 }
 
@@ -55,34 +55,34 @@ pub fn is_extended(name: &str) -> bool {
 }
 
 /// Decides whether a name is valid in some context.
-type Known = fn(&str) -> bool;
+type NamePredicate = fn(&str) -> bool;
 
 /// Validates a resource name: standard or domain-qualified, and accepted by `is_known`.
-pub fn check_name(errors: &mut Errors, at: &Path<'_>, name: &str, is_known: Known) {
+pub fn check_name(errors: &mut Errors, path: &Path<'_>, name: &str, is_known: NamePredicate) {
     let messages = names::qualified_name(name);
     if messages.is_empty() && name != "storage" && !is_quota_resource(name) {
-        errors.invalid_str(at, name, "must be a standard resource type or fully qualified");
+        errors.invalid_str(path, name, "must be a standard resource type or fully qualified");
     }
-    errors.invalid_each(at, name, messages);
+    errors.invalid_each(path, name, messages);
     if !is_known(name) {
-        errors.invalid_str(at, name, "is not a supported resource here");
+        errors.invalid_str(path, name, "is not a supported resource here");
     }
 }
 
 /// Validates a quantity: non-negative, and whole for indivisible resources.
-pub fn check_amount(errors: &mut Errors, at: &Path<'_>, name: &str, amount: Quantity) {
+pub fn check_amount(errors: &mut Errors, path: &Path<'_>, name: &str, amount: Quantity) {
     if amount.is_negative() {
-        errors.invalid(at, &amount.to_string().into(), "must be greater than or equal to 0");
+        errors.invalid(path, &amount.to_string().into(), "must be greater than or equal to 0");
     }
-    if !amount.is_whole() && (is_extended(name) || OBJECTS.contains(&name)) {
-        errors.invalid(at, &amount.to_string().into(), "must be an integer");
+    if !amount.is_whole() && (is_extended(name) || OBJECT_COUNT_RESOURCES.contains(&name)) {
+        errors.invalid(path, &amount.to_string().into(), "must be an integer");
     }
 }
 
 /// Iterates over a resource list.
 pub fn amounts<'v>(value: &'v Value, key: &str) -> impl Iterator<Item = (&'v str, Quantity)> + use<'v> {
-    let all = value.get(key).and_then(Value::as_object).into_iter().flatten();
-    all.filter_map(|(name, amount)| Some((name.as_str(), Quantity::from_value(amount).ok()?)))
+    let entries = value.get(key).and_then(Value::as_object).into_iter().flatten();
+    entries.filter_map(|(name, amount)| Some((name.as_str(), Quantity::from_value(amount).ok()?)))
 }
 
 /// Returns one quantity of a resource list.
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn names_are_standard_or_qualified() {
-        let table: [(&str, Known, usize); 11] = [
+        let table: [(&str, NamePredicate, usize); 11] = [
             ("cpu", is_container_resource, 0),
             ("hugepages-2Mi", is_container_resource, 0),
             ("example.org/gpu", is_container_resource, 0),

@@ -33,41 +33,44 @@ struct ResourceQuotas;
 
 impl Strategy for ResourceQuotas {
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        for (part, key) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
-            let path = Path::root(part);
+        for (section, key) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
+            let path = Path::root(section);
             let list = path.child(key);
-            for (name, amount) in amounts(&object[part], key) {
+            for (name, amount) in amounts(&object[section], key) {
                 check_name(errors, &list.key(name), name, is_quota_resource);
                 check_amount(errors, &list.key(name), name, amount);
             }
         }
         let (path, spec) = (Path::root("spec"), &object["spec"]);
-        scopes(errors, &path.child("scopes"), spec, &named_scopes(spec));
+        validate_scopes(errors, &path.child("scopes"), spec, &named_scopes(spec));
         let path = path.child("scopeSelector");
-        selector(errors, &path.child("matchExpressions"), spec);
+        validate_scope_selector(errors, &path.child("matchExpressions"), spec);
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
-        let set = |object: &Value| named_scopes(&object["spec"]).into_iter().map(str::to_owned).collect::<HashSet<_>>();
-        if set(new) != set(old) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
+        let scope_set =
+            |object: &Value| named_scopes(&object["spec"]).into_iter().map(str::to_owned).collect::<HashSet<_>>();
+        if scope_set(new) != scope_set(old) {
             let path = Path::root("spec");
             errors.invalid(&path.child("scopes"), &new["spec"]["scopes"], "field is immutable");
         }
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut out = Vec::new();
+        let mut warnings = Vec::new();
         let hard = |name: &str| amount(&object["spec"], "hard", name).map(|amount| (name.to_owned(), amount));
         for name in ["cpu", "memory", "ephemeral-storage"].into_iter().filter(|_| old.is_none()) {
-            let bare = hard(name).filter(|_| name != "ephemeral-storage");
-            if let (Some((request, less)), Some((limit, more))) =
-                (hard(&format!("requests.{name}")).or(bare), hard(&format!("limits.{name}")))
-                && less > more
+            let unprefixed = hard(name).filter(|_| name != "ephemeral-storage");
+            if let (Some((request, request_amount)), Some((limit, limit_amount))) =
+                (hard(&format!("requests.{name}")).or(unprefixed), hard(&format!("limits.{name}")))
+                && request_amount > limit_amount
             {
-                out.push(format!("ResourceQuota {request} ({less}) should be less than {limit} ({more})"));
+                warnings.push(format!(
+                    "ResourceQuota {request} ({request_amount}) should be less than {limit} ({limit_amount})"
+                ));
             }
         }
-        out
+        warnings
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
@@ -100,8 +103,8 @@ fn scope_applies(scope: &str, resource: &str) -> Option<bool> {
 }
 
 /// Checks that the scopes apply to every resource and do not conflict.
-fn scopes(errors: &mut Errors, at: &Path<'_>, spec: &Value, scopes: &[&str]) {
-    let mut reject = |detail| errors.invalid(at, &json!(scopes), detail);
+fn validate_scopes(errors: &mut Errors, path: &Path<'_>, spec: &Value, scopes: &[&str]) {
+    let mut reject = |detail| errors.invalid(path, &json!(scopes), detail);
     if scopes.iter().any(|scope| scope_applies(scope, "pods").is_none()) {
         reject("unsupported scope");
     }
@@ -111,20 +114,20 @@ fn scopes(errors: &mut Errors, at: &Path<'_>, spec: &Value, scopes: &[&str]) {
         reject("unsupported scope applied to resource");
     }
     let excluded = [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")];
-    if excluded.iter().any(|(one, other)| scopes.contains(one) && scopes.contains(other)) {
+    if excluded.iter().any(|(first_scope, opposite)| scopes.contains(first_scope) && scopes.contains(opposite)) {
         reject("conflicting scopes");
     }
 }
 
 /// Kubernetes reports the list's path here, not the item's.
-fn selector(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
+fn validate_scope_selector(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let list = items(&spec["scopeSelector"], "matchExpressions");
-    let named: Vec<&str> = list.iter().map(|each| str_field(each, "scopeName")).collect();
+    let scope_names: Vec<&str> = list.iter().map(|expression| str_field(expression, "scopeName")).collect();
     let (known, unknown): (Vec<&str>, Vec<&str>) =
-        named.iter().partition(|scope| scope_applies(scope, "pods").is_some());
-    scopes(errors, at, spec, &known);
+        scope_names.iter().partition(|scope| scope_applies(scope, "pods").is_some());
+    validate_scopes(errors, path, spec, &known);
     for scope in unknown {
-        errors.invalid_str(&at.child("scopeName"), scope, "unsupported scope");
+        errors.invalid_str(&path.child("scopeName"), scope, "unsupported scope");
     }
     for requirement in list {
         let (scope, operator) = (str_field(requirement, "scopeName"), str_field(requirement, "operator"));
@@ -132,15 +135,15 @@ fn selector(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
         let takes_values =
             ["PriorityClass", "VolumeAttributesClass"].contains(&scope) || scope_applies(scope, "pods").is_none();
         if !takes_values && operator != "Exists" {
-            errors.invalid_str(&at.child("operator"), operator, "must be Exists for this scope");
+            errors.invalid_str(&path.child("operator"), operator, "must be Exists for this scope");
         }
         match operator {
-            "In" | "NotIn" if !has_values => errors.required(&at.child("values"), "In and NotIn need values"),
+            "In" | "NotIn" if !has_values => errors.required(&path.child("values"), "In and NotIn need values"),
             "Exists" | "DoesNotExist" if has_values => {
-                errors.invalid(&at.child("values"), &requirement["values"], "Exists and DoesNotExist take no values");
+                errors.invalid(&path.child("values"), &requirement["values"], "Exists and DoesNotExist take no values");
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            _ => errors.invalid_str(&at.child("operator"), operator, "not a valid selector operator"),
+            _ => errors.invalid_str(&path.child("operator"), operator, "not a valid selector operator"),
         }
     }
 }

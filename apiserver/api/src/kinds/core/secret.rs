@@ -38,12 +38,12 @@ impl Strategy for Secrets {
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        size(errors, object);
-        contents(errors, object);
+        validate_size(errors, object);
+        validate_required_keys(errors, object);
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
-        config_map::immutable(errors, new, old, &["data"]);
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
+        config_map::validate_immutable(errors, new, old, &["data"]);
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
@@ -53,16 +53,16 @@ impl Strategy for Secrets {
 
 /// Merges the write-only `stringData` into `data`.
 fn merge_string_data(object: &mut Value) {
-    let Some(Value::Object(plain)) = object.as_object_mut().and_then(|fields| fields.remove("stringData")) else {
+    let Some(Value::Object(string_data)) = object.as_object_mut().and_then(|fields| fields.remove("stringData")) else {
         return;
     };
-    for (key, value) in plain {
+    for (key, value) in string_data {
         let encoded = BASE64_STANDARD.encode(value.as_str().unwrap_or_default());
         object_mut(object, "data")[&key] = encoded.into();
     }
 }
 
-fn size(errors: &mut Errors, object: &Value) {
+fn validate_size(errors: &mut Errors, object: &Value) {
     let size: usize = entries(object, "data").map(|(_, value)| value.len() / 4 * 3).sum();
     if size > config_map::SIZE_LIMIT {
         errors.too_long(&Path::root("data"), config_map::SIZE_LIMIT);
@@ -70,15 +70,15 @@ fn size(errors: &mut Errors, object: &Value) {
 }
 
 /// Validates the keys that each Secret type requires.
-fn contents(errors: &mut Errors, object: &Value) {
+fn validate_required_keys(errors: &mut Errors, object: &Value) {
     let path = Path::root("data");
-    let has = |key: &str| object.get("data").is_some_and(|data| data.get(key).is_some());
-    let needed: &[&str] = match str_field(object, "type") {
+    let has_key = |key: &str| object.get("data").is_some_and(|data| data.get(key).is_some());
+    let required_keys: &[&str] = match str_field(object, "type") {
         "kubernetes.io/tls" => &["tls.crt", "tls.key"],
         "kubernetes.io/ssh-auth" => &["ssh-privatekey"],
         "kubernetes.io/dockercfg" => &[".dockercfg"],
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
-        "kubernetes.io/basic-auth" if !has("username") && !has("password") => &["username", "password"],
+        "kubernetes.io/basic-auth" if !has_key("username") && !has_key("password") => &["username", "password"],
         LEGACY_TOKEN_TYPE => {
             if meta::annotation(object, ACCOUNT).is_none_or(str::is_empty) {
                 let path = Path::root("metadata");
@@ -88,11 +88,12 @@ fn contents(errors: &mut Errors, object: &Value) {
         }
         _ => &[],
     };
-    let is_missing = |key: &&&str| !has(key) || **key == "ssh-privatekey" && str_field(&object["data"], key).is_empty();
-    for key in needed.iter().filter(is_missing) {
+    let is_missing =
+        |key: &&&str| !has_key(key) || **key == "ssh-privatekey" && str_field(&object["data"], key).is_empty();
+    for key in required_keys.iter().filter(is_missing) {
         errors.required(&path.key(key), "");
     }
-    for key in needed.iter().filter(|key| key.starts_with(".docker") && has(key)) {
+    for key in required_keys.iter().filter(|key| key.starts_with(".docker") && has_key(key)) {
         let decoded = BASE64_STANDARD.decode(str_field(&object["data"], key)).unwrap_or_default();
         if serde_json::from_slice::<Value>(&decoded).is_err() {
             // Never echo the value, even if it is malformed.

@@ -72,8 +72,8 @@ impl Strategy for Services {
         object["status"] = serde_json::json!({"loadBalancer": {}});
     }
 
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, _context: &Context<'_>) {
-        if part == UpdateScope::Main {
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
+        if scope == UpdateScope::Main {
             defaults::carry_over(new, old);
         }
     }
@@ -82,8 +82,8 @@ impl Strategy for Services {
         validate::service(errors, object);
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part == UpdateScope::Main {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope == UpdateScope::Main {
             validate::update(errors, new, old);
         }
     }

@@ -24,7 +24,7 @@ impl Strategy for ServiceAccounts {
         clean_secret_refs(object);
     }
 
-    fn prepare_update(&self, new: &mut Value, _old: &Value, _part: UpdateScope, _context: &Context<'_>) {
+    fn prepare_update(&self, new: &mut Value, _old: &Value, _scope: UpdateScope, _context: &Context<'_>) {
         clean_secret_refs(new);
     }
 }

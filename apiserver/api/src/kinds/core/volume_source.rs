@@ -11,27 +11,32 @@ const HOST_PATH_TYPES: &[&str] =
     &["", "DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice"];
 
 /// The allowed source types, in the order Kubernetes checks them.
-pub struct Sources {
+pub struct VolumeSourceTypes {
     pub kinds: &'static [&'static str],
     /// The type that may accompany another.
     pub may_coexist: Option<&'static str>,
 }
 
 /// Field paths that Kubernetes misspells when it reports an extra source.
-const MISNAMED: [(&str, &str); 2] = [("cephfs", "cephFS"), ("downwardAPI", "downwarAPI")];
+const MISSPELLED_PATHS: [(&str, &str); 2] = [("cephfs", "cephFS"), ("downwardAPI", "downwarAPI")];
 
-impl Sources {
+impl VolumeSourceTypes {
     /// Returns a volume's first source, and reports a missing or extra one.
-    pub fn find<'v>(&self, errors: &mut Errors, at: &Path<'_>, volume: &'v Value) -> Option<(&'static str, &'v Value)> {
+    pub fn find<'v>(
+        &self,
+        errors: &mut Errors,
+        field_path: &Path<'_>,
+        volume: &'v Value,
+    ) -> Option<(&'static str, &'v Value)> {
         let mut found = self.kinds.iter().filter_map(|kind| Some((*kind, get(volume, kind)?)));
         let first = found.next();
         if first.is_none() {
-            errors.required(at, "must specify a volume type");
+            errors.required(field_path, "must specify a volume type");
         }
         for (extra, _) in found.filter(|(extra, _)| self.may_coexist != Some(extra)) {
-            let name = MISNAMED.iter().find(|(kind, _)| *kind == extra).map_or(extra, |(_, name)| name);
-            errors.forbidden(&at.child(name), "may not specify more than 1 volume type");
-            errors.nested_errors(&at.child(extra), NestedErrors::Suppress);
+            let name = MISSPELLED_PATHS.iter().find(|(kind, _)| *kind == extra).map_or(extra, |(_, name)| name);
+            errors.forbidden(&field_path.child(name), "may not specify more than 1 volume type");
+            errors.nested_errors(&field_path.child(extra), NestedErrors::Suppress);
         }
         first
     }
@@ -39,104 +44,104 @@ impl Sources {
 
 /// Validates a source of the given type.
 pub fn check(errors: &mut Errors, volume: &Path<'_>, kind: &str, source: &Value) {
-    let at = &volume.child(kind);
+    let field_path = &volume.child(kind);
     match kind {
         "gcePersistentDisk" => gce_disk(errors, &volume.child("persistentDisk"), source),
-        "azureDisk" => azure_disk(errors, &at.child("diskURI"), source),
-        "fc" => fibre_channel(errors, at, source),
-        "flexVolume" => flex_volume(errors, &at.child("options"), source),
-        "flocker" => flocker(errors, at, source),
-        "hostPath" => host_path(errors, at, source),
+        "azureDisk" => azure_disk(errors, &field_path.child("diskURI"), source),
+        "fc" => fibre_channel(errors, field_path, source),
+        "flexVolume" => flex_volume(errors, &field_path.child("options"), source),
+        "flocker" => flocker(errors, field_path, source),
+        "hostPath" => host_path(errors, field_path, source),
         "iscsi" => {
             let uses_chap = is_true(source, "chapAuthDiscovery") || is_true(source, "chapAuthSession");
             if uses_chap && source.get("secretRef").is_none() {
-                errors.required(&at.child("secretRef"), "required for CHAP authentication");
+                errors.required(&field_path.child("secretRef"), "required for CHAP authentication");
             }
             if let Some(name) = source.get("initiatorName").and_then(Value::as_str) {
                 // Kubernetes' spelling.
-                errors.invalid_each(&at.child("initiatorname"), name, names::iscsi(name));
+                errors.invalid_each(&field_path.child("initiatorname"), name, names::iscsi(name));
             }
         }
-        "local" => no_backsteps(errors, &at.child("path"), str_field(source, "path")),
+        "local" => reject_parent_segments(errors, &field_path.child("path"), str_field(source, "path")),
         "nfs" if !str_field(source, "path").starts_with('/') => {
-            errors.invalid_str(&at.child("path"), str_field(source, "path"), "must be an absolute path");
+            errors.invalid_str(&field_path.child("path"), str_field(source, "path"), "must be an absolute path");
         }
-        "quobyte" => quobyte(errors, at, source),
+        "quobyte" => quobyte(errors, field_path, source),
         _ => {}
     }
 }
 
-fn no_backsteps(errors: &mut Errors, at: &Path<'_>, path: &str) {
+fn reject_parent_segments(errors: &mut Errors, field_path: &Path<'_>, path: &str) {
     if path.split('/').any(|part| part == "..") {
-        errors.invalid_str(at, path, "must not contain '..'");
+        errors.invalid_str(field_path, path, "must not contain '..'");
     }
 }
 
-fn host_path(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn host_path(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     // An empty path is reported as required, and Kubernetes stops there.
     let Some(path) = non_empty_str(source, "path") else { return };
-    no_backsteps(errors, &at.child("path"), path);
-    errors.one_of(&at.child("type"), Some(str_field(source, "type")), HOST_PATH_TYPES);
+    reject_parent_segments(errors, &field_path.child("path"), path);
+    errors.one_of(&field_path.child("type"), Some(str_field(source, "type")), HOST_PATH_TYPES);
 }
 
-fn gce_disk(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn gce_disk(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     if str_field(source, "pdName").is_empty() {
-        errors.required(&at.child("pdName"), "");
+        errors.required(&field_path.child("pdName"), "");
     }
     if let Some(partition) = int(source, "partition").filter(|partition| !(0..=255).contains(partition)) {
-        errors.invalid(&at.child("partition"), &partition.into(), "must be between 0 and 255");
+        errors.invalid(&field_path.child("partition"), &partition.into(), "must be between 0 and 255");
     }
 }
 
-fn azure_disk(errors: &mut Errors, at: &Path<'_>, source: &Value) {
-    let begins = if str_field(source, "kind") == "Managed" { "/subscriptions/" } else { "https://" };
-    let place = str_field(source, "diskURI");
-    if !place.starts_with(begins) {
-        errors.not_supported(at, place, &[&format!("{begins}...")]);
+fn azure_disk(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
+    let prefix = if str_field(source, "kind") == "Managed" { "/subscriptions/" } else { "https://" };
+    let disk_uri = str_field(source, "diskURI");
+    if !disk_uri.starts_with(prefix) {
+        errors.not_supported(field_path, disk_uri, &[&format!("{prefix}...")]);
     }
 }
 
-fn fibre_channel(errors: &mut Errors, at: &Path<'_>, source: &Value) {
-    let (names, path) = (items(source, "targetWWNs"), at.child("targetWWNs"));
+fn fibre_channel(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
+    let (names, path) = (items(source, "targetWWNs"), field_path.child("targetWWNs"));
     match (names.is_empty(), items(source, "wwids").is_empty()) {
         (true, true) => errors.required(&path, "one of `targetWWNs` and `wwids` is required"),
         (false, false) => errors.invalid(&path, &names.to_vec().into(), "excludes `wwids`"),
         _ => {}
     }
     if !names.is_empty() && source.get("lun").is_none() {
-        errors.required(&at.child("lun"), "lun is required if targetWWNs is specified");
+        errors.required(&field_path.child("lun"), "lun is required if targetWWNs is specified");
     }
 }
 
-fn flex_volume(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn flex_volume(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     for key in source.get("options").and_then(Value::as_object).into_iter().flat_map(|options| options.keys()) {
         let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
         if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
-            errors.invalid_str(&at.key(key), key, "kubernetes.io and k8s.io are reserved");
+            errors.invalid_str(&field_path.key(key), key, "kubernetes.io and k8s.io are reserved");
         }
     }
 }
 
-fn flocker(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn flocker(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     let name = str_field(source, "datasetName");
     match (name, str_field(source, "datasetUUID")) {
-        ("", "") => errors.required(at, "one of `datasetName` and `datasetUUID` is required"),
+        ("", "") => errors.required(field_path, "one of `datasetName` and `datasetUUID` is required"),
         ("", _) | (_, "") => {}
-        _ => errors.invalid(at, source, "`datasetName` and `datasetUUID` exclude each other"),
+        _ => errors.invalid(field_path, source, "`datasetName` and `datasetUUID` exclude each other"),
     }
     if name.contains('/') {
-        errors.invalid_str(&at.child("datasetName"), name, "must not contain '/'");
+        errors.invalid_str(&field_path.child("datasetName"), name, "must not contain '/'");
     }
 }
 
-fn quobyte(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn quobyte(errors: &mut Errors, field_path: &Path<'_>, source: &Value) {
     let Some(registry) = non_empty_str(source, "registry") else { return };
     if str_field(source, "tenant").len() > 64 {
-        return errors.required(&at.child("tenant"), "must be a UUID");
+        return errors.required(&field_path.child("tenant"), "must be a UUID");
     }
     for server in registry.split(',').filter(|server| !server.contains(':')) {
         errors.invalid_str(
-            &at.child("registry"),
+            &field_path.child("registry"),
             server,
             "must be a host:port pair or multiple pairs separated by commas",
         );

@@ -32,7 +32,7 @@ struct EndpointSlices;
 impl Strategy for EndpointSlices {
     fn validate(&self, errors: &mut Errors, object: &Value) {
         validate_endpoints(errors, object);
-        port_names(errors, object);
+        validate_port_names(errors, object);
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
@@ -42,39 +42,39 @@ impl Strategy for EndpointSlices {
 
 fn validate_endpoints(errors: &mut Errors, object: &Value) {
     let kind = str_field(object, "addressType");
-    let list = Path::root("endpoints");
+    let list_path = Path::root("endpoints");
     for (index, endpoint) in items(object, "endpoints").iter().enumerate() {
-        let at = list.index(index);
+        let item_path = list_path.index(index);
         if let Some(node) = endpoint.get("nodeName").and_then(Value::as_str) {
-            errors.invalid_each(&at.child("nodeName"), node, names::dns1123_subdomain(node));
+            errors.invalid_each(&item_path.child("nodeName"), node, names::dns1123_subdomain(node));
         }
-        let list = at.child("addresses");
+        let list_path = item_path.child("addresses");
         for (index, address) in items(endpoint, "addresses").iter().enumerate() {
-            validate_address(errors, &list, index, kind, address.as_str().unwrap_or_default());
+            validate_address(errors, &list_path, index, kind, address.as_str().unwrap_or_default());
         }
     }
 }
 
-fn validate_address(errors: &mut Errors, list: &Path<'_>, index: usize, kind: &str, address: &str) {
-    let at = list.index(index);
+fn validate_address(errors: &mut Errors, list_path: &Path<'_>, index: usize, kind: &str, address: &str) {
+    let item_path = list_path.index(index);
     match kind {
-        "FQDN" => errors.invalid_each(&at, address, names::dns1123_subdomain(address)),
+        "FQDN" => errors.invalid_each(&item_path, address, names::dns1123_subdomain(address)),
         _ => {
-            errors.invalid_each(&at, address, names::endpoint_ip(address));
-            let six = address.contains(':');
-            if names::ip(address).is_empty() && ((kind == "IPv4" && six) || (kind == "IPv6" && !six)) {
+            errors.invalid_each(&item_path, address, names::endpoint_ip(address));
+            let is_ipv6 = address.contains(':');
+            if names::ip(address).is_empty() && ((kind == "IPv4" && is_ipv6) || (kind == "IPv6" && !is_ipv6)) {
                 // Kubernetes reports the list's path.
-                errors.invalid_str(list, address, &format!("must be an {kind} address"));
+                errors.invalid_str(list_path, address, &format!("must be an {kind} address"));
             }
         }
     }
 }
 
-fn port_names(errors: &mut Errors, object: &Value) {
-    let list = Path::root("ports");
+fn validate_port_names(errors: &mut Errors, object: &Value) {
+    let list_path = Path::root("ports");
     for (index, port) in items(object, "ports").iter().enumerate() {
         if let Some(name) = non_empty_str(port, "name") {
-            errors.invalid_each(&list.index(index).child("name"), name, names::dns1123_label(name));
+            errors.invalid_each(&list_path.index(index).child("name"), name, names::dns1123_label(name));
         }
     }
 }
@@ -86,24 +86,24 @@ fn ports(object: &Value) -> String {
     if ports.is_empty() {
         return printer::UNSET.to_owned();
     }
-    let shown = ports.iter().map(|port| int(port, "port").map_or_else(|| "*".to_owned(), |port| port.to_string()));
-    shorten(shown.collect())
+    let entries = ports.iter().map(|port| int(port, "port").map_or_else(|| "*".to_owned(), |port| port.to_string()));
+    shorten(entries.collect())
 }
 
 fn addresses(object: &Value) -> String {
     let endpoints = items(object, "endpoints").iter();
-    let shown: Vec<String> = endpoints
+    let entries: Vec<String> = endpoints
         .flat_map(|endpoint| items(endpoint, "addresses"))
         .map(|address| address.as_str().unwrap_or_default().to_owned())
         .collect();
-    if shown.is_empty() { printer::UNSET.to_owned() } else { shorten(shown) }
+    if entries.is_empty() { printer::UNSET.to_owned() } else { shorten(entries) }
 }
 
-fn shorten(mut shown: Vec<String>) -> String {
-    let more = shown.len().saturating_sub(MAX_SHOWN);
-    shown.truncate(MAX_SHOWN);
-    let text = shown.join(",");
-    if more == 0 { text } else { format!("{text} + {more} more...") }
+fn shorten(mut entries: Vec<String>) -> String {
+    let hidden_count = entries.len().saturating_sub(MAX_SHOWN);
+    entries.truncate(MAX_SHOWN);
+    let text = entries.join(",");
+    if hidden_count == 0 { text } else { format!("{text} + {hidden_count} more...") }
 }
 
 #[cfg(test)]
@@ -114,7 +114,7 @@ mod tests {
     use crate::{kind::UpdateScope, meta::table};
 
     #[test]
-    fn contents_are_checked() {
+    fn validates_endpoint_slices() {
         let table = [
             (json!({"addressType": "IPv4", "endpoints": [{"addresses": ["10.0.0.1"]}], "ports": [{"port": 1}]}), ""),
             (json!({}), "addressType"),

@@ -47,11 +47,11 @@ impl Strategy for FlowSchemas {
                 "only the schema named 'exempt' may have matchingPrecedence 1",
             );
         }
-        let list = path.child("rules");
+        let list_path = path.child("rules");
         for (index, rule) in items(spec, "rules").iter().enumerate() {
-            self::rule(errors, &list.index(index), rule);
+            self::validate_rule(errors, &list_path.index(index), rule);
         }
-        if fixed(name).is_some_and(|fixed| fixed != *spec) {
+        if mandatory_spec(name).is_some_and(|mandatory| mandatory != *spec) {
             errors.invalid(&path, spec, &format!("spec of '{name}' must equal the fixed value"));
         }
     }
@@ -65,18 +65,18 @@ impl Strategy for FlowSchemas {
 }
 
 /// Returns the fixed spec of the mandatory `exempt` and `catch-all` schemas.
-fn fixed(name: &str) -> Option<Value> {
+fn mandatory_spec(name: &str) -> Option<Value> {
     let (precedence, groups): (_, &[&str]) = match name {
         "exempt" => (1, &["system:masters"]),
         "catch-all" => (10_000, &["system:unauthenticated", "system:authenticated"]),
         _ => return None,
     };
     let subjects: Vec<Value> = groups.iter().map(|group| json!({"kind": "Group", "group": {"name": group}})).collect();
-    let all = json!(["*"]);
+    let wildcard = json!(["*"]);
     let mut spec = json!({"priorityLevelConfiguration": {"name": name}, "matchingPrecedence": precedence, "rules": [{
         "subjects": subjects,
-        "resourceRules": [{"verbs": all, "apiGroups": all, "resources": all, "clusterScope": true, "namespaces": all}],
-        "nonResourceRules": [{"verbs": all, "nonResourceURLs": all}]}]});
+        "resourceRules": [{"verbs": wildcard, "apiGroups": wildcard, "resources": wildcard, "clusterScope": true, "namespaces": wildcard}],
+        "nonResourceRules": [{"verbs": wildcard, "nonResourceURLs": wildcard}]}]});
     if name == "catch-all" {
         spec["distinguisherMethod"] = json!({"type": "ByUser"});
     }
@@ -96,17 +96,18 @@ pub fn defaults() -> Vec<Value> {
         }
         rule
     };
-    let other = |verbs: &[&str], urls: &[&str]| json!({"verbs": verbs, "nonResourceURLs": urls});
-    let (everything, every_url) = (resource_rule(&["*"], "*", &["*"], true), other(&["*"], &["*"]));
-    let all = || (json!([everything]), json!([every_url]));
-    let only = |rules: Value| (rules, Value::Null);
+    let non_resource_rule = |verbs: &[&str], urls: &[&str]| json!({"verbs": verbs, "nonResourceURLs": urls});
+    let (everything, every_url) = (resource_rule(&["*"], "*", &["*"], true), non_resource_rule(&["*"], &["*"]));
+    let all_requests = || (json!([everything]), json!([every_url]));
+    let resources_only = |rules: Value| (rules, Value::Null);
     let [unauthenticated, authenticated] = ["system:unauthenticated", "system:authenticated"].map(group);
     let (manager, scheduler) = (user("system:kube-controller-manager"), user("system:kube-scheduler"));
     let leases = |verbs: &[&str]| resource_rule(verbs, "coordination.k8s.io", &["leases"], false);
     let (by_user, by_namespace) = (Some("ByUser"), Some("ByNamespace"));
-    let probes = (Value::Null, json!([other(&["get"], &["/healthz", "/readyz", "/livez"])]));
-    let of_nodes = only(json!([resource_rule(&["*"], "", &["nodes", "nodes/status"], true), leases(&["*"])]));
-    let leaders = only(json!([leases(&["get", "create", "update"])]));
+    let probes = (Value::Null, json!([non_resource_rule(&["get"], &["/healthz", "/readyz", "/livez"])]));
+    let node_rules =
+        resources_only(json!([resource_rule(&["*"], "", &["nodes", "nodes/status"], true), leases(&["*"])]));
+    let leader_election_rules = resources_only(json!([leases(&["get", "create", "update"])]));
     let table = [
         ("probes", 2, "exempt", None, json!([unauthenticated, authenticated]), probes),
         (
@@ -115,18 +116,18 @@ pub fn defaults() -> Vec<Value> {
             "leader-election",
             by_user,
             json!([manager, scheduler, system_accounts]),
-            leaders,
+            leader_election_rules,
         ),
-        ("system-node-high", 400, "node-high", by_user, json!([group("system:nodes")]), of_nodes),
-        ("system-nodes", 500, "system", by_user, json!([group("system:nodes")]), all()),
-        ("kube-controller-manager", 800, "workload-high", by_namespace, json!([manager]), all()),
-        ("kube-scheduler", 800, "workload-high", by_namespace, json!([scheduler]), all()),
-        ("kube-system-service-accounts", 900, "workload-high", by_namespace, json!([system_accounts]), all()),
-        ("service-accounts", 9000, "workload-low", by_user, json!([group("system:serviceaccounts")]), all()),
-        ("global-default", 9900, "global-default", by_user, json!([unauthenticated, authenticated]), all()),
+        ("system-node-high", 400, "node-high", by_user, json!([group("system:nodes")]), node_rules),
+        ("system-nodes", 500, "system", by_user, json!([group("system:nodes")]), all_requests()),
+        ("kube-controller-manager", 800, "workload-high", by_namespace, json!([manager]), all_requests()),
+        ("kube-scheduler", 800, "workload-high", by_namespace, json!([scheduler]), all_requests()),
+        ("kube-system-service-accounts", 900, "workload-high", by_namespace, json!([system_accounts]), all_requests()),
+        ("service-accounts", 9000, "workload-low", by_user, json!([group("system:serviceaccounts")]), all_requests()),
+        ("global-default", 9900, "global-default", by_user, json!([unauthenticated, authenticated]), all_requests()),
     ];
     let schema = |name: &str, spec: Value| json!({"metadata": {"name": name, "annotations": {AUTO_UPDATE_ANNOTATION: "true"}}, "spec": spec});
-    let others = table.map(|(name, precedence, level, method, subjects, (resources, urls))| {
+    let suggested = table.map(|(name, precedence, level, method, subjects, (resources, urls))| {
         let mut rule = json!({"subjects": subjects});
         for (key, rules) in [("resourceRules", resources), ("nonResourceRules", urls)] {
             if !rules.is_null() {
@@ -140,88 +141,89 @@ pub fn defaults() -> Vec<Value> {
         }
         schema(name, spec)
     });
-    let fixed = ["exempt", "catch-all"].into_iter().filter_map(|name| Some(schema(name, fixed(name)?)));
-    fixed.chain(others).collect()
+    let mandatory = ["exempt", "catch-all"].into_iter().filter_map(|name| Some(schema(name, mandatory_spec(name)?)));
+    mandatory.chain(suggested).collect()
 }
 
-fn rule(errors: &mut Errors, at: &Path<'_>, rule: &Value) {
-    let list = at.child("subjects");
+fn validate_rule(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
+    let list_path = field_path.child("subjects");
     for (index, subject) in items(rule, "subjects").iter().enumerate() {
-        self::subject(errors, &list.index(index), subject);
+        self::validate_subject(errors, &list_path.index(index), subject);
     }
-    let (resources, others) = (items(rule, "resourceRules"), items(rule, "nonResourceRules"));
-    if resources.is_empty() && others.is_empty() {
-        errors.required(at, "at least one of resourceRules and nonResourceRules has to be non-empty");
+    let (resources, non_resource_rules) = (items(rule, "resourceRules"), items(rule, "nonResourceRules"));
+    if resources.is_empty() && non_resource_rules.is_empty() {
+        errors.required(field_path, "at least one of resourceRules and nonResourceRules has to be non-empty");
     }
-    let list = at.child("resourceRules");
+    let list_path = field_path.child("resourceRules");
     for (index, rule) in resources.iter().enumerate() {
-        let at = list.index(index);
-        verbs(errors, &at, rule);
-        has_wildcard(errors, &at, rule, "apiGroups");
-        has_wildcard(errors, &at, rule, "resources");
-        let list = at.child("namespaces");
+        let field_path = list_path.index(index);
+        validate_verbs(errors, &field_path, rule);
+        has_wildcard(errors, &field_path, rule, "apiGroups");
+        has_wildcard(errors, &field_path, rule, "resources");
+        let list_path = field_path.child("namespaces");
         if items(rule, "namespaces").is_empty() && !is_true(rule, "clusterScope") {
-            errors.required(&list, "resource rules that are not cluster scoped must supply at least one namespace");
+            errors
+                .required(&list_path, "resource rules that are not cluster scoped must supply at least one namespace");
         }
-        if !has_wildcard(errors, &at, rule, "namespaces") {
+        if !has_wildcard(errors, &field_path, rule, "namespaces") {
             for (index, namespace) in items(rule, "namespaces").iter().enumerate() {
                 let namespace = namespace.as_str().unwrap_or_default();
-                errors.invalid_each(&list.index(index), namespace, names::dns1123_label(namespace));
+                errors.invalid_each(&list_path.index(index), namespace, names::dns1123_label(namespace));
             }
         }
     }
-    let list = at.child("nonResourceRules");
-    for (index, rule) in others.iter().enumerate() {
-        let at = list.index(index);
-        verbs(errors, &at, rule);
-        if !has_wildcard(errors, &at, rule, "nonResourceURLs") {
-            let list = at.child("nonResourceURLs");
+    let list_path = field_path.child("nonResourceRules");
+    for (index, rule) in non_resource_rules.iter().enumerate() {
+        let field_path = list_path.index(index);
+        validate_verbs(errors, &field_path, rule);
+        if !has_wildcard(errors, &field_path, rule, "nonResourceURLs") {
+            let list_path = field_path.child("nonResourceURLs");
             for (index, path) in items(rule, "nonResourceURLs").iter().enumerate() {
-                self::path(errors, &list.index(index), path.as_str().unwrap_or_default());
+                self::validate_url_path(errors, &list_path.index(index), path.as_str().unwrap_or_default());
             }
         }
     }
 }
 
 /// Checks that a subject sets exactly the field for its kind.
-fn subject(errors: &mut Errors, at: &Path<'_>, subject: &Value) {
+fn validate_subject(errors: &mut Errors, field_path: &Path<'_>, subject: &Value) {
     let kinds = [("User", "user"), ("Group", "group"), ("ServiceAccount", "serviceAccount")];
     let declared = str_field(subject, "kind");
     if kinds.iter().all(|(kind, _)| *kind != declared) {
         return;
     }
     for (kind, key) in kinds {
-        errors.only_if(&at.child(key), subject.get(key), kind == declared);
+        errors.only_if(&field_path.child(key), subject.get(key), kind == declared);
     }
     if let Some(account) = subject.get("serviceAccount")
         && let Some(name) = non_empty_str(account, "name").filter(|name| *name != "*")
     {
-        let at = at.child("serviceAccount");
-        errors.invalid_each(&at.child("name"), name, names::dns1123_subdomain(name));
+        let field_path = field_path.child("serviceAccount");
+        errors.invalid_each(&field_path.child("name"), name, names::dns1123_subdomain(name));
     }
 }
 
 /// Returns whether the list has `*`, and reports it if there are other entries.
-fn has_wildcard(errors: &mut Errors, at: &Path<'_>, rule: &Value, key: &str) -> bool {
-    let all = items(rule, key);
-    let has = all.iter().any(|item| item == "*");
-    if has && all.len() > 1 {
-        errors.invalid(&at.child(key), &rule[key], "if '*' is present, must not specify other values");
+fn has_wildcard(errors: &mut Errors, field_path: &Path<'_>, rule: &Value, key: &str) -> bool {
+    let values = items(rule, key);
+    let found = values.iter().any(|item| item == "*");
+    if found && values.len() > 1 {
+        errors.invalid(&field_path.child(key), &rule[key], "if '*' is present, must not specify other values");
     }
-    has
+    found
 }
 
-fn verbs(errors: &mut Errors, at: &Path<'_>, rule: &Value) {
+fn validate_verbs(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
     let is_known = |verb: &Value| VERBS.iter().any(|known| verb == known);
-    if !has_wildcard(errors, at, rule, "verbs")
+    if !has_wildcard(errors, field_path, rule, "verbs")
         && let Some(verb) = items(rule, "verbs").iter().find(|verb| !is_known(verb))
     {
-        errors.not_supported(&at.child("verbs"), verb.as_str().unwrap_or_default(), &VERBS);
+        errors.not_supported(&field_path.child("verbs"), verb.as_str().unwrap_or_default(), &VERBS);
     }
 }
 
 /// Validates a non-resource URL such as `/healthz` or `/debug/*`.
-fn path(errors: &mut Errors, at: &Path<'_>, path: &str) {
+fn validate_url_path(errors: &mut Errors, field_path: &Path<'_>, path: &str) {
     let detail = match path.strip_suffix("/*").unwrap_or(path) {
         _ if !path.starts_with('/') => "must start with '/'",
         _ if path.contains(' ') => "must not contain white-space",
@@ -229,7 +231,7 @@ fn path(errors: &mut Errors, at: &Path<'_>, path: &str) {
         rest if rest.contains('*') => "wildcard can only do suffix matching",
         _ => return,
     };
-    errors.invalid_str(at, path, detail);
+    errors.invalid_str(field_path, path, detail);
 }
 
 #[cfg(test)]
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_checked() {
+    fn validates_rules() {
         let user = json!({"kind": "User", "user": {"name": "eve"}});
         let get = json!({"verbs": ["get"], "nonResourceURLs": ["/", "/a/*"]});
         let resource = |key: &str, value: Value| {
@@ -288,7 +290,7 @@ mod tests {
     #[test]
     fn mandatory_schemas_are_fixed() {
         for name in ["exempt", "catch-all"] {
-            let mut spec = fixed(name).expect("a fixed one");
+            let mut spec = mandatory_spec(name).expect("a mandatory schema");
             assert_eq!(error_fields(name, spec.clone()), "");
             spec["matchingPrecedence"] = 5.into();
             assert_eq!(error_fields(name, spec), "spec");

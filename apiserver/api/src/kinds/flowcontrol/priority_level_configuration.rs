@@ -44,9 +44,9 @@ const LEVELS: [(&str, u32, u32, [u32; 2]); 6] = [
 /// Returns the bootstrap priority levels.
 pub fn defaults() -> Vec<Value> {
     let level = |name: &str, spec: Value| json!({"metadata": {"name": name, "annotations": {AUTO_UPDATE_ANNOTATION: "true"}}, "spec": spec});
-    let limited = LEVELS.map(|(name, shares, lent, [hand, queues])| {
-        let queuing = json!({"handSize": hand, "queues": queues, "queueLengthLimit": 50});
-        let limited = json!({"nominalConcurrencyShares": shares, "lendablePercent": lent,
+    let limited = LEVELS.map(|(name, shares, lendable_percent, [hand_size, queues])| {
+        let queuing = json!({"handSize": hand_size, "queues": queues, "queueLengthLimit": 50});
+        let limited = json!({"nominalConcurrencyShares": shares, "lendablePercent": lendable_percent,
             "limitResponse": {"type": "Queue", "queuing": queuing}});
         level(name, json!({"type": "Limited", "limited": limited}))
     });
@@ -72,28 +72,28 @@ impl Strategy for PriorityLevelConfigurations {
         }
         if let Some(response) = spec.pointer("/limited/limitResponse") {
             let path = path.child("limited");
-            let at = path.child("limitResponse");
+            let field_path = path.child("limitResponse");
             let queuing = response.get("queuing");
-            errors.only_if(&at.child("queuing"), queuing, str_field(response, "type") == "Queue");
+            errors.only_if(&field_path.child("queuing"), queuing, str_field(response, "type") == "Queue");
             if let Some(queuing) = queuing {
-                hand(errors, &at.child("queuing").child("handSize"), queuing);
+                validate_hand_size(errors, &field_path.child("queuing").child("handSize"), queuing);
             }
         }
-        let is_other = match name {
+        let differs_from_mandatory = match name {
             "exempt" => kind != "Exempt" || spec.get("limited").is_some(),
             "catch-all" => *spec != catch_all(),
             _ => false,
         };
-        if is_other {
+        if differs_from_mandatory {
             errors.invalid(&path, spec, &format!("spec of '{name}' must equal the fixed value"));
         }
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        let shown = |pointer: &str| object.pointer(pointer).cloned().unwrap_or_else(|| printer::NONE.into());
+        let cell = |pointer: &str| object.pointer(pointer).cloned().unwrap_or_else(|| printer::NONE.into());
         let queuing = ["queues", "handSize", "queueLengthLimit"]
-            .map(|key| shown(&format!("/spec/limited/limitResponse/queuing/{key}")));
-        [shown("/spec/limited/nominalConcurrencyShares")].into_iter().chain(queuing).collect()
+            .map(|key| cell(&format!("/spec/limited/limitResponse/queuing/{key}")));
+        [cell("/spec/limited/nominalConcurrencyShares")].into_iter().chain(queuing).collect()
     }
 }
 
@@ -104,15 +104,15 @@ fn catch_all() -> Value {
 }
 
 /// Validates `handSize`: the shuffle sharding hash must have enough bits for it.
-fn hand(errors: &mut Errors, at: &Path<'_>, queuing: &Value) {
-    let [queues, hand] = ["queues", "handSize"].map(|key| int(queuing, key).unwrap_or_default());
-    let hands = || (0..hand).try_fold(1_i64, |hands, dealt| hands.checked_mul(queues - dealt));
-    if hand > queues {
-        errors.invalid(at, &hand.into(), "must not be more than `queues`");
+fn validate_hand_size(errors: &mut Errors, field_path: &Path<'_>, queuing: &Value) {
+    let [queues, hand_size] = ["queues", "handSize"].map(|key| int(queuing, key).unwrap_or_default());
+    let hands = || (0..hand_size).try_fold(1_i64, |hands, dealt| hands.checked_mul(queues - dealt));
+    if hand_size > queues {
+        errors.invalid(field_path, &hand_size.into(), "must not be more than `queues`");
     } else if hands().is_none_or(|hands| hands > MAX_HANDS) {
         errors.invalid(
-            at,
-            &hand.into(),
+            field_path,
+            &hand_size.into(),
             "required entropy bits of this handSize and queues must not be greater than 60",
         );
     }
@@ -124,14 +124,14 @@ mod tests {
     use crate::meta::table;
 
     #[test]
-    fn limits_are_checked() {
-        let queue = |queues: i64, hand: i64| json!({"type": "Limited", "limited": {"limitResponse": {"type": "Queue", "queuing": {"queues": queues, "handSize": hand}}}});
+    fn validates_limits() {
+        let queue = |queues: i64, hand_size: i64| json!({"type": "Limited", "limited": {"limitResponse": {"type": "Queue", "queuing": {"queues": queues, "handSize": hand_size}}}});
         let (limited, response) = ("spec.limited", "spec.limited.limitResponse");
-        let hand = format!("{response}.queuing.handSize");
+        let hand_size = format!("{response}.queuing.handSize");
         let table = [
             ("a", queue(0, 0), String::new()),
-            ("a", queue(4, 5), hand.clone()),
-            ("a", queue(70_000, 4), hand),
+            ("a", queue(4, 5), hand_size.clone()),
+            ("a", queue(70_000, 4), hand_size),
             ("a", json!({"type": "Limited"}), limited.to_owned()),
             ("a", json!({"type": "Exempt"}), "spec.type".to_owned()),
             (

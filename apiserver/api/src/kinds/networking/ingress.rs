@@ -32,7 +32,7 @@ pub fn kind() -> Kind {
 }
 
 /// The deprecated predecessor of `ingressClassName`.
-const CLASS: &str = "kubernetes.io/ingress.class";
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const MAX_HOSTS_SHOWN: usize = 3;
 
 struct Ingresses;
@@ -46,50 +46,52 @@ impl Strategy for Ingresses {
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         let rules = items(spec, "rules");
         match spec.get("defaultBackend") {
-            Some(default) => backend(errors, &path.child("defaultBackend"), default),
+            Some(default) => validate_backend(errors, &path.child("defaultBackend"), default),
             None if rules.is_empty() => {
                 errors.invalid(&path, spec, "either `defaultBackend` or `rules` must be specified")
             }
             None => {}
         }
         for (index, rule) in rules.iter().enumerate() {
-            let (at, host) = (path.child("rules"), str_field(rule, "host"));
-            let at = at.index(index);
+            let (field_path, host) = (path.child("rules"), str_field(rule, "host"));
+            let field_path = field_path.index(index);
             if !host.is_empty() {
-                errors.invalid_each(&at.child("host"), host, self::host(host));
-                reject_ip_host(errors, &at.child("host"), host);
+                errors.invalid_each(&field_path.child("host"), host, self::host_errors(host));
+                reject_ip_host(errors, &field_path.child("host"), host);
             }
             for (index, path) in rule.pointer("/http/paths").and_then(Value::as_array).into_iter().flatten().enumerate()
             {
-                self::path(errors, &at.child("http").child("paths").index(index), path);
+                self::validate_path(errors, &field_path.child("http").child("paths").index(index), path);
             }
         }
         for (index, tls) in items(spec, "tls").iter().enumerate() {
-            let at = path.child("tls");
-            let at = at.index(index);
+            let field_path = path.child("tls");
+            let field_path = field_path.index(index);
             for (index, host) in items(tls, "hosts").iter().filter_map(Value::as_str).enumerate() {
-                errors.invalid_each(&at.child("hosts").index(index), host, self::host(host));
+                errors.invalid_each(&field_path.child("hosts").index(index), host, self::host_errors(host));
             }
         }
         let path = Path::root("status.loadBalancer.ingress");
-        for (index, point) in printer::balancers(object).iter().enumerate() {
-            reject_ip_host(errors, &path.index(index).child("hostname"), str_field(point, "hostname"));
+        for (index, ingress_point) in printer::load_balancer_ingress(object).iter().enumerate() {
+            reject_ip_host(errors, &path.index(index).child("hostname"), str_field(ingress_point, "hostname"));
         }
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
-        if let Some(class) = meta::annotation(object, CLASS)
-            && object.pointer("/spec/ingressClassName").is_some_and(|named| named != class)
+        if let Some(class) = meta::annotation(object, CLASS_ANNOTATION)
+            && object.pointer("/spec/ingressClassName").is_some_and(|class_name| class_name != class)
         {
             let detail = "must be the same as `ingressClassName`";
-            errors.invalid_str(&Path::root("annotations").child(CLASS), class, detail);
+            errors.invalid_str(&Path::root("annotations").child(CLASS_ANNOTATION), class, detail);
         }
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let is_old_way = meta::annotation(object, CLASS).is_some() && object["spec"].get("ingressClassName").is_none();
-        let warning = (old.is_none() && is_old_way)
-            .then(|| format!("annotation {CLASS:?} is deprecated, please use 'spec.ingressClassName' instead"));
+        let uses_annotation_only =
+            meta::annotation(object, CLASS_ANNOTATION).is_some() && object["spec"].get("ingressClassName").is_none();
+        let warning = (old.is_none() && uses_annotation_only).then(|| {
+            format!("annotation {CLASS_ANNOTATION:?} is deprecated, please use 'spec.ingressClassName' instead")
+        });
         warning.into_iter().collect()
     }
 
@@ -98,7 +100,7 @@ impl Strategy for Ingresses {
         let ports = if items(spec, "tls").is_empty() { "80" } else { "80, 443" };
         vec![
             printer::text_or_none(spec, "ingressClassName").into(),
-            hosts(items(spec, "rules")).into(),
+            format_hosts(items(spec, "rules")).into(),
             printer::balancer_addresses(object).join(",").into(),
             ports.into(),
         ]
@@ -106,19 +108,19 @@ impl Strategy for Ingresses {
 }
 
 /// `a.example.com,b.example.com`
-fn hosts(rules: &[Value]) -> String {
-    let mut shown = Vec::new();
+fn format_hosts(rules: &[Value]) -> String {
+    let mut displayed = Vec::new();
     for rule in rules {
-        if shown.len() == MAX_HOSTS_SHOWN {
-            return format!("{} + {} more...", shown.join(","), rules.len() - MAX_HOSTS_SHOWN);
+        if displayed.len() == MAX_HOSTS_SHOWN {
+            return format!("{} + {} more...", displayed.join(","), rules.len() - MAX_HOSTS_SHOWN);
         }
-        shown.extend(non_empty_str(rule, "host"));
+        displayed.extend(non_empty_str(rule, "host"));
     }
-    if shown.is_empty() { "*".to_owned() } else { shown.join(",") }
+    if displayed.is_empty() { "*".to_owned() } else { displayed.join(",") }
 }
 
 /// `example.com`, or `*.example.com`
-fn host(text: &str) -> Vec<String> {
+fn host_errors(text: &str) -> Vec<String> {
     match text.strip_prefix('*').filter(|rest| rest.starts_with('.')) {
         // Substitute a label for the wildcard.
         Some(rest) => names::dns1123_subdomain(&format!("a{rest}")),
@@ -126,62 +128,62 @@ fn host(text: &str) -> Vec<String> {
     }
 }
 
-fn reject_ip_host(errors: &mut Errors, at: &Path<'_>, host: &str) {
+fn reject_ip_host(errors: &mut Errors, field_path: &Path<'_>, host: &str) {
     if host.parse::<IpAddr>().is_ok() {
-        errors.invalid_str(at, host, "must be a DNS name, not an IP address");
+        errors.invalid_str(field_path, host, "must be a DNS name, not an IP address");
     }
 }
 
-fn path(errors: &mut Errors, at: &Path<'_>, rule: &Value) {
+fn validate_path(errors: &mut Errors, field_path: &Path<'_>, rule: &Value) {
     let (kind, path) = (rule.get("pathType").and_then(Value::as_str), str_field(rule, "path"));
-    let Some(kind) = kind else { return errors.required(&at.child("pathType"), "") };
-    errors.one_of(&at.child("pathType"), Some(kind), &["Exact", "ImplementationSpecific", "Prefix"]);
+    let Some(kind) = kind else { return errors.required(&field_path.child("pathType"), "") };
+    errors.one_of(&field_path.child("pathType"), Some(kind), &["Exact", "ImplementationSpecific", "Prefix"]);
     let is_exact = ["Exact", "Prefix"].contains(&kind);
-    let at_path = at.child("path");
+    let path_field = field_path.child("path");
     if !path.starts_with('/') && (is_exact || kind == "ImplementationSpecific" && !path.is_empty()) {
-        errors.invalid_str(&at_path, path, "must begin with '/'");
+        errors.invalid_str(&path_field, path, "must begin with '/'");
     }
     if is_exact {
         // Proxies interpret these inconsistently.
         for part in ["//", "/./", "/../", "%2f", "%2F"].into_iter().filter(|part| path.contains(part)) {
-            errors.invalid_str(&at_path, path, &format!("must not contain '{part}'"));
+            errors.invalid_str(&path_field, path, &format!("must not contain '{part}'"));
         }
-        for end in ["/..", "/."].into_iter().filter(|end| path.ends_with(end)) {
-            errors.invalid_str(&at_path, path, &format!("must not end with '{end}'"));
+        for suffix in ["/..", "/."].into_iter().filter(|suffix| path.ends_with(suffix)) {
+            errors.invalid_str(&path_field, path, &format!("must not end with '{suffix}'"));
         }
     }
-    backend(errors, &at.child("backend"), rule.get("backend").unwrap_or(&Value::Null));
+    validate_backend(errors, &field_path.child("backend"), rule.get("backend").unwrap_or(&Value::Null));
 }
 
-fn backend(errors: &mut Errors, at: &Path<'_>, backend: &Value) {
+fn validate_backend(errors: &mut Errors, field_path: &Path<'_>, backend: &Value) {
     match (backend.get("service"), backend.get("resource")) {
-        (Some(service), None) => self::service(errors, at, service),
+        (Some(service), None) => self::validate_service(errors, field_path, service),
         (None, Some(resource)) => {
-            let at = at.child("resource");
+            let field_path = field_path.child("resource");
             if let Some(group) = resource.get("apiGroup").and_then(Value::as_str) {
-                errors.invalid_each(&at.child("apiGroup"), group, names::dns1123_subdomain(group));
+                errors.invalid_each(&field_path.child("apiGroup"), group, names::dns1123_subdomain(group));
             }
             for key in ["kind", "name"] {
                 match non_empty_str(resource, key) {
-                    None => errors.required(&at.child(key), ""),
-                    Some(value) => errors.invalid_each(&at.child(key), value, names::path_segment(value)),
+                    None => errors.required(&field_path.child(key), ""),
+                    Some(value) => errors.invalid_each(&field_path.child(key), value, names::path_segment(value)),
                 }
             }
         }
-        _ => errors.invalid_str(at, "", "must be either a service or a resource"),
+        _ => errors.invalid_str(field_path, "", "must be either a service or a resource"),
     }
 }
 
-fn service(errors: &mut Errors, at: &Path<'_>, service: &Value) {
-    let (path, port) = (at.child("service"), &service["port"]);
+fn validate_service(errors: &mut Errors, field_path: &Path<'_>, service: &Value) {
+    let (path, port) = (field_path.child("service"), &service["port"]);
     match non_empty_str(service, "name") {
         None => errors.required(&path.child("name"), ""),
         Some(name) => errors.invalid_each(&path.child("name"), name, names::dns1123_label(name)),
     }
     let path = path.child("port");
     match (non_empty_str(port, "name"), int(port, "number").filter(|number| *number != 0)) {
-        (None, None) => errors.required(at, "port name or number is required"),
-        (Some(_), Some(_)) => errors.invalid_str(at, "", "must name its port either by name or by number"),
+        (None, None) => errors.required(field_path, "port name or number is required"),
+        (Some(_), Some(_)) => errors.invalid_str(field_path, "", "must name its port either by name or by number"),
         (Some(name), None) => errors.invalid_each(&path.child("name"), name, names::port_name(name)),
         (None, Some(number)) => {
             for message in names::port_number(number) {
@@ -239,13 +241,13 @@ mod tests {
                 "status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}, {"hostname": "a.b"}]}}});
             json!(table::cells(&kind(), &object, 0))
         };
-        for (hosts, shown) in [
+        for (hosts, displayed) in [
             (&[][..], "*"),
             (&["a", "", "b", "c"], "a,b,c"),
             (&["a", "b", "c", ""], "a,b,c + 1 more..."),
             (&["a", "b", "c", "d", "e"], "a,b,c + 2 more..."),
         ] {
-            assert_eq!(row(hosts), json!(["a", "<none>", shown, "1.2.3.4,a.b", "80, 443", "<unknown>"]));
+            assert_eq!(row(hosts), json!(["a", "<none>", displayed, "1.2.3.4,a.b", "80, 443", "<unknown>"]));
         }
     }
 }

@@ -59,15 +59,17 @@ impl Strategy for IngressClasses {
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         if let Some(controller) = non_empty_str(spec, "controller") {
-            errors.invalid_each(&path.child("controller"), controller, self::controller(controller));
+            errors.invalid_each(&path.child("controller"), controller, self::controller_errors(controller));
         }
         let Some(parameters) = spec.get("parameters") else { return };
         let path = path.child("parameters");
-        let at = path.child("namespace");
+        let namespace_path = path.child("namespace");
         match (str_field(parameters, "scope"), parameters.get("namespace").and_then(Value::as_str)) {
-            ("Namespace", None) => errors.required(&at, "`scope` is Namespace"),
-            ("Namespace", Some(namespace)) => errors.invalid_each(&at, namespace, names::dns1123_label(namespace)),
-            ("Cluster", Some(_)) => errors.forbidden(&at, "`scope` is Cluster"),
+            ("Namespace", None) => errors.required(&namespace_path, "`scope` is Namespace"),
+            ("Namespace", Some(namespace)) => {
+                errors.invalid_each(&namespace_path, namespace, names::dns1123_label(namespace))
+            }
+            ("Cluster", Some(_)) => errors.forbidden(&namespace_path, "`scope` is Cluster"),
             _ => {}
         }
     }
@@ -83,17 +85,17 @@ impl Strategy for IngressClasses {
     }
 }
 
-/// `example.com/what-serves`
-fn controller(name: &str) -> Vec<String> {
+/// Validates a controller name such as `example.com/ingress`.
+fn controller_errors(name: &str) -> Vec<String> {
     let Some((domain, path)) = name.split_once('/').filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
     else {
         return vec!["must be a domain and a path (such as example.com/ingress)".to_owned()];
     };
-    let mut out = names::dns1123_subdomain(domain);
+    let mut messages = names::dns1123_subdomain(domain);
     if !path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b)) {
-        out.push("must have a valid HTTP path".to_owned());
+        messages.push("must have a valid HTTP path".to_owned());
     }
-    out
+    messages
 }
 
 #[cfg(test)]
@@ -105,16 +107,19 @@ mod tests {
 
     #[test]
     fn classes_name_a_controller() {
-        let of = |parameters: Value| json!({"controller": "a.b/c", "parameters": parameters});
+        let with_parameters = |parameters: Value| json!({"controller": "a.b/c", "parameters": parameters});
         let table = [
             (json!({"controller": "a.b/c"}), ""),
             (json!({}), "spec.controller"),
             (json!({"controller": "a"}), "spec.controller"),
             (json!({"controller": "A/b c"}), "spec.controller spec.controller"),
-            (of(json!({"kind": "K", "name": "n"})), ""),
-            (of(json!({"kind": "K", "name": "n", "namespace": "a"})), "spec.parameters.namespace"),
-            (of(json!({"kind": "K", "name": "n", "scope": "Namespace"})), "spec.parameters.namespace"),
-            (of(json!({"kind": "K", "name": "a/b", "scope": "x"})), "spec.parameters.name spec.parameters.scope"),
+            (with_parameters(json!({"kind": "K", "name": "n"})), ""),
+            (with_parameters(json!({"kind": "K", "name": "n", "namespace": "a"})), "spec.parameters.namespace"),
+            (with_parameters(json!({"kind": "K", "name": "n", "scope": "Namespace"})), "spec.parameters.namespace"),
+            (
+                with_parameters(json!({"kind": "K", "name": "a/b", "scope": "x"})),
+                "spec.parameters.name spec.parameters.scope",
+            ),
         ];
         for (spec, expected) in table {
             let mut object = json!({"metadata": {"name": "a"}, "spec": spec});

@@ -16,7 +16,7 @@ pub fn kind() -> Kind {
     Kind {
         short_names: cow_strs(&["ip"]),
         scope: Scope::Cluster,
-        name_rule: canonical,
+        name_rule: canonical_ip_errors,
         columns: vec![Column::name(), Column::string("ParentRef", "The object that holds the address.")],
         generation_fields: &[],
         strategy: &IpAddresses,
@@ -25,15 +25,15 @@ pub fn kind() -> Kind {
 }
 
 /// Requires the canonical form, so that each address has one name.
-fn canonical(name: &str) -> Vec<String> {
-    let mut out = names::ip(name);
+fn canonical_ip_errors(name: &str) -> Vec<String> {
+    let mut messages = names::ip(name);
     if let Ok(ip) = name.parse::<std::net::IpAddr>()
-        && out.is_empty()
+        && messages.is_empty()
         && ip.to_string() != name
     {
-        out.push(format!("must be written as {ip}"));
+        messages.push(format!("must be written as {ip}"));
     }
-    out
+    messages
 }
 
 struct IpAddresses;

@@ -48,34 +48,34 @@ impl Strategy for NetworkPolicies {
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (path, spec) = (Path::root("spec"), &object["spec"]);
-        let (at, types) = (path.child("policyTypes"), items(spec, "policyTypes"));
+        let (field_path, types) = (path.child("policyTypes"), items(spec, "policyTypes"));
         if types.len() > DIRECTIONS.len() {
-            errors.invalid(&at, &json!(types), "may not specify more than two policyTypes");
+            errors.invalid(&field_path, &json!(types), "may not specify more than two policyTypes");
         } else {
             for (index, kind) in types.iter().enumerate() {
-                errors.one_of(&at.index(index), kind.as_str(), &DIRECTIONS.map(|(_, kind)| kind));
+                errors.one_of(&field_path.index(index), kind.as_str(), &DIRECTIONS.map(|(_, kind)| kind));
             }
         }
-        each(spec, ["ports"; 2], &mut |at, port| self::port(errors, at, port));
-        each(spec, PEERS, &mut |at, peer| self::peer(errors, at, peer));
+        for_each_rule_item(spec, ["ports"; 2], &mut |field_path, port| self::validate_port(errors, field_path, port));
+        for_each_rule_item(spec, PEERS, &mut |field_path, peer| self::validate_peer(errors, field_path, peer));
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut out = Vec::new();
-        each(&object["spec"], PEERS, &mut |at, peer| {
-            let (at, block) = (at.child("ipBlock"), &peer["ipBlock"]);
-            let mut visit = |at: &Path<'_>, value: &str| {
+        for_each_rule_item(&object["spec"], PEERS, &mut |field_path, peer| {
+            let (field_path, block) = (field_path.child("ipBlock"), &peer["ipBlock"]);
+            let mut visit = |field_path: &Path<'_>, value: &str| {
                 if let Some(IpNet::V6(network)) = cidr::parse_strict(value)
                     && network.to_string() != value
                 {
                     out.push(format!(
-                        "{at}: IPv6 CIDR value {value:?} should be in RFC 5952 canonical format (\"{network}\")"
+                        "{field_path}: IPv6 CIDR value {value:?} should be in RFC 5952 canonical format (\"{network}\")"
                     ));
                 }
             };
-            visit(&at.child("cidr"), str_field(block, "cidr"));
+            visit(&field_path.child("cidr"), str_field(block, "cidr"));
             for (index, except) in items(block, "except").iter().filter_map(Value::as_str).enumerate() {
-                visit(&at.child("except").index(index), except);
+                visit(&field_path.child("except").index(index), except);
             }
         });
         out
@@ -87,62 +87,62 @@ impl Strategy for NetworkPolicies {
 }
 
 /// Visits the items of these lists in all ingress and egress rules.
-fn each(spec: &Value, lists: [&str; 2], visit: &mut dyn FnMut(&Path<'_>, &Value)) {
+fn for_each_rule_item(spec: &Value, lists: [&str; 2], visit: &mut dyn FnMut(&Path<'_>, &Value)) {
     let path = Path::root("spec");
     for ((direction, _), list) in DIRECTIONS.iter().zip(lists) {
         let path = path.child(direction);
         for (index, rule) in items(spec, direction).iter().enumerate() {
-            let at = path.index(index);
-            let at = at.child(list);
-            items(rule, list).iter().enumerate().for_each(|(index, item)| visit(&at.index(index), item));
+            let field_path = path.index(index);
+            let field_path = field_path.child(list);
+            items(rule, list).iter().enumerate().for_each(|(index, item)| visit(&field_path.index(index), item));
         }
     }
 }
 
-fn port(errors: &mut Errors, at: &Path<'_>, port: &Value) {
+fn validate_port(errors: &mut Errors, field_path: &Path<'_>, port: &Value) {
     let Some(end) = int(port, "endPort") else { return };
-    let at = at.child("endPort");
+    let field_path = field_path.child("endPort");
     let Some(first) = int(port, "port") else {
-        return errors.invalid(&at, &end.into(), "needs a number in `port`");
+        return errors.invalid(&field_path, &end.into(), "needs a number in `port`");
     };
     if end < first {
-        errors.invalid(&at, &end.into(), "must not be less than `port`");
+        errors.invalid(&field_path, &end.into(), "must not be less than `port`");
     }
     for message in names::port_number(end) {
-        errors.invalid(&at, &end.into(), &message);
+        errors.invalid(&field_path, &end.into(), &message);
     }
 }
 
-fn peer(errors: &mut Errors, at: &Path<'_>, peer: &Value) {
-    let selects = ["podSelector", "namespaceSelector"].iter().any(|selector| peer.get(selector).is_some());
+fn validate_peer(errors: &mut Errors, field_path: &Path<'_>, peer: &Value) {
+    let has_selector = ["podSelector", "namespaceSelector"].iter().any(|selector| peer.get(selector).is_some());
     let Some(block) = peer.get("ipBlock") else {
-        if !selects {
-            errors.required(at, "must specify a peer");
+        if !has_selector {
+            errors.required(field_path, "must specify a peer");
         }
         return;
     };
-    if selects {
-        errors.forbidden(at, "may not specify both ipBlock and another peer");
-        errors.nested_errors(at, NestedErrors::Report);
+    if has_selector {
+        errors.forbidden(field_path, "may not specify both ipBlock and another peer");
+        errors.nested_errors(field_path, NestedErrors::Report);
     }
-    self::block(errors, &at.child("ipBlock"), block);
+    self::validate_ip_block(errors, &field_path.child("ipBlock"), block);
 }
 
-fn block(errors: &mut Errors, at: &Path<'_>, block: &Value) {
-    let whole = str_field(block, "cidr");
-    if whole.is_empty() {
+fn validate_ip_block(errors: &mut Errors, field_path: &Path<'_>, block: &Value) {
+    let block_cidr = str_field(block, "cidr");
+    if block_cidr.is_empty() {
         return;
     }
-    errors.invalid_each(&at.child("cidr"), whole, names::cidr(whole));
-    let Some(whole) = cidr::parse_strict(whole) else { return };
+    errors.invalid_each(&field_path.child("cidr"), block_cidr, names::cidr(block_cidr));
+    let Some(block_cidr) = cidr::parse_strict(block_cidr) else { return };
     for (index, except) in items(block, "except").iter().filter_map(Value::as_str).enumerate() {
-        let at = at.child("except");
-        let at = at.index(index);
-        errors.invalid_each(&at, except, names::cidr(except));
-        if let Some(part) = cidr::parse_strict(except)
-            && (part.prefix_len() <= whole.prefix_len() || !whole.contains(&part.trunc()))
+        let field_path = field_path.child("except");
+        let field_path = field_path.index(index);
+        errors.invalid_each(&field_path, except, names::cidr(except));
+        if let Some(excluded) = cidr::parse_strict(except)
+            && (excluded.prefix_len() <= block_cidr.prefix_len() || !block_cidr.contains(&excluded.trunc()))
         {
-            errors.invalid_str(&at, except, "must be a strict subset of `cidr`");
+            errors.invalid_str(&field_path, except, "must be a strict subset of `cidr`");
         }
     }
 }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_checked() {
+    fn validates_rules() {
         let port = |port: Value| (json!({"ingress": [{"ports": [port]}]}), "spec.ingress[0].ports[0].");
         let peer = |peer: Value| (json!({"egress": [{"to": [peer]}]}), "spec.egress[0].to[0].");
         let except = |cidr: &str, except: &str| peer(json!({"ipBlock": {"cidr": cidr, "except": [except]}}));

@@ -30,22 +30,22 @@ struct ServiceCidrs;
 
 impl Strategy for ServiceCidrs {
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
-        networks(errors, items(&object["spec"], "cidrs"));
+        validate_cidrs(errors, items(&object["spec"], "cidrs"));
     }
 
     /// Allows only the addition of a second family.
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
         let path = Path::root("spec.cidrs");
         let (new, old) = (items(&new["spec"], "cidrs"), items(&old["spec"], "cidrs"));
-        let is_second = (old.len(), new.len()) == (1, 2);
-        if new.len() != old.len() && !is_second {
+        let adds_second_family = (old.len(), new.len()) == (1, 2);
+        if new.len() != old.len() && !adds_second_family {
             return errors.immutable(&path, Some(&new.into()), Some(&old.into()));
         }
         for (index, (new, old)) in new.iter().zip(old).enumerate() {
             errors.immutable(&path.index(index), Some(new), Some(old));
         }
-        if is_second {
-            networks(errors, new);
+        if adds_second_family {
+            validate_cidrs(errors, new);
         }
     }
 
@@ -55,16 +55,16 @@ impl Strategy for ServiceCidrs {
     }
 }
 
-fn networks(errors: &mut Errors, all: &[Value]) {
+fn validate_cidrs(errors: &mut Errors, cidrs: &[Value]) {
     let path = Path::root("spec.cidrs");
-    match all.len() {
+    match cidrs.len() {
         0 => return errors.required(&path, ""),
         1 | 2 => {}
-        _ => return errors.invalid(&path, &all.into(), "may only hold up to 2 values"),
+        _ => return errors.invalid(&path, &cidrs.into(), "may only hold up to 2 values"),
     }
-    let texts = || all.iter().filter_map(Value::as_str);
+    let texts = || cidrs.iter().filter_map(Value::as_str);
     for (index, text) in texts().enumerate() {
-        let at = path.index(index);
+        let item_path = path.index(index);
         let mut messages = names::cidr(text);
         if let Some(network) = cidr::parse_strict(text)
             && messages.is_empty()
@@ -72,14 +72,14 @@ fn networks(errors: &mut Errors, all: &[Value]) {
         {
             messages.push(format!("must be written as {network}"));
         }
-        errors.invalid_each(&at, text, messages);
+        errors.invalid_each(&item_path, text, messages);
     }
     let families: Vec<bool> =
         texts().filter_map(cidr::parse_strict).map(|network| matches!(network, IpNet::V4(_))).collect();
     if let [first, second] = families[..]
         && first == second
     {
-        errors.invalid(&path, &all.into(), "must be one of each family");
+        errors.invalid(&path, &cidrs.into(), "must be one of each family");
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    fn fields(causes: Vec<crate::meta::cause::Cause>) -> String {
+    fn error_fields(causes: Vec<crate::meta::cause::Cause>) -> String {
         causes.into_iter().map(|cause| cause.field).collect::<Vec<_>>().join(" ")
     }
 
@@ -105,7 +105,7 @@ mod tests {
         ];
         for (networks, expected) in table {
             let object = json!({"metadata": {"name": "a"}, "spec": {"cidrs": networks}});
-            assert_eq!(fields(kind().validate_create(&object)), expected, "{networks}");
+            assert_eq!(error_fields(kind().validate_create(&object)), expected, "{networks}");
         }
     }
 
@@ -119,9 +119,9 @@ mod tests {
             (json!(["10.0.0.0/24", "fd00::/64"]), json!(["10.0.0.0/24"]), "spec.cidrs"),
         ];
         for (old, new, expected) in table {
-            let of = |networks: &Value| json!({"spec": {"cidrs": networks}});
+            let with_cidrs = |networks: &Value| json!({"spec": {"cidrs": networks}});
             assert_eq!(
-                fields(kind().validate_update(&of(&new), &of(&old), UpdateScope::Main)),
+                error_fields(kind().validate_update(&with_cidrs(&new), &with_cidrs(&old), UpdateScope::Main)),
                 expected,
                 "{old} {new}"
             );

@@ -58,8 +58,9 @@ pub fn apply_to_pod(pod: &mut Value, class: Option<&Value>) -> Result<(), String
         }
         selector[label] = existing;
     }
-    let (mut tolerations, own) = (items(spec, "tolerations").to_vec(), items(scheduling, "tolerations"));
-    let new: Vec<Value> = own.iter().filter(|toleration| !tolerations.contains(toleration)).cloned().collect();
+    let (mut tolerations, class_tolerations) = (items(spec, "tolerations").to_vec(), items(scheduling, "tolerations"));
+    let new: Vec<Value> =
+        class_tolerations.iter().filter(|toleration| !tolerations.contains(toleration)).cloned().collect();
     if !new.is_empty() {
         tolerations.extend(new);
         spec["tolerations"] = tolerations.into();
@@ -73,8 +74,8 @@ impl Strategy for RuntimeClasses {
     /// Kubernetes reports the overhead under `limits`.
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let limits = json!({"limits": object["overhead"]["podFixed"]});
-        let (at, none) = (Path::root("overhead"), HashSet::new());
-        containers::resources(errors, &at, &limits, &none, containers::container_resource);
+        let (path, no_claims) = (Path::root("overhead"), HashSet::new());
+        containers::validate_resources(errors, &path, &limits, &no_claims, containers::check_container_resource);
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -111,12 +112,12 @@ mod tests {
     fn applies_class_to_pod() {
         let class = json!({"overhead": {"podFixed": {"cpu": "10m"}}, "scheduling": {
             "nodeSelector": {"a": "b"}, "tolerations": [{"operator": "Exists"}]}});
-        let whole =
+        let merged_spec =
             json!({"overhead": {"cpu": "10m"}, "nodeSelector": {"a": "b"}, "tolerations": [{"operator": "Exists"}]});
         for (spec, class, want) in [
-            (json!({}), Some(&class), Ok(&whole)),
-            (whole.clone(), Some(&class), Ok(&whole)),
-            (whole.clone(), None, Ok(&whole)),
+            (json!({}), Some(&class), Ok(&merged_spec)),
+            (merged_spec.clone(), Some(&class), Ok(&merged_spec)),
+            (merged_spec.clone(), None, Ok(&merged_spec)),
             (json!({"overhead": {"cpu": "1"}}), Some(&class), Err("Pod's Overhead doesn't match")),
             (json!({"nodeSelector": {"a": "c"}}), Some(&class), Err("conflict: ")),
         ] {
@@ -127,7 +128,7 @@ mod tests {
                 (got, want) => panic!("{spec}: {got:?}, not {want:?}"),
             }
         }
-        let pod = json!({"spec": whole});
+        let pod = json!({"spec": merged_spec});
         assert!(has_unexpected_overhead(&pod, None) && has_unexpected_overhead(&pod, Some(&json!({}))));
         assert!(
             !has_unexpected_overhead(&pod, Some(&class))

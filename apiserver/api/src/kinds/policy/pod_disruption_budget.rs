@@ -44,12 +44,12 @@ impl Strategy for PodDisruptionBudgets {
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        let shown = |limit| match object["spec"].get(limit) {
+        let cell = |limit| match object["spec"].get(limit) {
             None => json!("N/A"),
             Some(Value::String(percent)) => json!(percent),
             Some(number) => json!(number.to_string()),
         };
-        LIMITS.map(shown).to_vec()
+        LIMITS.map(cell).to_vec()
     }
 }
 
@@ -59,7 +59,7 @@ mod tests {
     use crate::meta::table;
 
     #[test]
-    fn a_budget_has_one_limit() {
+    fn limits_are_mutually_exclusive() {
         let table = [
             (json!({}), ""),
             (json!({"minAvailable": "50%"}), ""),

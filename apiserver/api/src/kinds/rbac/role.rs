@@ -15,14 +15,14 @@ use crate::{
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub fn role() -> Kind {
-    of_rules(Kind::built_in(GROUP, "Role", "roles"), Scope::Namespaced, &Roles(Scope::Namespaced))
+    role_kind(Kind::built_in(GROUP, "Role", "roles"), Scope::Namespaced, &Roles(Scope::Namespaced))
 }
 
 pub fn cluster_role() -> Kind {
-    of_rules(Kind::built_in(GROUP, "ClusterRole", "clusterroles"), Scope::Cluster, &Roles(Scope::Cluster))
+    role_kind(Kind::built_in(GROUP, "ClusterRole", "clusterroles"), Scope::Cluster, &Roles(Scope::Cluster))
 }
 
-fn of_rules(kind: Kind, scope: Scope, strategy: &'static Roles) -> Kind {
+fn role_kind(kind: Kind, scope: Scope, strategy: &'static Roles) -> Kind {
     let created = Column::string("Created At", "When the object was created.").at("/metadata/creationTimestamp");
     Kind {
         scope,
@@ -35,7 +35,7 @@ fn of_rules(kind: Kind, scope: Scope, strategy: &'static Roles) -> Kind {
     }
 }
 
-const SELECTOR: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector";
+const LABEL_SELECTOR_TYPE: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector";
 
 struct Roles(Scope);
 
@@ -43,12 +43,12 @@ impl Strategy for Roles {
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let path = Path::root("rules");
         for (index, rule) in items(object, "rules").iter().enumerate() {
-            self.rule(errors, &path.index(index), rule);
+            self.validate_rule(errors, &path.index(index), rule);
         }
         let selectors = object.get("aggregationRule").map(|rule| items(rule, "clusterRoleSelectors"));
         let path = Path::root("aggregationRule.clusterRoleSelectors");
         for (index, selector) in selectors.into_iter().flatten().enumerate() {
-            if !schema::is_valid_for(SELECTOR, selector) {
+            if !schema::is_valid_for(LABEL_SELECTOR_TYPE, selector) {
                 errors.invalid(&path.index(index), selector, "invalid label selector");
             }
         }
@@ -57,20 +57,20 @@ impl Strategy for Roles {
 
 impl Roles {
     /// A rule covers either resources or non-resource URLs.
-    fn rule(&self, errors: &mut Errors, at: &Path<'_>, rule: &Value) {
-        let has = |key: &str| !items(rule, key).is_empty();
-        if has("nonResourceURLs") {
-            let (at, urls) = (at.child("nonResourceURLs"), &rule["nonResourceURLs"]);
+    fn validate_rule(&self, errors: &mut Errors, path: &Path<'_>, rule: &Value) {
+        let is_set = |key: &str| !items(rule, key).is_empty();
+        if is_set("nonResourceURLs") {
+            let (path, urls) = (path.child("nonResourceURLs"), &rule["nonResourceURLs"]);
             if self.0 == Scope::Namespaced {
-                errors.invalid(&at, urls, "namespaced rules cannot apply to non-resource URLs");
+                errors.invalid(&path, urls, "namespaced rules cannot apply to non-resource URLs");
             }
-            if ["apiGroups", "resources", "resourceNames"].into_iter().any(has) {
-                errors.invalid(&at, urls, "rules cannot apply to both regular resources and non-resource URLs");
+            if ["apiGroups", "resources", "resourceNames"].into_iter().any(is_set) {
+                errors.invalid(&path, urls, "rules cannot apply to both regular resources and non-resource URLs");
             }
             return;
         }
-        for key in ["apiGroups", "resources"].into_iter().filter(|key| !has(key)) {
-            errors.required(&at.child(key), "");
+        for key in ["apiGroups", "resources"].into_iter().filter(|key| !is_set(key)) {
+            errors.required(&path.child(key), "");
         }
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     use crate::meta::table;
 
     #[test]
-    fn rules_are_about_resources_or_urls() {
+    fn rules_cover_resources_or_urls() {
         let resources = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
         let urls = json!({"verbs": ["get"], "nonResourceURLs": ["/healthz"]});
         let both = json!({"verbs": ["get"], "nonResourceURLs": ["/healthz"], "resources": ["pods"]});

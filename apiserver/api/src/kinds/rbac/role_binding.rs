@@ -13,15 +13,15 @@ use crate::{
 };
 
 pub fn role_binding() -> Kind {
-    of_subjects(Kind::built_in(GROUP, "RoleBinding", "rolebindings"), Scope::Namespaced, &Bindings(Scope::Namespaced))
+    binding_kind(Kind::built_in(GROUP, "RoleBinding", "rolebindings"), Scope::Namespaced, &Bindings(Scope::Namespaced))
 }
 
 pub fn cluster_role_binding() -> Kind {
     let kind = Kind::built_in(GROUP, "ClusterRoleBinding", "clusterrolebindings");
-    of_subjects(kind, Scope::Cluster, &Bindings(Scope::Cluster))
+    binding_kind(kind, Scope::Cluster, &Bindings(Scope::Cluster))
 }
 
-fn of_subjects(kind: Kind, scope: Scope, strategy: &'static Bindings) -> Kind {
+fn binding_kind(kind: Kind, scope: Scope, strategy: &'static Bindings) -> Kind {
     Kind {
         scope,
         name_rule: names::path_segment,
@@ -40,16 +40,16 @@ fn of_subjects(kind: Kind, scope: Scope, strategy: &'static Bindings) -> Kind {
     }
 }
 
-const ACCOUNT: &str = "ServiceAccount";
-const USER: &str = "User";
-const GROUP_OF_USERS: &str = "Group";
+const SERVICE_ACCOUNT_KIND: &str = "ServiceAccount";
+const USER_KIND: &str = "User";
+const GROUP_KIND: &str = "Group";
 
 struct Bindings(Scope);
 
 impl Strategy for Bindings {
     fn default(&self, object: &mut Value) {
         let subjects = items_mut(object, "subjects").iter_mut();
-        for subject in subjects.filter(|subject| [USER, GROUP_OF_USERS].contains(&str_field(subject, "kind"))) {
+        for subject in subjects.filter(|subject| [USER_KIND, GROUP_KIND].contains(&str_field(subject, "kind"))) {
             set_default_str(subject, "apiGroup", GROUP);
         }
     }
@@ -60,18 +60,18 @@ impl Strategy for Bindings {
         }
         let path = Path::root("subjects");
         for (index, subject) in items(object, "subjects").iter().enumerate() {
-            let (at, group) = (path.index(index), str_field(subject, "apiGroup"));
+            let (subject_path, group) = (path.index(index), str_field(subject, "apiGroup"));
             match str_field(subject, "kind") {
-                ACCOUNT => {
-                    errors.one_of(&at.child("apiGroup"), Some(group), &[""]);
+                SERVICE_ACCOUNT_KIND => {
+                    errors.one_of(&subject_path.child("apiGroup"), Some(group), &[""]);
                     if let Some(name) = non_empty_str(subject, "name") {
-                        errors.invalid_each(&at.child("name"), name, names::dns1123_subdomain(name));
+                        errors.invalid_each(&subject_path.child("name"), name, names::dns1123_subdomain(name));
                     }
                     if self.0 == Scope::Cluster && str_field(subject, "namespace").is_empty() {
-                        errors.required(&at.child("namespace"), "");
+                        errors.required(&subject_path.child("namespace"), "");
                     }
                 }
-                USER | GROUP_OF_USERS => errors.one_of(&at.child("apiGroup"), Some(group), &[GROUP]),
+                USER_KIND | GROUP_KIND => errors.one_of(&subject_path.child("apiGroup"), Some(group), &[GROUP]),
                 _ => {}
             }
         }
@@ -79,14 +79,16 @@ impl Strategy for Bindings {
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let (role, subjects) = (&object["roleRef"], items(object, "subjects"));
-        let of = |kind| subjects.iter().filter(move |subject| str_field(subject, "kind") == kind);
-        let names = |kind| of(kind).map(|subject| str_field(subject, "name")).collect::<Vec<_>>().join(", ").into();
-        let accounts =
-            of(ACCOUNT).map(|account| format!("{}/{}", str_field(account, "namespace"), str_field(account, "name")));
+        let subjects_of_kind = |kind| subjects.iter().filter(move |subject| str_field(subject, "kind") == kind);
+        let names = |kind| {
+            subjects_of_kind(kind).map(|subject| str_field(subject, "name")).collect::<Vec<_>>().join(", ").into()
+        };
+        let accounts = subjects_of_kind(SERVICE_ACCOUNT_KIND)
+            .map(|account| format!("{}/{}", str_field(account, "namespace"), str_field(account, "name")));
         vec![
             format!("{}/{}", str_field(role, "kind"), str_field(role, "name")).into(),
-            names(USER),
-            names(GROUP_OF_USERS),
+            names(USER_KIND),
+            names(GROUP_KIND),
             accounts.collect::<Vec<_>>().join(", ").into(),
         ]
     }

@@ -15,104 +15,104 @@ const DOMAIN_LIMIT: usize = names::LABEL_LIMIT;
 /// The limit on a qualified name's identifier.
 const ID_LIMIT: usize = 32;
 
-pub fn driver(errors: &mut Errors, at: &Path<'_>, name: &Value) {
-    named(errors, at, name, DOMAIN_LIMIT, names::driver);
+pub fn driver(errors: &mut Errors, path: &Path<'_>, name: &Value) {
+    validate_name(errors, path, name, DOMAIN_LIMIT, names::driver);
 }
 
 /// Validates a pool name: DNS subdomains separated by slashes.
-pub fn pool(errors: &mut Errors, at: &Path<'_>, name: &Value) {
+pub fn pool(errors: &mut Errors, path: &Path<'_>, name: &Value) {
     let rule = |name: &str| {
-        let mut steps: Vec<&str> = name.split('/').collect();
-        steps.dedup();
-        steps.into_iter().flat_map(names::dns1123_subdomain).collect()
+        let mut segments: Vec<&str> = name.split('/').collect();
+        segments.dedup();
+        segments.into_iter().flat_map(names::dns1123_subdomain).collect()
     };
-    named(errors, at, name, names::SUBDOMAIN_LIMIT, rule);
+    validate_name(errors, path, name, names::SUBDOMAIN_LIMIT, rule);
 }
 
-fn named(errors: &mut Errors, at: &Path<'_>, name: &Value, limit: usize, rule: names::Rule) {
+fn validate_name(errors: &mut Errors, path: &Path<'_>, name: &Value, limit: usize, rule: names::Rule) {
     let name = name.as_str().unwrap_or_default();
     if name.is_empty() {
-        return errors.required(at, "");
+        return errors.required(path, "");
     }
     if name.len() > limit {
-        errors.too_long(at, limit);
+        errors.too_long(path, limit);
     }
-    errors.invalid_each(at, name, rule(name));
+    errors.invalid_each(path, name, rule(name));
 }
 
 /// Validates a fully qualified attribute name such as `example.com/model`.
-pub fn attribute_name(errors: &mut Errors, at: &Path<'_>, name: &Value) {
+pub fn attribute_name(errors: &mut Errors, path: &Path<'_>, name: &Value) {
     let name = name.as_str().unwrap_or_default();
-    qualified(errors, at, name);
+    validate_qualified_name(errors, path, name);
     match name.split_once('/') {
-        None => errors.invalid_str(at, name, "must have a domain and a '/' before it"),
+        None => errors.invalid_str(path, name, "must have a domain and a '/' before it"),
         Some((domain, _)) if domain.contains(|letter: char| letter.is_ascii_uppercase()) => {
-            errors.invalid_str(at, name, "the domain must be in lower case");
+            errors.invalid_str(path, name, "the domain must be in lower case");
         }
         Some(_) => {}
     }
 }
 
 /// Validates `model` or `example.com/model`. Kubernetes accepts anything with more than one slash.
-pub fn qualified(errors: &mut Errors, at: &Path<'_>, name: &str) {
+pub fn validate_qualified_name(errors: &mut Errors, path: &Path<'_>, name: &str) {
     let id = match name.split('/').collect::<Vec<&str>>()[..] {
         [id] => id,
         ["", id] => {
-            errors.invalid_str(at, name, "there must be a domain before '/'");
+            errors.invalid_str(path, name, "there must be a domain before '/'");
             id
         }
         [domain, id] => {
-            driver(errors, at, &domain.into());
+            driver(errors, path, &domain.into());
             id
         }
         _ => return,
     };
     if id.len() > ID_LIMIT {
-        errors.too_long(at, ID_LIMIT);
+        errors.too_long(path, ID_LIMIT);
     }
-    errors.invalid_each(at, id, names::identifier(id));
+    errors.invalid_each(path, id, names::identifier(id));
 }
 
 /// Checks that a claim's constraints and config refer to its requests.
-pub fn claim(errors: &mut Errors, at: &Path<'_>, claim: &Value) {
+pub fn claim(errors: &mut Errors, path: &Path<'_>, claim: &Value) {
     for key in ["constraints", "config"] {
-        let list = at.child(key);
+        let list_path = path.child(key);
         for (index, item) in items(claim, key).iter().enumerate() {
-            request_refs(errors, &list.index(index), item, items(claim, "requests"));
+            validate_request_refs(errors, &list_path.index(index), item, items(claim, "requests"));
         }
     }
-    let list = at.child("constraints");
+    let list_path = path.child("constraints");
     for (index, constraint) in items(claim, "constraints").iter().enumerate() {
         if constraint.get("matchAttribute").is_none() && constraint.get("distinctAttribute").is_none() {
-            errors.required(&list.index(index), "one of `matchAttribute` and `distinctAttribute` is required");
+            errors.required(&list_path.index(index), "one of `matchAttribute` and `distinctAttribute` is required");
         }
     }
 }
 
 /// Validates an item's references to requests.
-pub fn request_refs(errors: &mut Errors, at: &Path<'_>, item: &Value, requests: &[Value]) {
-    let list = at.child("requests");
+pub fn validate_request_refs(errors: &mut Errors, path: &Path<'_>, item: &Value, requests: &[Value]) {
+    let list_path = path.child("requests");
     for (index, name) in items(item, "requests").iter().enumerate() {
-        request_ref(errors, &list.index(index), name.as_str().unwrap_or_default(), requests);
+        validate_request_ref(errors, &list_path.index(index), name.as_str().unwrap_or_default(), requests);
     }
 }
 
 /// Validates a reference: `request` or `request/subrequest`.
-pub fn request_ref(errors: &mut Errors, at: &Path<'_>, name: &str, requests: &[Value]) {
-    let (request, alternative) = name.split_once('/').map_or((name, None), |(name, rest)| (name, Some(rest)));
-    if alternative.is_none_or(|rest| !rest.contains('/')) {
+pub fn validate_request_ref(errors: &mut Errors, path: &Path<'_>, name: &str, requests: &[Value]) {
+    let (request, subrequest) = name.split_once('/').map_or((name, None), |(name, rest)| (name, Some(rest)));
+    if subrequest.is_none_or(|rest| !rest.contains('/')) {
         let mut parts = vec![request];
-        parts.extend(alternative.filter(|rest| *rest != request));
-        parts.into_iter().for_each(|part| errors.invalid_each(at, part, names::dns1123_label(part)));
+        parts.extend(subrequest.filter(|rest| *rest != request));
+        parts.into_iter().for_each(|part| errors.invalid_each(path, part, names::dns1123_label(part)));
     }
-    let is = |item: &&Value, name: &str| str_field(item, "name") == name;
-    let found = requests.iter().find(|item| is(item, request));
+    let has_name = |item: &&Value, name: &str| str_field(item, "name") == name;
+    let found = requests.iter().find(|item| has_name(item, request));
     let found = found.filter(|found| {
-        alternative.is_none_or(|name| items(found, "firstAvailable").iter().any(|item| is(&item, name)))
+        subrequest.is_none_or(|name| items(found, "firstAvailable").iter().any(|item| has_name(&item, name)))
     });
     if found.is_none() {
         errors.invalid_str(
-            at,
+            path,
             name,
             "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'",
         );
@@ -120,57 +120,59 @@ pub fn request_ref(errors: &mut Errors, at: &Path<'_>, name: &str, requests: &[V
 }
 
 /// Requires exactly one of `exactly` and `firstAvailable`.
-pub fn request(errors: &mut Errors, at: &Path<'_>, request: &Value) {
+pub fn request(errors: &mut Errors, path: &Path<'_>, request: &Value) {
     match (request.get("exactly"), items(request, "firstAvailable").is_empty()) {
-        (None, true) => errors.required(at, "exactly one of `exactly` or `firstAvailable` is required"),
+        (None, true) => errors.required(path, "exactly one of `exactly` or `firstAvailable` is required"),
         (Some(_), false) => {
             errors.invalid_str(
-                at,
+                path,
                 "",
                 "exactly one of `exactly` or `firstAvailable` is required, but multiple fields are set",
             );
             ["exactly", "firstAvailable"]
                 .iter()
-                .for_each(|key| errors.nested_errors(&at.child(key), NestedErrors::Suppress));
+                .for_each(|key| errors.nested_errors(&path.child(key), NestedErrors::Suppress));
         }
         _ => {}
     }
 }
 
 /// Validates `count` against `allocationMode`.
-pub fn count(errors: &mut Errors, at: &Path<'_>, request: &Value) {
-    let (at, count) = (at.child("count"), int(request, "count").unwrap_or_default());
+pub fn count(errors: &mut Errors, path: &Path<'_>, request: &Value) {
+    let (path, count) = (path.child("count"), int(request, "count").unwrap_or_default());
     match str_field(request, "allocationMode") {
-        "All" if count != 0 => errors.invalid(&at, &count.into(), "must not be specified when allocationMode is 'All'"),
-        "ExactCount" if count <= 0 => errors.invalid(&at, &count.into(), "must be greater than zero"),
+        "All" if count != 0 => {
+            errors.invalid(&path, &count.into(), "must not be specified when allocationMode is 'All'")
+        }
+        "ExactCount" if count <= 0 => errors.invalid(&path, &count.into(), "must be greater than zero"),
         _ => {}
     }
 }
 
 /// Validates a device toleration, which unlike a pod's always has an operator.
-pub fn toleration(errors: &mut Errors, at: &Path<'_>, toleration: &Value) {
+pub fn toleration(errors: &mut Errors, path: &Path<'_>, toleration: &Value) {
     if let Some(value) = non_empty_str(toleration, "value") {
-        let at = at.child("value");
+        let path = path.child("value");
         match str_field(toleration, "operator") {
-            "Exists" => errors.invalid_str(&at, value, "must be empty when `operator` is Exists"),
-            "Equal" => errors.invalid_each(&at, value, names::label_value(value)),
+            "Exists" => errors.invalid_str(&path, value, "must be empty when `operator` is Exists"),
+            "Equal" => errors.invalid_each(&path, value, names::label_value(value)),
             _ => {}
         }
     }
 }
 
 /// Validates a device's binding conditions and binding failure conditions.
-pub fn binding(errors: &mut Errors, at: &Path<'_>, device: &Value) {
+pub fn validate_binding_conditions(errors: &mut Errors, path: &Path<'_>, device: &Value) {
     let [ready, failed] = ["bindingConditions", "bindingFailureConditions"];
     for (key, other) in [(ready, failed), (failed, ready)] {
         if items(device, key).is_empty() && !items(device, other).is_empty() {
-            errors.invalid_str(&at.child(key), "", &format!("is required to use `{other}`"));
+            errors.invalid_str(&path.child(key), "", &format!("is required to use `{other}`"));
         }
     }
-    let list = at.child(failed);
+    let list_path = path.child(failed);
     for (index, condition) in items(device, failed).iter().enumerate() {
         if items(device, ready).contains(condition) {
-            errors.invalid(&list.index(index), condition, &format!("must not overlap with `{ready}`"));
+            errors.invalid(&list_path.index(index), condition, &format!("must not overlap with `{ready}`"));
         }
     }
 }
@@ -186,7 +188,7 @@ mod tests {
 
     use super::*;
 
-    fn found(check: impl Fn(&mut Errors, &Path<'_>)) -> usize {
+    fn error_count(check: impl Fn(&mut Errors, &Path<'_>)) -> usize {
         let mut errors = Errors::new();
         check(&mut errors, &Path::root("x"));
         errors.0.len()
@@ -207,9 +209,13 @@ mod tests {
             (&"a".repeat(64), 1, 0, 2),
         ] {
             let value = Value::from(name);
-            assert_eq!(found(|errors, at| driver(errors, at, &value)), drivers, "driver {name}");
-            assert_eq!(found(|errors, at| pool(errors, at, &value)), pools, "pool {name}");
-            assert_eq!(found(|errors, at| attribute_name(errors, at, &value)), attributes, "attribute {name}");
+            assert_eq!(error_count(|errors, path| driver(errors, path, &value)), drivers, "driver {name}");
+            assert_eq!(error_count(|errors, path| pool(errors, path, &value)), pools, "pool {name}");
+            assert_eq!(
+                error_count(|errors, path| attribute_name(errors, path, &value)),
+                attributes,
+                "attribute {name}"
+            );
         }
     }
 
@@ -220,7 +226,11 @@ mod tests {
         for (name, expected) in
             [("a", 0), ("b", 0), ("b/c", 0), ("a/c", 1), ("c", 1), ("b/c/d", 1), ("b/C", 2), ("/", 2)]
         {
-            assert_eq!(found(|errors, at| request_ref(errors, at, name, requests)), expected, "{name}");
+            assert_eq!(
+                error_count(|errors, path| validate_request_ref(errors, path, name, requests)),
+                expected,
+                "{name}"
+            );
         }
     }
 }

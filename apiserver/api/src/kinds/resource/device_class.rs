@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_are_checked() {
+    fn validates_classes() {
         let opaque =
             |parameters| json!({"config": [{"opaque": {"driver": "d.example.com", "parameters": parameters}}]});
         let table = [

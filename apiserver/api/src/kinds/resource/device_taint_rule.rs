@@ -39,7 +39,7 @@ impl Strategy for DeviceTaintRules {
     }
 
     /// Resets `timeAdded` when the effect changes.
-    fn prepare_update(&self, new: &mut Value, old: &Value, _part: UpdateScope, context: &Context<'_>) {
+    fn prepare_update(&self, new: &mut Value, old: &Value, _scope: UpdateScope, context: &Context<'_>) {
         let (Some(new), Some(old)) = (new.pointer_mut("/spec/taint"), old.pointer("/spec/taint")) else { return };
         if new.get("effect") != old.get("effect")
             && new.get("timeAdded") == old.get("timeAdded")
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_checked() {
+    fn validates_rules() {
         let taint = json!({"key": "a", "effect": "NoExecute"});
         let table = [
             (json!({"taint": taint}), ""),

@@ -31,8 +31,8 @@ impl Strategy for ResourceClaims {
         }
     }
 
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, _context: &Context<'_>) {
-        if part == UpdateScope::Status {
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
+        if scope == UpdateScope::Status {
             drop_deallocated_devices(new, old);
         }
     }
@@ -41,28 +41,28 @@ impl Strategy for ResourceClaims {
         let (path, status) = (Path::root("status"), &object["status"]);
         if let Some(allocation) = status.get("allocation") {
             let requests = items(&object["spec"]["devices"], "requests");
-            let at = path.child("allocation");
-            results(errors, &at.child("devices"), &allocation["devices"], requests);
+            let field_path = path.child("allocation");
+            validate_results(errors, &field_path.child("devices"), &allocation["devices"], requests);
         } else if !items(status, "reservedFor").is_empty() {
             errors.forbidden(&path.child("reservedFor"), "may not be specified when `allocated` is not set");
         }
-        let list = path.child("devices");
+        let list_path = path.child("devices");
         let results = items(&status["allocation"]["devices"], "results");
         for (index, device) in items(status, "devices").iter().enumerate() {
-            if !results.iter().any(|result| id(result) == id(device)) {
-                errors.invalid(&list.index(index), device, "must be an allocated device in the claim");
+            if !results.iter().any(|result| device_id(result) == device_id(device)) {
+                errors.invalid(&list_path.index(index), device, "must be an allocated device in the claim");
             }
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
         let (path, is_deleting) = (Path::root("status"), meta::deletion_timestamp(new).is_some());
         let (new, old) = (&new["status"], &old["status"]);
-        if let (Some(now), Some(before)) = (new.get("allocation"), old.get("allocation")) {
-            errors.immutable(&path.child("allocation"), Some(now), Some(before));
+        if let (Some(new_allocation), Some(old_allocation)) = (new.get("allocation"), old.get("allocation")) {
+            errors.immutable(&path.child("allocation"), Some(new_allocation), Some(old_allocation));
         }
-        let mut users = items(new, "reservedFor").iter();
-        if is_deleting && users.any(|user| !items(old, "reservedFor").contains(user)) {
+        let mut consumers = items(new, "reservedFor").iter();
+        if is_deleting && consumers.any(|consumer| !items(old, "reservedFor").contains(consumer)) {
             errors
                 .forbidden(&path.child("reservedFor"), "new entries may not be added while `deletionTimestamp` is set");
         }
@@ -70,14 +70,14 @@ impl Strategy for ResourceClaims {
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
         let (is_deleting, status) = (meta::deletion_timestamp(object).is_some(), &object["status"]);
-        let has_devices = status.get("allocation").is_some();
+        let is_allocated = status.get("allocation").is_some();
         let states = [
             ("deleted", is_deleting),
-            ("allocated", has_devices),
-            ("reserved", has_devices && !items(status, "reservedFor").is_empty()),
-            ("pending", !has_devices && !is_deleting),
+            ("allocated", is_allocated),
+            ("reserved", is_allocated && !items(status, "reservedFor").is_empty()),
+            ("pending", !is_allocated && !is_deleting),
         ];
-        let states: Vec<&str> = states.into_iter().filter(|(_, is)| *is).map(|(state, _)| state).collect();
+        let states: Vec<&str> = states.into_iter().filter(|(_, applies)| *applies).map(|(state, _)| state).collect();
         vec![states.join(",").into()]
     }
 }
@@ -86,30 +86,32 @@ impl Strategy for ResourceClaims {
 pub fn default(spec: &mut Value) {
     let Some(devices) = spec.get_mut("devices") else { return };
     for request in items_mut(devices, "requests") {
-        request.get_mut("exactly").into_iter().for_each(count_one);
-        items_mut(request, "firstAvailable").iter_mut().for_each(count_one);
+        request.get_mut("exactly").into_iter().for_each(default_count);
+        items_mut(request, "firstAvailable").iter_mut().for_each(default_count);
     }
 }
 
-fn count_one(request: &mut Value) {
+fn default_count(request: &mut Value) {
     if str_field(request, "allocationMode") == "ExactCount" && int(request, "count").unwrap_or_default() == 0 {
         request["count"] = 1.into();
     }
 }
 
 /// Returns a device's identity.
-fn id(device: &Value) -> [&str; 4] {
+fn device_id(device: &Value) -> [&str; 4] {
     ["driver", "pool", "device", "shareID"].map(|key| str_field(device, key))
 }
 
 /// Drops the status of deallocated devices.
 fn drop_deallocated_devices(new: &mut Value, old: &Value) {
     let results = |claim: &Value| items(&claim["status"]["allocation"]["devices"], "results").to_vec();
-    let (has, had) = (results(new), results(old));
-    let is_in = |all: &[Value], device: &Value| all.iter().any(|result| id(result)[..3] == id(device)[..3]);
+    let (new_results, old_results) = (results(new), results(old));
+    let contains_device = |allocated: &[Value], device: &Value| {
+        allocated.iter().any(|result| device_id(result)[..3] == device_id(device)[..3])
+    };
     let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) else { return };
     if let Some(devices) = status.get_mut("devices").and_then(Value::as_array_mut) {
-        devices.retain(|device| is_in(&has, device) || !is_in(&had, device));
+        devices.retain(|device| contains_device(&new_results, device) || !contains_device(&old_results, device));
         if devices.is_empty() {
             status.remove("devices");
         }
@@ -117,16 +119,16 @@ fn drop_deallocated_devices(new: &mut Value, old: &Value) {
 }
 
 /// Validates the allocation results against the requests.
-fn results(errors: &mut Errors, at: &Path<'_>, allocation: &Value, requests: &[Value]) {
-    let list = at.child("results");
+fn validate_results(errors: &mut Errors, field_path: &Path<'_>, allocation: &Value, requests: &[Value]) {
+    let list_path = field_path.child("results");
     for (index, result) in items(allocation, "results").iter().enumerate() {
-        let at = list.index(index);
-        common::request_ref(errors, &at.child("request"), str_field(result, "request"), requests);
-        common::binding(errors, &at, result);
+        let field_path = list_path.index(index);
+        common::validate_request_ref(errors, &field_path.child("request"), str_field(result, "request"), requests);
+        common::validate_binding_conditions(errors, &field_path, result);
     }
-    let list = at.child("config");
+    let list_path = field_path.child("config");
     for (index, config) in items(allocation, "config").iter().enumerate() {
-        common::request_refs(errors, &list.index(index), config, requests);
+        common::validate_request_refs(errors, &list_path.index(index), config, requests);
     }
 }
 
@@ -150,10 +152,10 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_checked() {
-        let exactly = |more: Value| {
+    fn validates_requests() {
+        let exactly = |overrides: Value| {
             let mut exactly = json!({"deviceClassName": "c"});
-            exactly.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+            exactly.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
             json!([{"name": "r", "exactly": exactly}])
         };
         let object = claim(exactly(json!({})), json!({}));
@@ -185,14 +187,14 @@ mod tests {
             result["request"] = request.into();
             json!({"devices": {"results": [result]}})
         };
-        let user = json!({"resource": "pods", "name": "a", "uid": "1"});
+        let consumer = json!({"resource": "pods", "name": "a", "uid": "1"});
         let requests = json!([{"name": "r", "exactly": {"deviceClassName": "c"}}]);
         let table = [
             (json!({}), "", "pending"),
             (json!({"allocation": allocation("r"), "devices": [device]}), "", "allocated"),
-            (json!({"allocation": allocation("r"), "reservedFor": [user]}), "", "allocated,reserved"),
+            (json!({"allocation": allocation("r"), "reservedFor": [consumer]}), "", "allocated,reserved"),
             (json!({"allocation": allocation("x")}), "status.allocation.devices.results[0].request", "allocated"),
-            (json!({"reservedFor": [user]}), "status.reservedFor", "pending"),
+            (json!({"reservedFor": [consumer]}), "status.reservedFor", "pending"),
             (json!({"devices": [device]}), "status.devices[0]", "pending"),
         ];
         for (status, expected, state) in table {

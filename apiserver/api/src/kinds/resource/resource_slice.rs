@@ -43,48 +43,55 @@ impl Strategy for ResourceSlices {
         }
     }
 
-    fn prepare_update(&self, new: &mut Value, _old: &Value, _part: UpdateScope, context: &Context<'_>) {
+    fn prepare_update(&self, new: &mut Value, _old: &Value, _scope: UpdateScope, context: &Context<'_>) {
         self.prepare_create(new, context);
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (path, spec) = (Path::root("spec"), &object["spec"]);
-        node_selection(errors, &path, spec, &["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"]);
+        validate_node_selection(
+            errors,
+            &path,
+            spec,
+            &["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"],
+        );
         if let Some(selector) = spec.get("nodeSelector")
             && items(selector, "nodeSelectorTerms").len() != 1
         {
-            let at = path.child("nodeSelector");
-            errors.invalid(&at.child("nodeSelectorTerms"), selector, "must have one term");
+            let field_path = path.child("nodeSelector");
+            errors.invalid(&field_path.child("nodeSelectorTerms"), selector, "must have one term");
         }
         if spec.get("sharedCounters").is_some() && spec.get("devices").is_some() {
             errors.invalid_str(&path, "", "only one of `sharedCounters` or `devices` is allowed");
         }
-        let (list, devices) = (path.child("devices"), items(spec, "devices"));
+        let (list_path, devices) = (path.child("devices"), items(spec, "devices"));
         let is_advanced =
             |device: &Value| ["taints", "consumesCounters"].iter().any(|key| !items(device, key).is_empty());
         let limit = if devices.iter().any(is_advanced) { MAX_DEVICES_WITH_ADVANCED_FEATURES } else { MAX_DEVICES };
         if devices.len() > limit {
-            errors.too_many(&list, devices.len(), limit);
+            errors.too_many(&list_path, devices.len(), limit);
         }
         for (index, device) in devices.iter().enumerate() {
-            let at = list.index(index);
-            let places = ["nodeName", "nodeSelector", "allNodes"];
+            let field_path = list_path.index(index);
+            let selection_keys = ["nodeName", "nodeSelector", "allNodes"];
             if is_true(spec, "perDeviceNodeSelection") {
-                node_selection(errors, &at, device, &places);
-            } else if places.iter().any(|key| device.get(key).is_some()) {
-                errors.invalid_str(&at, "", "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true");
-                places.iter().for_each(|key| errors.nested_errors(&at.child(key), NestedErrors::Suppress));
+                validate_node_selection(errors, &field_path, device, &selection_keys);
+            } else if selection_keys.iter().any(|key| device.get(key).is_some()) {
+                errors.invalid_str(&field_path, "", "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true");
+                selection_keys
+                    .iter()
+                    .for_each(|key| errors.nested_errors(&field_path.child(key), NestedErrors::Suppress));
             }
-            contents(errors, &at, device);
+            validate_device(errors, &field_path, device);
         }
     }
 
     fn validate_create(&self, errors: &mut Errors, object: &Value) {
-        request_policies(errors, object, &Value::Null);
+        validate_request_policies(errors, object, &Value::Null);
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
-        request_policies(errors, new, old);
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
+        validate_request_policies(errors, new, old);
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -96,67 +103,67 @@ impl Strategy for ResourceSlices {
 }
 
 /// Requires exactly one of the node selection fields.
-fn node_selection(errors: &mut Errors, at: &Path<'_>, value: &Value, keys: &[&str]) {
+fn validate_node_selection(errors: &mut Errors, field_path: &Path<'_>, value: &Value, keys: &[&str]) {
     let mut count = 0;
     for key in keys {
         match value.get(key) {
             None => continue,
             Some(Value::Bool(false)) => {
-                errors.invalid(&at.child(key), &false.into(), "must be either unset or set to true")
+                errors.invalid(&field_path.child(key), &false.into(), "must be either unset or set to true")
             }
             Some(Value::String(name)) if name.is_empty() => {}
             Some(_) => count += 1,
         }
     }
     match count {
-        0 => errors.required(at, &format!("exactly one of {} is required", keys.join(", "))),
+        0 => errors.required(field_path, &format!("exactly one of {} is required", keys.join(", "))),
         1 => {}
-        _ => errors.invalid_str(at, "", &format!("only one of {} may be set", keys.join(", "))),
+        _ => errors.invalid_str(field_path, "", &format!("only one of {} may be set", keys.join(", "))),
     }
 }
 
 /// Validates a device's attributes and capacities.
-fn contents(errors: &mut Errors, at: &Path<'_>, device: &Value) {
+fn validate_device(errors: &mut Errors, field_path: &Path<'_>, device: &Value) {
     let count = |key| device.get(key).and_then(Value::as_object).map_or(0, serde_json::Map::len);
     let (attributes, capacities) = (count("attributes"), count("capacity"));
-    for (count, limit, what) in [
+    for (count, limit, description) in [
         (attributes + capacities, MAX_ATTRIBUTES_AND_CAPACITIES, "attributes and capacities"),
         (attributes, MAX_ATTRIBUTES, "attributes"),
     ] {
         if count > limit {
-            errors.invalid(at, &count.into(), &format!("must have at most {limit} {what}"));
+            errors.invalid(field_path, &count.into(), &format!("must have at most {limit} {description}"));
         }
     }
     for key in ["attributes", "capacity"] {
-        for name in device.get(key).and_then(Value::as_object).into_iter().flat_map(|all| all.keys()) {
-            common::qualified(errors, &at.child(key), name);
+        for name in device.get(key).and_then(Value::as_object).into_iter().flat_map(|entries| entries.keys()) {
+            common::validate_qualified_name(errors, &field_path.child(key), name);
         }
     }
-    common::binding(errors, at, device);
+    common::validate_binding_conditions(errors, field_path, device);
 }
 
 /// Validates capacity request policies, for new devices and those whose capacity changed.
-fn request_policies(errors: &mut Errors, new: &Value, old: &Value) {
+fn validate_request_policies(errors: &mut Errors, new: &Value, old: &Value) {
     let path = Path::root("spec");
-    let list = path.child("devices");
+    let list_path = path.child("devices");
     for (index, device) in items(&new["spec"], "devices").iter().enumerate() {
-        let before = items(&old["spec"], "devices").iter().find(|before| before["name"] == device["name"]);
-        if before.is_none_or(|before| before["capacity"] != device["capacity"]) {
-            device_policies(errors, &list.index(index), device);
+        let old_device = items(&old["spec"], "devices").iter().find(|old_device| old_device["name"] == device["name"]);
+        if old_device.is_none_or(|old_device| old_device["capacity"] != device["capacity"]) {
+            validate_device_policies(errors, &list_path.index(index), device);
         }
     }
 }
 
-fn device_policies(errors: &mut Errors, at: &Path<'_>, device: &Value) {
-    let list = at.child("capacity");
+fn validate_device_policies(errors: &mut Errors, field_path: &Path<'_>, device: &Value) {
+    let list_path = field_path.child("capacity");
     for (name, capacity) in device.get("capacity").and_then(Value::as_object).into_iter().flatten() {
         let Some(policy) = capacity.get("requestPolicy") else { continue };
-        let at = list.key(name);
-        let at = at.child("requestPolicy");
+        let field_path = list_path.key(name);
+        let field_path = field_path.child("requestPolicy");
         if is_true(device, "allowMultipleAllocations") {
-            self::policy(errors, &at, policy, quantity(&capacity["value"]));
+            self::validate_policy(errors, &field_path, policy, quantity(&capacity["value"]));
         } else {
-            errors.forbidden(&at, "allowMultipleAllocations must be true");
+            errors.forbidden(&field_path, "allowMultipleAllocations must be true");
         }
     }
 }
@@ -166,48 +173,63 @@ fn quantity(value: &Value) -> Quantity {
 }
 
 /// Validates a `requestPolicy`.
-fn policy(errors: &mut Errors, at: &Path<'_>, policy: &Value, capacity: Quantity) {
+fn validate_policy(errors: &mut Errors, field_path: &Path<'_>, policy: &Value, capacity: Quantity) {
     let (values, range) = (items(policy, "validValues"), policy.get("validRange"));
     match (values.is_empty(), range, policy.get("default")) {
         (true, None, _) => {}
-        (false, Some(_), _) => errors.forbidden(at, "only one of `validValues` and `validRange` may be set"),
-        (_, _, None) => errors.required(&at.child("default"), "required when `validValues` or `validRange` is defined"),
+        (false, Some(_), _) => errors.forbidden(field_path, "only one of `validValues` and `validRange` may be set"),
+        (_, _, None) => {
+            errors.required(&field_path.child("default"), "required when `validValues` or `validRange` is defined")
+        }
         (false, None, Some(default)) => {
-            self::values(errors, &at.child("validValues"), values, quantity(default), capacity);
+            self::validate_valid_values(errors, &field_path.child("validValues"), values, quantity(default), capacity);
         }
         (true, Some(range), Some(default)) => {
-            self::range(errors, &at.child("validRange"), range, quantity(default), capacity);
+            self::validate_valid_range(errors, &field_path.child("validRange"), range, quantity(default), capacity);
         }
     }
 }
 
-fn values(errors: &mut Errors, list: &Path<'_>, raw: &[Value], default: Quantity, capacity: Quantity) {
+fn validate_valid_values(
+    errors: &mut Errors,
+    list_path: &Path<'_>,
+    raw: &[Value],
+    default: Quantity,
+    capacity: Quantity,
+) {
     if raw.len() > MAX_VALID_VALUES {
-        errors.too_many(list, raw.len(), MAX_VALID_VALUES);
+        errors.too_many(list_path, raw.len(), MAX_VALID_VALUES);
     }
     let values: Vec<Quantity> = raw.iter().map(quantity).collect();
     for (index, value) in values.iter().enumerate() {
-        let (at, raw) = (list.index(index), &raw[index]);
+        let (field_path, raw) = (list_path.index(index), &raw[index]);
         if *value > capacity {
-            errors.invalid(&at, raw, "must not be larger than the capacity value");
+            errors.invalid(&field_path, raw, "must not be larger than the capacity value");
         }
         if index > 0 && *value < values[index - 1] {
-            errors.invalid(&at, raw, "must not be less than the one before");
+            errors.invalid(&field_path, raw, "must not be less than the one before");
         }
         if values[..index].contains(value) {
-            errors.duplicate(&at, raw);
+            errors.duplicate(&field_path, raw);
         }
     }
     if !values.contains(&default) {
-        errors.invalid_str(list, &default.to_string(), "must contain `default`");
+        errors.invalid_str(list_path, &default.to_string(), "must contain `default`");
     }
 }
 
-fn range(errors: &mut Errors, at: &Path<'_>, range: &Value, default: Quantity, capacity: Quantity) {
+fn validate_valid_range(
+    errors: &mut Errors,
+    field_path: &Path<'_>,
+    range: &Value,
+    default: Quantity,
+    capacity: Quantity,
+) {
     let bound = |key| range.get(key).map(quantity);
-    let Some(min) = bound("min") else { return errors.required(&at.child("min"), "") };
+    let Some(min) = bound("min") else { return errors.required(&field_path.child("min"), "") };
     let (max, step) = (bound("max"), bound("step"));
-    let mut reject = |key, value: Quantity, detail| errors.invalid_str(&at.child(key), &value.to_string(), detail);
+    let mut reject =
+        |key, value: Quantity, detail| errors.invalid_str(&field_path.child(key), &value.to_string(), detail);
     if min > capacity {
         reject("min", min, "must not be larger than the capacity value");
     }
@@ -232,15 +254,15 @@ fn range(errors: &mut Errors, at: &Path<'_>, range: &Value, default: Quantity, c
     if min + step > capacity {
         reject("step", step, "`min` plus one step must not be larger than the capacity value");
     }
-    let all = [("default", Some(default)), ("min", Some(min)), ("max", max)];
-    let all = || all.into_iter().filter_map(|(key, value)| Some((key, value?)));
-    if all().any(|(_, value)| value.is_negative()) {
-        all()
+    let bounds = [("default", Some(default)), ("min", Some(min)), ("max", max)];
+    let bounds = || bounds.into_iter().filter_map(|(key, value)| Some((key, value?)));
+    if bounds().any(|(_, value)| value.is_negative()) {
+        bounds()
             .filter(|(_, value)| value.is_negative())
             .for_each(|(key, value)| reject(key, value, "must not be negative"));
         return;
     }
-    for (_, value) in all().filter(|(key, _)| *key != "min") {
+    for (_, value) in bounds().filter(|(key, _)| *key != "min") {
         if (value.units() - min.units()) % step.units() != 0 {
             reject("step", value, "must be `min` plus a multiple of `step`");
         }
@@ -253,10 +275,10 @@ mod tests {
 
     use super::*;
 
-    fn error_fields(more: Value) -> String {
+    fn error_fields(overrides: Value) -> String {
         let mut object =
             json!({"metadata": {"name": "a"}, "spec": {"driver": "d", "pool": {"name": "p", "resourceSliceCount": 1}}});
-        object["spec"].as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+        object["spec"].as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
         kind().default(&mut object);
         let causes = kind().validate(&object).into_iter().chain(kind().validate_create(&object));
         causes.map(|cause| cause.field).collect::<Vec<String>>().join(" ")
@@ -281,10 +303,11 @@ mod tests {
     #[test]
     fn validates_devices() {
         let taint = json!({"key": "k", "effect": "None"});
-        let many =
-            |more: Value| (0..65).map(|i| json!({"name": format!("d{i}"), "taints": more})).collect::<Vec<Value>>();
+        let many = |overrides: Value| {
+            (0..65).map(|i| json!({"name": format!("d{i}"), "taints": overrides})).collect::<Vec<Value>>()
+        };
         let policy = |policy| json!([{"name": "d", "allowMultipleAllocations": true, "capacity": {"m": {"value": "9", "requestPolicy": policy}}}]);
-        let at = |rest: &str| format!("spec.devices[0].capacity[m].requestPolicy.{rest}");
+        let field_path = |rest: &str| format!("spec.devices[0].capacity[m].requestPolicy.{rest}");
         let table = [
             (json!(many(json!([]))), String::new()),
             (json!(many(json!([taint]))), "spec.devices".to_owned()),
@@ -294,9 +317,9 @@ mod tests {
             ),
             (json!([{"name": "d", "bindingConditions": ["a"]}]), "spec.devices[0].bindingFailureConditions".to_owned()),
             (policy(json!({"default": "2", "validValues": ["1", "2"]})), String::new()),
-            (policy(json!({"default": "3", "validValues": ["1", "2"]})), at("validValues")),
+            (policy(json!({"default": "3", "validValues": ["1", "2"]})), field_path("validValues")),
             (policy(json!({"default": "3", "validRange": {"min": "1", "step": "2"}})), String::new()),
-            (policy(json!({"default": "4", "validRange": {"min": "1", "step": "2"}})), at("validRange.step")),
+            (policy(json!({"default": "4", "validRange": {"min": "1", "step": "2"}})), field_path("validRange.step")),
         ];
         for (devices, expected) in table {
             assert_eq!(error_fields(json!({"allNodes": true, "devices": devices})), expected);
@@ -311,7 +334,7 @@ mod tests {
         };
         for (value, expected) in [("9", 0), ("8", 1)] {
             let mut errors = Errors::new();
-            request_policies(&mut errors, &slice(false, value), &slice(true, "9"));
+            validate_request_policies(&mut errors, &slice(false, value), &slice(true, "9"));
             assert_eq!(errors.0.len(), expected, "{value}");
         }
     }

@@ -22,14 +22,14 @@ pub fn kind() -> Kind {
         ],
         generation_fields: &["value"],
         strategy: &PriorityClasses,
-        protected: &[SYSTEM[0].0, SYSTEM[1].0],
+        protected: &[SYSTEM_CLASSES[0].0, SYSTEM_CLASSES[1].0],
         generate_name_check: GenerateNameCheck::OnCreate,
         ..Kind::built_in("scheduling.k8s.io", "PriorityClass", "priorityclasses")
     }
 }
 
 /// The system classes: name, value, description.
-pub const SYSTEM: [(&str, i64, &str); 2] = [
+pub const SYSTEM_CLASSES: [(&str, i64, &str); 2] = [
     (
         "system-cluster-critical",
         2_000_000_000,
@@ -51,7 +51,8 @@ impl Strategy for PriorityClasses {
     fn validate(&self, errors: &mut Errors, object: &Value) {
         let (name, value) = (meta::name(object), int(object, "value").unwrap_or_default());
         if name.starts_with("system-") {
-            let is_system = SYSTEM.iter().any(|(system, own, _)| (*system, *own) == (name, value));
+            let is_system =
+                SYSTEM_CLASSES.iter().any(|(system, system_value, _)| (*system, *system_value) == (name, value));
             if !is_system || is_true(object, "globalDefault") {
                 let detail = "priority class names with 'system-' prefix are reserved for system use only";
                 errors.forbidden(&Path::root("metadata").child("name"), detail);
@@ -64,7 +65,7 @@ impl Strategy for PriorityClasses {
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
         if new.get("value") != old.get("value") {
             errors.forbidden(&Path::root("value"), "may not be changed in an update.");
         }
@@ -97,7 +98,7 @@ mod tests {
             let fields: Vec<String> = kind().validate(&object).into_iter().map(|cause| cause.field).collect();
             assert_eq!(fields.join(" "), expected, "{object}");
         }
-        let (name, value, _) = SYSTEM[0];
+        let (name, value, _) = SYSTEM_CLASSES[0];
         let object =
             json!({"metadata": {"name": name}, "value": value, "preemptionPolicy": "Never", "globalDefault": true});
         assert_eq!(kind().validate(&object).len(), 1, "a system class cannot be the global default");

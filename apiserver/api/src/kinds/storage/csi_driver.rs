@@ -35,7 +35,7 @@ struct CsiDrivers;
 
 impl Strategy for CsiDrivers {
     /// The generation starts unset and counts spec changes.
-    fn prepare_update(&self, new: &mut Value, old: &Value, _part: UpdateScope, _context: &Context<'_>) {
+    fn prepare_update(&self, new: &mut Value, old: &Value, _scope: UpdateScope, _context: &Context<'_>) {
         if new["spec"] != old["spec"] {
             meta::set_generation(new, meta::generation(old) + 1);
         }

@@ -35,32 +35,32 @@ impl Strategy for CsiNodes {
         let path = Path::root("spec");
         let list = path.child("drivers");
         for (index, driver) in items(&object["spec"], "drivers").iter().enumerate() {
-            let (at, id) = (list.index(index), str_field(driver, "nodeID"));
+            let (driver_path, id) = (list.index(index), str_field(driver, "nodeID"));
             if id.len() > ID_LIMIT {
-                errors.invalid_str(&at.child("nodeID"), id, "must be no more than 256 bytes");
+                errors.invalid_str(&driver_path.child("nodeID"), id, "must be no more than 256 bytes");
             }
             for key in items(driver, "topologyKeys").iter().filter_map(Value::as_str) {
                 if key.is_empty() {
-                    errors.required(&at, "topology keys must not be empty");
+                    errors.required(&driver_path, "topology keys must not be empty");
                 }
-                errors.invalid_each(&at, key, names::qualified_name(key));
+                errors.invalid_each(&driver_path, key, names::qualified_name(key));
             }
         }
     }
 
     /// Ignores status writes: Kubernetes has the status behind a feature gate that is off by default.
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, _context: &Context<'_>) {
-        if part == UpdateScope::Status {
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
+        if scope == UpdateScope::Status {
             *new = old.clone();
         }
     }
 
     /// A driver entry is immutable except for `allocatable`.
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
         let path = Path::root("spec");
         for new in items(&new["spec"], "drivers") {
-            let same = items(&old["spec"], "drivers").iter().find(|old| old["name"] == new["name"]);
-            let Some(old) = same else { continue };
+            let old_entry = items(&old["spec"], "drivers").iter().find(|old| old["name"] == new["name"]);
+            let Some(old) = old_entry else { continue };
             let mut masked = new.clone();
             copy_field(&mut masked, old, "allocatable");
             errors.immutable(&path.child("drivers"), Some(&masked), Some(old));

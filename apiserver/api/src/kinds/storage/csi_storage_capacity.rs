@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     kind::{Kind, Strategy},
-    kinds::core::pod::warnings::{Warnings, deprecated, node_term},
+    kinds::core::pod::warnings::{Warnings, deprecation_notice, node_term},
     meta::{quantity::Quantity, table::Column},
     validation::field::{Errors, Path, entries},
 };
@@ -24,10 +24,10 @@ struct CsiStorageCapacities;
 
 impl Strategy for CsiStorageCapacities {
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        if let Some(left) = object.get("capacity")
-            && Quantity::from_value(left).is_ok_and(Quantity::is_negative)
+        if let Some(capacity) = object.get("capacity")
+            && Quantity::from_value(capacity).is_ok_and(Quantity::is_negative)
         {
-            errors.invalid(&Path::root("capacity"), left, "must be greater than or equal to 0");
+            errors.invalid(&Path::root("capacity"), capacity, "must be greater than or equal to 0");
         }
     }
 
@@ -35,8 +35,8 @@ impl Strategy for CsiStorageCapacities {
         let (mut out, path, topology) = (Warnings::default(), Path::root("nodeTopology"), &object["nodeTopology"]);
         node_term(&mut out, &path, topology);
         for (label, _) in entries(topology, "matchLabels") {
-            if let Some(instead) = deprecated(label) {
-                out.warn(&path.child("matchLabels").key(label), instead);
+            if let Some(notice) = deprecation_notice(label) {
+                out.warn(&path.child("matchLabels").key(label), notice);
             }
         }
         out.0

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     kind::{Kind, Scope, Strategy, cow_strs},
-    kinds::core::pod::warnings::{Warnings, deprecated},
+    kinds::core::pod::warnings::{Warnings, deprecation_notice},
     meta::{
         self,
         table::{Cell, Column},
@@ -37,14 +37,14 @@ pub fn kind() -> Kind {
 }
 
 /// Marks the class for claims that specify none.
-pub const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
+pub const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// The built-in provisioner, whose volumes are directories on nodes.
-pub const LOCAL: &str = "local.minik8s.io";
+pub const LOCAL_PROVISIONER: &str = "local.minik8s.io";
 /// Labels such a volume with its node, so that each node watches only its own.
-pub const NODE: &str = "minik8s.io/node";
+pub const VOLUME_NODE_LABEL: &str = "minik8s.io/node";
 /// An annotation of such a volume: whether its node has created the directory. Volumes of earlier releases lack it.
-pub const DIRECTORY: &str = "minik8s.io/directory";
+pub const DIRECTORY_ANNOTATION: &str = "minik8s.io/directory";
 /// Set by the provisioner: the node may create the directory.
 pub const DIRECTORY_PENDING: &str = "pending";
 /// Set by the node: from now on a missing directory means lost data, and is not created again.
@@ -52,7 +52,7 @@ pub const DIRECTORY_CREATED: &str = "created";
 
 /// Returns the built-in StorageClass.
 pub fn local() -> Value {
-    json!({"metadata": {"name": "local", "annotations": {DEFAULT: "true"}}, "provisioner": LOCAL,
+    json!({"metadata": {"name": "local", "annotations": {DEFAULT_CLASS_ANNOTATION: "true"}}, "provisioner": LOCAL_PROVISIONER,
         "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true})
 }
 
@@ -60,19 +60,19 @@ struct StorageClasses;
 
 impl Strategy for StorageClasses {
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        class(errors, object, "provisioner");
+        validate_driver_and_parameters(errors, object, "provisioner");
         errors.one_of(&Path::root("reclaimPolicy"), non_empty_str(object, "reclaimPolicy"), &["Delete", "Retain"]);
-        topologies(errors, items(object, "allowedTopologies"));
+        validate_topologies(errors, items(object, "allowedTopologies"));
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
         let (mut out, list) = (Warnings::default(), Path::root("allowedTopologies"));
         for (index, term) in items(object, "allowedTopologies").iter().enumerate() {
-            let at = list.index(index);
-            let list = at.child("matchLabelExpressions");
+            let term_path = list.index(index);
+            let list = term_path.child("matchLabelExpressions");
             for (index, expression) in items(term, "matchLabelExpressions").iter().enumerate() {
-                if let Some(instead) = deprecated(str_field(expression, "key")) {
-                    out.warn(&list.index(index).child("key"), instead);
+                if let Some(notice) = deprecation_notice(str_field(expression, "key")) {
+                    out.warn(&list.index(index).child("key"), notice);
                 }
             }
         }
@@ -80,7 +80,7 @@ impl Strategy for StorageClasses {
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        let is_default = meta::annotation(object, DEFAULT) == Some("true");
+        let is_default = meta::annotation(object, DEFAULT_CLASS_ANNOTATION) == Some("true");
         let name = format!("{}{}", meta::name(object), if is_default { " (default)" } else { "" });
         vec![name.into(), is_true(object, "allowVolumeExpansion").into()]
     }
@@ -91,7 +91,7 @@ const MAX_PARAMETERS: usize = 512;
 const MAX_PARAMETERS_BYTES: usize = 256 * 1024;
 
 /// Validates a class's driver name and opaque parameters.
-pub fn class(errors: &mut Errors, object: &Value, driver: &str) {
+pub fn validate_driver_and_parameters(errors: &mut Errors, object: &Value, driver: &str) {
     if let Some(name) = non_empty_str(object, driver) {
         errors.invalid_each(&Path::root(driver), name, names::qualified_name(&name.to_lowercase()));
     }
@@ -112,14 +112,16 @@ pub fn class(errors: &mut Errors, object: &Value, driver: &str) {
 }
 
 /// Rejects empty and duplicate topology terms.
-fn topologies(errors: &mut Errors, terms: &[Value]) {
+fn validate_topologies(errors: &mut Errors, terms: &[Value]) {
     let (mut seen, list) = (BTreeSet::from([BTreeMap::new()]), Path::root("allowedTopologies"));
     for (index, term) in terms.iter().enumerate() {
         let expressions = items(term, "matchLabelExpressions").iter();
-        let places: BTreeMap<&str, BTreeSet<&str>> = expressions
-            .map(|each| (str_field(each, "key"), items(each, "values").iter().filter_map(Value::as_str).collect()))
+        let topology: BTreeMap<&str, BTreeSet<&str>> = expressions
+            .map(|expression| {
+                (str_field(expression, "key"), items(expression, "values").iter().filter_map(Value::as_str).collect())
+            })
             .collect();
-        if !seen.insert(places) {
+        if !seen.insert(topology) {
             errors.duplicate(&list.index(index).child("matchLabelExpressions"), &term["matchLabelExpressions"]);
         }
     }
@@ -133,7 +135,7 @@ mod tests {
     use crate::meta::table;
 
     #[test]
-    fn a_class_names_its_provisioner() {
+    fn validates_classes() {
         let zone = |values: Value| json!({"matchLabelExpressions": [{"key": "zone", "values": values}]});
         let table = [
             (json!({"provisioner": "Example.com/nfs", "reclaimPolicy": "Retain"}), ""),
@@ -156,7 +158,8 @@ mod tests {
 
     #[test]
     fn rows_show_the_default() {
-        let mut object = json!({"metadata": {"name": "a", "annotations": {DEFAULT: "true"}}, "provisioner": "p"});
+        let mut object =
+            json!({"metadata": {"name": "a", "annotations": {DEFAULT_CLASS_ANNOTATION: "true"}}, "provisioner": "p"});
         kind().default(&mut object);
         let cells = json!(table::cells(&kind(), &object, 0));
         assert_eq!(cells, json!(["a (default)", "p", "Delete", "Immediate", false, "<unknown>"]));

@@ -45,8 +45,8 @@ impl Strategy for VolumeAttachments {
     }
 
     /// A status update cannot change metadata.
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, _context: &Context<'_>) {
-        if part == UpdateScope::Status {
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
+        if scope == UpdateScope::Status {
             copy_field(new, old, "metadata");
         }
     }
@@ -61,15 +61,16 @@ impl Strategy for VolumeAttachments {
         let (path, source) = (path.child("source"), &object["spec"]["source"]);
         match (source.get("persistentVolumeName"), source.get("inlineVolumeSpec")) {
             (None, None) => errors.required(&path, "a volume is required"),
-            (None, Some(spec)) => inline(errors, &path.child("inlineVolumeSpec"), spec),
-            (Some(_), other) => {
-                let (at, name) = (path.child("persistentVolumeName"), str_field(source, "persistentVolumeName"));
-                if other.is_some() {
+            (None, Some(spec)) => validate_inline_spec(errors, &path.child("inlineVolumeSpec"), spec),
+            (Some(_), inline_spec) => {
+                let (field_path, name) =
+                    (path.child("persistentVolumeName"), str_field(source, "persistentVolumeName"));
+                if inline_spec.is_some() {
                     errors.forbidden(&path, "must specify exactly one of inlineVolumeSpec and persistentVolumeName");
                 } else if name.is_empty() {
-                    errors.required(&at, "");
+                    errors.required(&field_path, "");
                 }
-                errors.invalid_each(&at, name, names::dns1123_subdomain(name));
+                errors.invalid_each(&field_path, name, names::dns1123_subdomain(name));
             }
         }
     }
@@ -80,21 +81,22 @@ impl Strategy for VolumeAttachments {
 }
 
 /// Validates `inlineVolumeSpec`, a restricted PersistentVolumeSpec.
-fn inline(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
+fn validate_inline_spec(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
     for key in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
         if spec.get(key).is_some() {
-            errors.forbidden(&at.child(key), "may not be specified in the context of inline volumes");
+            errors.forbidden(&field_path.child(key), "may not be specified in the context of inline volumes");
         }
     }
-    for (key, only) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
-        if spec.get(key).is_some_and(|value| value != only) {
-            errors.forbidden(&at.child(key), &format!("may only be {only} in the context of inline volumes"));
+    for (key, allowed) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
+        if spec.get(key).is_some_and(|value| value != allowed) {
+            errors
+                .forbidden(&field_path.child(key), &format!("may only be {allowed} in the context of inline volumes"));
         }
     }
     if spec.get("csi").is_none() {
-        errors.required(&at.child("csi"), "has to be specified in the context of inline volumes");
+        errors.required(&field_path.child("csi"), "has to be specified in the context of inline volumes");
     }
-    persistent_volume::source(errors, at, spec, "");
+    persistent_volume::validate_source(errors, field_path, spec, "");
 }
 
 #[cfg(test)]
@@ -102,9 +104,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_volume_is_attached() {
+    fn requires_exactly_one_source() {
         let inline = json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "a", "volumeHandle": "h"}});
-        let at = "spec.source.inlineVolumeSpec";
+        let field_path = "spec.source.inlineVolumeSpec";
         let table = [
             (json!({"persistentVolumeName": "v"}), String::new()),
             (json!({"inlineVolumeSpec": inline}), String::new()),
@@ -113,7 +115,7 @@ mod tests {
             (
                 json!({"inlineVolumeSpec": {"accessModes": ["ReadWriteOnce"], "nfs": {"server": "a", "path": "/b"},
                 "capacity": {"storage": "1"}}}),
-                format!("{at}.capacity {at}.csi"),
+                format!("{field_path}.capacity {field_path}.csi"),
             ),
         ];
         for (source, expected) in table {

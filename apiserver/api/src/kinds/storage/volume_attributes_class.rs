@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::storage_class::class;
+use super::storage_class::validate_driver_and_parameters;
 use crate::{
     kind::{Context, Kind, Scope, Strategy, UpdateScope, cow_strs},
     meta::{self, table::Column},
@@ -36,10 +36,10 @@ impl Strategy for VolumeAttributesClasses {
     }
 
     fn validate(&self, errors: &mut Errors, object: &Value) {
-        class(errors, object, "driverName");
+        validate_driver_and_parameters(errors, object, "driverName");
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _part: UpdateScope) {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, _scope: UpdateScope) {
         for key in ["driverName", "parameters"] {
             if new.get(key) != old.get(key) {
                 errors.forbidden(&Path::root(key), "updates are forbidden; switch volumes to another class instead");

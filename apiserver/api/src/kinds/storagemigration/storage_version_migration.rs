@@ -34,8 +34,8 @@ struct StorageVersionMigrations;
 
 impl Strategy for StorageVersionMigrations {
     /// A status update cannot change metadata.
-    fn prepare_update(&self, new: &mut Value, old: &Value, part: UpdateScope, _context: &Context<'_>) {
-        if part == UpdateScope::Status {
+    fn prepare_update(&self, new: &mut Value, old: &Value, scope: UpdateScope, _context: &Context<'_>) {
+        if scope == UpdateScope::Status {
             copy_field(new, old, "metadata");
         }
     }
@@ -59,25 +59,32 @@ impl Strategy for StorageVersionMigrations {
         }
     }
 
-    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, part: UpdateScope) {
-        if part != UpdateScope::Status {
+    fn validate_update(&self, errors: &mut Errors, new: &Value, old: &Value, scope: UpdateScope) {
+        if scope != UpdateScope::Status {
             return;
         }
         let (path, new, old) = (Path::root("status"), &new["status"], &old["status"]);
-        let (at, version) = (path.child("resourceVersion"), str_field(new, "resourceVersion"));
+        let (field_path, version) = (path.child("resourceVersion"), str_field(new, "resourceVersion"));
         let is_number = version.bytes().all(|b| b.is_ascii_digit()) && !version.starts_with('0');
         if !is_number {
-            errors.invalid_str(&at, version, "must be a number");
+            errors.invalid_str(&field_path, version, "must be a number");
         }
         if non_empty_str(old, "resourceVersion").is_some() {
-            errors.immutable(&at, new.get("resourceVersion"), old.get("resourceVersion"));
+            errors.immutable(&field_path, new.get("resourceVersion"), old.get("resourceVersion"));
         }
-        let at = path.child("conditions");
-        if TERMINAL_CONDITIONS.iter().all(|end| has_condition(new, end)) {
-            errors.invalid(&at, &new["conditions"], "a migration cannot succeed and fail");
+        let field_path = path.child("conditions");
+        if TERMINAL_CONDITIONS.iter().all(|condition_type| has_condition(new, condition_type)) {
+            errors.invalid(&field_path, &new["conditions"], "a migration cannot succeed and fail");
         }
-        for end in TERMINAL_CONDITIONS.into_iter().filter(|end| has_condition(old, end) && !has_condition(new, end)) {
-            errors.invalid(&at, &new["conditions"], &format!("{end} condition cannot be removed once it is true"));
+        for condition_type in TERMINAL_CONDITIONS
+            .into_iter()
+            .filter(|condition_type| has_condition(old, condition_type) && !has_condition(new, condition_type))
+        {
+            errors.invalid(
+                &field_path,
+                &new["conditions"],
+                &format!("{condition_type} condition cannot be removed once it is true"),
+            );
         }
     }
 
@@ -105,16 +112,20 @@ mod tests {
 
     #[test]
     fn terminal_conditions_are_final() {
-        let ended = |ends: &[&str]| {
-            let conditions: Vec<Value> = ends.iter().map(|end| json!({"type": end, "status": "True"})).collect();
+        let with_conditions = |condition_types: &[&str]| {
+            let conditions: Vec<Value> = condition_types
+                .iter()
+                .map(|condition_type| json!({"type": condition_type, "status": "True"}))
+                .collect();
             json!({"metadata": {"name": "a"}, "spec": {"resource": {"resource": "deployments", "group": "apps"}},
                 "status": {"conditions": conditions}})
         };
-        let count =
-            |new: &[&str], old: &[&str]| kind().validate_update(&ended(new), &ended(old), UpdateScope::Status).len();
+        let count = |new: &[&str], old: &[&str]| {
+            kind().validate_update(&with_conditions(new), &with_conditions(old), UpdateScope::Status).len()
+        };
         assert_eq!((count(&["Succeeded"], &["Running"]), count(&["Succeeded", "Failed"], &[])), (0, 1));
         assert_eq!(count(&["Running"], &["Failed"]), 1);
-        let cells = json!(table::cells(&kind(), &ended(&["Running", "Succeeded"]), 0));
+        let cells = json!(table::cells(&kind(), &with_conditions(&["Running", "Succeeded"]), 0));
         assert_eq!(cells, json!(["a", "deployments.apps", "Succeeded"]));
     }
 

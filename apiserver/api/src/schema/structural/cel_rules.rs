@@ -74,7 +74,7 @@ impl Rules {
             for rule in self.0.iter().filter(|rule| rule.old_self != OldSelf::Required || old.is_some()) {
                 if rule.old_self != OldSelf::Unused && rule.old_self != bound {
                     bound = rule.old_self;
-                    activation.set(OLD_SELF, bound.of(old));
+                    activation.set(OLD_SELF, bound.binding(old));
                 }
                 failed.extend(rule.violation(activation));
             }
@@ -87,7 +87,7 @@ impl Rules {
 }
 
 impl OldSelf {
-    fn of(self, old: Option<&Cel>) -> Cel {
+    fn binding(self, old: Option<&Cel>) -> Cel {
         match (self, old) {
             (OldSelf::Optional, old) => old.cloned().map_or(Cel::NONE, Cel::some),
             (OldSelf::Unused | OldSelf::Required, old) => old.cloned().unwrap_or(Cel::Null),
@@ -157,13 +157,13 @@ mod tests {
     #[test]
     fn values_are_typed_by_schema() {
         let (int, number, text) = (json!({"type": "integer"}), json!({"type": "number"}), json!({"type": "string"}));
-        let of = |format: &str| json!({"type": "string", "format": format});
+        let with_format = |format: &str| json!({"type": "string", "format": format});
         let map = json!({"type": "object", "additionalProperties": text});
-        let either = json!({"x-kubernetes-int-or-string": true});
+        let int_or_string = json!({"x-kubernetes-int-or-string": true});
         let set = json!({"type": "array", "x-kubernetes-list-type": "set", "items": text});
-        let named = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["n-"],
+        let map_list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["n-"],
             "items": {"type": "object", "properties": {"n-": text}}});
-        for (field, schema, rule, good, bad) in [
+        for (field, schema, rule, valid, invalid) in [
             ("my_field", &int, "self.my_field > 1", json!(2), json!(1)),
             ("a__b", &int, "self.a__underscores__b > 1", json!(2), json!(1)),
             ("a-b.c/d", &int, "self.a__dash__b__dot__c__slash__d > 1", json!(2), json!(1)),
@@ -171,7 +171,7 @@ mod tests {
             ("namespace", &text, "has(self.namespace) && self.namespace == 'a'", json!("a"), json!("b")),
             ("a", &number, "self.a == 1.0 && self.a < 2", json!(1), json!(2)),
             ("a", &int, "self.a == 1 && type(self.a) == int", json!(1.0), json!(2)),
-            ("a", &either, "type(self.a) == int ? self.a > 1 : self.a == 'x'", json!(2), json!("y")),
+            ("a", &int_or_string, "type(self.a) == int ? self.a > 1 : self.a == 'x'", json!(2), json!("y")),
             (
                 "a",
                 &map,
@@ -181,37 +181,37 @@ mod tests {
             ),
             (
                 "a",
-                &of("date-time"),
+                &with_format("date-time"),
                 "self.a > timestamp('2020-01-01T00:00:00Z')",
                 json!("2021-01-01T00:00:00Z"),
                 json!("2019-01-01T00:00:00Z"),
             ),
-            ("a", &of("date"), "self.a.getFullYear() == 2020", json!("2020-01-01"), json!("2021-01-01")),
-            ("a", &of("duration"), "self.a >= duration('1m')", json!("1h"), json!("1s")),
-            ("a", &of("byte"), "self.a == b'abc'", json!("YWJj"), json!("YWI=")),
+            ("a", &with_format("date"), "self.a.getFullYear() == 2020", json!("2020-01-01"), json!("2021-01-01")),
+            ("a", &with_format("duration"), "self.a >= duration('1m')", json!("1h"), json!("1s")),
+            ("a", &with_format("byte"), "self.a == b'abc'", json!("YWJj"), json!("YWI=")),
             ("a", &int, "self.?b.orValue(1) == 1 && self.?a.orValue(1) == 2", json!(2), json!(1)),
             ("a", &int, "cel.bind(x, self.a, x > 1 && x < 5)", json!(2), json!(7)),
             ("a", &set, "self.a == ['x', 'y'] && (self.a + ['x', 'z']).size() == 3", json!(["y", "x"]), json!(["x"])),
             ("a", &set, "['x', 'x'] != self.a", json!(["x", "y"]), json!(["x", "x"])),
             ("a", &set, "self.a.max() == 'y'", json!(["x", "y"]), json!(["x"])),
-            ("a", &named, "(self.a + self.a).size() == 2", json!([{"n-": "x"}, {"n-": "y"}]), json!([{"n-": "y"}])),
+            ("a", &map_list, "(self.a + self.a).size() == 2", json!([{"n-": "x"}, {"n-": "y"}]), json!([{"n-": "y"}])),
         ] {
             let schema = json!({"type": "object", "properties": {field: schema},
                 "x-kubernetes-validations": [{"rule": rule}]});
-            assert_eq!(messages(&schema, &json!({field: good}), None), "", "{rule}");
+            assert_eq!(messages(&schema, &json!({field: valid}), None), "", "{rule}");
             let expected = format!("Invalid value: \"object\": failed rule: {rule}");
-            assert_eq!(messages(&schema, &json!({field: bad}), None), expected, "{rule}");
+            assert_eq!(messages(&schema, &json!({field: invalid}), None), expected, "{rule}");
         }
     }
 
     #[test]
     fn supports_optional_old_self() {
-        let fixed = json!({"rule": "!oldSelf.hasValue() || oldSelf.value() == self", "optionalOldSelf": true,
+        let immutable = json!({"rule": "!oldSelf.hasValue() || oldSelf.value() == self", "optionalOldSelf": true,
             "messageExpression": "'it was ' + oldSelf.orValue('nothing')"});
         let on_create =
             json!({"rule": "oldSelf.hasValue() || self != 'b'", "optionalOldSelf": true, "message": "not at first"});
         let schema =
-            json!({"type": "string", "x-kubernetes-validations": [fixed, {"rule": "self >= oldSelf"}, on_create]});
+            json!({"type": "string", "x-kubernetes-validations": [immutable, {"rule": "self >= oldSelf"}, on_create]});
         for (old, new, expected) in [
             (None, "a", ""),
             (None, "b", "Invalid value: \"b\": not at first"),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::{Json, StructuralSchema};
+use super::{JsonType, StructuralSchema};
 use crate::{
     cel::{Cel, escaped, is_reserved},
     validation::formats,
@@ -14,9 +14,9 @@ impl StructuralSchema {
     pub(super) fn cel_value(&self, value: &Value) -> Cel {
         match value {
             Value::Number(number) => match self.ty {
-                Some(Json::Number) => Cel::Double(number.as_f64().unwrap_or(f64::NAN)),
+                Some(JsonType::Number) => Cel::Double(number.as_f64().unwrap_or(f64::NAN)),
                 // An integer may be written as `1.0`.
-                Some(Json::Integer) => {
+                Some(JsonType::Integer) => {
                     Cel::Int(number.as_i64().unwrap_or_else(|| number.as_f64().unwrap_or_default() as i64))
                 }
                 _ => Cel::from(value),
@@ -51,7 +51,7 @@ impl StructuralSchema {
 
     /// Converts a formatted string. Returns `None` if it remains a string.
     fn formatted_cel_value(&self, text: &str) -> Option<Cel> {
-        let format = self.limits.as_ref().filter(|_| !self.int_or_string)?.format.as_deref()?;
+        let format = self.constraints.as_ref().filter(|_| !self.int_or_string)?.format.as_deref()?;
         match format {
             "date-time" | "datetime" => text.parse().ok().map(Cel::Time),
             "date" => format!("{text}T00:00:00Z").parse().ok().map(Cel::Time),

@@ -39,7 +39,7 @@ pub struct Constraints {
 /// An inclusive or exclusive bound.
 #[derive(Clone, Copy, Debug)]
 struct Bound {
-    at: f64,
+    limit: f64,
     exclusive: bool,
 }
 
@@ -78,18 +78,18 @@ impl Constraints {
             return None;
         }
         let count = |key: &str| schema.get(key).and_then(Value::as_u64).map(|count| count as usize);
-        let all = |key: &str| items(schema, key).iter().map(StructuralSchema::read).collect();
+        let subschemas = |key: &str| items(schema, key).iter().map(StructuralSchema::read).collect();
         let bound = |key: &str, exclusive: &str| {
-            let at = schema.get(key).and_then(Value::as_f64)?;
-            Some(Bound { at, exclusive: is_true(schema, exclusive) })
+            let limit = schema.get(key).and_then(Value::as_f64)?;
+            Some(Bound { limit, exclusive: is_true(schema, exclusive) })
         };
         let pattern = non_empty_str(schema, "pattern");
         Some(Constraints {
             required: items(schema, "required").iter().filter_map(Value::as_str).map(str::to_owned).collect(),
             values: items(schema, "enum").into(),
-            all_of: all("allOf"),
-            any_of: all("anyOf"),
-            one_of: all("oneOf"),
+            all_of: subschemas("allOf"),
+            any_of: subschemas("anyOf"),
+            one_of: subschemas("oneOf"),
             not: schema.get("not").filter(|not| not.is_object()).map(StructuralSchema::read),
             unique: is_true(schema, "uniqueItems"),
             max_length: count("maxLength"),
@@ -109,31 +109,31 @@ impl Constraints {
     /// Returns the error messages for a non-string value, ignoring its children.
     pub fn error_messages(&self, value: &Value) -> Vec<String> {
         match value {
-            Value::Number(_) => self.of_number(value.as_f64().unwrap_or_default()),
+            Value::Number(_) => self.number_errors(value.as_f64().unwrap_or_default()),
             Value::Array(items) if self.min_items.is_some_and(|min| items.len() < min) => {
                 vec![format!("should have at least {} items", self.min_items.unwrap_or_default())]
             }
             Value::Object(fields) => {
-                let few = self.min_fields.filter(|min| fields.len() < *min);
-                let many = self.max_fields.filter(|max| fields.len() > *max);
-                let few = few.map(|min| format!("should have at least {min} properties"));
-                few.into_iter().chain(many.map(|max| format!("should have at most {max} properties"))).collect()
+                let too_few = self.min_fields.filter(|min| fields.len() < *min);
+                let too_many = self.max_fields.filter(|max| fields.len() > *max);
+                let too_few = too_few.map(|min| format!("should have at least {min} properties"));
+                too_few.into_iter().chain(too_many.map(|max| format!("should have at most {max} properties"))).collect()
             }
             _ => Vec::new(),
         }
     }
 
-    fn of_number(&self, number: f64) -> Vec<String> {
+    fn number_errors(&self, number: f64) -> Vec<String> {
         let mut messages = Vec::new();
-        if let Some(Bound { at, exclusive }) = self.maximum
-            && (number > at || exclusive && number >= at)
+        if let Some(Bound { limit, exclusive }) = self.maximum
+            && (number > limit || exclusive && number >= limit)
         {
-            messages.push(format!("should be less than{} {at}", if exclusive { "" } else { " or equal to" }));
+            messages.push(format!("should be less than{} {limit}", if exclusive { "" } else { " or equal to" }));
         }
-        if let Some(Bound { at, exclusive }) = self.minimum
-            && (number < at || exclusive && number <= at)
+        if let Some(Bound { limit, exclusive }) = self.minimum
+            && (number < limit || exclusive && number <= limit)
         {
-            messages.push(format!("should be greater than{} {at}", if exclusive { "" } else { " or equal to" }));
+            messages.push(format!("should be greater than{} {limit}", if exclusive { "" } else { " or equal to" }));
         }
         if let Some(factor) = self.multiple_of.filter(|factor| *factor > 0.0 && !is_multiple(number, *factor)) {
             messages.push(format!("should be a multiple of {factor}"));
@@ -151,8 +151,8 @@ fn is_multiple(number: f64, factor: f64) -> bool {
     if number.fract() == 0.0 && factor.fract() == 0.0 {
         return number % factor == 0.0;
     }
-    let times = number / factor;
-    (times - times.round()).abs() <= TOLERANCE * times.abs()
+    let quotient = number / factor;
+    (quotient - quotient.round()).abs() <= TOLERANCE * quotient.abs()
 }
 
 impl Display for Pattern {
@@ -164,7 +164,7 @@ impl Display for Pattern {
 impl Pattern {
     /// An invalid pattern matches everything: CRD validation rejects it, unless it predates that.
     pub fn matches(&self, text: &str) -> bool {
-        let compiled = self.compiled.get_or_init(|| validation::regex::read(&self.text));
+        let compiled = self.compiled.get_or_init(|| validation::regex::compile_pattern(&self.text));
         compiled.as_ref().is_none_or(|pattern| pattern.is_match(text))
     }
 }

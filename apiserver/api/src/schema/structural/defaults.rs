@@ -6,23 +6,27 @@ use super::{StructuralSchema, prune::PruneVisitor};
 use crate::validation::field::{Errors, Path};
 
 impl StructuralSchema {
-    /// Validates a node's default, reporting errors at `at`.
-    pub fn check_default(&self, errors: &mut Errors, at: &Path<'_>) {
+    /// Validates a node's default, reporting errors at `field_path`.
+    pub fn check_default(&self, errors: &mut Errors, field_path: &Path<'_>) {
         let Some(default) = &self.default else { return };
-        let mut kept = default.clone();
-        self.prune_value(&mut kept, &mut String::new(), &mut NoopVisitor);
-        if kept != *default {
-            errors.invalid(at, default, "must not have unknown fields");
+        let mut pruned = default.clone();
+        self.prune_value(&mut pruned, &mut String::new(), &mut NoopVisitor);
+        if pruned != *default {
+            errors.invalid(field_path, default, "must not have unknown fields");
         }
-        let mut found = Errors::new();
-        self.check_value(&mut found, at, default);
-        if found.0.is_empty() {
-            self.run_rules(&mut found, at, default, None);
+        let mut default_errors = Errors::new();
+        self.check_value(&mut default_errors, field_path, default);
+        if default_errors.0.is_empty() {
+            self.run_rules(&mut default_errors, field_path, default, None);
         }
         // Errors about the root have no path, so give them the default's.
-        let whole = Path::whole().to_string();
-        found.0.iter_mut().filter(|cause| cause.field == whole).for_each(|cause| cause.field = at.to_string());
-        errors.extend(found.0);
+        let root_path = Path::whole().to_string();
+        default_errors
+            .0
+            .iter_mut()
+            .filter(|cause| cause.field == root_path)
+            .for_each(|cause| cause.field = field_path.to_string());
+        errors.extend(default_errors.0);
     }
 }
 

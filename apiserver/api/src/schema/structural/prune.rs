@@ -32,8 +32,8 @@ impl StructuralSchema {
                 {
                     visitor.metadata(&join(path, "metadata"), metadata);
                 }
-                let kept = if self.embedded { &META_FIELDS[..] } else { &[] };
-                self.prune_fields(fields, kept, path, visitor);
+                let exempt_fields = if self.embedded { &META_FIELDS[..] } else { &[] };
+                self.prune_fields(fields, exempt_fields, path, visitor);
             }
             Value::Array(values) => {
                 let Some(items) = &self.items else { return };
@@ -51,12 +51,12 @@ impl StructuralSchema {
     fn prune_fields(
         &self,
         fields: &mut Map<String, Value>,
-        kept: &[&str],
+        exempt_fields: &[&str],
         path: &mut String,
         visitor: &mut dyn PruneVisitor,
     ) {
         fields.retain(|name, value| {
-            if kept.contains(&name.as_str()) {
+            if exempt_fields.contains(&name.as_str()) {
                 return true;
             }
             let length = path.len();
@@ -84,14 +84,14 @@ impl StructuralSchema {
         self.apply_defaults_within(value, &mut { MAX_DEFAULTED_BYTES });
     }
 
-    fn apply_defaults_within(&self, value: &mut Value, left: &mut usize) {
+    fn apply_defaults_within(&self, value: &mut Value, remaining_bytes: &mut usize) {
         match value {
             Value::Object(fields) => {
                 for (name, field) in &self.fields {
                     let is_null = fields.get(name).is_some_and(Value::is_null) && !field.nullable;
                     match &field.default {
-                        Some(default) if *left > 0 && (is_null || !fields.contains_key(name)) => {
-                            *left = left.saturating_sub(name.len() + field.default_bytes);
+                        Some(default) if *remaining_bytes > 0 && (is_null || !fields.contains_key(name)) => {
+                            *remaining_bytes = remaining_bytes.saturating_sub(name.len() + field.default_bytes);
                             fields.insert(name.clone(), default.clone());
                         }
                         None if is_null => drop(fields.remove(name)),
@@ -102,13 +102,13 @@ impl StructuralSchema {
                 fields.retain(|name, value| !value.is_null() || self.field(name).is_none_or(|field| field.nullable));
                 for (name, value) in fields {
                     if let Some(field) = self.field(name) {
-                        field.apply_defaults_within(value, left);
+                        field.apply_defaults_within(value, remaining_bytes);
                     }
                 }
             }
             Value::Array(values) => {
                 if let Some(items) = &self.items {
-                    values.iter_mut().for_each(|value| items.apply_defaults_within(value, left));
+                    values.iter_mut().for_each(|value| items.apply_defaults_within(value, remaining_bytes));
                 }
             }
             _ => {}

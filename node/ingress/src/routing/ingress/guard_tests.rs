@@ -26,7 +26,7 @@ fn table(ingresses: &[(Value, Vec<Value>)]) -> RouteTable {
 }
 
 /// An unguarded Ingress for `/`, and a newer one for `/admin` with these annotations.
-fn beside_open_route(annotations: Value) -> RouteTable {
+fn table_with_admin_route(annotations: Value) -> RouteTable {
     table(&[(json!({}), vec![path("/", "Prefix", "open")]), (annotations, vec![path("/admin", "Prefix", "admin")])])
 }
 
@@ -71,13 +71,13 @@ fn unsupported_guard_fails_closed_unless_ignored_by_name() {
         ("ingress.pomerium.io/allowed_domains", "[a.org]"),
         ("zalando.org/skipper-filter", "basicAuth()"),
     ] {
-        let closed = beside_open_route(json!({name: value}));
+        let closed = table_with_admin_route(json!({name: value}));
         assert_eq!(outcomes(&closed, "/admin/x"), ["500"; 2], "{name}");
         assert_eq!(outcomes(&closed, "//admin"), ["400"; 2], "{name}");
         assert_eq!(outcomes(&closed, "/other"), ["open"; 2], "{name}");
-        let ignored = beside_open_route(json!({name: value, IGNORE: format!("other, {name}")}));
+        let ignored = table_with_admin_route(json!({name: value, IGNORE: format!("other, {name}")}));
         assert_eq!(outcomes(&ignored, "/admin"), ["admin"; 2], "{name}");
-        let other_ignored = beside_open_route(json!({name: value, IGNORE: "true"}));
+        let other_ignored = table_with_admin_route(json!({name: value, IGNORE: "true"}));
         assert_eq!(outcomes(&other_ignored, "/admin"), ["500"; 2], "{name}");
     }
 }
@@ -98,7 +98,7 @@ fn annotations_that_restrict_nothing_are_served() {
         ("cert-manager.io/private-key-rotation-policy", "Always"),
         ("gethomepage.dev/widget.auth", "x"),
     ] {
-        assert_eq!(outcomes(&beside_open_route(json!({name: value})), "/admin"), ["admin"; 2], "{name}");
+        assert_eq!(outcomes(&table_with_admin_route(json!({name: value})), "/admin"), ["admin"; 2], "{name}");
     }
 }
 
@@ -114,7 +114,7 @@ fn excluded_port_does_not_fall_through() {
         ("konghq.com/protocols", "https", ["404", "admin"]),
         ("nginx.ingress.kubernetes.io/force-ssl-redirect", "yes", ["308", "admin"]),
     ] {
-        assert_eq!(outcomes(&beside_open_route(json!({name: value})), "/admin"), expected, "{name}: {value}");
+        assert_eq!(outcomes(&table_with_admin_route(json!({name: value})), "/admin"), expected, "{name}: {value}");
     }
     let one_per_port = table(&[
         (json!({ENTRY_POINTS: "web", MIDDLEWARES: "redirect@file"}), vec![path("/", "Prefix", "plain")]),
@@ -142,12 +142,12 @@ fn refused_path_does_not_fall_through() {
 fn conflicting_allowlists_fail_closed() {
     let annotations = json!({"nginx.ingress.kubernetes.io/whitelist-source-range": "0.0.0.0/0",
         "nginx.ingress.kubernetes.io/allowlist-source-range": "10.0.0.0/8"});
-    assert_eq!(outcomes(&beside_open_route(annotations), "/admin"), ["500"; 2]);
+    assert_eq!(outcomes(&table_with_admin_route(annotations), "/admin"), ["500"; 2]);
 }
 
 #[test]
 fn invalid_body_size_is_still_a_limit() {
-    let table = beside_open_route(json!({"nginx.ingress.kubernetes.io/proxy-body-size": "8MB"}));
+    let table = table_with_admin_route(json!({"nginx.ingress.kubernetes.io/proxy-body-size": "8MB"}));
     let (request, ()) = Request::get("/admin").body(()).expect("a request").into_parts();
     let (_, route) = table.ports[&80].find(None, "a.org", &request).expect("a route");
     assert_eq!(route.rule.limits.body_size, Some(1 << 20));

@@ -49,7 +49,7 @@ async fn connect(buffer_size: usize) -> (Connection, DuplexStream) {
 async fn proxy() -> (DuplexStream, TcpListener) {
     let (listener, to) = listen().await;
     let pool = Arc::new(ConnectionPool::new(None));
-    let counts = Arc::clone(IngressMetrics::default().of(&Meter::default()));
+    let counts = Arc::clone(IngressMetrics::default().counts_for(&Meter::default()));
     let forward = service_fn(move |request: Request<Incoming>| {
         let (pool, (parts, body)) = (Arc::clone(&pool), request.into_parts());
         let (body, _) = RequestBody::limited(ClientBody::new(body, parts.version), &counts, Limits::default());
@@ -98,17 +98,17 @@ async fn streams_large_bodies_in_both_directions() {
     let (mut client, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(client)).await.expect("a connection");
     tokio::spawn(connection);
-    let all: Bytes = (0..16_000_000_u32).map(|at| (at % 251) as u8).collect();
-    for (length, piece, has_length) in
-        [(all.len(), 70_000, true), (all.len(), 9_999, false), (5, 1, false), (5, 1, true)]
+    let payload: Bytes = (0..16_000_000_u32).map(|index| (index % 251) as u8).collect();
+    for (length, chunk, has_length) in
+        [(payload.len(), 70_000, true), (payload.len(), 9_999, false), (5, 1, false), (5, 1, true)]
     {
-        let sent = all.slice(..length);
-        let frames = sent.chunks(piece).map(|piece| Ok::<_, Infallible>(Frame::data(sent.slice_ref(piece))));
+        let sent = payload.slice(..length);
+        let frames = sent.chunks(chunk).map(|chunk| Ok::<_, Infallible>(Frame::data(sent.slice_ref(chunk))));
         let request = if has_length { Request::put("/").header("content-length", length) } else { Request::put("/") };
         let request = request.body(StreamBody::new(stream::iter(Vec::from_iter(frames)))).expect("a request");
         client.ready().await.expect("the same connection");
         let response = client.send_request(request).await.expect("a response");
-        assert!(response.collect().await.expect("a body").to_bytes() == sent, "{length} by {piece}");
+        assert!(response.collect().await.expect("a body").to_bytes() == sent, "{length} by {chunk}");
     }
 }
 
@@ -182,8 +182,8 @@ async fn exchange(method: Method, response: &str) -> String {
     let Ok(body) = body.collect().await else { return "bad body".to_owned() };
     let trailers = body.trailers().map(|trailers| format!(" {trailers:?}")).unwrap_or_default();
     let is_reused = connection.is_reusable() && connection.wait_until_idle().await.is_ok();
-    let (status, fate) = (head.status.as_u16(), if is_reused { "reused" } else { "closed" });
-    format!("{status} {:?} {}{trailers} {fate}", head.headers, body.to_bytes().escape_ascii()).replace('"', "")
+    let (status, outcome) = (head.status.as_u16(), if is_reused { "reused" } else { "closed" });
+    format!("{status} {:?} {}{trailers} {outcome}", head.headers, body.to_bytes().escape_ascii()).replace('"', "")
 }
 
 #[tokio::test]

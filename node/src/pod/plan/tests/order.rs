@@ -27,7 +27,7 @@ fn a_container_waits_for_the_post_start_hook_of_the_one_before() {
 
     let mut sim = Scenario::new(spec);
     sim.state.view_mut("proxy").image = ImageStep::Failed(Failure::pull("ErrImagePull", String::new(), 0, second(0)));
-    assert_eq!(sim.ready().image("app").plan(), ["start app 0"], "but not for one that cannot begin");
+    assert_eq!(sim.ready().image("app").plan(), ["start app 0"], "a container that cannot start blocks nothing");
 }
 
 #[test]
@@ -49,7 +49,10 @@ fn pull_policy_always_pulls_before_each_restart() {
     assert_eq!(sim.image("c").plan(), ["start c 0"]);
     for (at, start) in [(0, "start c 1"), (1000, "start c 2")] {
         assert_eq!(sim.at(at).runs("c").exits("c", 1).plan(), ["pull c"]);
-        assert!(matches!(sim.state.view("c").image, ImageStep::Present { .. }), "it will do if there is no answer");
+        assert!(
+            matches!(sim.state.view("c").image, ImageStep::Present { .. }),
+            "the cached image is used if the registry is unreachable"
+        );
         sim.state.view_mut("c").recheck = Step::Done;
         assert_eq!(sim.plan(), [start]);
     }

@@ -19,7 +19,7 @@ impl PodNetwork for FakeNetwork {
         Box::pin(async { Ok(()) })
     }
 
-    fn wiring(&self) -> NetworkMode {
+    fn mode(&self) -> NetworkMode {
         NetworkMode::Bridge
     }
 

@@ -33,20 +33,20 @@ pub struct CostTotal {
 
 impl CostTotal {
     /// Adds a rule's cost, and reports the rule if it is over the limit.
-    pub fn add(&mut self, errors: &mut Errors, at: &Path<'_>, cost: u64) {
+    pub fn add(&mut self, errors: &mut Errors, path: &Path<'_>, cost: u64) {
         if cost > RULE_LIMIT {
-            errors.forbidden(at, &format!("estimated rule cost {}", excess(cost, RULE_LIMIT)));
+            errors.forbidden(path, &format!("estimated rule cost {}", excess(cost, RULE_LIMIT)));
         }
         self.cost = self.cost.saturating_add(cost);
-        if self.highest.len() < MAX_REPORTED_RULES || self.highest.last().is_some_and(|(least, _)| cost > *least) {
-            self.highest.push((cost, at.to_string()));
+        if self.highest.len() < MAX_REPORTED_RULES || self.highest.last().is_some_and(|(lowest, _)| cost > *lowest) {
+            self.highest.push((cost, path.to_string()));
             self.highest.sort_by_key(|(cost, _)| Reverse(*cost));
             self.highest.truncate(MAX_REPORTED_RULES);
         }
     }
 
     /// Reports an error if the total is over the limit.
-    pub fn check(&self, errors: &mut Errors, at: &Path<'_>) {
+    pub fn check(&self, errors: &mut Errors, path: &Path<'_>) {
         if self.cost <= SCHEMA_LIMIT {
             return;
         }
@@ -57,7 +57,7 @@ impl CostTotal {
             );
         }
         let excess = excess(self.cost, SCHEMA_LIMIT);
-        errors.forbidden(at, &format!("estimated cost of all rules {excess}"));
+        errors.forbidden(path, &format!("estimated cost of all rules {excess}"));
     }
 }
 
@@ -71,11 +71,11 @@ struct Estimate<'s> {
     cost: u64,
 }
 
-/// Estimates a rule that runs `times` times, or as often as its value fits into a request.
-pub fn estimate_rule(expression: &IdedExpr, schema: &Value, times: Option<u64>) -> u64 {
-    let this = Estimate::part(Some(schema), 1);
-    let cost = walk(expression, &[("self", this), ("oldSelf", this)]).cost;
-    cost.saturating_mul(times.unwrap_or_else(|| MAX_REQUEST_BYTES / (min_json_bytes(schema) + 1)))
+/// Estimates a rule that runs `cardinality` times, or as often as its value fits into a request.
+pub fn estimate_rule(expression: &IdedExpr, schema: &Value, cardinality: Option<u64>) -> u64 {
+    let self_estimate = Estimate::from_schema(Some(schema), 1);
+    let cost = estimate_expression(expression, &[("self", self_estimate), ("oldSelf", self_estimate)]).cost;
+    cost.saturating_mul(cardinality.unwrap_or_else(|| MAX_REQUEST_BYTES / (min_json_bytes(schema) + 1)))
 }
 
 /// Describes by how much a cost exceeds a limit.
@@ -90,7 +90,7 @@ fn excess(cost: u64, limit: u64) -> String {
 }
 
 impl<'s> Estimate<'s> {
-    fn part(schema: Option<&'s Value>, cost: u64) -> Estimate<'s> {
+    fn from_schema(schema: Option<&'s Value>, cost: u64) -> Estimate<'s> {
         Estimate { schema, size: schema.map_or(1, max_size), cost }
     }
 
@@ -106,69 +106,76 @@ impl<'s> Estimate<'s> {
 /// The variables in scope, innermost last.
 type Scope<'a, 's> = &'a [(&'a str, Estimate<'s>)];
 
-fn walk<'s>(expression: &IdedExpr, scope: Scope<'_, 's>) -> Estimate<'s> {
+fn estimate_expression<'s>(expression: &IdedExpr, scope: Scope<'_, 's>) -> Estimate<'s> {
     match &expression.expr {
         Expr::Literal(LiteralValue::String(text)) => Estimate::computed(text.inner().len() as u64, 0),
         Expr::Literal(_) | Expr::Unspecified => Estimate::computed(1, 0),
         Expr::Ident(name) => {
-            let known = scope.iter().rev().find(|(variable, _)| *variable == name);
-            known.map_or(Estimate::computed(1, 1), |(_, estimate)| Estimate { cost: 1, ..*estimate })
+            let variable_entry = scope.iter().rev().find(|(variable, _)| *variable == name);
+            variable_entry.map_or(Estimate::computed(1, 1), |(_, estimate)| Estimate { cost: 1, ..*estimate })
         }
         Expr::Select(select) => {
-            let from = walk(&select.operand, scope);
+            let from = estimate_expression(&select.operand, scope);
             let field = from.schema.and_then(|schema| {
                 additional_properties(schema).or_else(|| property_by_cel_name(schema, &select.field))
             });
-            Estimate::part(field.filter(|_| !select.test), from.cost.saturating_add(1))
+            Estimate::from_schema(field.filter(|_| !select.test), from.cost.saturating_add(1))
         }
         Expr::List(list) => {
-            let costs = list.elements.iter().map(|item| walk(item, scope).cost);
+            let costs = list.elements.iter().map(|item| estimate_expression(item, scope).cost);
             Estimate::computed(list.elements.len() as u64, costs.fold(10, u64::saturating_add))
         }
         Expr::Map(map) => Estimate::computed(map.entries.len() as u64, 30),
         Expr::Struct(_) => Estimate::computed(1, 40),
         Expr::Call(call) => match MacroCall::recognize(&expression.expr) {
-            Some(it) => macro_cost(&it, scope),
+            Some(macro_call) => macro_cost(&macro_call, scope),
             None => {
                 let args = call.target.as_deref().into_iter().chain(&call.args);
-                call_cost(&call.func_name, &args.map(|part| walk(part, scope)).collect::<Vec<_>>())
+                call_cost(&call.func_name, &args.map(|part| estimate_expression(part, scope)).collect::<Vec<_>>())
             }
         },
-        Expr::Comprehension(each) => comprehension_cost(each, scope),
+        Expr::Comprehension(comprehension) => comprehension_cost(comprehension, scope),
     }
 }
 
-fn comprehension_cost<'s>(each: &ComprehensionExpr, scope: Scope<'_, 's>) -> Estimate<'s> {
-    let (range, start) = (walk(&each.iter_range, scope), walk(&each.accu_init, scope));
+fn comprehension_cost<'s>(comprehension: &ComprehensionExpr, scope: Scope<'_, 's>) -> Estimate<'s> {
+    let (range, start) =
+        (estimate_expression(&comprehension.iter_range, scope), estimate_expression(&comprehension.accu_init, scope));
     let mut inner = scope.to_vec();
     let is_list = range.schema.is_some_and(|schema| schema.get("items").is_some());
-    let item = Estimate::part(range.item().filter(|_| is_list), 1);
-    inner.extend([(&*each.accu_var, Estimate::computed(1, 1)), (&*each.iter_var, item)]);
-    let step = walk(&each.loop_cond, &inner).cost.saturating_add(walk(&each.loop_step, &inner).cost);
+    let item = Estimate::from_schema(range.item().filter(|_| is_list), 1);
+    inner.extend([(&*comprehension.accu_var, Estimate::computed(1, 1)), (&*comprehension.iter_var, item)]);
+    let step = estimate_expression(&comprehension.loop_cond, &inner)
+        .cost
+        .saturating_add(estimate_expression(&comprehension.loop_step, &inner).cost);
     let steps = step.saturating_mul(range.size);
-    let end = walk(&each.result, &inner).cost;
-    let size = if matches!(each.accu_init.expr, Expr::List(_)) { range.size } else { 1 };
+    let end = estimate_expression(&comprehension.result, &inner).cost;
+    let size = if matches!(comprehension.accu_init.expr, Expr::List(_)) { range.size } else { 1 };
     Estimate::computed(size, [range.cost, start.cost, steps, end].into_iter().fold(0, u64::saturating_add))
 }
 
 /// Estimates a macro that the parser leaves as a call.
-fn macro_cost<'s>(it: &MacroCall<'_>, scope: Scope<'_, 's>) -> Estimate<'s> {
-    const STEP: u64 = 4;
-    let (of, mut inner) = (walk(it.target, scope), scope.to_vec());
-    let is_one = matches!(it.kind, MacroKind::Bind | MacroKind::OptMap | MacroKind::OptFlatMap);
-    let item = if is_one { Estimate { cost: 1, ..of } } else { Estimate::part(of.item(), 1) };
-    match it.second {
-        Some(second) => inner.extend([(it.name, Estimate::computed(1, 1)), (second, item)]),
-        None => inner.push((it.name, item)),
+fn macro_cost<'s>(macro_call: &MacroCall<'_>, scope: Scope<'_, 's>) -> Estimate<'s> {
+    const ITERATION_COST: u64 = 4;
+    let (target, mut inner) = (estimate_expression(macro_call.target, scope), scope.to_vec());
+    let runs_once = matches!(macro_call.kind, MacroKind::Bind | MacroKind::OptMap | MacroKind::OptFlatMap);
+    let item = if runs_once { Estimate { cost: 1, ..target } } else { Estimate::from_schema(target.item(), 1) };
+    match macro_call.second_name {
+        Some(second) => inner.extend([(macro_call.name, Estimate::computed(1, 1)), (second, item)]),
+        None => inner.push((macro_call.name, item)),
     }
-    let part = walk(it.body, &inner);
-    if is_one {
-        return Estimate { cost: of.cost.saturating_add(part.cost), ..part };
+    let part = estimate_expression(macro_call.body, &inner);
+    if runs_once {
+        return Estimate { cost: target.cost.saturating_add(part.cost), ..part };
     }
-    let filter = it.filter.map_or(0, |filter| walk(filter, &inner).cost);
-    let step = STEP.saturating_add(filter).saturating_add(part.cost);
-    let size = if matches!(it.kind, MacroKind::Exists | MacroKind::All | MacroKind::ExistsOne) { 1 } else { of.size };
-    Estimate::computed(size, of.cost.saturating_add(step.saturating_mul(of.size)))
+    let filter = macro_call.filter.map_or(0, |filter| estimate_expression(filter, &inner).cost);
+    let step = ITERATION_COST.saturating_add(filter).saturating_add(part.cost);
+    let size = if matches!(macro_call.kind, MacroKind::Exists | MacroKind::All | MacroKind::ExistsOne) {
+        1
+    } else {
+        target.size
+    };
+    Estimate::computed(size, target.cost.saturating_add(step.saturating_mul(target.size)))
 }
 
 /// Estimates a call, including its arguments.
@@ -178,7 +185,7 @@ fn call_cost<'s>(name: &str, args: &[Estimate<'s>]) -> Estimate<'s> {
         NOT_EQUALS,
     };
     let cost = args.iter().fold(0, |sum: u64, estimate| sum.saturating_add(estimate.cost));
-    let computed = |size: u64, own: u64| Estimate::computed(size, cost.saturating_add(own));
+    let computed = |size: u64, call_cost: u64| Estimate::computed(size, cost.saturating_add(call_cost));
     match (name, args) {
         (LOGICAL_AND | LOGICAL_OR, _) => computed(1, 0),
         (CONDITIONAL, [test, left, right]) => {
@@ -191,21 +198,21 @@ fn call_cost<'s>(name: &str, args: &[Estimate<'s>]) -> Estimate<'s> {
         (IN, [_, list]) if list.schema.is_none_or(|schema| additional_properties(schema).is_none()) => {
             computed(1, list.size)
         }
-        (INDEX, [from, _]) => Estimate { cost: cost.saturating_add(1), ..Estimate::part(from.item(), 0) },
+        (INDEX, [from, _]) => Estimate { cost: cost.saturating_add(1), ..Estimate::from_schema(from.item(), 0) },
         (ADD, [left, right]) => computed(left.size.saturating_add(right.size), 1),
         ("startsWith" | "endsWith", [_, part]) => computed(1, scaled(part.size, STRING_COST_FACTOR)),
-        ("contains", [whole, part]) => {
-            computed(1, scaled(whole.size, STRING_COST_FACTOR).saturating_mul(scaled(part.size, STRING_COST_FACTOR)))
+        ("contains", [receiver, part]) => {
+            computed(1, scaled(receiver.size, STRING_COST_FACTOR).saturating_mul(scaled(part.size, STRING_COST_FACTOR)))
         }
-        ("matches" | "find" | "findAll", [whole, pattern, ..]) => computed(
+        ("matches" | "find" | "findAll", [receiver, pattern, ..]) => computed(
             1,
-            scaled(whole.size.saturating_add(1), STRING_COST_FACTOR)
+            scaled(receiver.size.saturating_add(1), STRING_COST_FACTOR)
                 .saturating_mul(scaled(pattern.size, REGEX_COST_FACTOR)),
         ),
-        ("lowerAscii" | "upperAscii" | "trim" | "substring" | "replace" | "split" | "join", [whole, ..]) => {
-            computed(1, scaled(whole.size, STRING_COST_FACTOR))
+        ("lowerAscii" | "upperAscii" | "trim" | "substring" | "replace" | "split" | "join", [receiver, ..]) => {
+            computed(1, scaled(receiver.size, STRING_COST_FACTOR))
         }
-        ("isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf", [whole, ..]) => computed(1, whole.size),
+        ("isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf", [receiver, ..]) => computed(1, receiver.size),
         _ => computed(1, 1),
     }
 }
@@ -216,8 +223,8 @@ fn scaled(size: u64, factor: f64) -> u64 {
 
 /// Returns the tightest size bound in a schema and its `allOf`.
 pub fn bound(schema: &Value, key: &str) -> Option<u64> {
-    let all = std::iter::once(schema).chain(items(schema, "allOf"));
-    all.filter_map(|schema| schema.get(key)?.as_u64()).min()
+    let schemas = std::iter::once(schema).chain(items(schema, "allOf"));
+    schemas.filter_map(|schema| schema.get(key)?.as_u64()).min()
 }
 
 /// Returns the maximum number of characters, items or entries.
@@ -228,15 +235,14 @@ fn max_size(schema: &Value) -> u64 {
         "string" => {
             let longest = items(schema, "enum").iter().filter_map(Value::as_str).map(|text| text.len() as u64).max();
             // A character has up to four bytes.
-            let declared = declared("maxLength").map(|most| most.saturating_mul(4));
+            let declared = declared("maxLength").map(|max_length| max_length.saturating_mul(4));
             declared.or(longest).unwrap_or(if schema.get("format").is_some() { 1 } else { MAX_REQUEST_BYTES - 2 })
         }
         "array" => declared("maxItems")
             .unwrap_or_else(|| (MAX_REQUEST_BYTES - 2) / (schema.get("items").map_or(0, min_json_bytes) + 1)),
         "object" => match additional_properties(schema) {
-            Some(rest) => {
-                declared("maxProperties").unwrap_or_else(|| (MAX_REQUEST_BYTES - 2) / (min_json_bytes(rest) + 6))
-            }
+            Some(value_schema) => declared("maxProperties")
+                .unwrap_or_else(|| (MAX_REQUEST_BYTES - 2) / (min_json_bytes(value_schema) + 6)),
             None => 1,
         },
         _ => 1,
@@ -250,9 +256,10 @@ fn min_json_bytes(schema: &Value) -> u64 {
         "string" | "array" => 2,
         "object" => {
             let required = required(schema);
-            let sent = |name: &str, field: &Value| required.contains(name) && field.get("default").is_none();
-            let sent = fields(schema).filter(|(name, field)| sent(name, field));
-            sent.fold(2, |sum: u64, (name, field)| sum.saturating_add(name.len() as u64 + 4 + min_json_bytes(field)))
+            let must_be_sent = |name: &str, field: &Value| required.contains(name) && field.get("default").is_none();
+            let must_be_sent = fields(schema).filter(|(name, field)| must_be_sent(name, field));
+            must_be_sent
+                .fold(2, |sum: u64, (name, field)| sum.saturating_add(name.len() as u64 + 4 + min_json_bytes(field)))
         }
         _ => 1,
     }

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     cost::{self, CostTotal},
-    schema::{at_path, children},
+    schema::{children, schema_at_path},
 };
 use crate::{
     cel::{Type, compile, is_within_operator_limit},
@@ -29,77 +29,90 @@ pub struct Node<'s> {
 
 /// Returns whether all rules of a schema are safe to parse.
 pub fn are_safe_to_parse(schema: &Value) -> bool {
-    let is_flat = |rule: &Value| {
+    let is_safe = |rule: &Value| {
         is_within_operator_limit(str_field(rule, "rule"))
             && is_within_operator_limit(str_field(rule, "messageExpression"))
     };
-    items(schema, RULES).iter().all(is_flat) && children(schema).all(are_safe_to_parse)
+    items(schema, RULES).iter().all(is_safe) && children(schema).all(are_safe_to_parse)
 }
 
-pub fn check(errors: &mut Errors, total: &mut CostTotal, at: &Path<'_>, node: &Node<'_>) {
-    let list = at.child(RULES);
+pub fn check(errors: &mut Errors, total: &mut CostTotal, field_path: &Path<'_>, node: &Node<'_>) {
+    let list_path = field_path.child(RULES);
     for (index, rule) in items(node.schema, RULES).iter().enumerate() {
-        let at = list.index(index);
-        rule_fields(errors, &at, rule, node.schema);
+        let field_path = list_path.index(index);
+        validate_rule_fields(errors, &field_path, rule, node.schema);
         if node.can_compile && !str_field(rule, "rule").trim().is_empty() {
-            expression(errors, total, &at, rule, node);
+            validate_expression(errors, total, &field_path, rule, node);
         }
     }
 }
 
 /// Validates a rule's fields other than the expression.
-fn rule_fields(errors: &mut Errors, at: &Path<'_>, rule: &Value, schema: &Value) {
+fn validate_rule_fields(errors: &mut Errors, field_path: &Path<'_>, rule: &Value, schema: &Value) {
     let has_breaks = |text: &str| text.trim().contains(['\n', '\r']);
     let is_blank = |key: &str| non_empty_str(rule, key).is_some_and(|text| text.trim().is_empty());
     let (expression, message) = (str_field(rule, "rule"), str_field(rule, "message"));
     if expression.trim().is_empty() {
-        errors.required(&at.child("rule"), "");
+        errors.required(&field_path.child("rule"), "");
     } else if is_blank("message") {
-        errors.invalid_str(&at.child("message"), message, "must not be blank");
+        errors.invalid_str(&field_path.child("message"), message, "must not be blank");
     } else if has_breaks(message) {
-        errors.invalid_str(&at.child("message"), message, "must be one line");
+        errors.invalid_str(&field_path.child("message"), message, "must be one line");
     } else if has_breaks(expression) && message.is_empty() {
-        errors.required(&at.child("message"), "message must be specified if rule contains line breaks");
+        errors.required(&field_path.child("message"), "message must be specified if rule contains line breaks");
     }
     if is_blank("messageExpression") {
-        errors.required(&at.child("messageExpression"), "must not be blank");
+        errors.required(&field_path.child("messageExpression"), "must not be blank");
     }
-    errors.one_of(&at.child("reason"), rule.get("reason").and_then(Value::as_str), &REASONS);
+    errors.one_of(&field_path.child("reason"), rule.get("reason").and_then(Value::as_str), &REASONS);
     if let Some(path) = non_empty_str(rule, "fieldPath") {
-        let at = at.child("fieldPath");
-        let faults = [
+        let field_path = field_path.child("fieldPath");
+        let checks = [
             (path.trim().is_empty(), "must not be blank"),
             (path.contains(['\n', '\r']), "must be one line"),
-            (at_path(schema, path).is_none(), "must be a valid path in the schema"),
+            (schema_at_path(schema, path).is_none(), "must be a valid path in the schema"),
         ];
-        let faults = faults.into_iter().filter(|(applies, _)| *applies);
-        errors.invalid_each(&at, path, faults.map(|(_, fault)| fault.to_owned()));
+        let checks = checks.into_iter().filter(|(applies, _)| *applies);
+        errors.invalid_each(&field_path, path, checks.map(|(_, detail)| detail.to_owned()));
     }
 }
 
-fn expression(errors: &mut Errors, total: &mut CostTotal, at: &Path<'_>, rule: &Value, node: &Node<'_>) {
+fn validate_expression(
+    errors: &mut Errors,
+    total: &mut CostTotal,
+    field_path: &Path<'_>,
+    rule: &Value,
+    node: &Node<'_>,
+) {
     let optional = rule.get("optionalOldSelf");
-    let this = Type::of_node(node.schema, node.is_resource);
-    let old = if optional == Some(&Value::Bool(true)) { Type::optional(this.clone()) } else { this.clone() };
-    let scope = [("self", this), ("oldSelf", old)];
-    let (rule_at, expression) = (at.child("rule"), str_field(rule, "rule"));
+    let self_type = Type::from_schema(node.schema, node.is_resource);
+    let old_self_type =
+        if optional == Some(&Value::Bool(true)) { Type::optional(self_type.clone()) } else { self_type.clone() };
+    let scope = [("self", self_type), ("oldSelf", old_self_type)];
+    let (rule_path, expression) = (field_path.child("rule"), str_field(rule, "rule"));
     let compiled = match compile(expression, &scope, &[Type::BOOL]) {
         Ok(compiled) => compiled,
-        Err(reason) => return errors.invalid_str(&rule_at, expression, &reason),
+        Err(reason) => return errors.invalid_str(&rule_path, expression, &reason),
     };
-    total.add(errors, &rule_at, cost::estimate_rule(&compiled, node.schema, node.max_cardinality));
+    total.add(errors, &rule_path, cost::estimate_rule(&compiled, node.schema, node.max_cardinality));
     let uses_old = compiled.references().has_variable("oldSelf");
     if uses_old && node.is_uncorrelatable {
-        errors.invalid_str(&rule_at, expression, "oldSelf cannot be used on the uncorrelatable portion of the schema");
+        errors.invalid_str(
+            &rule_path,
+            expression,
+            "oldSelf cannot be used on the uncorrelatable portion of the schema",
+        );
     }
     if let Some(optional) = optional.filter(|_| !uses_old) {
-        errors.invalid(&at.child("optionalOldSelf"), optional, "may not be set if oldSelf is not used in rule");
+        errors.invalid(&field_path.child("optionalOldSelf"), optional, "may not be set if oldSelf is not used in rule");
     }
     if let Some(message) = non_empty_str(rule, "messageExpression").filter(|message| !message.trim().is_empty()) {
-        let at = at.child("messageExpression");
+        let field_path = field_path.child("messageExpression");
         match compile(message, &scope, &[Type::STRING]) {
-            Ok(compiled) => total.add(errors, &at, cost::estimate_rule(&compiled, node.schema, node.max_cardinality)),
-            Err(reason) => errors.invalid_str(&at, message, &reason),
+            Ok(compiled) => {
+                total.add(errors, &field_path, cost::estimate_rule(&compiled, node.schema, node.max_cardinality))
+            }
+            Err(reason) => errors.invalid_str(&field_path, message, &reason),
         }
     }
 }

@@ -36,7 +36,7 @@ struct NodeContext {
     /// Within `apiVersion`, `kind` or `metadata`.
     in_metadata: bool,
     /// Why defaults are forbidden here.
-    no_default: Option<&'static str>,
+    default_forbidden_reason: Option<&'static str>,
     /// Within `allOf`, `anyOf`, `oneOf` or `not`, where rules are not compiled.
     in_junctor: bool,
     /// Within a list without map keys, whose items have no old value.
@@ -50,31 +50,34 @@ pub fn has_status(version: &Value) -> bool {
 }
 
 /// Checks a version's schema.
-pub fn check(errors: &mut Errors, at: &Path<'_>, version: &Value) {
-    let (at, Some(schema)) = (at.child("openAPIV3Schema"), version.pointer("/schema/openAPIV3Schema")) else { return };
-    let mut found = Errors::new();
+pub fn check(errors: &mut Errors, path: &Path<'_>, version: &Value) {
+    let (path, Some(schema)) = (path.child("openAPIV3Schema"), version.pointer("/schema/openAPIV3Schema")) else {
+        return;
+    };
+    let mut schema_errors = Errors::new();
     if has_status(version) {
-        check_root_with_status(&mut found, &at, schema);
+        check_root_with_status(&mut schema_errors, &path, schema);
     }
     if is_true(schema, "nullable") {
-        found.forbidden(&at.child("nullable"), "nullable cannot be true at the root");
+        schema_errors.forbidden(&path.child("nullable"), "nullable cannot be true at the root");
     }
-    let (known, is_plain) = (found.0.len(), !has_unsupported(schema));
-    if is_plain {
-        structural::check(&mut found, &at, schema);
-        if found.0.len() == known && expressions::are_safe_to_parse(schema) {
-            defaults(&mut found, &at, schema);
+    let (errors_before, is_supported) = (schema_errors.0.len(), !has_unsupported(schema));
+    if is_supported {
+        structural::check(&mut schema_errors, &path, schema);
+        if schema_errors.0.len() == errors_before && expressions::are_safe_to_parse(schema) {
+            validate_defaults(&mut schema_errors, &path, schema);
         }
     }
-    let is_sound = is_plain && found.0.len() == known;
-    let mut walk = Walk { errors: found, rules: Errors::new(), total: CostTotal::default(), is_sound };
-    walk.node(&at, schema, NodeContext { is_root: true, max_cardinality: Some(1), ..NodeContext::default() });
-    walk.total.check(&mut walk.rules, &at);
-    walk.errors.extend(walk.rules.0);
-    if walk.errors.0.is_empty() && !is_plain {
-        walk.errors.invalid_str(&at, "", "'$schema' is not supported");
+    let can_compile = is_supported && schema_errors.0.len() == errors_before;
+    let mut validator =
+        SchemaValidator { errors: schema_errors, rule_errors: Errors::new(), total: CostTotal::default(), can_compile };
+    validator.visit(&path, schema, NodeContext { is_root: true, max_cardinality: Some(1), ..NodeContext::default() });
+    validator.total.check(&mut validator.rule_errors, &path);
+    validator.errors.extend(validator.rule_errors.0);
+    if validator.errors.0.is_empty() && !is_supported {
+        validator.errors.invalid_str(&path, "", "'$schema' is not supported");
     }
-    errors.extend(walk.errors.0);
+    errors.extend(validator.errors.0);
 }
 
 /// Returns whether any node has a default.
@@ -116,8 +119,8 @@ pub fn children(schema: &Value) -> impl Iterator<Item = &Value> {
     fields.chain(additional_properties(schema)).chain(item).chain(junctors(schema))
 }
 
-fn is_among(words: &str, word: &str) -> bool {
-    words.split(' ').any(|known| known == word)
+fn contains_word(words: &str, word: &str) -> bool {
+    words.split(' ').any(|candidate| candidate == word)
 }
 
 fn has_unsupported(schema: &Value) -> bool {
@@ -128,13 +131,13 @@ fn has_unsupported(schema: &Value) -> bool {
         || children(schema).any(has_unsupported)
 }
 
-fn check_root_with_status(errors: &mut Errors, at: &Path<'_>, schema: &Value) {
+fn check_root_with_status(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     let unsupported =
-        schema.as_object().into_iter().flat_map(Map::keys).find(|key| !is_among(ROOT_KEYWORDS_WITH_STATUS, key));
+        schema.as_object().into_iter().flat_map(Map::keys).find(|key| !contains_word(ROOT_KEYWORDS_WITH_STATUS, key));
     match non_empty_str(schema, "type").filter(|ty| *ty != "object") {
-        Some(ty) => errors.invalid_str(&at.child("type"), ty, "must be object if the status subresource is enabled"),
+        Some(ty) => errors.invalid_str(&path.child("type"), ty, "must be object if the status subresource is enabled"),
         None if unsupported.is_some() => errors.invalid_str(
-            at,
+            path,
             unsupported.map_or("", String::as_str),
             "is not allowed at the root of the schema if the status subresource is enabled",
         ),
@@ -143,169 +146,174 @@ fn check_root_with_status(errors: &mut Errors, at: &Path<'_>, schema: &Value) {
 }
 
 /// Validates defaults against their schemas. Defaults under `additionalProperties` are not applied.
-fn defaults(errors: &mut Errors, at: &Path<'_>, schema: &Value) {
+fn validate_defaults(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     if schema.get("default").is_some() {
-        StructuralSchema::read(schema).check_default(errors, &at.child("default"));
+        StructuralSchema::read(schema).check_default(errors, &path.child("default"));
     }
-    let fields_at = at.child("properties");
+    let properties_path = path.child("properties");
     for (name, field) in fields(schema) {
-        defaults(errors, &fields_at.key(name), field);
+        validate_defaults(errors, &properties_path.key(name), field);
     }
     if let Some(item) = schema.get("items") {
-        defaults(errors, &at.child("items"), item);
+        validate_defaults(errors, &path.child("items"), item);
     }
 }
 
-struct Walk {
+struct SchemaValidator {
     errors: Errors,
     /// Rule errors, kept apart so that they do not stop other rules from being checked.
-    rules: Errors,
+    rule_errors: Errors,
     total: CostTotal,
     /// Whether rules can be compiled against the schema.
-    is_sound: bool,
+    can_compile: bool,
 }
 
-impl Walk {
-    fn node(&mut self, at: &Path<'_>, schema: &Value, context: NodeContext) {
-        let known = self.errors.0.len();
-        keywords(&mut self.errors, at, schema, context);
-        self.visit_children(at, schema, context);
-        lists(&mut self.errors, at, schema);
-        let is_sound = self.is_sound && self.errors.0.len() == known;
+impl SchemaValidator {
+    fn visit(&mut self, path: &Path<'_>, schema: &Value, context: NodeContext) {
+        let errors_before = self.errors.0.len();
+        validate_keywords(&mut self.errors, path, schema, context);
+        self.visit_children(path, schema, context);
+        validate_list_and_map_types(&mut self.errors, path, schema);
+        let can_compile = self.can_compile && self.errors.0.len() == errors_before;
         let node = Node {
             schema,
             is_resource: context.is_root || is_true(schema, "x-kubernetes-embedded-resource"),
             is_uncorrelatable: context.is_uncorrelatable,
-            can_compile: is_sound && !context.in_junctor,
+            can_compile: can_compile && !context.in_junctor,
             max_cardinality: context.max_cardinality,
         };
-        expressions::check(&mut self.rules, &mut self.total, at, &node);
+        expressions::check(&mut self.rule_errors, &mut self.total, path, &node);
     }
 
-    fn visit_children(&mut self, at: &Path<'_>, schema: &Value, context: NodeContext) {
+    fn visit_children(&mut self, path: &Path<'_>, schema: &Value, context: NodeContext) {
         let is_resource = context.is_root || is_true(schema, "x-kubernetes-embedded-resource");
         let inner = NodeContext { is_root: false, ..context };
-        let part = NodeContext { in_junctor: true, ..inner };
-        let times = |key: &str| Some(context.max_cardinality?.saturating_mul(cost::bound(schema, key)?));
-        if let Some(rest) = additional_properties(schema) {
+        let junctor_context = NodeContext { in_junctor: true, ..inner };
+        let scaled_cardinality = |key: &str| Some(context.max_cardinality?.saturating_mul(cost::bound(schema, key)?));
+        if let Some(additional) = additional_properties(schema) {
             let reason = context.in_metadata.then_some("inside additionalProperties in object metadata");
             let entry = NodeContext {
-                no_default: reason.or(context.no_default),
-                max_cardinality: times("maxProperties"),
+                default_forbidden_reason: reason.or(context.default_forbidden_reason),
+                max_cardinality: scaled_cardinality("maxProperties"),
                 ..inner
             };
-            self.node(&at.child("additionalProperties"), rest, entry);
+            self.visit(&path.child("additionalProperties"), additional, entry);
         }
-        let fields_at = at.child("properties");
+        let properties_path = path.child("properties");
         for (name, field) in fields(schema) {
-            let is_of_object = is_resource && META_FIELDS.contains(&name.as_str());
-            let reason = (context.is_root && is_of_object).then_some("in top-level apiVersion, kind or metadata");
-            let no_default = reason.or(context.no_default);
-            let inner = NodeContext { in_metadata: context.in_metadata || is_of_object, no_default, ..inner };
-            self.node(&fields_at.key(name), field, inner);
+            let is_meta_field = is_resource && META_FIELDS.contains(&name.as_str());
+            let reason = (context.is_root && is_meta_field).then_some("in top-level apiVersion, kind or metadata");
+            let default_forbidden_reason = reason.or(context.default_forbidden_reason);
+            let inner =
+                NodeContext { in_metadata: context.in_metadata || is_meta_field, default_forbidden_reason, ..inner };
+            self.visit(&properties_path.key(name), field, inner);
         }
-        for (key, context) in [("allOf", part), ("anyOf", part), ("oneOf", part), ("items", inner)] {
-            let list = at.child(key);
+        for (key, context) in
+            [("allOf", junctor_context), ("anyOf", junctor_context), ("oneOf", junctor_context), ("items", inner)]
+        {
+            let list = path.child(key);
             for (index, item) in items(schema, key).iter().enumerate() {
-                self.node(&list.index(index), item, context);
+                self.visit(&list.index(index), item, context);
             }
         }
         if let Some(not) = schema.get("not") {
-            self.node(&at.child("not"), not, part);
+            self.visit(&path.child("not"), not, junctor_context);
         }
         if let Some(item) = schema.get("items").filter(|item| item.is_object()) {
             let is_uncorrelatable = context.is_uncorrelatable || str_field(schema, "x-kubernetes-list-type") != "map";
-            self.node(
-                &at.child("items"),
+            self.visit(
+                &path.child("items"),
                 item,
-                NodeContext { is_uncorrelatable, max_cardinality: times("maxItems"), ..inner },
+                NodeContext { is_uncorrelatable, max_cardinality: scaled_cardinality("maxItems"), ..inner },
             );
         }
         for key in ["definitions", "dependencies"] {
-            let map = at.child(key);
+            let map = path.child(key);
             for (name, schema) in schema.get(key).and_then(Value::as_object).into_iter().flatten() {
-                self.node(&map.key(name), schema, part);
+                self.visit(&map.key(name), schema, junctor_context);
             }
         }
     }
 }
 
-fn keywords(errors: &mut Errors, at: &Path<'_>, schema: &Value, context: NodeContext) {
-    errors.one_of(&at.child("type"), non_empty_str(schema, "type"), &TYPES);
+fn validate_keywords(errors: &mut Errors, path: &Path<'_>, schema: &Value, context: NodeContext) {
+    errors.one_of(&path.child("type"), non_empty_str(schema, "type"), &TYPES);
     if str_field(schema, "type") == "null" {
-        errors.forbidden(&at.child("type"), "type cannot be set to null, use nullable as an alternative");
+        errors.forbidden(&path.child("type"), "type cannot be set to null, use nullable as an alternative");
     }
-    if let Some(reason) = context.no_default.filter(|_| schema.get("default").is_some()) {
-        errors.forbidden(&at.child("default"), &format!("must not be set {reason}"));
+    if let Some(reason) = context.default_forbidden_reason.filter(|_| schema.get("default").is_some()) {
+        errors.forbidden(&path.child("default"), &format!("must not be set {reason}"));
     }
     for key in UNSUPPORTED.iter().filter(|key| schema.get(key).is_some()) {
-        errors.forbidden(&at.child(key), "is not supported in CustomResourceDefinition schemas");
+        errors.forbidden(&path.child(key), "is not supported in CustomResourceDefinition schemas");
     }
     if schema.get("items").is_some_and(Value::is_array) {
-        errors.forbidden(&at.child("items"), "items must be a schema object and not an array");
+        errors.forbidden(&path.child("items"), "items must be a schema object and not an array");
     }
     if context.in_metadata && is_true(schema, "x-kubernetes-embedded-resource") {
-        errors.forbidden(&at.child("x-kubernetes-embedded-resource"), "must not be used inside of resource meta");
+        errors.forbidden(&path.child("x-kubernetes-embedded-resource"), "must not be used inside of resource meta");
     }
     if is_true(schema, "uniqueItems") {
         errors.forbidden(
-            &at.child("uniqueItems"),
+            &path.child("uniqueItems"),
             "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
         );
     }
-    let is_closed = schema.get("additionalProperties").is_some_and(|rest| *rest != true);
+    let is_closed = schema.get("additionalProperties").is_some_and(|additional| *additional != true);
     if is_closed && fields(schema).next().is_some() {
-        errors
-            .forbidden(&at.child("additionalProperties"), "additionalProperties and properties are mutually exclusive");
+        errors.forbidden(
+            &path.child("additionalProperties"),
+            "additionalProperties and properties are mutually exclusive",
+        );
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
-        errors.invalid(&at.child("x-kubernetes-preserve-unknown-fields"), &false.into(), "must be true or undefined");
+        errors.invalid(&path.child("x-kubernetes-preserve-unknown-fields"), &false.into(), "must be true or undefined");
     }
 }
 
 /// Validates `x-kubernetes-list-type` and `x-kubernetes-map-type`.
-fn lists(errors: &mut Errors, at: &Path<'_>, schema: &Value) {
-    for (key, ty, known) in [
+fn validate_list_and_map_types(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
+    for (key, ty, allowed) in [
         ("x-kubernetes-map-type", "object", &["atomic", "granular"][..]),
         ("x-kubernetes-list-type", "array", &["atomic", "map", "set"][..]),
     ] {
         let Some(declared) = schema.get(key).and_then(Value::as_str) else { continue };
         let reason = format!("must be {ty} if {key} is specified");
         match non_empty_str(schema, "type") {
-            None => errors.required(&at.child("type"), &reason),
-            Some(other) if other != ty => errors.invalid_str(&at.child("type"), other, &reason),
+            None => errors.required(&path.child("type"), &reason),
+            Some(other) if other != ty => errors.invalid_str(&path.child("type"), other, &reason),
             Some(_) => {}
         }
-        errors.one_of(&at.child(key), Some(declared), known);
+        errors.one_of(&path.child(key), Some(declared), allowed);
     }
     let (kind, keys) = (schema.get("x-kubernetes-list-type"), items(schema, "x-kubernetes-list-map-keys"));
     let kind = kind.and_then(Value::as_str);
     if !keys.is_empty() && kind != Some("map") {
-        let (at, reason) =
-            (at.child("x-kubernetes-list-type"), "must be map if x-kubernetes-list-map-keys is non-empty");
+        let (path, reason) =
+            (path.child("x-kubernetes-list-type"), "must be map if x-kubernetes-list-map-keys is non-empty");
         match kind {
-            None => errors.required(&at, reason),
-            Some(other) => errors.invalid_str(&at, other, reason),
+            None => errors.required(&path, reason),
+            Some(other) => errors.invalid_str(&path, other, reason),
         }
     }
-    let (items_at, item) = (at.child("items"), schema.get("items").filter(|item| item.is_object()));
+    let (items_path, item) = (path.child("items"), schema.get("items").filter(|item| item.is_object()));
     if kind == Some("map") {
         if keys.is_empty() {
             errors.required(
-                &at.child("x-kubernetes-list-map-keys"),
+                &path.child("x-kubernetes-list-map-keys"),
                 "must not be empty if x-kubernetes-list-type is map",
             );
         }
         let reason = "must have a single schema if x-kubernetes-list-type is map";
         match (item, schema.get("items")) {
-            (Some(item), _) => map_keys(errors, at, item, keys),
-            (None, None) => errors.required(&items_at, reason),
-            (None, Some(several)) => errors.invalid(&items_at, several, reason),
+            (Some(item), _) => validate_list_map_keys(errors, path, item, keys),
+            (None, None) => errors.required(&items_path, reason),
+            (None, Some(several)) => errors.invalid(&items_path, several, reason),
         }
     }
     let Some(item) = item else { return };
     if matches!(kind, Some("map" | "set")) && is_true(item, "nullable") {
-        errors.forbidden(&items_at.child("nullable"), "cannot be nullable when x-kubernetes-list-type is map or set");
+        errors.forbidden(&items_path.child("nullable"), "cannot be nullable when x-kubernetes-list-type is map or set");
     }
     if kind == Some("set") && str_field(schema, "type") == "array" {
         let (key, is_atomic) = match str_field(item, "type") {
@@ -317,7 +325,7 @@ fn lists(errors: &mut Errors, at: &Path<'_>, schema: &Value) {
         };
         if !is_atomic {
             errors.invalid_str(
-                &items_at.child(key),
+                &items_path.child(key),
                 str_field(item, key),
                 "must be atomic as item of a list with x-kubernetes-list-type=set",
             );
@@ -326,25 +334,25 @@ fn lists(errors: &mut Errors, at: &Path<'_>, schema: &Value) {
 }
 
 /// Checks that list map keys are scalar and always present.
-fn map_keys(errors: &mut Errors, at: &Path<'_>, item: &Value, keys: &[Value]) {
-    let (items_at, keys_at) = (at.child("items"), at.child("x-kubernetes-list-map-keys"));
+fn validate_list_map_keys(errors: &mut Errors, path: &Path<'_>, item: &Value, keys: &[Value]) {
+    let (items_path, keys_path) = (path.child("items"), path.child("x-kubernetes-list-map-keys"));
     if str_field(item, "type") != "object" {
         errors.invalid_str(
-            &items_at.child("type"),
+            &items_path.child("type"),
             str_field(item, "type"),
             "must be object if parent array's x-kubernetes-list-type is map",
         );
     }
-    let (fields_at, required, mut seen) = (items_at.child("properties"), required(item), HashSet::new());
+    let (properties_path, required, mut seen) = (items_path.child("properties"), required(item), HashSet::new());
     for key in keys.iter().filter_map(Value::as_str) {
-        let at = fields_at.key(key);
+        let path = properties_path.key(key);
         let field = item.get("properties").and_then(|fields| fields.get(key));
         if str_field(item, "type") == "object" {
             match field {
-                None => errors.invalid(&keys_at, &keys.into(), "entries must all be names of item properties"),
+                None => errors.invalid(&keys_path, &keys.into(), "entries must all be names of item properties"),
                 Some(field) if ["array", "object"].contains(&str_field(field, "type")) => {
                     errors.invalid_str(
-                        &at.child("type"),
+                        &path.child("type"),
                         str_field(field, "type"),
                         "must be a scalar type if parent array's x-kubernetes-list-type is map",
                     );
@@ -352,18 +360,18 @@ fn map_keys(errors: &mut Errors, at: &Path<'_>, item: &Value, keys: &[Value]) {
                 Some(_) => {}
             }
             if !seen.insert(key) {
-                errors.invalid(&keys_at, &keys.into(), "must not contain duplicate entries");
+                errors.invalid(&keys_path, &keys.into(), "must not contain duplicate entries");
             }
         }
         let Some(field) = field else { continue };
         if field.get("default").is_none() && !required.contains(key) {
             let reason =
                 "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
-            errors.required(&at.child("default"), reason);
+            errors.required(&path.child("default"), reason);
         }
         if is_true(field, "nullable") {
             errors.forbidden(
-                &at.child("nullable"),
+                &path.child("nullable"),
                 "this property is in x-kubernetes-list-map-keys, so it cannot be nullable",
             );
         }
@@ -371,10 +379,10 @@ fn map_keys(errors: &mut Errors, at: &Path<'_>, item: &Value, keys: &[Value]) {
 }
 
 /// Returns the schema at a JSONPath, if there is one.
-pub fn at_path<'s>(schema: &'s Value, path: &str) -> Option<&'s Value> {
+pub fn schema_at_path<'s>(schema: &'s Value, path: &str) -> Option<&'s Value> {
     let path = JsonPath::parse(path).filter(|_| path.starts_with(['.', '[']))?;
     path.fields()?.into_iter().try_fold(schema, |schema, name| match schema.get("properties") {
         Some(properties) => properties.get(name),
-        None => schema.get("additionalProperties").filter(|rest| rest.is_object()),
+        None => schema.get("additionalProperties").filter(|additional| additional.is_object()),
     })
 }

@@ -23,9 +23,13 @@ struct PerVersionField {
 
 const PER_VERSION_FIELDS: [PerVersionField; 4] = [
     PerVersionField { key: "schema", shared_path: "validation", check: schema::check },
-    PerVersionField { key: "subresources", shared_path: "subresources", check: subresources },
-    PerVersionField { key: "additionalPrinterColumns", shared_path: "additionalPrinterColumns", check: columns },
-    PerVersionField { key: "selectableFields", shared_path: "selectableFields", check: selectable_fields },
+    PerVersionField { key: "subresources", shared_path: "subresources", check: validate_subresources },
+    PerVersionField {
+        key: "additionalPrinterColumns",
+        shared_path: "additionalPrinterColumns",
+        check: validate_columns,
+    },
+    PerVersionField { key: "selectableFields", shared_path: "selectableFields", check: validate_selectable_fields },
 ];
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
@@ -36,87 +40,92 @@ const MAX_WARNING_BYTES: usize = 256;
 
 pub fn check(errors: &mut Errors, spec: &Value) {
     let (path, group) = (Path::root("spec"), str_field(spec, "group"));
-    let (at, messages) = (path.child("group"), dns1123_subdomain(group));
+    let (field_path, messages) = (path.child("group"), dns1123_subdomain(group));
     if !group.is_empty() {
-        errors.invalid_joined(&at, group, &messages);
+        errors.invalid_joined(&field_path, group, &messages);
         if messages.is_empty() && !group.contains('.') {
-            errors.invalid_str(&at, group, "should be a domain with at least one dot");
+            errors.invalid_str(&field_path, group, "should be a domain with at least one dot");
         }
     }
-    let at = path.child("names");
+    let field_path = path.child("names");
     for key in ["plural", "singular", "kind", "listKind"] {
         if non_empty_str(&spec["names"], key).is_none() {
-            errors.required(&at.child(key), "");
+            errors.required(&field_path.child(key), "");
         }
     }
-    names(errors, &at, &spec["names"]);
+    validate_names(errors, &field_path, &spec["names"]);
     if is_true(spec, "preserveUnknownFields") {
         reject_preserve_unknown_fields(errors, &path, spec);
     }
-    versions(errors, &path, items(spec, "versions"));
-    conversion(errors, &path.child("conversion"), &spec["conversion"]);
+    validate_versions(errors, &path, items(spec, "versions"));
+    validate_conversion(errors, &path.child("conversion"), &spec["conversion"]);
 }
 
 /// Validates requested or accepted names.
-pub fn names(errors: &mut Errors, at: &Path<'_>, names: &Value) {
+pub fn validate_names(errors: &mut Errors, field_path: &Path<'_>, names: &Value) {
     for key in ["plural", "singular", "kind", "listKind"] {
         if let Some(name) = non_empty_str(names, key) {
             let is_kind = key.to_lowercase().ends_with("kind");
             let messages = if is_kind { dns1035_label(&name.to_lowercase()) } else { dns1035_label(name) };
-            errors.invalid_joined(&at.child(key), name, &messages);
+            errors.invalid_joined(&field_path.child(key), name, &messages);
         }
     }
     if let Some(kind) = non_empty_str(names, "kind").filter(|kind| *kind == str_field(names, "listKind")) {
-        errors.invalid_str(&at.child("listKind"), kind, "must differ from `kind`");
+        errors.invalid_str(&field_path.child("listKind"), kind, "must differ from `kind`");
     }
     for key in ["shortNames", "categories"] {
-        let list = at.child(key);
+        let list_path = field_path.child(key);
         for (index, name) in items(names, key).iter().filter_map(Value::as_str).enumerate() {
-            errors.invalid_joined(&list.index(index), name, &dns1035_label(name));
+            errors.invalid_joined(&list_path.index(index), name, &dns1035_label(name));
         }
     }
 }
 
 /// Rejects `preserveUnknownFields`, which predates structural schemas.
 fn reject_preserve_unknown_fields(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let at = path.child("preserveUnknownFields");
+    let field_path = path.child("preserveUnknownFields");
     errors.invalid(
-        &at,
+        &field_path,
         &true.into(),
         "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in the schema instead",
     );
     if items(spec, "versions").iter().any(|version| schema::has_defaults(&version["schema"]["openAPIV3Schema"])) {
-        errors.invalid(&at, &true.into(), "must be false in order to use defaults in the schema");
+        errors.invalid(&field_path, &true.into(), "must be false in order to use defaults in the schema");
     }
     if str_field(&spec["conversion"], "strategy") != "None" {
-        let at = path.child("conversion");
+        let field_path = path.child("conversion");
         errors.invalid(
-            &at.child("strategy"),
+            &field_path.child("strategy"),
             &spec["conversion"]["strategy"],
             "must be None if spec.preserveUnknownFields is true",
         );
     }
 }
 
-fn versions(errors: &mut Errors, path: &Path<'_>, versions: &[Value]) {
-    let (list, mut seen) = (path.child("versions"), HashSet::new());
+fn validate_versions(errors: &mut Errors, path: &Path<'_>, versions: &[Value]) {
+    let (list_path, mut seen) = (path.child("versions"), HashSet::new());
     for (index, version) in versions.iter().enumerate() {
-        let (at, name) = (list.index(index), str_field(version, "name"));
+        let (field_path, name) = (list_path.index(index), str_field(version, "name"));
         seen.insert(name);
-        errors.invalid_joined(&at.child("name"), name, &dns1035_label(name));
+        errors.invalid_joined(&field_path.child("name"), name, &dns1035_label(name));
         if version.pointer("/schema/openAPIV3Schema").is_none() {
-            errors.required(&at.child("schema").child("openAPIV3Schema"), "");
+            errors.required(&field_path.child("schema").child("openAPIV3Schema"), "");
         }
         if let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) {
-            deprecation(errors, &at.child("deprecationWarning"), warning, is_true(version, "deprecated"));
+            validate_deprecation_warning(
+                errors,
+                &field_path.child("deprecationWarning"),
+                warning,
+                is_true(version, "deprecated"),
+            );
         }
     }
-    let all: Value = versions.iter().map(|version| version["name"].clone()).collect();
+    let version_names: Value = versions.iter().map(|version| version["name"].clone()).collect();
     if seen.len() < versions.len() {
-        errors.invalid(&list, &all, "must contain unique version names");
+        errors.invalid(&list_path, &version_names, "must contain unique version names");
     }
     if versions.iter().filter(|version| is_true(version, "storage")).count() != 1 {
-        errors.invalid(&list, &all, "must have exactly one version marked as storage version");
+        errors.invalid(&list_path, &version_names, "must have exactly one version marked as storage version");
     }
     let Some(first) = versions.first() else { return };
     let is_same = |key: &str| versions.iter().all(|version| version.get(key) == first.get(key));
@@ -129,142 +138,147 @@ fn versions(errors: &mut Errors, path: &Path<'_>, versions: &[Value]) {
             continue;
         }
         for (index, version) in versions.iter().enumerate() {
-            (versioned.check)(errors, &list.index(index).child(versioned.key), version);
+            (versioned.check)(errors, &list_path.index(index).child(versioned.key), version);
         }
     }
 }
 
-fn deprecation(errors: &mut Errors, at: &Path<'_>, warning: &str, is_deprecated: bool) {
+fn validate_deprecation_warning(errors: &mut Errors, field_path: &Path<'_>, warning: &str, is_deprecated: bool) {
     if !is_deprecated {
-        return errors.invalid_str(at, warning, "can only be set for deprecated versions");
+        return errors.invalid_str(field_path, warning, "can only be set for deprecated versions");
     }
     let is_unprintable = |char: char| char.is_control() || char.is_whitespace() && char != ' ';
-    let faults = [
+    let checks = [
         (warning.len() > MAX_WARNING_BYTES, "must have at most 256 bytes"),
         (warning.is_empty(), "must not be empty"),
         (warning.contains(is_unprintable), "must only contain printable UTF-8 characters"),
     ];
     errors.invalid_each(
-        at,
+        field_path,
         warning,
-        faults.into_iter().filter(|(applies, _)| *applies).map(|(_, fault)| fault.to_owned()),
+        checks.into_iter().filter(|(applies, _)| *applies).map(|(_, detail)| detail.to_owned()),
     );
 }
 
-fn subresources(errors: &mut Errors, at: &Path<'_>, version: &Value) {
+fn validate_subresources(errors: &mut Errors, field_path: &Path<'_>, version: &Value) {
     const PATHS: [(&str, &[&str]); 3] = [
         ("specReplicasPath", &[".spec."]),
         ("statusReplicasPath", &[".status."]),
         ("labelSelectorPath", &[".spec.", ".status."]),
     ];
-    let (at, Some(scale)) = (at.child("scale"), version.pointer("/subresources/scale")) else { return };
+    let (field_path, Some(scale)) = (field_path.child("scale"), version.pointer("/subresources/scale")) else { return };
     for (key, roots) in PATHS {
         match non_empty_str(scale, key) {
-            None if key != "labelSelectorPath" => errors.required(&at.child(key), ""),
+            None if key != "labelSelectorPath" => errors.required(&field_path.child(key), ""),
             Some(path) if !roots.iter().any(|root| path.starts_with(root)) => {
-                errors.invalid_str(&at.child(key), path, &format!("must be a json path under {}", roots.join(" or ")));
+                errors.invalid_str(
+                    &field_path.child(key),
+                    path,
+                    &format!("must be a json path under {}", roots.join(" or ")),
+                );
             }
             _ => {}
         }
     }
 }
 
-fn columns(errors: &mut Errors, list: &Path<'_>, version: &Value) {
+fn validate_columns(errors: &mut Errors, list_path: &Path<'_>, version: &Value) {
     for (index, column) in items(version, "additionalPrinterColumns").iter().enumerate() {
-        let at = list.index(index);
+        let field_path = list_path.index(index);
         for key in ["name", "type"] {
             if non_empty_str(column, key).is_none() {
-                errors.required(&at.child(key), "");
+                errors.required(&field_path.child(key), "");
             }
         }
-        for (key, known) in [("type", &COLUMN_TYPES[..]), ("format", &COLUMN_FORMATS[..])] {
-            if let Some(value) = non_empty_str(column, key).filter(|value| !known.contains(value)) {
-                errors.invalid_str(&at.child(key), value, &format!("must be one of {}", known.join(",")));
+        for (key, allowed) in [("type", &COLUMN_TYPES[..]), ("format", &COLUMN_FORMATS[..])] {
+            if let Some(value) = non_empty_str(column, key).filter(|value| !allowed.contains(value)) {
+                errors.invalid_str(&field_path.child(key), value, &format!("must be one of {}", allowed.join(",")));
             }
         }
         match non_empty_str(column, "jsonPath") {
-            None => errors.required(&at.child("JSONPath"), ""),
+            None => errors.required(&field_path.child("JSONPath"), ""),
             Some(path) if !path.starts_with('.') => {
-                errors.invalid_str(&at.child("JSONPath"), path, "must be a path that starts with '.'");
+                errors.invalid_str(&field_path.child("JSONPath"), path, "must be a path that starts with '.'");
             }
             Some(_) => {}
         }
     }
 }
 
-fn selectable_fields(errors: &mut Errors, list: &Path<'_>, version: &Value) {
+fn validate_selectable_fields(errors: &mut Errors, list_path: &Path<'_>, version: &Value) {
     let fields = items(version, "selectableFields");
     let Some(schema) = version.pointer("/schema/openAPIV3Schema") else {
         if !fields.is_empty() {
-            errors.invalid_str(list, "", "may only be set when a schema is specified");
+            errors.invalid_str(list_path, "", "may only be set when a schema is specified");
         }
         return;
     };
     let mut seen = HashSet::new();
     for (index, field) in fields.iter().enumerate() {
-        let (at, Some(path)) = (list.index(index), non_empty_str(field, "jsonPath")) else {
-            errors.required(&list.index(index).child("jsonPath"), "");
+        let (field_path, Some(path)) = (list_path.index(index), non_empty_str(field, "jsonPath")) else {
+            errors.required(&list_path.index(index).child("jsonPath"), "");
             continue;
         };
-        let Some(found) = schema::at_path(schema, path).filter(|_| !path.contains('[')) else {
+        let Some(found) = schema::schema_at_path(schema, path).filter(|_| !path.contains('[')) else {
             errors.invalid_str(
-                &at.child("jsonPath"),
+                &field_path.child("jsonPath"),
                 path,
                 "is an invalid path: does not refer to a field in the schema",
             );
             continue;
         };
         if path.starts_with(".metadata.") {
-            errors.invalid_str(&at, path, "must not point to fields in metadata");
+            errors.invalid_str(&field_path, path, "must not point to fields in metadata");
         }
         if !["string", "boolean", "integer"].contains(&str_field(found, "type")) {
-            errors.invalid_str(&at, path, "must point to a field of type string, boolean or integer");
+            errors.invalid_str(&field_path, path, "must point to a field of type string, boolean or integer");
         }
         if !seen.insert(path) {
-            errors.duplicate(&at, &path.into());
+            errors.duplicate(&field_path, &path.into());
         }
     }
     if seen.len() > MAX_SELECTABLE_FIELDS {
-        errors.too_many(list, seen.len(), MAX_SELECTABLE_FIELDS);
+        errors.too_many(list_path, seen.len(), MAX_SELECTABLE_FIELDS);
     }
 }
 
-fn conversion(errors: &mut Errors, at: &Path<'_>, conversion: &Value) {
+fn validate_conversion(errors: &mut Errors, field_path: &Path<'_>, conversion: &Value) {
     let webhook = &conversion["webhook"];
     let (client, versions) = (webhook.get("clientConfig"), items(webhook, "conversionReviewVersions"));
-    let (client_at, versions_at) = (at.child("webhookClientConfig"), at.child("conversionReviewVersions"));
+    let (client_path, versions_path) =
+        (field_path.child("webhookClientConfig"), field_path.child("conversionReviewVersions"));
     if str_field(conversion, "strategy") != "Webhook" {
-        for (at, is_set) in [(client_at, client.is_some()), (versions_at, !versions.is_empty())] {
+        for (field_path, is_set) in [(client_path, client.is_some()), (versions_path, !versions.is_empty())] {
             if is_set {
-                errors.forbidden(&at, "should not be set when strategy is not set to Webhook");
+                errors.forbidden(&field_path, "should not be set when strategy is not set to Webhook");
             }
         }
         return;
     }
     match client {
-        None => errors.required(&client_at, "`strategy` is Webhook"),
+        None => errors.required(&client_path, "`strategy` is Webhook"),
         Some(client) => {
-            admissionregistration::common::client(errors, &client_at, client);
+            admissionregistration::common::client(errors, &client_path, client);
             if let Some(service) = client.get("service").filter(|_| client.get("url").is_none()) {
-                self::service(errors, &client_at.child("service"), service);
+                self::validate_service(errors, &client_path.child("service"), service);
             }
         }
     }
     if versions.is_empty() {
-        errors.required(&versions_at, "");
+        errors.required(&versions_path, "");
     }
-    admissionregistration::common::reviews(errors, &versions_at, versions);
+    admissionregistration::common::validate_review_versions(errors, &versions_path, versions);
 }
 
-fn service(errors: &mut Errors, at: &Path<'_>, service: &Value) {
+fn validate_service(errors: &mut Errors, field_path: &Path<'_>, service: &Value) {
     for key in ["namespace", "name"] {
         if non_empty_str(service, key).is_none() {
-            errors.required(&at.child(key), "");
+            errors.required(&field_path.child(key), "");
         }
     }
     if let Some(port) = int(service, "port") {
         for message in port_number(port) {
-            errors.invalid(&at.child("port"), &port.into(), &message);
+            errors.invalid(&field_path.child("port"), &port.into(), &message);
         }
     }
 }

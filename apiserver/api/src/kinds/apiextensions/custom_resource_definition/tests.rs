@@ -17,13 +17,13 @@ fn crd(changes: &[(&str, Value)]) -> Value {
         "metadata": {"name": "widgets.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced",
             "names": {"plural": "widgets", "kind": "Widget"}, "versions": [version]}});
     for (pointer, value) in changes {
-        put(&mut object, pointer, value.clone());
+        set_pointer(&mut object, pointer, value.clone());
     }
     object
 }
 
 /// Sets the value at a JSON pointer. Null removes the field.
-fn put(object: &mut Value, pointer: &str, value: Value) {
+fn set_pointer(object: &mut Value, pointer: &str, value: Value) {
     let (parent, key) = pointer.rsplit_once('/').expect("a pointer");
     let parent = object.pointer_mut(parent).unwrap_or_else(|| panic!("{pointer}"));
     match (parent, value) {
@@ -45,9 +45,9 @@ fn prepared(mut object: Value) -> Value {
 /// Formats errors as a sorted list of `Required spec.group`.
 fn summarize(causes: &[Cause]) -> String {
     let reason = |cause: &Cause| format!("{:?}", cause.reason).replace("FieldValue", "");
-    let mut shown: Vec<String> = causes.iter().map(|cause| format!("{} {}", reason(cause), cause.field)).collect();
-    shown.sort();
-    shown.join(", ")
+    let mut summaries: Vec<String> = causes.iter().map(|cause| format!("{} {}", reason(cause), cause.field)).collect();
+    summaries.sort();
+    summaries.join(", ")
 }
 
 fn create_errors(object: Value) -> String {
@@ -77,7 +77,7 @@ fn tracks_stored_versions() {
     new["spec"]["versions"][0]["storage"] = false.into();
     let mut second = old["spec"]["versions"][0].clone();
     second["name"] = "v2".into();
-    put(&mut new, "/spec/versions/-", second);
+    set_pointer(&mut new, "/spec/versions/-", second);
     CrdStrategy.prepare_update(&mut new, &old, UpdateScope::Main, &CONTEXT);
     assert_eq!(new["status"]["storedVersions"], json!(["v1", "v2"]));
     assert_eq!(summarize(&kind().validate_update(&new, &old, UpdateScope::Main)), "");
@@ -146,10 +146,10 @@ fn protected_groups_require_approval() {
             ("/metadata/annotations", json!({APPROVAL_ANNOTATION: annotation})),
         ])
     };
-    let at = "metadata.annotations[api-approved.kubernetes.io]";
+    let path = "metadata.annotations[api-approved.kubernetes.io]";
     let table = [
-        ("", format!("Required {at}")),
-        ("yes", format!("Invalid {at}")),
+        ("", format!("Required {path}")),
+        ("yes", format!("Invalid {path}")),
         ("unapproved, for tests", String::new()),
         ("https://github.com/kubernetes/kubernetes/pull/1", String::new()),
     ];
@@ -276,20 +276,20 @@ fn per_version_errors_use_version_paths() {
 #[test]
 fn requires_structural_schemas() {
     let text = json!({"type": "string"});
-    let either = json!([{"type": "integer"}, {"type": "string"}]);
-    let embedded = |more: Value| {
+    let int_or_string = json!([{"type": "integer"}, {"type": "string"}]);
+    let embedded = |overrides: Value| {
         let mut schema = json!({"type": "object", "x-kubernetes-embedded-resource": true});
-        schema.as_object_mut().expect("a schema").extend(more.as_object().expect("fields").clone());
+        schema.as_object_mut().expect("a schema").extend(overrides.as_object().expect("fields").clone());
         schema
     };
     let table = [
         (json!({}), "Required ~.type"),
         (json!({"x-kubernetes-preserve-unknown-fields": true}), ""),
         (json!({"x-kubernetes-int-or-string": true}), ""),
-        (json!({"x-kubernetes-int-or-string": true, "anyOf": either}), ""),
-        (json!({"x-kubernetes-int-or-string": true, "allOf": [{"anyOf": either}, {"pattern": "^a"}]}), ""),
+        (json!({"x-kubernetes-int-or-string": true, "anyOf": int_or_string}), ""),
+        (json!({"x-kubernetes-int-or-string": true, "allOf": [{"anyOf": int_or_string}, {"pattern": "^a"}]}), ""),
         (
-            json!({"x-kubernetes-int-or-string": true, "oneOf": either}),
+            json!({"x-kubernetes-int-or-string": true, "oneOf": int_or_string}),
             "Forbidden ~.oneOf[0].type, Forbidden ~.oneOf[1].type",
         ),
         (json!({"type": "text"}), "NotSupported ~.type"),
@@ -336,9 +336,9 @@ fn requires_structural_schemas() {
         ),
     ];
     for (schema, expected) in table {
-        let at = "spec.validation.openAPIV3Schema.properties[spec].properties[x]";
+        let path = "spec.validation.openAPIV3Schema.properties[spec].properties[x]";
         let change = ("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/x", schema);
-        assert_eq!(create_errors(crd(std::slice::from_ref(&change))).replace(at, "~"), expected, "{}", change.1);
+        assert_eq!(create_errors(crd(std::slice::from_ref(&change))).replace(path, "~"), expected, "{}", change.1);
     }
 }
 
@@ -369,9 +369,13 @@ fn validates_root_schema() {
         (("properties", json!({"kind": {"type": "integer"}})), "Invalid ~.properties[kind].type"),
     ];
     for ((key, value), expected) in table {
-        let (at, pointer) =
+        let (field_path, pointer) =
             ("spec.validation.openAPIV3Schema", format!("/spec/versions/0/schema/openAPIV3Schema/{key}"));
-        assert_eq!(create_errors(crd(&[(&pointer, value.clone())])).replace(at, "~"), expected, "{key} {value}");
+        assert_eq!(
+            create_errors(crd(&[(&pointer, value.clone())])).replace(field_path, "~"),
+            expected,
+            "{key} {value}"
+        );
     }
     let with_status = |change: (&str, Value)| {
         let status = ("/spec/versions/0/subresources", json!({"status": {}}));
@@ -387,30 +391,30 @@ fn validates_root_schema() {
 
 #[test]
 fn validates_list_types() {
-    let list = |item: Value, more: Value| {
+    let list = |item: Value, overrides: Value| {
         let mut schema = json!({"type": "array", "items": item});
-        schema.as_object_mut().expect("a schema").extend(more.as_object().expect("fields").clone());
+        schema.as_object_mut().expect("a schema").extend(overrides.as_object().expect("fields").clone());
         schema
     };
-    let item = |more: Value| {
+    let item = |overrides: Value| {
         let mut item = json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}}});
-        item.as_object_mut().expect("a schema").extend(more.as_object().expect("fields").clone());
+        item.as_object_mut().expect("a schema").extend(overrides.as_object().expect("fields").clone());
         item
     };
-    let by = |keys: Value| json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": keys});
+    let keyed_by = |keys: Value| json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": keys});
     let set = json!({"x-kubernetes-list-type": "set"});
     let table = [
-        (list(item(json!({})), by(json!(["k"]))), ""),
-        (list(item(json!({})), by(json!(["k", "k"]))), "Invalid ~.x-kubernetes-list-map-keys"),
-        (list(item(json!({})), by(json!(["l"]))), "Invalid ~.x-kubernetes-list-map-keys"),
-        (list(item(json!({})), by(json!([]))), "Required ~.x-kubernetes-list-map-keys"),
-        (list(item(json!({"required": []})), by(json!(["k"]))), "Required ~.items.properties[k].default"),
+        (list(item(json!({})), keyed_by(json!(["k"]))), ""),
+        (list(item(json!({})), keyed_by(json!(["k", "k"]))), "Invalid ~.x-kubernetes-list-map-keys"),
+        (list(item(json!({})), keyed_by(json!(["l"]))), "Invalid ~.x-kubernetes-list-map-keys"),
+        (list(item(json!({})), keyed_by(json!([]))), "Required ~.x-kubernetes-list-map-keys"),
+        (list(item(json!({"required": []})), keyed_by(json!(["k"]))), "Required ~.items.properties[k].default"),
         (
-            list(item(json!({"properties": {"k": {"type": "object"}}})), by(json!(["k"]))),
+            list(item(json!({"properties": {"k": {"type": "object"}}})), keyed_by(json!(["k"]))),
             "Invalid ~.items.properties[k].type",
         ),
-        (list(item(json!({"nullable": true})), by(json!(["k"]))), "Forbidden ~.items.nullable"),
-        (list(json!({"type": "string"}), by(json!(["k"]))), "Invalid ~.items.type"),
+        (list(item(json!({"nullable": true})), keyed_by(json!(["k"]))), "Forbidden ~.items.nullable"),
+        (list(json!({"type": "string"}), keyed_by(json!(["k"]))), "Invalid ~.items.type"),
         (list(json!({"type": "string"}), set.clone()), ""),
         (list(item(json!({})), set.clone()), "Invalid ~.items.x-kubernetes-map-type"),
         (list(item(json!({"x-kubernetes-map-type": "atomic"})), set), ""),
@@ -419,9 +423,9 @@ fn validates_list_types() {
         (json!({"type": "string", "x-kubernetes-map-type": "atomic"}), "Invalid ~.type"),
     ];
     for (schema, expected) in table {
-        let at = "spec.validation.openAPIV3Schema.properties[spec].properties[x]";
+        let path = "spec.validation.openAPIV3Schema.properties[spec].properties[x]";
         let change = ("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/x", schema);
-        assert_eq!(create_errors(crd(std::slice::from_ref(&change))).replace(at, "~"), expected, "{}", change.1);
+        assert_eq!(create_errors(crd(std::slice::from_ref(&change))).replace(path, "~"), expected, "{}", change.1);
     }
 }
 
@@ -455,9 +459,9 @@ fn validates_cel_rules() {
         (json!({"rule": "true", "messageExpression": " "}), "Required ~.messageExpression"),
     ];
     for (rule, expected) in table {
-        let at = "spec.validation.openAPIV3Schema.properties[spec].x-kubernetes-validations[0]";
+        let path = "spec.validation.openAPIV3Schema.properties[spec].x-kubernetes-validations[0]";
         let pointer = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/x-kubernetes-validations";
-        assert_eq!(create_errors(crd(&[(pointer, json!([rule]))])).replace(at, "~"), expected, "{rule}");
+        assert_eq!(create_errors(crd(&[(pointer, json!([rule]))])).replace(path, "~"), expected, "{rule}");
     }
 }
 
@@ -499,12 +503,12 @@ fn type_checks_rules_against_schema() {
         ("{'a': self.a__dash__b}.a", true),
         ("{'a': self.b}.a", false),
     ];
-    for (rule, fits) in table {
+    for (rule, compiles) in table {
         let path = "/spec/versions/0/schema/openAPIV3Schema";
         let rules = (format!("{path}/x-kubernetes-validations"), json!([{"rule": rule}]));
         let fields = (format!("{path}/properties"), properties.clone());
         let found = create_errors(crd(&[(&rules.0, rules.1), (&fields.0, fields.1)]));
-        assert_eq!(found.is_empty(), fits, "{rule}: {found}");
+        assert_eq!(found.is_empty(), compiles, "{rule}: {found}");
     }
 }
 
@@ -513,9 +517,9 @@ fn old_self_requires_correlatable_items() {
     let item = json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string", "maxLength": 9}},
         "x-kubernetes-validations": [{"rule": "self.k == oldSelf.k"}]});
     let mut list = json!({"type": "array", "maxItems": 9, "items": item});
-    let at = "spec.validation.openAPIV3Schema.properties[list].items.x-kubernetes-validations[0].rule";
+    let path = "spec.validation.openAPIV3Schema.properties[list].items.x-kubernetes-validations[0].rule";
     let pointer = "/spec/versions/0/schema/openAPIV3Schema/properties/list";
-    assert_eq!(create_errors(crd(&[(pointer, list.clone())])), format!("Invalid {at}"));
+    assert_eq!(create_errors(crd(&[(pointer, list.clone())])), format!("Invalid {path}"));
     list["x-kubernetes-list-type"] = "map".into();
     list["x-kubernetes-list-map-keys"] = json!(["k"]);
     assert_eq!(create_errors(crd(&[(pointer, list)])), "");
@@ -536,22 +540,22 @@ fn enforces_estimated_cost_limits() {
         {"rule": "(has(self.a) && !has(self.b)) || (!has(self.a) && has(self.b))"}]});
     let list = json!({"type": "array", "items": text});
     let nested = |rule: &str| json!({"type": "array", "items": list, "x-kubernetes-validations": [{"rule": rule}]});
-    let too_much = vec![("", "more than 100x"), ("", "contributed to"), ("whole", "more than 100x")];
-    let at = "spec.validation.openAPIV3Schema";
+    let over_budget = vec![("", "more than 100x"), ("", "contributed to"), ("whole", "more than 100x")];
+    let path = "spec.validation.openAPIV3Schema";
     let table = [
         (json!({"type": "array", "items": item}), vec![(".items", "1.048576x")]),
         (json!({"type": "array", "maxItems": 100, "items": item}), vec![]),
-        (nested("self.all(a, a.all(s, s == 'b'))"), too_much.clone()),
-        (nested("self.all(i, a, a.all(j, s, s == 'b'))"), too_much.clone()),
-        (nested("self.exists(a, a.transformList(i, s, s).size() > 1)"), too_much),
+        (nested("self.all(a, a.all(s, s == 'b'))"), over_budget.clone()),
+        (nested("self.all(i, a, a.all(j, s, s == 'b'))"), over_budget.clone()),
+        (nested("self.exists(a, a.transformList(i, s, s).size() > 1)"), over_budget),
     ];
     for (schema, expected) in table {
         let pointer = "/spec/versions/0/schema/openAPIV3Schema/properties/x";
         let causes = kind().validate(&prepared(crd(&[(pointer, schema.clone())])));
         assert_eq!(causes.len(), expected.len(), "{schema}: {causes:?}");
-        for (cause, (below, fragment)) in causes.iter().zip(expected) {
-            let rule = format!("{at}.properties[x]{below}.x-kubernetes-validations[0].rule");
-            assert_eq!(cause.field, if below == "whole" { at.to_owned() } else { rule });
+        for (cause, (subpath, fragment)) in causes.iter().zip(expected) {
+            let rule = format!("{path}.properties[x]{subpath}.x-kubernetes-validations[0].rule");
+            assert_eq!(cause.field, if subpath == "whole" { path.to_owned() } else { rule });
             assert!(cause.message.starts_with("Forbidden") && cause.message.contains(fragment), "{cause}");
         }
     }

@@ -32,7 +32,7 @@ const ROUND_TRIP_ANNOTATIONS: [(&str, &str, &str, &str); 4] = [
 /// Removes the round-trip annotations.
 pub fn drop_annotations(object: &mut Value) {
     let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else { return };
-    annotations.retain(|key, _| ROUND_TRIP_ANNOTATIONS.iter().all(|(kept, ..)| kept != key));
+    annotations.retain(|key, _| ROUND_TRIP_ANNOTATIONS.iter().all(|(annotation, ..)| annotation != key));
     if annotations.is_empty() {
         meta::unset(object, "annotations");
     }
@@ -40,8 +40,8 @@ pub fn drop_annotations(object: &mut Value) {
 
 fn from_stored(object: &mut Value) {
     if let Some(metrics) = object.pointer_mut("/spec/metrics").and_then(Value::as_array_mut) {
-        let percent = metrics.iter().find_map(|metric| Side::Target.utilization(metric)).cloned();
-        metrics.retain(|metric| Side::Target.utilization(metric).is_none());
+        let percent = metrics.iter().find_map(|metric| MetricRole::Target.utilization(metric)).cloned();
+        metrics.retain(|metric| MetricRole::Target.utilization(metric).is_none());
         if let Some(percent) = percent {
             object["spec"]["targetCPUUtilizationPercentage"] = percent;
         }
@@ -49,16 +49,16 @@ fn from_stored(object: &mut Value) {
     let status = object_mut(object, "status");
     set_default(status, "currentReplicas", 0);
     let current = status.get("currentMetrics").and_then(Value::as_array).into_iter().flatten();
-    if let Some(percent) = current.filter_map(|metric| Side::Current.utilization(metric)).next_back().cloned() {
+    if let Some(percent) = current.filter_map(|metric| MetricRole::Current.utilization(metric)).next_back().cloned() {
         status["currentCPUUtilizationPercentage"] = percent;
     }
-    for (annotation, part, field, _) in ROUND_TRIP_ANNOTATIONS {
-        let value = object.get_mut(part).and_then(Value::as_object_mut).and_then(|fields| fields.remove(field));
+    for (annotation, section, field, _) in ROUND_TRIP_ANNOTATIONS {
+        let value = object.get_mut(section).and_then(Value::as_object_mut).and_then(|fields| fields.remove(field));
         let value = match (field, value) {
             (_, None) => continue,
             (_, Some(Value::Array(items))) if items.is_empty() => continue,
-            ("metrics", Some(metrics)) => each(metrics, |metric| Side::Target.v1_metric(&metric)),
-            ("currentMetrics", Some(metrics)) => each(metrics, |metric| Side::Current.v1_metric(&metric)),
+            ("metrics", Some(metrics)) => map_items(metrics, |metric| MetricRole::Target.v1_metric(&metric)),
+            ("currentMetrics", Some(metrics)) => map_items(metrics, |metric| MetricRole::Current.v1_metric(&metric)),
             ("behavior", Some(behavior)) => recase_keys(behavior, char::to_ascii_uppercase),
             (_, Some(value)) => value,
         };
@@ -67,51 +67,51 @@ fn from_stored(object: &mut Value) {
 }
 
 fn to_stored(object: &mut Value) {
-    for (part, ours, stored, side) in [
-        ("spec", "targetCPUUtilizationPercentage", "metrics", Side::Target),
-        ("status", "currentCPUUtilizationPercentage", "currentMetrics", Side::Current),
+    for (section, v1_field, stored, role) in [
+        ("spec", "targetCPUUtilizationPercentage", "metrics", MetricRole::Target),
+        ("status", "currentCPUUtilizationPercentage", "currentMetrics", MetricRole::Current),
     ] {
-        let fields = object.get_mut(part).and_then(Value::as_object_mut);
+        let fields = object.get_mut(section).and_then(Value::as_object_mut);
         if let Some(fields) = fields
-            && let Some(percent) = fields.remove(ours)
+            && let Some(percent) = fields.remove(v1_field)
         {
-            fields.insert(stored.to_owned(), json!([side.of_cpu(&percent)]));
+            fields.insert(stored.to_owned(), json!([role.cpu_metric(&percent)]));
         }
     }
-    for (annotation, part, field, ty) in ROUND_TRIP_ANNOTATIONS {
+    for (annotation, section, field, ty) in ROUND_TRIP_ANNOTATIONS {
         let Some(value) = meta::annotation(object, annotation).and_then(|text| serde_json::from_str(text).ok()) else {
             continue;
         };
         let value = match field {
-            "metrics" => each(value, |metric| Side::Target.to_stored(&metric)),
-            "currentMetrics" => each(value, |metric| Side::Current.to_stored(&metric)),
+            "metrics" => map_items(value, |metric| MetricRole::Target.to_stored(&metric)),
+            "currentMetrics" => map_items(value, |metric| MetricRole::Current.to_stored(&metric)),
             "behavior" => recase_keys(value, char::to_ascii_lowercase),
             _ => value,
         };
-        let Some(mut value) = checked(value, ty) else { continue };
-        let place = &mut object_mut(object, part)[field];
+        let Some(mut value) = decode_checked(value, ty) else { continue };
+        let slot = &mut object_mut(object, section)[field];
         // The CPU metric from the v1 field comes last.
-        if let ("metrics", Some(all), Some(cpu)) = (field, value.as_array_mut(), place.as_array_mut()) {
-            all.append(cpu);
+        if let ("metrics", Some(metrics), Some(cpu)) = (field, value.as_array_mut(), slot.as_array_mut()) {
+            metrics.append(cpu);
         }
-        *place = value;
+        *slot = value;
     }
     drop_annotations(object);
 }
 
 /// Returns the value if it decodes as `ty`. Annotations are untrusted input.
-fn checked(mut value: Value, ty: &str) -> Option<Value> {
+fn decode_checked(mut value: Value, ty: &str) -> Option<Value> {
     let message = schema::message(&format!("io.k8s.api.autoscaling.v2.{ty}"))?;
-    let fits = |value: &mut Value| schema::decode(message, value).is_ok();
-    let fine = match &mut value {
-        Value::Array(items) => items.iter_mut().all(fits),
+    let decodes = |value: &mut Value| schema::decode(message, value).is_ok();
+    let is_valid = match &mut value {
+        Value::Array(items) => items.iter_mut().all(decodes),
         // An empty object must not enable the default behavior.
-        object => *object != json!({}) && fits(object),
+        object => *object != json!({}) && decodes(object),
     };
-    fine.then_some(value)
+    is_valid.then_some(value)
 }
 
-fn each(list: Value, change: impl FnMut(Value) -> Value) -> Value {
+fn map_items(list: Value, change: impl FnMut(Value) -> Value) -> Value {
     match list {
         Value::Array(items) => items.into_iter().map(change).collect(),
         other => other,
@@ -119,22 +119,22 @@ fn each(list: Value, change: impl FnMut(Value) -> Value) -> Value {
 }
 
 /// Changes the case of each key's first letter: Kubernetes writes the behavior annotation with Go field names.
-fn recase_keys(value: Value, letter: fn(&char) -> char) -> Value {
+fn recase_keys(value: Value, recase: fn(&char) -> char) -> Value {
     match value {
         Value::Object(fields) => {
             let name = |name: &str| {
                 let mut letters = name.chars();
-                letters.next().map(|first| letter(&first)).into_iter().chain(letters).collect()
+                letters.next().map(|first| recase(&first)).into_iter().chain(letters).collect()
             };
-            let fields = fields.into_iter().map(|(key, value)| (name(&key), recase_keys(value, letter)));
+            let fields = fields.into_iter().map(|(key, value)| (name(&key), recase_keys(value, recase)));
             Value::Object(fields.collect::<Map<String, Value>>())
         }
-        list => each(list, |item| recase_keys(item, letter)),
+        list => map_items(list, |item| recase_keys(item, recase)),
     }
 }
 
 /// Maps v1 metric fields to their stored paths. `@` is `target` in a spec and `current` in a status.
-const SHAPES: [(&str, &[(&str, &str)]); 5] = [
+const METRIC_FIELD_PATHS: [(&str, &[(&str, &str)]); 5] = [
     (
         "object",
         &[
@@ -155,11 +155,11 @@ const SHAPES: [(&str, &[(&str, &str)]); 5] = [
         ],
     ),
     ("pods", &[("metricName", "/metric/name"), ("selector", "/metric/selector"), ("@AverageValue", "/@/averageValue")]),
-    ("resource", RESOURCE),
-    ("containerResource", RESOURCE),
+    ("resource", RESOURCE_FIELD_PATHS),
+    ("containerResource", RESOURCE_FIELD_PATHS),
 ];
 
-const RESOURCE: &[(&str, &str)] = &[
+const RESOURCE_FIELD_PATHS: &[(&str, &str)] = &[
     ("name", "/name"),
     ("container", "/container"),
     ("@AverageUtilization", "/@/averageUtilization"),
@@ -168,49 +168,54 @@ const RESOURCE: &[(&str, &str)] = &[
 
 /// Whether a metric is a target or a current value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Side {
+enum MetricRole {
     Target,
     Current,
 }
 
-impl Side {
-    fn name(self, name: &str) -> String {
-        name.replace('@', if self == Side::Target { "target" } else { "current" })
+impl MetricRole {
+    fn expand(self, name: &str) -> String {
+        name.replace('@', if self == MetricRole::Target { "target" } else { "current" })
     }
 
     /// Returns the CPU utilization, if this is such a metric.
     fn utilization(self, metric: &Value) -> Option<&Value> {
         let resource = metric.get("resource").filter(|resource| str_field(resource, "name") == "cpu")?;
-        resource.pointer(&self.name("/@/averageUtilization"))
+        resource.pointer(&self.expand("/@/averageUtilization"))
     }
 
-    /// The inverse of [`Side::utilization`].
-    fn of_cpu(self, percent: &Value) -> Value {
+    /// The inverse of [`MetricRole::utilization`].
+    fn cpu_metric(self, percent: &Value) -> Value {
         let metric =
-            json!({"type": "Resource", "resource": {"name": "cpu", self.name("@AverageUtilization"): percent}});
+            json!({"type": "Resource", "resource": {"name": "cpu", self.expand("@AverageUtilization"): percent}});
         self.to_stored(&metric)
     }
 
     fn v1_metric(self, metric: &Value) -> Value {
         let mut out = json!({"type": metric["type"]});
-        for (source, names) in SHAPES.iter().filter(|(source, _)| metric.get(source).is_some()) {
-            let value = |stored: &str| metric[*source].pointer(&self.name(stored)).cloned();
-            out[*source] = names.iter().filter_map(|(ours, stored)| Some((self.name(ours), value(stored)?))).collect();
+        for (source, names) in METRIC_FIELD_PATHS.iter().filter(|(source, _)| metric.get(source).is_some()) {
+            let value = |stored: &str| metric[*source].pointer(&self.expand(stored)).cloned();
+            out[*source] =
+                names.iter().filter_map(|(v1_field, stored)| Some((self.expand(v1_field), value(stored)?))).collect();
         }
         out
     }
 
     fn to_stored(self, metric: &Value) -> Value {
         let mut out = json!({"type": metric["type"]});
-        for (source, names) in SHAPES.iter().filter(|(source, _)| metric.get(source).is_some()) {
-            let to = object_mut(&mut out, source);
-            for (ours, stored) in *names {
-                if let Some(value) = metric[*source].get(self.name(ours)) {
-                    *self.name(stored).split('/').skip(1).fold(&mut *to, |at, name| &mut at[name]) = value.clone();
+        for (source, names) in METRIC_FIELD_PATHS.iter().filter(|(source, _)| metric.get(source).is_some()) {
+            let stored_source = object_mut(&mut out, source);
+            for (v1_field, stored) in *names {
+                if let Some(value) = metric[*source].get(self.expand(v1_field)) {
+                    *self
+                        .expand(stored)
+                        .split('/')
+                        .skip(1)
+                        .fold(&mut *stored_source, |parent, name| &mut parent[name]) = value.clone();
                 }
             }
-            if self == Side::Target {
-                set_target_type(object_mut(to, "target"));
+            if self == MetricRole::Target {
+                set_target_type(object_mut(stored_source, "target"));
             }
         }
         out

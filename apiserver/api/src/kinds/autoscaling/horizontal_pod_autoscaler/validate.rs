@@ -16,21 +16,25 @@ pub fn spec(errors: &mut Errors, spec: &Value) {
     }
     let target = &spec["scaleTargetRef"];
     // ReplicationController is the only scalable kind in the core group.
-    let group = if str_field(target, "kind") == "ReplicationController" { Group::Any } else { Group::Named };
-    api_version(errors, &path.child("scaleTargetRef"), target, group);
-    let list = path.child("metrics");
+    let group = if str_field(target, "kind") == "ReplicationController" {
+        GroupRequirement::Any
+    } else {
+        GroupRequirement::Required
+    };
+    validate_api_version(errors, &path.child("scaleTargetRef"), target, group);
+    let list_path = path.child("metrics");
     let metrics = items(spec, "metrics");
-    for (index, each) in metrics.iter().enumerate() {
-        metric(errors, &list.index(index), each);
+    for (index, metric_spec) in metrics.iter().enumerate() {
+        validate_metric(errors, &list_path.index(index), metric_spec);
     }
     // Per-pod metrics do not exist at zero replicas.
     let is_pod_independent = |metric: &Value| ["Object", "External"].contains(&str_field(metric, "type"));
     if min == Some(0) && !metrics.iter().any(is_pod_independent) {
         errors.forbidden(
-            &list,
+            &list_path,
             "must specify at least one Object or External metric to support scaling to zero replicas",
         );
-        errors.nested_errors(&list, NestedErrors::Report);
+        errors.nested_errors(&list_path, NestedErrors::Report);
     }
     let path = path.child("behavior");
     for rules in ["scaleUp", "scaleDown"] {
@@ -41,23 +45,23 @@ pub fn spec(errors: &mut Errors, spec: &Value) {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Group {
+enum GroupRequirement {
     Any,
-    Named,
+    Required,
 }
 
-fn api_version(errors: &mut Errors, path: &Path<'_>, reference: &Value, group: Group) {
+fn validate_api_version(errors: &mut Errors, path: &Path<'_>, reference: &Value, group: GroupRequirement) {
     let version = str_field(reference, "apiVersion");
-    let named = version.split_once('/').is_some_and(|(group, _)| !group.is_empty());
-    if version.matches('/').count() > 1 || group == Group::Named && !named {
+    let has_group = version.split_once('/').is_some_and(|(group, _)| !group.is_empty());
+    if version.matches('/').count() > 1 || group == GroupRequirement::Required && !has_group {
         errors.invalid_str(&path.child("apiVersion"), version, "must be a group and a version, such as apps/v1");
     }
 }
 
-fn metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
+fn validate_metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
     let kind = str_field(metric, "type");
-    let own = SOURCES.into_iter().find(|(name, _)| *name == kind).map(|(_, own)| own);
-    if own.is_none() {
+    let source_field = SOURCES.into_iter().find(|(name, _)| *name == kind).map(|(_, source_field)| source_field);
+    if source_field.is_none() {
         errors.not_supported(&path.child("type"), kind, &SOURCES.map(|(name, _)| name));
     }
     if kind.is_empty() {
@@ -65,24 +69,24 @@ fn metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
     }
     let present: Vec<&str> =
         SOURCES.into_iter().map(|(_, field)| field).filter(|field| metric.get(field).is_some()).collect();
-    if let Some(own) = own.filter(|own| !present.contains(own)) {
-        errors.required(&path.child(own), "must populate information for the given metric source");
+    if let Some(source_field) = source_field.filter(|source_field| !present.contains(source_field)) {
+        errors.required(&path.child(source_field), "must populate information for the given metric source");
     }
     if present.len() > 1 {
-        for field in present.iter().filter(|field| Some(**field) != own) {
+        for field in present.iter().filter(|field| Some(**field) != source_field) {
             errors.forbidden(&path.child(field), &format!("may not be set for metrics of type {kind:?}"));
         }
     }
     // Kubernetes validates only the first source.
     if let Some(field) = present.first() {
-        source(errors, &path.child(field), field, &metric[*field]);
+        validate_source(errors, &path.child(field), field, &metric[*field]);
         errors.nested_errors(&path.child(field), NestedErrors::Report);
     }
 }
 
-fn source(errors: &mut Errors, path: &Path<'_>, field: &str, source: &Value) {
+fn validate_source(errors: &mut Errors, path: &Path<'_>, field: &str, source: &Value) {
     if field == "object" {
-        api_version(errors, &path.child("describedObject"), &source["describedObject"], Group::Any);
+        validate_api_version(errors, &path.child("describedObject"), &source["describedObject"], GroupRequirement::Any);
     }
     let (path, target) = (path.child("target"), &source["target"]);
     let kind = str_field(target, "type");
@@ -95,18 +99,18 @@ fn source(errors: &mut Errors, path: &Path<'_>, field: &str, source: &Value) {
         }
     }
     // The fields of which one is required, and the one reported if both are set.
-    let (either, excluded): (&[&str], _) = match field {
+    let (alternatives, excluded): (&[&str], _) = match field {
         "object" => (&["averageValue", "value"], None),
         "external" => (&["averageValue", "value"], Some("value")),
         "pods" => (&["averageValue"], None),
         _ => (&["averageUtilization", "averageValue"], Some("averageValue")),
     };
-    let present = either.iter().filter(|key| target.get(**key).is_some()).count();
+    let present = alternatives.iter().filter(|key| target.get(**key).is_some()).count();
     if present == 0 {
-        errors.required(&path.child(either[0]), &format!("must be set: {}", either.join(" or ")));
+        errors.required(&path.child(alternatives[0]), &format!("must be set: {}", alternatives.join(" or ")));
     }
     if let Some(key) = excluded.filter(|_| present == 2) {
-        errors.forbidden(&path.child(key), &format!("may not be set together: {}", either.join(" and ")));
+        errors.forbidden(&path.child(key), &format!("may not be set together: {}", alternatives.join(" and ")));
     }
 }
 
@@ -126,7 +130,7 @@ mod tests {
     fn reports_invalid_fields() {
         let metrics = |kind: &str, field: &str, source: Value| json!({"metrics": [{"type": kind, field: source}]});
         let cpu = |target: Value| metrics("Resource", "resource", json!({"name": "cpu", "target": target}));
-        let at = "spec.metrics[0]";
+        let metric_path = "spec.metrics[0]";
         let table = [
             (json!({"minReplicas": 6}), "spec.maxReplicas".to_owned()),
             (json!({"minReplicas": 0}), "spec.metrics".to_owned()),
@@ -137,31 +141,34 @@ mod tests {
             (json!({"scaleTargetRef": {"kind": "ReplicationController", "name": "d"}}), String::new()),
             (
                 cpu(json!({"type": "Utilization", "averageUtilization": 0})),
-                format!("{at}.resource.target.averageUtilization"),
+                format!("{metric_path}.resource.target.averageUtilization"),
             ),
-            (cpu(json!({"type": "Utilization"})), format!("{at}.resource.target.averageUtilization")),
-            (cpu(json!({"type": "AverageValue", "averageValue": "0"})), format!("{at}.resource.target.averageValue")),
-            (cpu(json!({"type": "Most", "averageValue": "1"})), format!("{at}.resource.target.type")),
+            (cpu(json!({"type": "Utilization"})), format!("{metric_path}.resource.target.averageUtilization")),
+            (
+                cpu(json!({"type": "AverageValue", "averageValue": "0"})),
+                format!("{metric_path}.resource.target.averageValue"),
+            ),
+            (cpu(json!({"type": "Most", "averageValue": "1"})), format!("{metric_path}.resource.target.type")),
             (
                 metrics(
                     "Pods",
                     "pods",
                     json!({"metric": {"name": "a/b"}, "target": {"type": "AverageValue", "averageValue": "1"}}),
                 ),
-                format!("{at}.pods.metric.name"),
+                format!("{metric_path}.pods.metric.name"),
             ),
-            (json!({"metrics": [{"type": "Pods"}]}), format!("{at}.pods")),
-            (json!({"metrics": [{"type": "Guess"}]}), format!("{at}.type")),
+            (json!({"metrics": [{"type": "Pods"}]}), format!("{metric_path}.pods")),
+            (json!({"metrics": [{"type": "Guess"}]}), format!("{metric_path}.type")),
             (json!({"behavior": {"scaleUp": {"tolerance": "-1"}}}), "spec.behavior.scaleUp.tolerance".to_owned()),
             (
                 json!({"behavior": {"scaleUp": {"policies": [{"type": "Pods", "value": 1, "periodSeconds": 1801}]}}}),
                 "spec.behavior.scaleUp.policies[0].periodSeconds".to_owned(),
             ),
         ];
-        for (more, expected) in table {
+        for (overrides, expected) in table {
             let fields: Vec<String> =
-                kind().validate(&autoscaler(&more)).into_iter().map(|cause| cause.field).collect();
-            assert_eq!(fields.join(" "), expected, "{more}");
+                kind().validate(&autoscaler(&overrides)).into_iter().map(|cause| cause.field).collect();
+            assert_eq!(fields.join(" "), expected, "{overrides}");
         }
     }
 }

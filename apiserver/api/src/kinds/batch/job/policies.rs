@@ -10,27 +10,27 @@ use crate::{
 };
 
 /// Validates `podFailurePolicy` beyond the schema rules.
-pub fn failure(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let (pod, list) = (&spec["template"]["spec"], path.child("rules"));
+pub fn validate_failure_policy(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    let (pod, rules_path) = (&spec["template"]["spec"], path.child("rules"));
     let is_container = |name: &str| {
-        let mut all = ["containers", "initContainers"].into_iter().flat_map(|key| items(pod, key));
-        all.any(|container| str_field(container, "name") == name)
+        let mut containers = ["containers", "initContainers"].into_iter().flat_map(|key| items(pod, key));
+        containers.any(|container| str_field(container, "name") == name)
     };
     for (index, rule) in items(&spec["podFailurePolicy"], "rules").iter().enumerate() {
-        let at = list.index(index);
+        let field_path = rules_path.index(index);
         if str_field(rule, "action") == "FailIndex" && spec.get("backoffLimitPerIndex").is_none() {
-            errors.invalid_str(&at.child("action"), "FailIndex", "requires `backoffLimitPerIndex` to be set");
+            errors.invalid_str(&field_path.child("action"), "FailIndex", "requires `backoffLimitPerIndex` to be set");
         }
         let Some(codes) = rule.get("onExitCodes") else { continue };
-        let at = at.child("onExitCodes");
+        let field_path = field_path.child("onExitCodes");
         if let Some(name) = codes.get("containerName").and_then(Value::as_str).filter(|name| !is_container(name)) {
-            errors.invalid_str(&at.child("containerName"), name, "must be one of the template's containers");
+            errors.invalid_str(&field_path.child("containerName"), name, "must be one of the template's containers");
         }
-        exit_codes(errors, &at.child("values"), codes);
+        validate_exit_codes(errors, &field_path.child("values"), codes);
     }
 }
 
-fn exit_codes(errors: &mut Errors, path: &Path<'_>, codes: &Value) {
+fn validate_exit_codes(errors: &mut Errors, path: &Path<'_>, codes: &Value) {
     let values = items(codes, "values");
     if values.is_empty() {
         errors.invalid(path, &codes["values"], "at least one value is required");
@@ -53,40 +53,41 @@ const MAX_RULES: usize = 20;
 const MAX_INDEXES_BYTES: usize = 64 << 10;
 
 /// Validates an indexed Job's `successPolicy`.
-pub fn success(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let (rules, list) = (items(&spec["successPolicy"], "rules"), path.child("rules"));
+pub fn validate_success_policy(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    let (rules, rules_path) = (items(&spec["successPolicy"], "rules"), path.child("rules"));
     if rules.is_empty() {
-        errors.required(&list, "at least one rule must be specified when the successPolicy is specified");
+        errors.required(&rules_path, "at least one rule must be specified when the successPolicy is specified");
     }
     if rules.len() > MAX_RULES {
-        errors.too_many(&list, rules.len(), MAX_RULES);
+        errors.too_many(&rules_path, rules.len(), MAX_RULES);
     }
     let completions = int(spec, "completions").unwrap_or_default();
     for (index, rule) in rules.iter().enumerate() {
-        let at = list.index(index);
+        let field_path = rules_path.index(index);
         let (indexes, count) = (rule.get("succeededIndexes").and_then(Value::as_str), int(rule, "succeededCount"));
         if indexes.is_none() && count.is_none() {
-            errors.required(&at, "at least one of succeededCount or succeededIndexes must be specified");
+            errors.required(&field_path, "at least one of succeededCount or succeededIndexes must be specified");
         }
-        let runs = indexes.map(|text| Indexes::parse(text, completions));
+        let parsed_indexes = indexes.map(|text| Indexes::parse(text, completions));
         if let Some(text) = indexes {
-            let at = at.child("succeededIndexes");
+            let field_path = field_path.child("succeededIndexes");
             if text.len() > MAX_INDEXES_BYTES {
-                errors.too_long(&at, MAX_INDEXES_BYTES);
+                errors.too_long(&field_path, MAX_INDEXES_BYTES);
             }
-            if runs == Some(None) {
-                errors.invalid_str(&at, text, "must be increasing indexes below completions, such as 1,3-5");
+            if parsed_indexes == Some(None) {
+                errors.invalid_str(&field_path, text, "must be increasing indexes below completions, such as 1,3-5");
             }
         }
         // Unparsable indexes count as zero.
-        let named = runs.map(|runs| runs.map_or(0, |runs| runs.count()));
-        let max = [(Some(completions), "completions"), (named, "indexes in succeededIndexes")];
-        for (max, what) in max.into_iter().filter_map(|(max, what)| Some((max?, what))) {
+        let index_count =
+            parsed_indexes.map(|parsed_indexes| parsed_indexes.map_or(0, |parsed_indexes| parsed_indexes.count()));
+        let max = [(Some(completions), "completions"), (index_count, "indexes in succeededIndexes")];
+        for (max, description) in max.into_iter().filter_map(|(max, description)| Some((max?, description))) {
             if count.is_none_or(|count| count <= max) {
                 continue;
             }
-            let detail = format!("must be less than or equal to {max}, the number of {what}");
-            errors.invalid(&at.child("succeededCount"), &rule["succeededCount"], &detail);
+            let detail = format!("must be less than or equal to {max}, the number of {description}");
+            errors.invalid(&field_path.child("succeededCount"), &rule["succeededCount"], &detail);
         }
     }
 }

@@ -19,56 +19,58 @@ const MAX_INDEXED_HIGH_COMPLETIONS: i64 = 10_000;
 
 /// Validates what the schema rules do not. `selector` must match the template.
 pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value, selector: Option<Selector>) {
-    managed_by(errors, &path.child("managedBy"), spec);
+    validate_managed_by(errors, &path.child("managedBy"), spec);
     if spec.get("maxFailedIndexes").is_some() && spec.get("backoffLimitPerIndex").is_none() {
         errors.required(&path.child("backoffLimitPerIndex"), "when `maxFailedIndexes` is specified");
     }
-    let mut is_for_indexed = |keys: &[&str]| {
+    let mut reject_indexed_only = |keys: &[&str]| {
         for (key, value) in keys.iter().filter_map(|key| Some((key, spec.get(*key)?))) {
             errors.invalid(&path.child(key), value, "requires the completion mode Indexed");
         }
     };
     match spec.get("completionMode").and_then(Value::as_str) {
-        Some("Indexed") => indexed(errors, path, spec),
-        None | Some("NonIndexed") => is_for_indexed(&["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"]),
-        Some(_) => is_for_indexed(&["successPolicy"]),
+        Some("Indexed") => validate_indexed(errors, path, spec),
+        None | Some("NonIndexed") => {
+            reject_indexed_only(&["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"])
+        }
+        Some(_) => reject_indexed_only(&["successPolicy"]),
     }
     let has_failure_policy = spec.get("podFailurePolicy").is_some();
     if has_failure_policy {
-        policies::failure(errors, &path.child("podFailurePolicy"), spec);
+        policies::validate_failure_policy(errors, &path.child("podFailurePolicy"), spec);
         if str_field(spec, "podReplacementPolicy") == "TerminatingOrFailed" {
             errors.not_supported(&path.child("podReplacementPolicy"), "TerminatingOrFailed", &["Failed"]);
         }
     }
     let Some(template) = spec.get("template") else { return };
-    let at = path.child("template");
-    workload::template(errors, &at, template, selector);
-    let at = at.child("spec");
-    let at = at.child("restartPolicy");
+    let field_path = path.child("template");
+    workload::validate_template(errors, &field_path, template, selector);
+    let field_path = field_path.child("spec");
+    let field_path = field_path.child("restartPolicy");
     match str_field(&template["spec"], "restartPolicy") {
-        "" | "Always" => errors.required(&at, "must be OnFailure or Never for a Job"),
+        "" | "Always" => errors.required(&field_path, "must be OnFailure or Never for a Job"),
         "OnFailure" if has_failure_policy => {
-            errors.invalid_str(&at, "OnFailure", "must be Never with `podFailurePolicy`")
+            errors.invalid_str(&field_path, "OnFailure", "must be Never with `podFailurePolicy`")
         }
         "OnFailure" | "Never" => {}
-        other => errors.not_supported(&at, other, &["OnFailure", "Never"]),
+        other => errors.not_supported(&field_path, other, &["OnFailure", "Never"]),
     }
 }
 
-fn indexed(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let (completions, failed) = (int(spec, "completions"), int(spec, "maxFailedIndexes"));
-    let mut at_most = |key: &str, max: i64| {
+fn validate_indexed(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    let (completions, max_failed_indexes) = (int(spec, "completions"), int(spec, "maxFailedIndexes"));
+    let mut check_at_most = |key: &str, max: i64| {
         if let Some(value) = int(spec, key).filter(|value| *value > max) {
             errors.invalid(&path.child(key), &value.into(), &format!("must be less than or equal to {max}"));
         }
     };
-    at_most("parallelism", MAX_INDEXED);
-    at_most("maxFailedIndexes", completions.unwrap_or(i64::MAX));
-    at_most("maxFailedIndexes", MAX_INDEXED);
+    check_at_most("parallelism", MAX_INDEXED);
+    check_at_most("maxFailedIndexes", completions.unwrap_or(i64::MAX));
+    check_at_most("maxFailedIndexes", MAX_INDEXED);
     if completions.is_some_and(|completions| completions > MAX_INDEXED) && spec.get("backoffLimitPerIndex").is_some() {
-        at_most("parallelism", MAX_INDEXED_HIGH_COMPLETIONS);
-        at_most("maxFailedIndexes", MAX_INDEXED_HIGH_COMPLETIONS);
-        if failed.is_none() {
+        check_at_most("parallelism", MAX_INDEXED_HIGH_COMPLETIONS);
+        check_at_most("maxFailedIndexes", MAX_INDEXED_HIGH_COMPLETIONS);
+        if max_failed_indexes.is_none() {
             errors.required(&path.child("maxFailedIndexes"), &format!("when completions are above {MAX_INDEXED}"));
         }
     }
@@ -76,12 +78,12 @@ fn indexed(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         errors.required(&path.child("completions"), "when the completion mode is Indexed");
     }
     if spec.get("successPolicy").is_some() {
-        policies::success(errors, &path.child("successPolicy"), spec);
+        policies::validate_success_policy(errors, &path.child("successPolicy"), spec);
     }
 }
 
 /// `example.com/controller`
-fn managed_by(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+fn validate_managed_by(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     match spec.get("managedBy").and_then(Value::as_str) {
         None => {}
         Some("") => errors.required(path, ""),
@@ -101,12 +103,12 @@ pub fn validate_pod_names(errors: &mut Errors, job: &Value) {
 }
 
 /// Warns about a Job whose status may grow too large.
-pub fn warning(place: &str, spec: &Value) -> Option<String> {
-    let above = |key, limit| int(spec, key).unwrap_or_default() > limit;
-    (str_field(spec, "completionMode") == "Indexed" && above("completions", MAX_INDEXED) && above("parallelism", MAX_INDEXED_HIGH_COMPLETIONS)).then(
+pub fn warning(spec_path: &str, spec: &Value) -> Option<String> {
+    let exceeds = |key, limit| int(spec, key).unwrap_or_default() > limit;
+    (str_field(spec, "completionMode") == "Indexed" && exceeds("completions", MAX_INDEXED) && exceeds("parallelism", MAX_INDEXED_HIGH_COMPLETIONS)).then(
         || {
             format!(
-                "{place}: with more than {MAX_INDEXED} completions and more than {MAX_INDEXED_HIGH_COMPLETIONS} parallel pods, the list of completed \
+                "{spec_path}: with more than {MAX_INDEXED} completions and more than {MAX_INDEXED_HIGH_COMPLETIONS} parallel pods, the list of completed \
                  indexes may exceed the status size limit"
             )
         },
@@ -120,14 +122,14 @@ mod tests {
     use super::*;
     use crate::kinds::batch::job::{
         kind,
-        tests::{fields, job},
+        tests::{error_fields, job},
     };
 
     #[test]
     fn reports_invalid_fields() {
-        let indexed = |mut more: Value| {
-            more["completionMode"] = "Indexed".into();
-            more
+        let indexed = |mut overrides: Value| {
+            overrides["completionMode"] = "Indexed".into();
+            overrides
         };
         let failure = |rule: Value| json!({"podFailurePolicy": {"rules": [rule]}});
         let codes =
@@ -169,8 +171,8 @@ mod tests {
             ),
             (success(json!({})), "spec.successPolicy.rules[0]".to_owned()),
         ];
-        for (more, expected) in table {
-            assert_eq!(fields(kind().validate(&job(&more))), expected, "{more}");
+        for (overrides, expected) in table {
+            assert_eq!(error_fields(kind().validate(&job(&overrides))), expected, "{overrides}");
         }
     }
 
@@ -179,10 +181,10 @@ mod tests {
         for (policy, expected) in [("OnFailure", ""), ("Always", "spec.template.spec.restartPolicy")] {
             let mut object = job(&json!({}));
             object["spec"]["template"]["spec"]["restartPolicy"] = policy.into();
-            assert_eq!(fields(kind().validate(&object)), expected, "{policy}");
+            assert_eq!(error_fields(kind().validate(&object)), expected, "{policy}");
         }
         let mut object = job(&json!({"completionMode": "Indexed", "completions": 11}));
         object["metadata"]["name"] = "a".repeat(61).into();
-        assert_eq!(fields(kind().validate(&object)), "metadata.name", "the name is too long for the suffix -10");
+        assert_eq!(error_fields(kind().validate(&object)), "metadata.name", "the name is too long for the suffix -10");
     }
 }

@@ -12,34 +12,34 @@ const IMMUTABLE_FIELDS: [&str; 6] =
 const DIRECTIVES: [&str; 3] = ["nodeSelector", "tolerations", "schedulingGates"];
 
 pub fn check(errors: &mut Errors, new: &Value, old: &Value) {
-    let (path, spec, before) = (Path::root("spec"), &new["spec"], &old["spec"]);
+    let (path, spec, previous) = (Path::root("spec"), &new["spec"], &old["spec"]);
     for key in IMMUTABLE_FIELDS {
-        errors.immutable(&path.child(key), spec.get(key), before.get(key));
+        errors.immutable(&path.child(key), spec.get(key), previous.get(key));
     }
-    let (completions, at) = (spec.get("completions"), path.child("completions"));
+    let (completions, field_path) = (spec.get("completions"), path.child("completions"));
     if str_field(spec, "completionMode") != "Indexed" {
-        errors.immutable(&at, completions, before.get("completions"));
+        errors.immutable(&field_path, completions, previous.get("completions"));
     } else if let Some(completions) = completions
-        && Some(completions) != before.get("completions")
+        && Some(completions) != previous.get("completions")
         && Some(completions) != spec.get("parallelism")
     {
-        errors.invalid(&at, completions, "can only be changed together with `parallelism`, to the same number");
+        errors.invalid(&field_path, completions, "can only be changed together with `parallelism`, to the same number");
     }
-    let at = path.child("template");
-    let (template, before) = (&spec["template"], &before["template"]);
+    let field_path = path.child("template");
+    let (template, previous) = (&spec["template"], &previous["template"]);
     if !is_fully_suspended(old) {
-        errors.immutable(&at, Some(template), Some(before));
-    } else if immutable_part(&template["spec"]) != immutable_part(&before["spec"]) {
+        errors.immutable(&field_path, Some(template), Some(previous));
+    } else if immutable_part(&template["spec"]) != immutable_part(&previous["spec"]) {
         let detail = "only scheduling directives and container resources may change while the job is suspended";
-        errors.invalid(&at.child("spec"), &template["spec"], detail);
+        errors.invalid(&field_path.child("spec"), &template["spec"], detail);
     }
 }
 
 /// Returns whether the Job is suspended and has no active pods.
 fn is_fully_suspended(job: &Value) -> bool {
     let status = &job["status"];
-    let begun = status.get("startTime").is_some() && !has_condition(job, "Suspended");
-    is_true(&job["spec"], "suspend") && !begun && int(status, "active").unwrap_or_default() == 0
+    let has_started = status.get("startTime").is_some() && !has_condition(job, "Suspended");
+    is_true(&job["spec"], "suspend") && !has_started && int(status, "active").unwrap_or_default() == 0
 }
 
 /// Returns the part of a pod spec that is immutable even while suspended.
@@ -71,15 +71,15 @@ mod tests {
         kind::UpdateScope,
         kinds::batch::job::{
             kind,
-            tests::{fields, job},
+            tests::{error_fields, job},
         },
     };
 
     #[test]
     fn rejects_immutable_changes() {
-        let pod = |more: (&str, &str, serde_json::Value)| {
+        let pod = |change: (&str, &str, serde_json::Value)| {
             let mut pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
-            match more {
+            match change {
                 ("", key, value) => pod[key] = value,
                 (_, key, value) => pod["containers"][0][key] = value,
             }
@@ -87,13 +87,13 @@ mod tests {
         };
         let (zone, cpu) = (json!({"zone": "a"}), json!({"requests": {"cpu": "2"}}));
         let indexed = json!({"completionMode": "Indexed", "completions": 2, "parallelism": 2});
-        let grown =
+        let scaled_up =
             |completions: i64| json!({"completionMode": "Indexed", "completions": completions, "parallelism": 3});
         let table = [
             (json!({}), json!({"completions": 1, "parallelism": 5, "suspend": true, "backoffLimit": 1}), ""),
             (json!({}), json!({"completions": 2}), "spec.completions"),
-            (indexed.clone(), grown(3), ""),
-            (indexed, grown(4), "spec.completions"),
+            (indexed.clone(), scaled_up(3), ""),
+            (indexed, scaled_up(4), "spec.completions"),
             (json!({}), json!({"managedBy": "x.io/y"}), "spec.managedBy"),
             (json!({}), json!({"template": pod(("", "nodeSelector", zone.clone()))}), "spec.template"),
             (json!({"suspend": true}), json!({"template": pod(("", "nodeSelector", zone))}), ""),
@@ -102,7 +102,12 @@ mod tests {
         ];
         for (old, new, expected) in table {
             let (old, new) = (job(&old), job(&new));
-            assert_eq!(fields(kind().validate_update(&new, &old, UpdateScope::Main)), expected, "{}", new["spec"]);
+            assert_eq!(
+                error_fields(kind().validate_update(&new, &old, UpdateScope::Main)),
+                expected,
+                "{}",
+                new["spec"]
+            );
         }
     }
 }

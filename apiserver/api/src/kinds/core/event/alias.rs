@@ -36,20 +36,20 @@ mod tests {
 
     #[test]
     fn round_trips_through_core_event() {
-        let ours = json!({"apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": {"name": "e"},
+        let v1_event = json!({"apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": {"name": "e"},
             "regarding": {"kind": "Pod", "name": "p"}, "note": "done", "reportingController": "x.io/c",
             "deprecatedCount": 2, "type": "Normal"});
         let (kind, stored_kind) = (kind(), event::kind());
-        let mut object = ours.clone();
+        let mut object = v1_event.clone();
         kind.to_stored(&mut object);
         let stored = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"},
             "involvedObject": {"kind": "Pod", "name": "p"}, "message": "done", "reportingComponent": "x.io/c",
             "count": 2, "type": "Normal"});
         assert_eq!(object, stored);
-        assert_eq!(table::cells(&kind, &ours, 0), table::cells(&stored_kind, &stored, 0));
+        assert_eq!(table::cells(&kind, &v1_event, 0), table::cells(&stored_kind, &stored, 0));
         let selector = FieldSelector::parse("regarding.name=p").unwrap();
         assert!(selector.check(&kind).is_ok() && selector.matches(&kind, &stored));
         kind.from_stored(&mut object);
-        assert_eq!(object, ours);
+        assert_eq!(object, v1_event);
     }
 }

@@ -7,10 +7,10 @@ use crate::validation::field::{
 };
 
 /// Syncs `podIP` with the first of `podIPs`. If they differ, `podIP` wins.
-fn addresses(status: &mut Value) {
+fn sync_pod_ips(status: &mut Value) {
     let first = items(status, "podIPs").first().map(|entry| str_field(entry, "ip").to_owned()).unwrap_or_default();
     match non_empty_str(status, "podIP") {
-        Some(single) if single != first => status["podIPs"] = json!([{"ip": single}]),
+        Some(pod_ip) if pod_ip != first => status["podIPs"] = json!([{"ip": pod_ip}]),
         None if !first.is_empty() => status["podIP"] = first.into(),
         _ => {}
     }
@@ -19,7 +19,7 @@ fn addresses(status: &mut Value) {
 /// Defaults of a pod itself.
 pub fn pod(object: &mut Value) {
     if let Some(status) = object.get_mut("status") {
-        addresses(status);
+        sync_pod_ips(status);
     }
     let spec = object_mut(object, "spec");
     template(spec);
@@ -33,7 +33,7 @@ pub fn pod(object: &mut Value) {
         for container in items_mut(spec, key) {
             requests_from_limits(container);
             if host_network {
-                host_ports(container);
+                default_host_ports(container);
             }
         }
     }
@@ -41,15 +41,15 @@ pub fn pod(object: &mut Value) {
 
 /// Applies the template defaults that the schema rules do not cover. The rest of [`pod`] applies when a pod is created.
 pub fn template(spec: &mut Value) {
-    service_account(spec);
+    sync_service_account(spec);
     for key in ["initContainers", "containers", "ephemeralContainers"] {
-        items_mut(spec, key).iter_mut().for_each(container);
+        items_mut(spec, key).iter_mut().for_each(default_container);
     }
-    items_mut(spec, "volumes").iter_mut().for_each(volume);
+    items_mut(spec, "volumes").iter_mut().for_each(default_volume);
 }
 
 /// Syncs `serviceAccountName` with the deprecated `serviceAccount`.
-pub fn service_account(spec: &mut Value) {
+pub fn sync_service_account(spec: &mut Value) {
     let account =
         non_empty_str(spec, "serviceAccountName").or(non_empty_str(spec, "serviceAccount")).map(str::to_owned);
     if let Some(account) = account {
@@ -58,7 +58,7 @@ pub fn service_account(spec: &mut Value) {
     }
 }
 
-fn container(container: &mut Value) {
+fn default_container(container: &mut Value) {
     if str_field(container, "imagePullPolicy").is_empty() {
         let policy = pull_policy(str_field(container, "image"));
         set_default_str(container, "imagePullPolicy", policy);
@@ -85,7 +85,7 @@ fn pull_policy(image: &str) -> &'static str {
     }
 }
 
-fn volume(volume: &mut Value) {
+fn default_volume(volume: &mut Value) {
     let Some(fields) = volume.as_object_mut() else { return };
     if fields.keys().all(|key| key == "name") {
         fields.insert("emptyDir".to_owned(), Value::Object(Map::new()));
@@ -109,7 +109,7 @@ fn requests_from_limits(container: &mut Value) {
 }
 
 /// Defaults `hostPort` to `containerPort`, for pods on the host network.
-fn host_ports(container: &mut Value) {
+fn default_host_ports(container: &mut Value) {
     for port in items_mut(container, "ports") {
         if int(port, "hostPort").unwrap_or_default() == 0 {
             port["hostPort"] = port.get("containerPort").cloned().unwrap_or_else(|| json!(0));

@@ -14,25 +14,25 @@ const MAX_SEARCH_LIST_BYTES: usize = 2048;
 pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let policy = str_field(spec, "dnsPolicy");
     let config = member(spec, "dnsConfig");
-    let at = path.child("dnsConfig");
+    let field_path = path.child("dnsConfig");
     if policy == "None" && get(spec, "dnsConfig").is_none() {
-        errors.required(&at, "must be set when `dnsPolicy` is None");
+        errors.required(&field_path, "must be set when `dnsPolicy` is None");
     } else if policy == "None" && items(config, "nameservers").is_empty() {
-        errors.required(&at.child("nameservers"), "must name a server when `dnsPolicy` is None");
+        errors.required(&field_path.child("nameservers"), "must name a server when `dnsPolicy` is None");
     }
-    searches(errors, &at.child("searches"), config);
-    options(errors, &at.child("options"), config);
+    validate_searches(errors, &field_path.child("searches"), config);
+    validate_options(errors, &field_path.child("options"), config);
 }
 
-fn searches(errors: &mut Errors, list: &Path<'_>, config: &Value) {
+fn validate_searches(errors: &mut Errors, list_path: &Path<'_>, config: &Value) {
     let domains: Vec<&str> = items(config, "searches").iter().filter_map(Value::as_str).collect();
     if domains.len() > MAX_SEARCHES {
-        errors.invalid(list, &config["searches"], &format!("must have at most {MAX_SEARCHES} search domains"));
+        errors.invalid(list_path, &config["searches"], &format!("must have at most {MAX_SEARCHES} search domains"));
     }
     if domains.join(" ").len() > MAX_SEARCH_LIST_BYTES {
         let detail =
             format!("must be at most {MAX_SEARCH_LIST_BYTES} characters, including the spaces between domains");
-        errors.invalid(list, &config["searches"], &detail);
+        errors.invalid(list_path, &config["searches"], &detail);
     }
     for (index, domain) in domains.into_iter().enumerate().filter(|(_, domain)| *domain != ".") {
         let name = domain.strip_suffix('.').unwrap_or(domain);
@@ -41,7 +41,7 @@ fn searches(errors: &mut Errors, list: &Path<'_>, config: &Value) {
                 "must be a domain of at most {SUBDOMAIN_LIMIT} characters: labels of lower-case letters, digits, '-' and \
                  '_', joined by '.' (such as 'example.com' or '_tcp.example.com')"
             );
-            errors.invalid_str(&list.index(index), domain, &detail);
+            errors.invalid_str(&list_path.index(index), domain, &detail);
         }
     }
 }
@@ -55,15 +55,19 @@ fn is_search_label(label: &str) -> bool {
         && label.chars().all(|char| is_alphanumeric(char) || matches!(char, '-' | '_'))
 }
 
-fn options(errors: &mut Errors, list: &Path<'_>, config: &Value) {
+fn validate_options(errors: &mut Errors, list_path: &Path<'_>, config: &Value) {
     for (index, option) in items(config, "options").iter().enumerate() {
-        let at = list.index(index);
+        let field_path = list_path.index(index);
         if str_field(option, "name").is_empty() {
-            errors.required(&at, "must have a name");
+            errors.required(&field_path, "must have a name");
         }
         // Stricter than Kubernetes, where a line break here adds a line to resolv.conf.
         for field in ["name", "value"].into_iter().filter(|field| str_field(option, field).contains(char::is_control)) {
-            errors.invalid_str(&at.child(field), str_field(option, field), "must not contain control characters");
+            errors.invalid_str(
+                &field_path.child(field),
+                str_field(option, field),
+                "must not contain control characters",
+            );
         }
     }
 }

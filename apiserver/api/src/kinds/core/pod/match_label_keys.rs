@@ -18,32 +18,33 @@ pub fn merge_into_selectors(object: &mut Value) {
             continue;
         };
         for term in items_mut(affinity, "requiredDuringSchedulingIgnoredDuringExecution") {
-            add(term, &labels);
+            merge_term(term, &labels);
         }
         for preferred in items_mut(affinity, "preferredDuringSchedulingIgnoredDuringExecution") {
-            preferred.get_mut("podAffinityTerm").into_iter().for_each(|term| add(term, &labels));
+            preferred.get_mut("podAffinityTerm").into_iter().for_each(|term| merge_term(term, &labels));
         }
     }
     for constraint in items_mut(spec, "topologySpreadConstraints") {
-        add(constraint, &labels);
+        merge_term(constraint, &labels);
     }
 }
 
-fn add(term: &mut Value, labels: &Map<String, Value>) {
+fn merge_term(term: &mut Value, labels: &Map<String, Value>) {
     for (keys, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
-        let own = |key: &Value| {
+        let requirements = |key: &Value| {
             let value = labels.get(key.as_str()?)?;
             Some(json!({"key": key, "operator": operator, "values": [value]}))
         };
-        let own: Vec<Value> = items(term, keys).iter().filter_map(own).collect();
+        let requirements: Vec<Value> = items(term, keys).iter().filter_map(requirements).collect();
         // A null selector matches nothing, whatever is added.
         let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else { return };
-        if own.is_empty() {
+        if requirements.is_empty() {
             continue;
         }
-        if let Some(all) = selector.entry("matchExpressions").or_insert_with(|| json!([])).as_array_mut() {
-            let new: Vec<Value> = own.into_iter().filter(|requirement| !all.contains(requirement)).collect();
-            all.extend(new);
+        if let Some(expressions) = selector.entry("matchExpressions").or_insert_with(|| json!([])).as_array_mut() {
+            let new: Vec<Value> =
+                requirements.into_iter().filter(|requirement| !expressions.contains(requirement)).collect();
+            expressions.extend(new);
         }
     }
 }
@@ -56,9 +57,9 @@ mod tests {
     fn merges_pod_labels_into_selectors() {
         let term = json!({"labelSelector": {"matchLabels": {"app": "a"}}, "matchLabelKeys": ["version", "none"],
             "mismatchLabelKeys": ["team"]});
-        let bare = json!({"matchLabelKeys": ["version"]});
+        let without_selector = json!({"matchLabelKeys": ["version"]});
         let mut pod = json!({"metadata": {"labels": {"version": "2", "team": "x"}}, "spec": {
-            "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term, bare],
+            "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term, without_selector],
                 "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "podAffinityTerm": term}]}},
             "topologySpreadConstraints": [term]}});
         merge_into_selectors(&mut pod);
@@ -70,7 +71,7 @@ mod tests {
         for term in [&required[0], preferred, &pod["spec"]["topologySpreadConstraints"][0]] {
             assert_eq!(term["labelSelector"]["matchExpressions"], expected);
         }
-        assert_eq!(required[1], bare);
+        assert_eq!(required[1], without_selector);
         let once = pod.clone();
         merge_into_selectors(&mut pod);
         assert_eq!(pod, once);

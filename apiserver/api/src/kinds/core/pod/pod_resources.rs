@@ -14,33 +14,34 @@ use crate::{
 type Amounts = BTreeMap<String, Quantity>;
 
 /// Returns the containers' effective `requests` or `limits`.
-pub fn container_totals(spec: &Value, part: &str) -> Amounts {
-    let share = |container: &Value| ContainerAmounts {
-        amounts: amounts(&container["resources"], part).map(|(name, amount)| (name.to_owned(), amount)).collect(),
+pub fn container_totals(spec: &Value, key: &str) -> Amounts {
+    let container_amounts = |container: &Value| ContainerAmounts {
+        amounts: amounts(&container["resources"], key).map(|(name, amount)| (name.to_owned(), amount)).collect(),
         is_sidecar: super::is_sidecar(container["restartPolicy"].as_str()),
     };
     let (init, containers) = (items(spec, "initContainers").iter(), items(spec, "containers").iter());
-    pod_total(init.map(share), containers.map(share), &Amounts::new(), &Amounts::new())
+    pod_total(init.map(container_amounts), containers.map(container_amounts), &Amounts::new(), &Amounts::new())
 }
 
 /// Completes pod-level resources from the containers: their requests, and their limits if every container has one or
 /// the resource is huge pages. Remaining requests default to the limits.
 pub fn default(spec: &mut Value) {
-    if ["limits", "requests"].iter().all(|part| amounts(&spec["resources"], part).next().is_none()) {
+    if ["limits", "requests"].iter().all(|key| amounts(&spec["resources"], key).next().is_none()) {
         return;
     }
-    let containers = || ["initContainers", "containers"].into_iter().flat_map(|list| items(spec, list));
+    let containers =
+        || ["initContainers", "containers"].into_iter().flat_map(|container_list| items(spec, container_list));
     let is_limited =
         |name: &str| containers().all(|container| amount(&container["resources"], "limits", name).is_some());
-    let is_huge = |name: &str| name.starts_with("hugepages-");
+    let is_huge_pages = |name: &str| name.starts_with("hugepages-");
     let (mut requested, mut limits) = (container_totals(spec, "requests"), container_totals(spec, "limits"));
     // Huge page requests must equal the pod-level limit.
-    requested.retain(|name, _| !is_huge(name) || amount(&spec["resources"], "limits", name).is_none());
-    limits.retain(|name, _| is_huge(name) || is_limited(name));
+    requested.retain(|name, _| !is_huge_pages(name) || amount(&spec["resources"], "limits", name).is_none());
+    limits.retain(|name, _| is_huge_pages(name) || is_limited(name));
     let resources = object_mut(spec, "resources");
-    for (part, found) in [("requests", requested), ("limits", limits)] {
-        for (name, amount) in found.into_iter().filter(|(name, _)| is_pod_resource(name)) {
-            set_default(object_mut(resources, part), &name, amount.to_string());
+    for (key, totals) in [("requests", requested), ("limits", limits)] {
+        for (name, amount) in totals.into_iter().filter(|(name, _)| is_pod_resource(name)) {
+            set_default(object_mut(resources, key), &name, amount.to_string());
         }
     }
     let limits = resources["limits"].as_object().cloned().unwrap_or_default();
@@ -50,9 +51,9 @@ pub fn default(spec: &mut Value) {
 }
 
 /// Checks that pod-level resources cover the containers'.
-pub fn check(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
+pub fn check(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let pod_level = &spec["resources"];
-    let requests = at.child("requests");
+    let requests = path.child("requests");
     for (name, needed) in container_totals(spec, "requests") {
         if let Some(amount) = amount(pod_level, "requests", &name).filter(|amount| needed > *amount) {
             let detail = format!("must be greater than or equal to aggregate container requests of {needed}");
@@ -60,12 +61,16 @@ pub fn check(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
         }
     }
     // No container's limit may exceed the pod's.
-    let list = at.child("containers");
+    let container_list = path.child("containers");
     for (index, container) in items(spec, "containers").iter().enumerate() {
         for (name, limit) in amounts(&container["resources"], "limits") {
             if let Some(pod_limit) = amount(pod_level, "limits", name).filter(|pod_limit| limit > *pod_limit) {
                 let detail = format!("must not exceed the pod's limit of {pod_limit}");
-                errors.invalid(&list.index(index).key(name).child("limits"), &limit.to_string().into(), &detail);
+                errors.invalid(
+                    &container_list.index(index).key(name).child("limits"),
+                    &limit.to_string().into(),
+                    &detail,
+                );
             }
         }
     }

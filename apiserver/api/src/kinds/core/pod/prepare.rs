@@ -13,8 +13,8 @@ use crate::{
 };
 
 /// The default `tolerationSeconds` for not-ready and unreachable nodes.
-const LOST_NODE_SECONDS: i64 = 300;
-const LOST_NODE_TAINTS: [&str; 2] = [NOT_READY, UNREACHABLE];
+const DEFAULT_TOLERATION_SECONDS: i64 = 300;
+const DEFAULT_TOLERATED_TAINTS: [&str; 2] = [NOT_READY, UNREACHABLE];
 
 /// Applies what Kubernetes' built-in admission plugins set, before webhooks see the pod.
 pub fn admit(object: &mut Value) {
@@ -23,11 +23,11 @@ pub fn admit(object: &mut Value) {
     if !is_mirror {
         set_default_str(spec, "serviceAccountName", "default");
     }
-    defaults::service_account(spec);
+    defaults::sync_service_account(spec);
     // Already set if the pod has a PriorityClass.
     set_default(spec, "priority", 0);
     set_default_str(spec, "preemptionPolicy", "PreemptLowerPriority");
-    tolerate_lost_nodes(spec);
+    add_default_tolerations(spec);
 }
 
 pub fn new_pod(object: &mut Value) {
@@ -47,9 +47,9 @@ pub fn new_pod(object: &mut Value) {
 }
 
 /// Restores server-set fields that an update omits, except the service account.
-pub fn changed_pod(new: &mut Value, old: &Value) {
+pub fn restore_server_fields(new: &mut Value, old: &Value) {
     let spec = object_mut(new, "spec");
-    tolerate_lost_nodes(spec);
+    add_default_tolerations(spec);
     for key in ["priority", "preemptionPolicy"] {
         if spec.get(key).is_none() {
             copy_field(spec, &old["spec"], key);
@@ -57,13 +57,13 @@ pub fn changed_pod(new: &mut Value, old: &Value) {
     }
 }
 
-fn tolerate_lost_nodes(spec: &mut Value) {
-    for taint in LOST_NODE_TAINTS {
+fn add_default_tolerations(spec: &mut Value) {
+    for taint in DEFAULT_TOLERATED_TAINTS {
         if items(spec, "tolerations").iter().any(|toleration| covers_taint(toleration, taint)) {
             continue;
         }
         let toleration = json!({"key": taint, "operator": "Exists", "effect": "NoExecute",
-            "tolerationSeconds": LOST_NODE_SECONDS});
+            "tolerationSeconds": DEFAULT_TOLERATION_SECONDS});
         push(spec, "tolerations", toleration);
     }
 }
@@ -80,15 +80,14 @@ pub fn qos_class(spec: &Value) -> &'static str {
     let (mut guaranteed, mut best_effort) = (true, true);
     let pod_level = &spec["resources"];
     let containers = items(spec, "initContainers").iter().chain(items(spec, "containers"));
-    let sources: Vec<&Value> = match ["requests", "limits"].iter().any(|part| amounts(pod_level, part).next().is_some())
-    {
+    let sources: Vec<&Value> = match ["requests", "limits"].iter().any(|key| amounts(pod_level, key).next().is_some()) {
         true => vec![pod_level],
         false => containers.map(|container| &container["resources"]).collect(),
     };
     for resources in sources {
         for resource in ["cpu", "memory"] {
-            let amount = |part: &str| {
-                let value = resources.get(part)?.get(resource)?;
+            let amount = |key: &str| {
+                let value = resources.get(key)?.get(resource)?;
                 Quantity::from_value(value).ok().filter(|quantity| !quantity.is_zero())
             };
             let (request, limit) = (amount("requests"), amount("limits"));
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_pod_is_pending_and_tolerates_lost_nodes() {
+    fn new_pod_is_pending_with_default_tolerations() {
         let mut object = json!({"spec": {"containers": [{"name": "c"}], "tolerations": [
             {"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]}});
         new_pod(&mut object);
@@ -118,9 +117,9 @@ mod tests {
         assert_eq!((&spec["priority"], &spec["preemptionPolicy"]), (&json!(0), &json!("PreemptLowerPriority")));
         let seconds: Vec<_> = items(spec, "tolerations").iter().map(|t| t["tolerationSeconds"].clone()).collect();
         assert_eq!(seconds, [5, 300]);
-        let mut any = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
-        new_pod(&mut any);
-        assert_eq!(any["spec"]["tolerations"], json!([{"operator": "Exists"}]));
+        let mut tolerates_all = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
+        new_pod(&mut tolerates_all);
+        assert_eq!(tolerates_all["spec"]["tolerations"], json!([{"operator": "Exists"}]));
         let mut mirror = json!({"metadata": {"annotations": {MIRROR: "x"}}, "spec": {}});
         new_pod(&mut mirror);
         assert_eq!(mirror["spec"].get("serviceAccountName"), None, "mirror pods get no service account");
@@ -132,12 +131,12 @@ mod tests {
             json!({"spec": {"containers": [{"name": "c"}], "serviceAccountName": "a", "serviceAccount": "a"}});
         let mut new = old.clone();
         new_pod(&mut old);
-        changed_pod(&mut new, &old);
+        restore_server_fields(&mut new, &old);
         assert_eq!(new["spec"], old["spec"]);
     }
 
     #[test]
-    fn quality_of_service() {
+    fn computes_qos_class() {
         let full = json!({"cpu": "1", "memory": "1Gi"});
         let table = [
             (json!([{}]), "BestEffort"),
@@ -149,8 +148,7 @@ mod tests {
         for (containers, class) in table {
             assert_eq!(qos_class(&json!({"containers": containers})), class, "{containers}");
         }
-        let pod_level =
-            |resources: Value, own: Value| json!({"resources": resources, "containers": [{"resources": own}]});
+        let pod_level = |resources: Value, container_resources: Value| json!({"resources": resources, "containers": [{"resources": container_resources}]});
         let table = [
             (pod_level(json!({"requests": full, "limits": full}), json!({})), "Guaranteed"),
             (pod_level(json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}), json!({})), "Burstable"),

@@ -23,13 +23,13 @@ pub fn columns() -> Vec<Column> {
 }
 
 pub fn cells(object: &Value, now: i64) -> Vec<Value> {
-    let pod = Pod::of(object);
+    let pod = PodView::new(object);
     let summary = pod.summary();
     let ip = items(pod.status, "podIPs").first().map(|ip| str_field(ip, "ip")).filter(|ip| !ip.is_empty());
     vec![
         format!("{}/{}", summary.ready, summary.total).into(),
         pod.reason(&summary).into(),
-        summary.restarts.show(now).into(),
+        summary.restarts.format(now).into(),
         ip.map_or_else(|| printer::text_or_none(pod.status, "podIP"), str::to_owned).into(),
         printer::text_or_none(pod.spec, "nodeName").into(),
         printer::text_or_none(pod.status, "nominatedNodeName").into(),
@@ -37,7 +37,7 @@ pub fn cells(object: &Value, now: i64) -> Vec<Value> {
     ]
 }
 
-struct Pod<'v> {
+struct PodView<'v> {
     object: &'v Value,
     spec: &'v Value,
     status: &'v Value,
@@ -66,7 +66,7 @@ impl Restarts {
     }
 
     /// `3 (2m ago)`
-    fn show(&self, now: i64) -> String {
+    fn format(&self, now: i64) -> String {
         match self.last {
             Some(last) if self.count > 0 => format!("{} ({} ago)", self.count, time::human_duration(now - last)),
             _ => self.count.to_string(),
@@ -75,15 +75,15 @@ impl Restarts {
 }
 
 /// The init containers' state: still initializing, or done with some sidecars ready.
-enum Init {
+enum InitState {
     Running(Summary),
     Done { ready_sidecars: usize, sidecar_restarts: Restarts },
 }
 
-impl<'v> Pod<'v> {
-    fn of(object: &'v Value) -> Self {
-        let part = |key| object.get(key).unwrap_or(&Value::Null);
-        Self { object, spec: part("spec"), status: part("status") }
+impl<'v> PodView<'v> {
+    fn new(object: &'v Value) -> Self {
+        let section = |key| object.get(key).unwrap_or(&Value::Null);
+        Self { object, spec: section("spec"), status: section("status") }
     }
 
     /// Returns the status reason, or else the phase.
@@ -107,13 +107,13 @@ impl<'v> Pod<'v> {
         let gated = self.condition("PodScheduled").is_some_and(|c| str_field(c, "reason") == "SchedulingGated");
         let reason = if gated { "SchedulingGated".to_owned() } else { self.phase() };
         let (ready_sidecars, restarts) = match self.init(total) {
-            Init::Running(summary) => return summary,
-            Init::Done { ready_sidecars, sidecar_restarts } => (ready_sidecars, sidecar_restarts),
+            InitState::Running(summary) => return summary,
+            InitState::Done { ready_sidecars, sidecar_restarts } => (ready_sidecars, sidecar_restarts),
         };
         self.main_containers(Summary { ready: ready_sidecars, total, reason, restarts })
     }
 
-    fn init(&self, total: usize) -> Init {
+    fn init(&self, total: usize) -> InitState {
         let count = items(self.spec, "initContainers").len();
         let mut restarts = Restarts::default();
         let mut sidecar_restarts = Restarts::default();
@@ -133,10 +133,10 @@ impl<'v> Pod<'v> {
                 }
                 // Once initialized, init containers no longer determine the status.
                 Some(_) if initialized => {}
-                Some(reason) => return Init::Running(Summary { ready: ready_sidecars, total, reason, restarts }),
+                Some(reason) => return InitState::Running(Summary { ready: ready_sidecars, total, reason, restarts }),
             }
         }
-        Init::Done { ready_sidecars, sidecar_restarts }
+        InitState::Done { ready_sidecars, sidecar_restarts }
     }
 
     fn main_containers(&self, mut summary: Summary) -> Summary {
@@ -149,7 +149,7 @@ impl<'v> Pod<'v> {
             if let Some(reason) = non_empty_str(waiting, "reason") {
                 summary.reason = reason.to_owned();
             } else if terminated.is_object() {
-                summary.reason = termination(terminated);
+                summary.reason = termination_reason(terminated);
             } else if is_true(status, "ready") && state.get("running").is_some() {
                 running = true;
                 summary.ready += 1;
@@ -195,7 +195,7 @@ fn init_reason(status: &Value, sidecar: bool, index: usize, count: usize) -> Opt
     if terminated.is_object() {
         return match int(terminated, "exitCode") {
             None | Some(0) => None,
-            Some(_) => Some(format!("Init:{}", termination(terminated))),
+            Some(_) => Some(format!("Init:{}", termination_reason(terminated))),
         };
     }
     if sidecar && is_true(status, "started") {
@@ -208,7 +208,7 @@ fn init_reason(status: &Value, sidecar: bool, index: usize, count: usize) -> Opt
 }
 
 /// Returns why a container terminated.
-fn termination(terminated: &Value) -> String {
+fn termination_reason(terminated: &Value) -> String {
     if let Some(reason) = non_empty_str(terminated, "reason") {
         return reason.to_owned();
     }
@@ -232,7 +232,7 @@ mod tests {
             "status": {"phase": phase, "containerStatuses": statuses, "initContainerStatuses": init_statuses}})
     }
 
-    fn shown(object: &Value) -> String {
+    fn summary_cells(object: &Value) -> String {
         let row = table::cells(&kind(), object, 1000);
         let text = |index: usize| row[index].as_str().expect("text").to_owned();
         [text(1), text(2), text(3)].join(" ")
@@ -246,7 +246,7 @@ mod tests {
         json!({"state": {"waiting": {"reason": reason}}})
     }
 
-    fn ended(code: i64, reason: &str) -> Value {
+    fn terminated(code: i64, reason: &str) -> Value {
         json!({"state": {"terminated": {"exitCode": code, "reason": reason}}})
     }
 
@@ -255,7 +255,7 @@ mod tests {
         let none = json!([]);
         let plain = json!([{"name": "i"}, {"name": "j"}]);
         let sidecar = json!([{"name": "s", "restartPolicy": "Always"}]);
-        let sidecar_runs = json!([{"name": "s", "started": true, "ready": true, "state": {"running": {}}}]);
+        let running_sidecar = json!([{"name": "s", "started": true, "ready": true, "state": {"running": {}}}]);
         let back_off = json!([{"restartCount": 3, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
             "lastState": {"terminated": {"finishedAt": time::rfc3339(880)}}}]);
         let table = [
@@ -266,10 +266,10 @@ mod tests {
                 "0/1 ContainerCreating 0",
             ),
             (pod(none.clone(), back_off, none.clone(), "Running"), "0/1 CrashLoopBackOff 3 (2m ago)"),
-            (pod(none.clone(), json!([ended(0, "Completed")]), none.clone(), "Succeeded"), "0/1 Completed 0"),
-            (pod(none.clone(), json!([ended(2, "")]), none.clone(), "Failed"), "0/1 ExitCode:2 0"),
+            (pod(none.clone(), json!([terminated(0, "Completed")]), none.clone(), "Succeeded"), "0/1 Completed 0"),
+            (pod(none.clone(), json!([terminated(2, "")]), none.clone(), "Failed"), "0/1 ExitCode:2 0"),
             (
-                pod(none.clone(), json!([ended(0, "Completed"), running(true)]), none.clone(), "Running"),
+                pod(none.clone(), json!([terminated(0, "Completed"), running(true)]), none.clone(), "Running"),
                 "1/2 NotReady 0",
             ),
             (
@@ -280,19 +280,19 @@ mod tests {
                 pod(
                     plain.clone(),
                     json!([waiting("PodInitializing")]),
-                    json!([ended(0, "Completed"), waiting("ErrImagePull")]),
+                    json!([terminated(0, "Completed"), waiting("ErrImagePull")]),
                     "Pending",
                 ),
                 "0/1 Init:ErrImagePull 0",
             ),
             (
-                pod(plain, json!([waiting("PodInitializing")]), json!([ended(1, "Error")]), "Pending"),
+                pod(plain, json!([waiting("PodInitializing")]), json!([terminated(1, "Error")]), "Pending"),
                 "0/1 Init:Error 0",
             ),
-            (pod(sidecar, json!([running(true)]), sidecar_runs, "Running"), "2/2 Running 0"),
+            (pod(sidecar, json!([running(true)]), running_sidecar, "Running"), "2/2 Running 0"),
         ];
         for (object, expected) in table {
-            assert_eq!(shown(&object), expected);
+            assert_eq!(summary_cells(&object), expected);
         }
     }
 
@@ -300,11 +300,11 @@ mod tests {
     fn deletion_and_eviction_take_precedence() {
         let mut object = pod(json!([]), json!([running(true)]), json!([]), "Running");
         object["metadata"]["deletionTimestamp"] = time::rfc3339(0).into();
-        assert_eq!(shown(&object), "1/1 Terminating 0");
+        assert_eq!(summary_cells(&object), "1/1 Terminating 0");
         object["status"]["reason"] = "NodeLost".into();
-        assert_eq!(shown(&object), "1/1 Unknown 0");
+        assert_eq!(summary_cells(&object), "1/1 Unknown 0");
         let evicted = json!({"status": {"phase": "Failed", "reason": "Evicted"}});
-        assert_eq!(shown(&evicted), "0/0 Evicted 0");
+        assert_eq!(summary_cells(&evicted), "0/0 Evicted 0");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::security::MAX_APPARMOR;
+use super::security::MAX_APPARMOR_NAME_LEN;
 use crate::{
     meta,
     validation::{
@@ -23,7 +23,7 @@ pub const APPARMOR_CONTAINER: &str = "container.apparmor.security.beta.kubernete
 
 const SECCOMP_FIELD: &str = "seccompProfile";
 const APPARMOR_FIELD: &str = "appArmorProfile";
-const CONTEXT: &str = "securityContext";
+const SECURITY_CONTEXT: &str = "securityContext";
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Sets the `appArmorProfile` of each container that has an annotation and no field, unless the pod's profile is the same.
@@ -33,15 +33,15 @@ pub fn copy_apparmor_to_fields(pod: &mut Value) {
     }
     for list in CONTAINER_LISTS {
         let missing = |(index, container): (usize, &Value)| {
-            let profile = apparmor_profile(meta::annotation(pod, &key(APPARMOR_CONTAINER, container))?)?;
-            let is_set =
-                field(container, APPARMOR_FIELD).is_some() || field(&pod["spec"], APPARMOR_FIELD) == Some(&profile);
+            let profile = apparmor_profile(meta::annotation(pod, &annotation_key(APPARMOR_CONTAINER, container))?)?;
+            let is_set = security_context_field(container, APPARMOR_FIELD).is_some()
+                || security_context_field(&pod["spec"], APPARMOR_FIELD) == Some(&profile);
             (!is_set).then_some((index, profile))
         };
         let missing: Vec<(usize, Value)> = items(&pod["spec"], list).iter().enumerate().filter_map(missing).collect();
         for (index, profile) in missing {
             let container = &mut items_mut(&mut pod["spec"], list)[index];
-            object_mut(container, CONTEXT)[APPARMOR_FIELD] = profile;
+            object_mut(container, SECURITY_CONTEXT)[APPARMOR_FIELD] = profile;
         }
     }
 }
@@ -85,11 +85,15 @@ fn validate_seccomp(errors: &mut Errors, path: &Path<'_>, key: &str, value: &str
         return;
     }
     // Kubernetes reports these keys as fields, not as map keys.
-    let at = path.child(key);
+    let field_path = path.child(key);
     if let Some(file) = value.strip_prefix("localhost/") {
-        errors.invalid_each(&at, file, names::descending_path(file));
+        errors.invalid_each(&field_path, file, names::relative_path_without_backsteps(file));
     } else if seccomp_profile(value).is_none() {
-        errors.invalid_str(&at, value, "must be a seccomp profile: runtime/default, unconfined or localhost/PATH");
+        errors.invalid_str(
+            &field_path,
+            value,
+            "must be a seccomp profile: runtime/default, unconfined or localhost/PATH",
+        );
     }
 }
 
@@ -99,24 +103,35 @@ fn validate_fields_match(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
     let mut compare = |owner: &Path<'_>, name: &str, annotated: Option<Option<Value>>, field: Option<&Value>| {
         let (Some(annotated), Some(field)) = (annotated, field) else { return };
         let annotated = annotated.unwrap_or_default();
-        if let Some(part) = ["type", "localhostProfile"].into_iter().find(|part| annotated[*part] != field[*part]) {
-            errors.forbidden(&owner.child(CONTEXT).child(name).child(part), "must match the profile in the annotation");
+        if let Some(profile_key) =
+            ["type", "localhostProfile"].into_iter().find(|profile_key| annotated[*profile_key] != field[*profile_key])
+        {
+            errors.forbidden(
+                &owner.child(SECURITY_CONTEXT).child(name).child(profile_key),
+                "must match the profile in the annotation",
+            );
         }
     };
-    compare(path, SECCOMP_FIELD, meta::annotation(pod, SECCOMP).map(seccomp_profile), field(spec, SECCOMP_FIELD));
+    compare(
+        path,
+        SECCOMP_FIELD,
+        meta::annotation(pod, SECCOMP).map(seccomp_profile),
+        security_context_field(spec, SECCOMP_FIELD),
+    );
     for list in CONTAINER_LISTS {
         let list_path = path.child(list);
         for (index, container) in items(spec, list).iter().enumerate() {
-            let at = list_path.index(index);
-            let seccomp = meta::annotation(pod, &key(SECCOMP_CONTAINER, container)).map(seccomp_profile);
-            compare(&at, SECCOMP_FIELD, seccomp, field(container, SECCOMP_FIELD));
+            let field_path = list_path.index(index);
+            let seccomp = meta::annotation(pod, &annotation_key(SECCOMP_CONTAINER, container)).map(seccomp_profile);
+            compare(&field_path, SECCOMP_FIELD, seccomp, security_context_field(container, SECCOMP_FIELD));
             if !is_windows(spec) {
-                let apparmor = meta::annotation(pod, &key(APPARMOR_CONTAINER, container)).map(apparmor_profile);
+                let apparmor =
+                    meta::annotation(pod, &annotation_key(APPARMOR_CONTAINER, container)).map(apparmor_profile);
                 compare(
-                    &at,
+                    &field_path,
                     APPARMOR_FIELD,
                     apparmor,
-                    field(container, APPARMOR_FIELD).or(field(spec, APPARMOR_FIELD)),
+                    security_context_field(container, APPARMOR_FIELD).or(security_context_field(spec, APPARMOR_FIELD)),
                 );
             }
         }
@@ -140,7 +155,7 @@ fn seccomp_profile(annotation: &str) -> Option<Value> {
 }
 
 fn apparmor_profile(annotation: &str) -> Option<Value> {
-    let is_valid = |name: &str| !name.is_empty() && name.trim() == name && name.len() <= MAX_APPARMOR;
+    let is_valid = |name: &str| !name.is_empty() && name.trim() == name && name.len() <= MAX_APPARMOR_NAME_LEN;
     profile(annotation).filter(|profile| profile["localhostProfile"].as_str().is_none_or(is_valid))
 }
 
@@ -148,13 +163,13 @@ fn annotations(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
     entries(member(pod, "metadata"), "annotations")
 }
 
-fn key(prefix: &str, container: &Value) -> String {
+fn annotation_key(prefix: &str, container: &Value) -> String {
     [prefix, str_field(container, "name")].concat()
 }
 
 /// A field of the security context of a container or a pod spec.
-fn field<'v>(owner: &'v Value, name: &str) -> Option<&'v Value> {
-    get(member(owner, CONTEXT), name)
+fn security_context_field<'v>(owner: &'v Value, name: &str) -> Option<&'v Value> {
+    get(member(owner, SECURITY_CONTEXT), name)
 }
 
 fn is_windows(spec: &Value) -> bool {

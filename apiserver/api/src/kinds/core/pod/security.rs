@@ -9,40 +9,40 @@ use crate::validation::{
     names,
 };
 
-const MAX_SYSCTL: usize = 253;
+const MAX_SYSCTL_LEN: usize = 253;
 /// `PATH_MAX` without the terminating NUL.
-pub const MAX_APPARMOR: usize = 4095;
+pub const MAX_APPARMOR_NAME_LEN: usize = 4095;
 /// Prefixes of the sysctls in network and IPC namespaces.
 const NET_SYSCTLS: &[&str] = &["net."];
 const IPC_SYSCTLS: &[&str] = &["kernel.sem", "kernel.shm", "kernel.msg", "fs.mqueue."];
 
-pub fn pod(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
+pub fn pod(errors: &mut Errors, field_path: &Path<'_>, spec: &Value) {
     let context = member(spec, "securityContext");
-    sysctls(errors, &at.child("sysctls"), context, spec);
-    profiles(errors, at, context);
+    validate_sysctls(errors, &field_path.child("sysctls"), context, spec);
+    validate_profiles(errors, field_path, context);
 }
 
 /// `context` is that of a container of `spec`.
-pub fn container(errors: &mut Errors, at: &Path<'_>, context: &Value, spec: &Value) {
+pub fn container(errors: &mut Errors, field_path: &Path<'_>, context: &Value, spec: &Value) {
     if str_field(context, "procMount") == "Unmasked" && spec["hostUsers"] != false {
-        errors.invalid_str(&at.child("procMount"), "Unmasked", "`hostUsers` must be false to use `Unmasked`");
+        errors.invalid_str(&field_path.child("procMount"), "Unmasked", "`hostUsers` must be false to use `Unmasked`");
     }
     if context["allowPrivilegeEscalation"] == false {
         let detail = "cannot set `allowPrivilegeEscalation` to false and";
         if is_true(context, "privileged") {
-            errors.invalid(at, &false.into(), &format!("{detail} `privileged` to true"));
+            errors.invalid(field_path, &false.into(), &format!("{detail} `privileged` to true"));
         }
         let added = context.get("capabilities").map(|capabilities| items(capabilities, "add")).unwrap_or_default();
         for _ in added.iter().filter(|name| **name == "CAP_SYS_ADMIN") {
-            errors.invalid(at, &false.into(), &format!("{detail} `capabilities.add` CAP_SYS_ADMIN"));
+            errors.invalid(field_path, &false.into(), &format!("{detail} `capabilities.add` CAP_SYS_ADMIN"));
         }
     }
-    profiles(errors, at, context);
+    validate_profiles(errors, field_path, context);
 }
 
 /// Linux-only fields of the pod spec, its security context and its containers'.
-const LINUX_PODS: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
-const LINUX_CONTEXTS: [&str; 11] = [
+const LINUX_POD_FIELDS: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
+const LINUX_CONTEXT_FIELDS: [&str; 11] = [
     "appArmorProfile",
     "seLinuxOptions",
     "seccompProfile",
@@ -55,7 +55,7 @@ const LINUX_CONTEXTS: [&str; 11] = [
     "supplementalGroupsPolicy",
     "seLinuxChangePolicy",
 ];
-const LINUX_CONTAINERS: [&str; 10] = [
+const LINUX_CONTAINER_FIELDS: [&str; 10] = [
     "appArmorProfile",
     "seLinuxOptions",
     "seccompProfile",
@@ -67,33 +67,34 @@ const LINUX_CONTAINERS: [&str; 10] = [
     "runAsUser",
     "runAsGroup",
 ];
-const WINDOWS_CONTEXTS: [&str; 1] = ["windowsOptions"];
+const WINDOWS_CONTEXT_FIELDS: [&str; 1] = ["windowsOptions"];
 
 /// Rejects fields that do not apply to `spec.os`.
-pub fn os_fields(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let (of_pod, of_context, of_container): (&[&str], &[&str], &[&str]) = match spec["os"]["name"].as_str() {
-        Some("windows") => (&LINUX_PODS, &LINUX_CONTEXTS, &LINUX_CONTAINERS),
-        Some("linux") => (&[], &WINDOWS_CONTEXTS, &WINDOWS_CONTEXTS),
+pub fn validate_os_fields(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    let (pod_fields, context_fields, container_fields): (&[&str], &[&str], &[&str]) = match spec["os"]["name"].as_str()
+    {
+        Some("windows") => (&LINUX_POD_FIELDS, &LINUX_CONTEXT_FIELDS, &LINUX_CONTAINER_FIELDS),
+        Some("linux") => (&[], &WINDOWS_CONTEXT_FIELDS, &WINDOWS_CONTEXT_FIELDS),
         _ => return,
     };
     const CONTEXT: &str = "securityContext";
-    let mut foreign = |at: &Path<'_>, value: &Value, fields: &[&str]| {
+    let mut forbid_fields = |field_path: &Path<'_>, value: &Value, fields: &[&str]| {
         for field in fields.iter().filter(|field| value.get(**field).is_some()) {
-            errors.forbidden(&at.child(field), "cannot be set for a pod with this `os`");
+            errors.forbidden(&field_path.child(field), "cannot be set for a pod with this `os`");
         }
     };
-    foreign(&path.child(CONTEXT), &spec[CONTEXT], of_context);
-    foreign(path, spec, of_pod);
+    forbid_fields(&path.child(CONTEXT), &spec[CONTEXT], context_fields);
+    forbid_fields(path, spec, pod_fields);
     for key in ["initContainers", "containers", "ephemeralContainers"] {
         let list = path.child(key);
         for (index, container) in items(spec, key).iter().enumerate() {
-            foreign(&list.index(index).child(CONTEXT), &container[CONTEXT], of_container);
+            forbid_fields(&list.index(index).child(CONTEXT), &container[CONTEXT], container_fields);
         }
     }
 }
 
 /// Rejects host namespaces in a pod with its own user namespace.
-pub fn host_users(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+pub fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     if spec["hostUsers"] != false {
         return;
     }
@@ -106,25 +107,29 @@ pub fn host_users(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
 }
 
 /// Windows HostProcess containers need `hostNetwork` and cannot mix with other containers.
-pub fn host_processes(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+pub fn validate_host_process(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let host_process = |value: &Value| value["securityContext"]["windowsOptions"]["hostProcess"].as_bool();
-    let (pod, mut all) = (host_process(spec), Vec::new());
+    let (pod, mut host_process_flags) = (host_process(spec), Vec::new());
     for key in ["initContainers", "containers", "ephemeralContainers"] {
         let list = path.child(key);
         for (index, container) in items(spec, key).iter().enumerate() {
-            let own = host_process(container).or(pod).unwrap_or_default();
-            if pod.is_some_and(|pod| pod != own) {
-                let at = list.index(index);
-                let at = at.child("securityContext.windowsOptions.hostProcess");
-                errors.invalid(&at, &own.into(), "pod hostProcess value must be identical if both are specified");
+            let is_host_process = host_process(container).or(pod).unwrap_or_default();
+            if pod.is_some_and(|pod| pod != is_host_process) {
+                let field_path = list.index(index);
+                let field_path = field_path.child("securityContext.windowsOptions.hostProcess");
+                errors.invalid(
+                    &field_path,
+                    &is_host_process.into(),
+                    "pod hostProcess value must be identical if both are specified",
+                );
             }
-            all.push(own);
+            host_process_flags.push(is_host_process);
         }
     }
-    if !all.contains(&true) {
+    if !host_process_flags.contains(&true) {
         return;
     }
-    if all.contains(&false) {
+    if host_process_flags.contains(&false) {
         errors.invalid_str(
             path,
             "",
@@ -136,62 +141,62 @@ pub fn host_processes(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
 }
 
-fn sysctls(errors: &mut Errors, list: &Path<'_>, context: &Value, spec: &Value) {
+fn validate_sysctls(errors: &mut Errors, list: &Path<'_>, context: &Value, spec: &Value) {
     let mut seen = HashSet::new();
     for (index, sysctl) in items(context, "sysctls").iter().enumerate() {
-        let at = list.index(index);
-        let at = at.child("name");
+        let field_path = list.index(index);
+        let field_path = field_path.child("name");
         let name = str_field(sysctl, "name");
         if name.is_empty() {
-            errors.required(&at, "");
-        } else if name.len() > MAX_SYSCTL || !name.split(['.', '/']).all(is_segment) {
+            errors.required(&field_path, "");
+        } else if name.len() > MAX_SYSCTL_LEN || !name.split(['.', '/']).all(is_segment) {
             let detail = "must be at most 253 characters of lower-case letters, digits, '-' and '_', in parts joined by '.' or \
                           '/', each with a letter or digit at both ends";
-            errors.invalid_str(&at, name, detail);
+            errors.invalid_str(&field_path, name, detail);
         } else if seen.contains(name) {
-            errors.duplicate(&at, &name.into());
+            errors.duplicate(&field_path, &name.into());
         }
         seen.insert(name);
-        let of = |list: &[&str]| list.iter().any(|prefix| names::dotted_sysctl(name).starts_with(prefix));
-        if is_true(spec, "hostNetwork") && of(NET_SYSCTLS) {
-            errors.invalid_str(&at, name, "may not be specified when 'hostNetwork' is true");
-        } else if is_true(spec, "hostIPC") && of(IPC_SYSCTLS) {
-            errors.invalid_str(&at, name, "may not be specified when 'hostIPC' is true");
+        let has_prefix = |list: &[&str]| list.iter().any(|prefix| names::dotted_sysctl(name).starts_with(prefix));
+        if is_true(spec, "hostNetwork") && has_prefix(NET_SYSCTLS) {
+            errors.invalid_str(&field_path, name, "may not be specified when 'hostNetwork' is true");
+        } else if is_true(spec, "hostIPC") && has_prefix(IPC_SYSCTLS) {
+            errors.invalid_str(&field_path, name, "may not be specified when 'hostIPC' is true");
         }
     }
 }
 
 fn is_segment(text: &str) -> bool {
-    let end = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    let is_alphanumeric = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     let bytes = text.as_bytes();
     let inner = bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_'));
-    inner && end(bytes.first()) && end(bytes.last())
+    inner && is_alphanumeric(bytes.first()) && is_alphanumeric(bytes.last())
 }
 
-fn profiles(errors: &mut Errors, at: &Path<'_>, context: &Value) {
+fn validate_profiles(errors: &mut Errors, field_path: &Path<'_>, context: &Value) {
     const TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
     for (key, name) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
         let Some(profile) = context.get(key) else { continue };
-        let at = at.child(key);
+        let field_path = field_path.child(key);
         let kind = str_field(profile, "type");
-        let at = at.child("localhostProfile");
-        let must = format!("must be set when {name} type is Localhost");
+        let field_path = field_path.child("localhostProfile");
+        let required_detail = format!("must be set when {name} type is Localhost");
         match (kind, profile.get("localhostProfile").and_then(Value::as_str)) {
-            ("Localhost", None) => errors.required(&at, &must),
+            ("Localhost", None) => errors.required(&field_path, &required_detail),
             ("Localhost", Some(path)) if key == "seccompProfile" => {
-                errors.invalid_each(&at, path, names::descending_path(path));
+                errors.invalid_each(&field_path, path, names::relative_path_without_backsteps(path));
             }
-            ("Localhost", Some("")) => errors.required(&at, &must),
+            ("Localhost", Some("")) => errors.required(&field_path, &required_detail),
             ("Localhost", Some(path)) => {
                 if path.trim() != path {
-                    errors.invalid_str(&at, path, "must not be padded with whitespace");
+                    errors.invalid_str(&field_path, path, "must not be padded with whitespace");
                 }
-                if path.len() > MAX_APPARMOR {
-                    errors.too_long(&at, MAX_APPARMOR);
+                if path.len() > MAX_APPARMOR_NAME_LEN {
+                    errors.too_long(&field_path, MAX_APPARMOR_NAME_LEN);
                 }
             }
             (_, Some(path)) if key == "seccompProfile" || TYPES.contains(&kind) => {
-                errors.invalid_str(&at, path, &format!("can only be set when {name} type is Localhost"));
+                errors.invalid_str(&field_path, path, &format!("can only be set when {name} type is Localhost"));
             }
             _ => {}
         }

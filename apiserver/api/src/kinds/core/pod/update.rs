@@ -19,11 +19,11 @@ pub fn validate(errors: &mut Errors, new: &Value, old: &Value) {
             return errors.forbidden(&path.child(key), "containers may not be added or removed");
         }
     }
-    if !deadline(errors, &path.child("activeDeadlineSeconds"), new, old) {
+    if !validate_deadline(errors, &path.child("activeDeadlineSeconds"), new, old) {
         return;
     }
-    tolerations(errors, &path.child("tolerations"), new, old);
-    gates(errors, &path.child("schedulingGates"), new, old);
+    validate_tolerations(errors, &path.child("tolerations"), new, old);
+    validate_gates(errors, &path.child("schedulingGates"), new, old);
     // Mask the mutable fields; any remaining difference is forbidden.
     let mut masked = new.clone();
     for key in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
@@ -31,7 +31,7 @@ pub fn validate(errors: &mut Errors, new: &Value, old: &Value) {
     }
     if !items(old, "schedulingGates").is_empty() {
         // A gated pod is not scheduled yet, so its placement may still be narrowed.
-        placement(errors, &path, new, old);
+        validate_placement(errors, &path, new, old);
         copy_field(&mut masked, old, "nodeSelector");
         keep_node_affinity(&mut masked, old);
     }
@@ -46,7 +46,7 @@ pub fn validate(errors: &mut Errors, new: &Value, old: &Value) {
         }
     }
     let mut found = Vec::new();
-    differences(&mut found, &path, &masked, old);
+    collect_differences(&mut found, &path, &masked, old);
     if !found.is_empty() {
         let detail = format!(
             "only image of containers, activeDeadlineSeconds, tolerations (additions) and terminationGracePeriodSeconds \
@@ -58,7 +58,7 @@ pub fn validate(errors: &mut Errors, new: &Value, old: &Value) {
 }
 
 /// Checks that existing ephemeral containers are neither changed nor removed.
-pub fn ephemeral(errors: &mut Errors, new: &Value, old: &Value) {
+pub fn validate_ephemeral(errors: &mut Errors, new: &Value, old: &Value) {
     const KEY: &str = "ephemeralContainers";
     let path = Path::root("spec");
     let list = path.child(KEY);
@@ -73,34 +73,34 @@ pub fn ephemeral(errors: &mut Errors, new: &Value, old: &Value) {
 }
 
 /// Rejects a new `nominatedNodeName` on a bound pod.
-pub fn nomination(errors: &mut Errors, new: &Value, old: &Value) {
+pub fn validate_nomination(errors: &mut Errors, new: &Value, old: &Value) {
     const KEY: &str = "nominatedNodeName";
-    let (node, had) = (str_field(&new["status"], KEY), str_field(&old["status"], KEY));
-    if !node.is_empty() && node != had && !str_field(&old["spec"], "nodeName").is_empty() {
+    let (node, previous) = (str_field(&new["status"], KEY), str_field(&old["status"], KEY));
+    if !node.is_empty() && node != previous && !str_field(&old["spec"], "nodeName").is_empty() {
         errors.forbidden(&Path::root("status").child(KEY), "may not be set on pods that are already bound to a node");
     }
 }
 
-const RESIZED: [&str; 2] = ["cpu", "memory"];
-const LISTS: [&str; 2] = ["containers", "initContainers"];
+const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
+const CONTAINER_LISTS: [&str; 2] = ["containers", "initContainers"];
 
 /// Prepares a resize: takes container and pod-level resources from the request, and everything else from the old spec.
-pub fn keep_all_but_resources(new: &mut Value, old: &Value) {
+pub fn prepare_resize(new: &mut Value, old: &Value) {
     let mut spec = old["spec"].clone();
-    for list in LISTS {
-        let sent = items(&new["spec"], list);
-        let is_same = sent
+    for list in CONTAINER_LISTS {
+        let submitted = items(&new["spec"], list);
+        let has_same_containers = submitted
             .iter()
             .map(|container| str_field(container, "name"))
             .eq(items(&spec, list).iter().map(|container| str_field(container, "name")));
-        if !is_same {
+        if !has_same_containers {
             // Keep the changed list so that validation rejects it.
             copy_field(&mut spec, &new["spec"], list);
             continue;
         }
-        for (container, sent) in items_mut(&mut spec, list).iter_mut().zip(sent) {
-            copy_field(container, sent, "resources");
-            copy_field(container, sent, "resizePolicy");
+        for (container, submitted) in items_mut(&mut spec, list).iter_mut().zip(submitted) {
+            copy_field(container, submitted, "resources");
+            copy_field(container, submitted, "resizePolicy");
         }
     }
     // Clients unaware of pod-level resources omit them.
@@ -112,100 +112,102 @@ pub fn keep_all_but_resources(new: &mut Value, old: &Value) {
 }
 
 /// Validates an in-place resize: only CPU and memory change, and the QoS class stays.
-pub fn resources(errors: &mut Errors, new: &Value, old: &Value) {
+pub fn validate_resize(errors: &mut Errors, new: &Value, old: &Value) {
     let path = Path::root("spec");
     let class = str_field(&old["status"], "qosClass");
     if !class.is_empty() && qos_class(&new["spec"]) != class {
         errors.invalid(&path, &class.into(), "Pod QOS Class may not change as a result of resizing");
     }
     let (new, old) = (&new["spec"], &old["spec"]);
-    removed(errors, &path.child("resources"), &new["resources"], &old["resources"], "pod-level resource");
+    forbid_removal(errors, &path.child("resources"), &new["resources"], &old["resources"], "pod-level resource");
     if non_resizable(&new["resources"]) != non_resizable(&old["resources"]) {
         errors.forbidden(&path, "only cpu and memory resources are mutable at pod-level");
     }
     let before = errors.0.len();
-    LISTS.iter().for_each(|list| order(errors, &path, list, new, old));
+    CONTAINER_LISTS.iter().for_each(|list| validate_container_order(errors, &path, list, new, old));
     if errors.0.len() > before {
         return;
     }
-    for list in LISTS {
-        let all = path.child(list);
+    for list in CONTAINER_LISTS {
+        let list_path = path.child(list);
         for (index, (container, before)) in items(new, list).iter().zip(items(old, list)).enumerate() {
-            let at = all.index(index);
-            let (resources, had) = (&container["resources"], &before["resources"]);
-            removed(errors, &at.child("resources"), resources, had, "resource");
+            let field_path = list_path.index(index);
+            let (resources, previous) = (&container["resources"], &before["resources"]);
+            forbid_removal(errors, &field_path.child("resources"), resources, previous, "resource");
             let mut masked = container.clone();
             copy_field(&mut masked, before, "resources");
-            let is_resized = masked == *before && non_resizable(resources) == non_resizable(had);
+            let only_resizes = masked == *before && non_resizable(resources) == non_resizable(previous);
             if list == "containers" {
-                if !is_resized {
+                if !only_resizes {
                     errors.forbidden(&path, "only cpu and memory resources are mutable");
                 }
                 continue;
             }
-            if !is_resized {
-                errors.forbidden(&at, "only cpu and memory resources for init or sidecar containers are mutable");
+            if !only_resizes {
+                errors
+                    .forbidden(&field_path, "only cpu and memory resources for init or sidecar containers are mutable");
             }
             let restarts = items(container, "resizePolicy")
                 .iter()
                 .any(|policy| str_field(policy, "restartPolicy") == "RestartContainer");
-            if restarts && resources != had && !super::is_sidecar(container["restartPolicy"].as_str()) {
+            if restarts && resources != previous && !super::is_sidecar(container["restartPolicy"].as_str()) {
                 let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
-                errors.forbidden(&at, detail);
+                errors.forbidden(&field_path, detail);
             }
         }
     }
 }
 
 /// Rejects the removal of a request or limit.
-fn removed(errors: &mut Errors, at: &Path<'_>, now: &Value, had: &Value, what: &str) {
-    for part in ["requests", "limits"] {
-        let mut names = had[part].as_object().into_iter().flatten().map(|(name, _)| name);
-        if names.any(|name| now[part].get(name).is_none()) {
-            errors.forbidden(&at.child(part), &format!("{what} {part} cannot be removed"));
+fn forbid_removal(errors: &mut Errors, field_path: &Path<'_>, current: &Value, previous: &Value, description: &str) {
+    for key in ["requests", "limits"] {
+        let mut names = previous[key].as_object().into_iter().flatten().map(|(name, _)| name);
+        if names.any(|name| current[key].get(name).is_none()) {
+            errors.forbidden(&field_path.child(key), &format!("{description} {key} cannot be removed"));
         }
     }
 }
 
 /// Returns the resources that cannot be resized.
 fn non_resizable(resources: &Value) -> Value {
-    let of = |part: &str| -> Value {
-        let all = resources[part].as_object().into_iter().flatten();
-        all.filter(|(name, _)| !RESIZED.contains(&name.as_str()))
+    let filtered = |key: &str| -> Value {
+        let entries = resources[key].as_object().into_iter().flatten();
+        entries
+            .filter(|(name, _)| !RESIZABLE_RESOURCES.contains(&name.as_str()))
             .map(|(name, amount)| (name.clone(), amount.clone()))
             .collect()
     };
-    json!([of("requests"), of("limits"), resources["claims"]])
+    json!([filtered("requests"), filtered("limits"), resources["claims"]])
 }
 
 /// Requires the same containers in the same order.
-fn order(errors: &mut Errors, path: &Path<'_>, list: &str, new: &Value, old: &Value) {
-    let (all, now, had) = (path.child(list), items(new, list), items(old, list));
-    if now.len() != had.len() {
-        return errors.forbidden(&all, &format!("{list} may not be added or removed on resize"));
+fn validate_container_order(errors: &mut Errors, path: &Path<'_>, list: &str, new: &Value, old: &Value) {
+    let (list_path, current, previous) = (path.child(list), items(new, list), items(old, list));
+    if current.len() != previous.len() {
+        return errors.forbidden(&list_path, &format!("{list} may not be added or removed on resize"));
     }
-    for (index, (now, had)) in now.iter().zip(had).enumerate() {
-        if str_field(now, "name") != str_field(had, "name") {
+    for (index, (current, previous)) in current.iter().zip(previous).enumerate() {
+        if str_field(current, "name") != str_field(previous, "name") {
             let detail = format!("{list} may not be renamed or reordered on resize");
-            errors.forbidden(&all.index(index).child("name"), &detail);
+            errors.forbidden(&list_path.index(index).child("name"), &detail);
         }
     }
 }
 
 /// Validates `activeDeadlineSeconds`. Returns whether validation should continue.
-fn deadline(errors: &mut Errors, at: &Path<'_>, new: &Value, old: &Value) -> bool {
+fn validate_deadline(errors: &mut Errors, field_path: &Path<'_>, new: &Value, old: &Value) -> bool {
     let key = "activeDeadlineSeconds";
     match (int(old, key), int(new, key)) {
         (_, Some(after)) if !(0..=i32::MAX.into()).contains(&after) => {
-            errors.invalid(at, &after.into(), &format!("must be between 0 and {}", i32::MAX));
+            errors.invalid(field_path, &after.into(), &format!("must be between 0 and {}", i32::MAX));
             false
         }
         (Some(before), Some(after)) if after > before => {
-            errors.invalid(at, &after.into(), "must be less than or equal to previous value");
+            errors.invalid(field_path, &after.into(), "must be less than or equal to previous value");
             false
         }
         (Some(_), None) => {
-            errors.invalid(at, &Value::Null, "must not be removed");
+            errors.invalid(field_path, &Value::Null, "must not be removed");
             true
         }
         _ => true,
@@ -213,18 +215,18 @@ fn deadline(errors: &mut Errors, at: &Path<'_>, new: &Value, old: &Value) -> boo
 }
 
 /// Tolerations may be added, and their seconds changed.
-fn tolerations(errors: &mut Errors, at: &Path<'_>, new: &Value, old: &Value) {
-    fn all(spec: &Value) -> HashSet<[&str; 4]> {
-        let all = items(spec, "tolerations").iter();
-        all.map(|toleration| ["key", "operator", "value", "effect"].map(|key| str_field(toleration, key))).collect()
+fn validate_tolerations(errors: &mut Errors, field_path: &Path<'_>, new: &Value, old: &Value) {
+    fn toleration_keys(spec: &Value) -> HashSet<[&str; 4]> {
+        let entries = items(spec, "tolerations").iter();
+        entries.map(|toleration| ["key", "operator", "value", "effect"].map(|key| str_field(toleration, key))).collect()
     }
-    if !all(new).is_superset(&all(old)) {
-        errors.forbidden(at, "existing tolerations may not be removed or changed but for tolerationSeconds");
+    if !toleration_keys(new).is_superset(&toleration_keys(old)) {
+        errors.forbidden(field_path, "existing tolerations may not be removed or changed but for tolerationSeconds");
     }
 }
 
 /// Scheduling gates may only be removed.
-fn gates(errors: &mut Errors, list: &Path<'_>, new: &Value, old: &Value) {
+fn validate_gates(errors: &mut Errors, list: &Path<'_>, new: &Value, old: &Value) {
     let before = items(old, "schedulingGates");
     for (index, gate) in items(new, "schedulingGates").iter().enumerate().filter(|(_, gate)| !before.contains(gate)) {
         let detail = format!("only deletion is allowed, but found new scheduling gate '{}'", str_field(gate, "name"));
@@ -235,20 +237,25 @@ fn gates(errors: &mut Errors, list: &Path<'_>, new: &Value, old: &Value) {
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 /// Node selectors and required node affinity may only be narrowed.
-fn placement(errors: &mut Errors, path: &Path<'_>, new: &Value, old: &Value) {
-    let picked = |spec: &Value, key: &str| spec.get("nodeSelector").and_then(|selector| selector.get(key)).cloned();
-    if entries(old, "nodeSelector").any(|(key, _)| picked(new, key) != picked(old, key)) {
-        let (at, selector) = (path.child("nodeSelector"), new.get("nodeSelector").unwrap_or(&Value::Null));
-        errors.invalid(&at, selector, "only additions to spec.nodeSelector are allowed (no mutations or deletions)");
+fn validate_placement(errors: &mut Errors, path: &Path<'_>, new: &Value, old: &Value) {
+    let selector_value =
+        |spec: &Value, key: &str| spec.get("nodeSelector").and_then(|selector| selector.get(key)).cloned();
+    if entries(old, "nodeSelector").any(|(key, _)| selector_value(new, key) != selector_value(old, key)) {
+        let (field_path, selector) = (path.child("nodeSelector"), new.get("nodeSelector").unwrap_or(&Value::Null));
+        errors.invalid(
+            &field_path,
+            selector,
+            "only additions to spec.nodeSelector are allowed (no mutations or deletions)",
+        );
     }
     let terms = |spec: &Value| items(&spec["affinity"]["nodeAffinity"][REQUIRED], "nodeSelectorTerms").to_vec();
     let (before, after) = (terms(old), terms(new));
     if before.is_empty() {
         return;
     }
-    let at = path.child("affinity.nodeAffinity");
-    let at = at.child(REQUIRED);
-    let list = at.child("nodeSelectorTerms");
+    let field_path = path.child("affinity.nodeAffinity");
+    let field_path = field_path.child(REQUIRED);
+    let list = field_path.child("nodeSelectorTerms");
     if before.len() != after.len() {
         return errors.invalid(
             &list,
@@ -257,10 +264,13 @@ fn placement(errors: &mut Errors, path: &Path<'_>, new: &Value, old: &Value) {
         );
     }
     for (index, (before, after)) in before.iter().zip(&after).enumerate() {
-        let grows = |key| items(after, key).starts_with(items(before, key));
-        let is_nothing =
+        let only_appends = |key| items(after, key).starts_with(items(before, key));
+        let is_empty_term =
             |term: &Value| ["matchExpressions", "matchFields"].iter().all(|key| items(term, key).is_empty());
-        if !grows("matchExpressions") || !grows("matchFields") || is_nothing(before) && !is_nothing(after) {
+        if !only_appends("matchExpressions")
+            || !only_appends("matchFields")
+            || is_empty_term(before) && !is_empty_term(after)
+        {
             errors.invalid(&list.index(index), after, "only additions are allowed (no mutations or deletions)");
         }
     }
@@ -268,17 +278,17 @@ fn placement(errors: &mut Errors, path: &Path<'_>, new: &Value, old: &Value) {
 
 /// Restores the old node affinity, leaving pod affinity as it is.
 fn keep_node_affinity(spec: &mut Value, old: &Value) {
-    const PART: &str = "nodeAffinity";
-    let before = old.get("affinity").and_then(|affinity| affinity.get(PART));
+    const NODE_AFFINITY: &str = "nodeAffinity";
+    let before = old.get("affinity").and_then(|affinity| affinity.get(NODE_AFFINITY));
     let Some(affinity) = spec.get_mut("affinity").and_then(Value::as_object_mut) else {
         if let Some(before) = before {
-            spec["affinity"] = json!({ PART: before });
+            spec["affinity"] = json!({ NODE_AFFINITY: before });
         }
         return;
     };
     match before {
-        Some(before) => drop(affinity.insert(PART.to_owned(), before.clone())),
-        None => drop(affinity.remove(PART)),
+        Some(before) => drop(affinity.insert(NODE_AFFINITY.to_owned(), before.clone())),
+        None => drop(affinity.remove(NODE_AFFINITY)),
     }
     if affinity.is_empty() && old.get("affinity").is_none() {
         copy_field(spec, old, "affinity");
@@ -290,20 +300,20 @@ const MAX_DIFFERENCES: usize = 5;
 /// Limits the length of each listed value.
 const MAX_VALUE_CHARS: usize = 60;
 
-fn differences(found: &mut Vec<String>, at: &Path<'_>, new: &Value, old: &Value) {
+fn collect_differences(found: &mut Vec<String>, field_path: &Path<'_>, new: &Value, old: &Value) {
     match (new, old) {
         _ if new == old || found.len() == MAX_DIFFERENCES => {}
-        (Value::Object(now), Value::Object(had)) => {
-            for key in now.keys().chain(had.keys()).collect::<BTreeSet<_>>() {
-                differences(found, &at.child(key), &new[key], &old[key]);
+        (Value::Object(current), Value::Object(previous)) => {
+            for key in current.keys().chain(previous.keys()).collect::<BTreeSet<_>>() {
+                collect_differences(found, &field_path.child(key), &new[key], &old[key]);
             }
         }
-        (Value::Array(now), Value::Array(had)) if now.len() == had.len() => {
-            for (index, (now, had)) in now.iter().zip(had).enumerate() {
-                differences(found, &at.index(index), now, had);
+        (Value::Array(current), Value::Array(previous)) if current.len() == previous.len() => {
+            for (index, (current, previous)) in current.iter().zip(previous).enumerate() {
+                collect_differences(found, &field_path.index(index), current, previous);
             }
         }
-        _ => found.push(format!("{at} was {}, and would be {}", abbreviated(old), abbreviated(new))),
+        _ => found.push(format!("{field_path} was {}, and would be {}", abbreviated(old), abbreviated(new))),
     }
 }
 
@@ -355,15 +365,18 @@ mod tests {
             let container = json!({"name": "c", "env": [{"name": "a", "value": env}]});
             json!({"spec": {"containers": [container], "nodeName": node}})
         };
-        let (old, at) = (spec("1".into(), "n"), "spec.containers[0].env[0].value");
+        let (old, field_path) = (spec("1".into(), "n"), "spec.containers[0].env[0].value");
         for (new, suffix) in [
-            (spec("2".into(), "n"), format!(r#"; {at} was "1", and would be "2""#)),
+            (spec("2".into(), "n"), format!(r#"; {field_path} was "1", and would be "2""#)),
             (
                 spec("2".into(), "m"),
-                format!(r#"; {at} was "1", and would be "2"; spec.nodeName was "n", and would be "m""#),
+                format!(r#"; {field_path} was "1", and would be "2"; spec.nodeName was "n", and would be "m""#),
             ),
-            (spec(Value::Null, "n"), format!(r#"; {at} was "1", and would be null"#)),
-            (spec("é".repeat(99).into(), "n"), format!(r#"; {at} was "1", and would be "{}..."#, "é".repeat(59))),
+            (spec(Value::Null, "n"), format!(r#"; {field_path} was "1", and would be null"#)),
+            (
+                spec("é".repeat(99).into(), "n"),
+                format!(r#"; {field_path} was "1", and would be "{}..."#, "é".repeat(59)),
+            ),
         ] {
             let mut errors = Errors::new();
             validate(&mut errors, &new, &old);
@@ -389,7 +402,7 @@ mod tests {
             (pod(json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "1", "memory": "1Gi"}}), "i"), 1),
         ] {
             let mut errors = Errors::new();
-            resources(&mut errors, &new, &old);
+            validate_resize(&mut errors, &new, &old);
             assert_eq!(errors.0.len(), count, "{new}: {:?}", errors.0);
         }
     }
@@ -401,9 +414,9 @@ mod tests {
             json!({"name": name, "restartPolicy": "Never", "resources": resources,
                 "resizePolicy": [{"resourceName": "cpu", "restartPolicy": policy}]})
         };
-        let pod = |names: [&str; 2], image: &str, whole: Value, init: Value| {
+        let pod = |names: [&str; 2], image: &str, pod_resources: Value, init: Value| {
             let containers = names.map(|name| json!({"name": name, "image": image, "resources": cpu("1")}));
-            json!({"spec": {"containers": containers, "initContainers": [init], "resources": whole, "nodeName": image},
+            json!({"spec": {"containers": containers, "initContainers": [init], "resources": pod_resources, "nodeName": image},
                 "status": {"qosClass": "Burstable"}})
         };
         let old = pod(["a", "b"], "i", cpu("4"), init("c", "NotRequired", cpu("1")));
@@ -429,27 +442,27 @@ mod tests {
                 vec!["spec.initContainers[0]"],
             ),
         ] {
-            keep_all_but_resources(&mut new, &old);
+            prepare_resize(&mut new, &old);
             assert_eq!(new["spec"]["nodeName"], "i");
             let mut errors = Errors::new();
-            resources(&mut errors, &new, &old);
+            validate_resize(&mut errors, &new, &old);
             let fields: Vec<&str> = errors.0.iter().map(|cause| &*cause.field).collect();
             assert_eq!(fields, expected, "{new}");
         }
-        let mut more = old.clone();
-        more["spec"]["resources"]["requests"]["memory"] = "1Gi".into();
+        let mut with_memory = old.clone();
+        with_memory["spec"]["resources"]["requests"]["memory"] = "1Gi".into();
         let mut errors = Errors::new();
-        resources(&mut errors, &old, &more);
+        validate_resize(&mut errors, &old, &with_memory);
         assert_eq!(errors.0[0].field, "spec.resources.requests", "a request cannot be removed");
-        let mut unaware = pod(["a", "b"], "i", Value::Null, init("c", "NotRequired", cpu("1")));
-        unaware["spec"].as_object_mut().expect("a spec").remove("resources");
-        keep_all_but_resources(&mut unaware, &old);
-        assert_eq!(unaware["spec"], old["spec"]);
+        let mut without_pod_resources = pod(["a", "b"], "i", Value::Null, init("c", "NotRequired", cpu("1")));
+        without_pod_resources["spec"].as_object_mut().expect("a spec").remove("resources");
+        prepare_resize(&mut without_pod_resources, &old);
+        assert_eq!(without_pod_resources["spec"], old["spec"]);
     }
 
     #[test]
     fn only_unbound_pods_can_be_nominated() {
-        let pod = |node: &str, kept: &str| json!({"spec": {"nodeName": node}, "status": {"nominatedNodeName": kept}});
+        let pod = |node: &str, nominated: &str| json!({"spec": {"nodeName": node}, "status": {"nominatedNodeName": nominated}});
         for (new, old, count) in [
             (pod("", "a"), pod("", ""), 0),
             (pod("a", ""), pod("a", "a"), 0),
@@ -457,7 +470,7 @@ mod tests {
             (pod("a", "b"), pod("a", ""), 1),
         ] {
             let mut errors = Errors::new();
-            nomination(&mut errors, &new, &old);
+            validate_nomination(&mut errors, &new, &old);
             assert_eq!(errors.0.len(), count, "{new} {old}");
         }
     }
@@ -465,15 +478,15 @@ mod tests {
     #[test]
     fn ephemeral_containers_are_immutable() {
         let pod = |list: Value| json!({"spec": {"ephemeralContainers": list}});
-        let (one, two) = (json!({"name": "a", "image": "i"}), json!({"name": "b", "image": "i"}));
+        let (first, second) = (json!({"name": "a", "image": "i"}), json!({"name": "b", "image": "i"}));
         let found = |new: Value, old: Value| {
             let mut errors = Errors::new();
-            ephemeral(&mut errors, &pod(new), &pod(old));
+            validate_ephemeral(&mut errors, &pod(new), &pod(old));
             errors.0.len()
         };
-        assert_eq!(found(json!([one, two]), json!([one])), 0);
-        assert_eq!(found(json!([two]), json!([one])), 1);
-        assert_eq!(found(json!([{"name": "a", "image": "j"}]), json!([one])), 1);
+        assert_eq!(found(json!([first, second]), json!([first])), 0);
+        assert_eq!(found(json!([second]), json!([first])), 1);
+        assert_eq!(found(json!([{"name": "a", "image": "j"}]), json!([first])), 1);
     }
 
     #[test]

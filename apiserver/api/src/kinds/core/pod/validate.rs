@@ -19,88 +19,94 @@ pub fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     containers::validate(errors, path, spec);
     dns::validate(errors, path, spec);
     security::pod(errors, &path.child("securityContext"), spec);
-    security::host_users(errors, path, spec);
-    security::host_processes(errors, path, spec);
-    security::os_fields(errors, path, spec);
-    spread(errors, &path.child("topologySpreadConstraints"), spec);
+    security::validate_host_users(errors, path, spec);
+    security::validate_host_process(errors, path, spec);
+    security::validate_os_fields(errors, path, spec);
+    validate_topology_spread(errors, &path.child("topologySpreadConstraints"), spec);
     if is_true(spec, "hostPID") && is_true(spec, "shareProcessNamespace") {
         errors.invalid(&path.child("shareProcessNamespace"), &true.into(), "may not be set together with hostPID");
     }
-    hostname(errors, path, spec);
-    resource_claims(errors, &path.child("resourceClaims"), spec);
+    validate_hostname_override(errors, path, spec);
+    validate_resource_claims(errors, &path.child("resourceClaims"), spec);
     if let Some(overhead) = get(spec, "overhead") {
-        let (at, limits) = (path.child("overhead"), json!({ "limits": overhead }));
-        containers::resources(errors, &at, &limits, &HashSet::new(), containers::container_resource);
+        let (field_path, limits) = (path.child("overhead"), json!({ "limits": overhead }));
+        containers::validate_resources(
+            errors,
+            &field_path,
+            &limits,
+            &HashSet::new(),
+            containers::check_container_resource,
+        );
     }
     errors.no_zero_bytes(path, spec);
 }
 
 /// Projected tokens require a service account.
-pub fn tokens(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
+pub fn validate_token_projections(errors: &mut Errors, list_path: &Path<'_>, spec: &Value) {
     if !str_field(spec, "serviceAccountName").is_empty() {
         return;
     }
     for (index, volume) in items(spec, "volumes").iter().enumerate() {
         let sources = items(&volume["projected"], "sources");
-        let (at, key) = (list.index(index), "serviceAccountToken");
-        let at = at.child("projected.sources");
+        let (field_path, key) = (list_path.index(index), "serviceAccountToken");
+        let field_path = field_path.child("projected.sources");
         for (index, _) in sources.iter().enumerate().filter(|(_, source)| source.get(key).is_some()) {
-            errors.forbidden(&at.index(index).child(key), "the pod has no `serviceAccountName`");
+            errors.forbidden(&field_path.index(index).child(key), "the pod has no `serviceAccountName`");
         }
     }
 }
 
 /// Validates `topologySpreadConstraints`.
-fn spread(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
+fn validate_topology_spread(errors: &mut Errors, list_path: &Path<'_>, spec: &Value) {
     let constraints = items(spec, "topologySpreadConstraints");
     fn id(constraint: &Value) -> [&str; 2] {
         ["topologyKey", "whenUnsatisfiable"].map(|key| str_field(constraint, key))
     }
     let last: HashMap<[&str; 2], usize> = constraints.iter().map(id).zip(0..).collect();
     for (index, constraint) in constraints.iter().enumerate() {
-        let at = list.index(index);
+        let field_path = list_path.index(index);
         // Every duplicate except the last is reported.
         if last.get(&id(constraint)).is_some_and(|last| *last > index) {
-            errors.duplicate(&at.child("{topologyKey, whenUnsatisfiable}"), &json!(id(constraint)));
+            errors.duplicate(&field_path.child("{topologyKey, whenUnsatisfiable}"), &json!(id(constraint)));
         }
         if constraint.get("minDomains").is_some() && str_field(constraint, "whenUnsatisfiable") != "DoNotSchedule" {
             let detail = "can only use minDomains if whenUnsatisfiable=DoNotSchedule";
-            errors.invalid(&at.child("minDomains"), &constraint["minDomains"], detail);
+            errors.invalid(&field_path.child("minDomains"), &constraint["minDomains"], detail);
         }
-        let (keys, at, selector) =
-            (items(constraint, "matchLabelKeys"), at.child("matchLabelKeys"), constraint.get("labelSelector"));
+        let (keys, field_path, selector) =
+            (items(constraint, "matchLabelKeys"), field_path.child("matchLabelKeys"), constraint.get("labelSelector"));
         if !keys.is_empty() && selector.is_none() {
-            errors.forbidden(&at, "must not be specified when labelSelector is not set");
+            errors.forbidden(&field_path, "must not be specified when labelSelector is not set");
             continue;
         }
         for (index, key) in keys.iter().filter_map(Value::as_str).enumerate() {
-            errors.invalid_each(&at.index(index), key, names::qualified_name(key));
+            errors.invalid_each(&field_path.index(index), key, names::qualified_name(key));
         }
     }
 }
 
 /// Validates `hostnameOverride`.
-fn hostname(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+fn validate_hostname_override(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let Some(name) = get(spec, "hostnameOverride").and_then(Value::as_str) else { return };
-    let at = path.child("hostnameOverride");
+    let field_path = path.child("hostnameOverride");
     for key in ["hostNetwork", "setHostnameAsFQDN"].into_iter().filter(|key| is_true(spec, key)) {
-        errors.forbidden(&at, &format!("may not be set together with {key}"));
+        errors.forbidden(&field_path, &format!("may not be set together with {key}"));
     }
-    errors.invalid_each(&at, name, names::dns1123_subdomain(name));
+    errors.invalid_each(&field_path, name, names::dns1123_subdomain(name));
     if name.len() > HOSTNAME_LIMIT {
-        errors.too_long(&at, HOSTNAME_LIMIT);
+        errors.too_long(&field_path, HOSTNAME_LIMIT);
     }
 }
 
 /// The kernel's `HOST_NAME_MAX`.
 const HOSTNAME_LIMIT: usize = 64;
 
-fn resource_claims(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
+fn validate_resource_claims(errors: &mut Errors, list_path: &Path<'_>, spec: &Value) {
     for (index, claim) in items(spec, "resourceClaims").iter().enumerate() {
         let sources = ["resourceClaimName", "resourceClaimTemplateName"];
         if sources.iter().filter(|source| claim.get(**source).is_some()).count() != 1 {
             errors.invalid(
-                &list.index(index),
+                &list_path.index(index),
                 claim,
                 "must specify exactly one of `resourceClaimName` and `resourceClaimTemplateName`",
             );
@@ -114,14 +120,14 @@ pub fn template(errors: &mut Errors, path: &Path<'_>, template: &Value) {
     // Kubernetes omits `metadata` from these paths.
     meta::validation::labels(errors, &path.child("labels"), meta);
     meta::validation::annotations(errors, &path.child("annotations"), meta);
-    let (at, pod) = (path.child("spec"), template.get("spec").unwrap_or(&Value::Null));
+    let (field_path, pod) = (path.child("spec"), template.get("spec").unwrap_or(&Value::Null));
     if !items(pod, "ephemeralContainers").is_empty() {
-        let list = at.child("ephemeralContainers");
-        errors.forbidden(&list, "ephemeral containers not allowed in pod template");
-        errors.nested_errors(&list, NestedErrors::Report);
+        let list_path = field_path.child("ephemeralContainers");
+        errors.forbidden(&list_path, "ephemeral containers not allowed in pod template");
+        errors.nested_errors(&list_path, NestedErrors::Report);
     }
-    profile_annotations::validate(errors, &path.child("annotations"), &at, template);
-    spec(errors, &at, pod);
+    profile_annotations::validate(errors, &path.child("annotations"), &field_path, template);
+    spec(errors, &field_path, pod);
 }
 
 #[cfg(test)]
@@ -136,7 +142,7 @@ mod tests {
     }
 
     /// A pod of one container with these further fields.
-    fn with(container: Value) -> Value {
+    fn with_container(container: Value) -> Value {
         let mut full = json!({"name": "c", "image": "i"});
         for (key, value) in container.as_object().expect("fields") {
             full[key] = value.clone();
@@ -145,13 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn good_pods_pass() {
-        let rich = json!({"ports": [{"containerPort": 80, "name": "http"}], "env": [{"name": "A", "value": "b"},
+    fn accepts_valid_pod() {
+        let container = json!({"ports": [{"containerPort": 80, "name": "http"}], "env": [{"name": "A", "value": "b"},
             {"name": "B", "valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['x']"}}}],
             "volumeMounts": [{"name": "v", "mountPath": "/v"}],
             "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "1", "x.io/gpu": "1"}},
             "livenessProbe": {"httpGet": {"port": "http"}}});
-        assert_eq!(errors_of(with(rich)), Vec::<String>::new());
+        assert_eq!(errors_of(with_container(container)), Vec::<String>::new());
     }
 
     #[test]
@@ -168,35 +174,35 @@ mod tests {
                 "spec.restartPolicy: Unsupported value: \"Maybe\": supported values: \"Always\", \"Never\", \"OnFailure\"",
             ),
             (
-                with(json!({"ports": [{"containerPort": 70000}]})),
+                with_container(json!({"ports": [{"containerPort": 70000}]})),
                 "spec.containers[0].ports[0].containerPort: Invalid value: 70000: must be between 1 and 65535",
             ),
             (
-                with(json!({"volumeMounts": [{"name": "x", "mountPath": "/v"}]})),
+                with_container(json!({"volumeMounts": [{"name": "x", "mountPath": "/v"}]})),
                 "spec.containers[0].volumeMounts[0].name: Not found: \"x\"",
             ),
             (
-                with(json!({"resources": {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}})),
+                with_container(json!({"resources": {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}})),
                 "spec.containers[0].resources.requests: Invalid value: \"2\": must not exceed the cpu limit of 1",
             ),
             (
-                with(json!({"resources": {"requests": {"memory": "-1"}}})),
+                with_container(json!({"resources": {"requests": {"memory": "-1"}}})),
                 "spec.containers[0].resources.requests[memory]: Invalid value: \"-1\": must be greater than or equal to 0",
             ),
             (
-                with(json!({"livenessProbe": {"periodSeconds": 1}})),
+                with_container(json!({"livenessProbe": {"periodSeconds": 1}})),
                 "spec.containers[0].livenessProbe: Required value: must specify a handler type",
             ),
             (
-                with(json!({"livenessProbe": {"exec": {"command": ["a"]}, "tcpSocket": {"port": 1}}})),
+                with_container(json!({"livenessProbe": {"exec": {"command": ["a"]}, "tcpSocket": {"port": 1}}})),
                 "spec.containers[0].livenessProbe.tcpSocket: Forbidden: may not specify more than 1 handler type",
             ),
             (
-                with(json!({"livenessProbe": {"exec": {"command": ["a"]}, "successThreshold": 2}})),
+                with_container(json!({"livenessProbe": {"exec": {"command": ["a"]}, "successThreshold": 2}})),
                 "spec.containers[0].livenessProbe.successThreshold: Invalid value: 2: must be 1",
             ),
             (
-                with(json!({"env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s"}}}]})),
+                with_container(json!({"env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s"}}}]})),
                 "spec.containers[0].env[0].valueFrom.secretKeyRef.key: Required value",
             ),
             (
@@ -209,22 +215,26 @@ mod tests {
                 "spec.volumes[0].hostPath: Forbidden: may not specify more than 1 volume type",
             ),
             (
-                with(json!({"volumeMounts": [{"name": "v", "mountPath": "/v", "subPath": "a/../b"}]})),
+                with_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v", "subPath": "a/../b"}]})),
                 "spec.containers[0].volumeMounts.subPath: Invalid value: \"a/../b\": must not contain '..'",
             ),
             (
-                with(json!({"volumeMounts": [{"name": "v", "mountPath": "/v", "mountPropagation": "Bidirectional"}]})),
+                with_container(
+                    json!({"volumeMounts": [{"name": "v", "mountPath": "/v", "mountPropagation": "Bidirectional"}]}),
+                ),
                 "spec.containers[0].volumeMounts.mountPropagation: Forbidden: only privileged containers may propagate mounts to \
                  the host",
             ),
             (
-                with(json!({"env": [{"name": "A", "valueFrom": {"resourceFieldRef": {"resource": "limits.gpu"}}}]})),
+                with_container(
+                    json!({"env": [{"name": "A", "valueFrom": {"resourceFieldRef": {"resource": "limits.gpu"}}}]}),
+                ),
                 "spec.containers[0].env[0].valueFrom.resourceFieldRef.resource: Unsupported value: \"limits.gpu\": supported \
                  values: \"limits.cpu\", \"limits.ephemeral-storage\", \"limits.memory\", \"requests.cpu\", \
                  \"requests.ephemeral-storage\", \"requests.memory\"",
             ),
             (
-                with(
+                with_container(
                     json!({"env": [{"name": "A", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu", "divisor": "3"}}}]}),
                 ),
                 "spec.containers[0].env[0].valueFrom.resourceFieldRef.divisor: Invalid value: \"3\": only divisors 1m, 1 are \
@@ -235,7 +245,7 @@ mod tests {
                 "spec.containers[0].ports[0].hostPort: Invalid value: 2: must match `containerPort` when `hostNetwork` is true",
             ),
             (
-                with(json!({"command": ["a\u{0}b"]})),
+                with_container(json!({"command": ["a\u{0}b"]})),
                 "spec.containers[0].command[0]: Invalid value: \"a\\u0000b\": must not contain a zero byte",
             ),
             (

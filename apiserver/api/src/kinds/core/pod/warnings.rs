@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Deprecated node labels and their replacements.
-const NODE_LABELS: &[(&str, &str)] = &[
+const DEPRECATED_NODE_LABELS: &[(&str, &str)] = &[
     ("beta.kubernetes.io/arch", r#"deprecated since v1.14; use "kubernetes.io/arch" instead"#),
     ("beta.kubernetes.io/os", r#"deprecated since v1.14; use "kubernetes.io/os" instead"#),
     (
@@ -36,7 +36,7 @@ const NODE_LABELS: &[(&str, &str)] = &[
     ("node-role.kubernetes.io/master", r#"use "node-role.kubernetes.io/control-plane" instead"#),
 ];
 
-const ANNOTATIONS: &[(&str, &str)] = &[
+const DEPRECATED_ANNOTATIONS: &[(&str, &str)] = &[
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         r#"non-functional in v1.16+; use the "priorityClassName" field instead"#,
@@ -47,7 +47,7 @@ const ANNOTATIONS: &[(&str, &str)] = &[
 const SECCOMP_WARNING: &str = r#"non-functional in v1.27+; use the "seccompProfile" field instead"#;
 const APPARMOR_WARNING: &str = r#"deprecated since v1.30; use the "appArmorProfile" field instead"#;
 
-const VOLUMES: &[(&str, &str)] = &[
+const DEPRECATED_VOLUMES: &[(&str, &str)] = &[
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
     ("scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
@@ -72,14 +72,14 @@ pub fn pod(object: &Value) -> Vec<String> {
         out.warn(&Path::root("metadata.name"), format_args!("{message}: {}", label.join("; ")));
     }
     let (metadata, spec) = (Path::root("metadata"), Path::root("spec"));
-    all(&mut out, &metadata, &spec, object);
+    collect_all(&mut out, &metadata, &spec, object);
     out.0
 }
 
 /// Returns the warnings for the pod template at `path`.
 pub fn template(path: &Path<'_>, template: &Value) -> Vec<String> {
     let mut out = Warnings::default();
-    all(&mut out, &path.child("metadata"), &path.child("spec"), template);
+    collect_all(&mut out, &path.child("metadata"), &path.child("spec"), template);
     for container in items(&template["spec"], "containers") {
         let key = format!("{APPARMOR_CONTAINER}{}", str_field(container, "name"));
         let has_field = template["spec"].pointer("/securityContext/appArmorProfile").is_some()
@@ -95,29 +95,29 @@ pub fn template(path: &Path<'_>, template: &Value) -> Vec<String> {
 pub struct Warnings(pub Vec<String>);
 
 impl Warnings {
-    pub fn warn(&mut self, at: &Path<'_>, what: impl fmt::Display) {
-        self.0.push(format!("{at}: {what}"));
+    pub fn warn(&mut self, field_path: &Path<'_>, message: impl fmt::Display) {
+        self.0.push(format!("{field_path}: {message}"));
     }
 }
 
 fn has_annotation(object: &Value, key: &str) -> bool {
-    object["metadata"].get("annotations").and_then(|all| all.get(key)).is_some()
+    object["metadata"].get("annotations").and_then(|annotations| annotations.get(key)).is_some()
 }
 
-fn all(out: &mut Warnings, metadata: &Path<'_>, path: &Path<'_>, object: &Value) {
+fn collect_all(out: &mut Warnings, metadata: &Path<'_>, path: &Path<'_>, object: &Value) {
     let spec = member(object, "spec");
     node_labels(out, path, spec);
     annotations(out, metadata, object);
     volumes(out, path, spec);
     duplicates(out, path, spec);
-    bytes(out, &path.child("overhead"), member(spec, "overhead"));
+    fractional_bytes(out, &path.child("overhead"), member(spec, "overhead"));
     for (list, index, container) in containers(spec) {
         let list = path.child(list);
-        let at = list.index(index);
+        let field_path = list.index(index);
         for part in ["limits", "requests"] {
-            bytes(out, &at.child("resources").child(part), &container["resources"][part]);
+            fractional_bytes(out, &field_path.child("resources").child(part), &container["resources"][part]);
         }
-        environment(out, &at.child("env"), container);
+        environment(out, &field_path.child("env"), container);
     }
     ports(out, path, spec);
     if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
@@ -129,21 +129,21 @@ fn all(out: &mut Warnings, metadata: &Path<'_>, path: &Path<'_>, object: &Value)
 
 /// Iterates over all containers, with their list's name and index.
 fn containers(spec: &Value) -> impl Iterator<Item = (&'static str, usize, &Value)> {
-    ["initContainers", "containers", "ephemeralContainers"]
-        .into_iter()
-        .flat_map(move |list| items(spec, list).iter().enumerate().map(move |(index, each)| (list, index, each)))
+    ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(move |list| {
+        items(spec, list).iter().enumerate().map(move |(index, container)| (list, index, container))
+    })
 }
 
 /// Returns the deprecation notice for a node label.
-pub fn deprecated(label: &str) -> Option<&'static str> {
-    NODE_LABELS.iter().find(|(name, _)| *name == label).map(|(_, instead)| *instead)
+pub fn deprecation_notice(label: &str) -> Option<&'static str> {
+    DEPRECATED_NODE_LABELS.iter().find(|(name, _)| *name == label).map(|(_, notice)| *notice)
 }
 
 /// Warns about deprecated node labels in scheduling constraints.
 pub fn node_labels(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
     for label in get(spec, "nodeSelector").and_then(Value::as_object).into_iter().flat_map(|map| map.keys()) {
-        if let Some(instead) = deprecated(label) {
-            out.warn(&path.child("nodeSelector").key(label), instead);
+        if let Some(notice) = deprecation_notice(label) {
+            out.warn(&path.child("nodeSelector").key(label), notice);
         }
     }
     let affinity = path.child("affinity");
@@ -157,45 +157,45 @@ pub fn node_labels(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
     }
     let list = path.child("topologySpreadConstraints");
     for (index, constraint) in items(spec, "topologySpreadConstraints").iter().enumerate() {
-        let (at, key) = (list.index(index), str_field(constraint, "topologyKey"));
-        if let Some(instead) = deprecated(key) {
-            out.warn(&at.child("topologyKey"), format_args!("{key} is {instead}"));
+        let (field_path, key) = (list.index(index), str_field(constraint, "topologyKey"));
+        if let Some(notice) = deprecation_notice(key) {
+            out.warn(&field_path.child("topologyKey"), format_args!("{key} is {notice}"));
         }
-        null_selector(out, &at, constraint);
+        null_selector(out, &field_path, constraint);
     }
 }
 
-pub fn node_selector(out: &mut Warnings, at: &Path<'_>, selector: &Value) {
-    let list = at.child("nodeSelectorTerms");
+pub fn node_selector(out: &mut Warnings, field_path: &Path<'_>, selector: &Value) {
+    let list = field_path.child("nodeSelectorTerms");
     for (index, term) in items(selector, "nodeSelectorTerms").iter().enumerate() {
         node_term(out, &list.index(index), term);
     }
 }
 
-pub fn node_term(out: &mut Warnings, at: &Path<'_>, term: &Value) {
-    let list = at.child("matchExpressions");
+pub fn node_term(out: &mut Warnings, field_path: &Path<'_>, term: &Value) {
+    let list = field_path.child("matchExpressions");
     for (index, expression) in items(term, "matchExpressions").iter().enumerate() {
         let key = str_field(expression, "key");
-        if let Some(instead) = deprecated(key) {
-            out.warn(&list.index(index).child("key"), format_args!("{key} is {instead}"));
+        if let Some(notice) = deprecation_notice(key) {
+            out.warn(&list.index(index).child("key"), format_args!("{key} is {notice}"));
         }
     }
 }
 
-fn null_selector(out: &mut Warnings, at: &Path<'_>, term: &Value) {
+fn null_selector(out: &mut Warnings, field_path: &Path<'_>, term: &Value) {
     if term.get("labelSelector").is_none_or(Value::is_null) {
-        out.warn(&at.child("labelSelector"), "a null labelSelector results in matching no pod");
+        out.warn(&field_path.child("labelSelector"), "a null labelSelector results in matching no pod");
     }
 }
 
-fn affinity(out: &mut Warnings, at: &Path<'_>, affinity: &Value) {
+fn affinity(out: &mut Warnings, field_path: &Path<'_>, affinity: &Value) {
     for key in ["podAffinity", "podAntiAffinity"] {
-        let (at, rules) = (at.child(key), &affinity[key]);
-        let list = at.child("requiredDuringSchedulingIgnoredDuringExecution");
+        let (field_path, rules) = (field_path.child(key), &affinity[key]);
+        let list = field_path.child("requiredDuringSchedulingIgnoredDuringExecution");
         for (index, term) in items(rules, "requiredDuringSchedulingIgnoredDuringExecution").iter().enumerate() {
             null_selector(out, &list.index(index), term);
         }
-        let list = at.child("preferredDuringSchedulingIgnoredDuringExecution");
+        let list = field_path.child("preferredDuringSchedulingIgnoredDuringExecution");
         for (index, term) in items(rules, "preferredDuringSchedulingIgnoredDuringExecution").iter().enumerate() {
             null_selector(out, &list.index(index).child("podAffinityTerm"), &term["podAffinityTerm"]);
         }
@@ -204,19 +204,19 @@ fn affinity(out: &mut Warnings, at: &Path<'_>, affinity: &Value) {
 
 fn annotations(out: &mut Warnings, metadata: &Path<'_>, object: &Value) {
     let list = metadata.child("annotations");
-    let Some(all) = meta::annotations(object) else { return };
-    for (key, instead) in ANNOTATIONS {
-        if all.contains_key(*key) {
-            out.warn(&list.key(key), instead);
+    let Some(pod_annotations) = meta::annotations(object) else { return };
+    for (key, notice) in DEPRECATED_ANNOTATIONS {
+        if pod_annotations.contains_key(*key) {
+            out.warn(&list.key(key), notice);
         }
     }
     let spec = member(object, "spec");
-    if all.contains_key(SECCOMP) && spec.pointer("/securityContext/seccompProfile").is_none() {
+    if pod_annotations.contains_key(SECCOMP) && spec.pointer("/securityContext/seccompProfile").is_none() {
         out.warn(&list.key(SECCOMP), SECCOMP_WARNING);
     }
     for (_, _, container) in containers(spec) {
         let key = [SECCOMP_CONTAINER, str_field(container, "name")].concat();
-        if all.contains_key(&key) && container.pointer("/securityContext/seccompProfile").is_none() {
+        if pod_annotations.contains_key(&key) && container.pointer("/securityContext/seccompProfile").is_none() {
             out.warn(&list.key(&key), SECCOMP_WARNING);
         }
     }
@@ -225,25 +225,28 @@ fn annotations(out: &mut Warnings, metadata: &Path<'_>, object: &Value) {
 fn volumes(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
     let list = path.child("volumes");
     for (index, volume) in items(spec, "volumes").iter().enumerate() {
-        let at = list.index(index);
-        volume_source(out, &at, volume);
+        let field_path = list.index(index);
+        volume_source(out, &field_path, volume);
         for kind in volume.as_object().into_iter().flat_map(|fields| fields.keys()) {
             if kind != "name" && !PROVIDED.contains(&kind.as_str()) {
-                out.warn(&at.child(kind), "this volume type is not supported by minik8s; the pod will not start");
+                out.warn(
+                    &field_path.child(kind),
+                    "this volume type is not supported by minik8s; the pod will not start",
+                );
             }
         }
         if volume["hostPath"]["path"].as_str().is_some_and(|path| !path.starts_with('/')) {
-            out.warn(&at.child("hostPath.path"), "relative paths are not supported; the pod will not start");
+            out.warn(&field_path.child("hostPath.path"), "relative paths are not supported; the pod will not start");
         }
-        overlaps(out, volume);
+        warn_overlapping_paths(out, volume);
     }
 }
 
 /// Warns about deprecated volume sources.
-pub fn volume_source(out: &mut Warnings, at: &Path<'_>, volume: &Value) {
-    for (key, what) in VOLUMES {
+pub fn volume_source(out: &mut Warnings, field_path: &Path<'_>, volume: &Value) {
+    for (key, description) in DEPRECATED_VOLUMES {
         if get(volume, key).is_some() {
-            out.warn(&at.child(key), what);
+            out.warn(&field_path.child(key), description);
         }
     }
 }
@@ -262,52 +265,56 @@ impl fmt::Display for Origin<'_> {
 /// A path in a volume, with its source if the volume is projected.
 type File<'v> = (&'v str, Option<Origin<'v>>);
 
-fn files<'v>(source: &'v Value, from: Option<Origin<'v>>) -> Vec<File<'v>> {
-    items(source, "items").iter().map(|item| (str_field(item, "path").trim_end_matches('/'), from)).collect()
+fn files<'v>(source: &'v Value, origin: Option<Origin<'v>>) -> Vec<File<'v>> {
+    items(source, "items").iter().map(|item| (str_field(item, "path").trim_end_matches('/'), origin)).collect()
 }
 
 /// Warns about files whose paths are equal or nested.
-fn overlaps(out: &mut Warnings, volume: &Value) {
+fn warn_overlapping_paths(out: &mut Warnings, volume: &Value) {
     let name = str_field(volume, "name");
-    for (key, what, field) in [
+    for (key, description, field) in [
         ("configMap", "ConfigMap", Some("name")),
         ("secret", "Secret", Some("secretName")),
         ("downwardAPI", "DownwardAPI", None),
     ] {
         let Some(source) = get(volume, key) else { continue };
-        let origin = Origin(what, field.map(|field| str_field(source, field)));
-        overlap(out, format_args!("volume {name:?} ({origin})"), &files(source, None));
+        let origin = Origin(description, field.map(|field| str_field(source, field)));
+        warn_overlapping_files(out, format_args!("volume {name:?} ({origin})"), &files(source, None));
     }
     let Some(projected) = get(volume, "projected") else { return };
-    let mut all = Vec::new();
+    let mut projected_files = Vec::new();
     for source in items(projected, "sources") {
         if source.as_object().is_none_or(|fields| fields.is_empty()) {
             out.0.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
-        for (key, what) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
-            all.extend(files(member(source, key), Some(Origin(what, Some(str_field(member(source, key), "name"))))));
+        for (key, description) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
+            projected_files.extend(files(
+                member(source, key),
+                Some(Origin(description, Some(str_field(member(source, key), "name")))),
+            ));
         }
-        all.extend(files(member(source, "downwardAPI"), Some(Origin("DownwardAPI", None))));
+        projected_files.extend(files(member(source, "downwardAPI"), Some(Origin("DownwardAPI", None))));
         if let Some(token) = source.get("serviceAccountToken") {
-            all.push((str_field(token, "path").trim_end_matches('/'), Some(Origin("ServiceAccountToken", None))));
+            projected_files
+                .push((str_field(token, "path").trim_end_matches('/'), Some(Origin("ServiceAccountToken", None))));
         }
     }
-    overlap(out, format_args!("volume {name:?} (Projected)"), &all);
+    warn_overlapping_files(out, format_args!("volume {name:?} (Projected)"), &projected_files);
 }
 
-fn overlap(out: &mut Warnings, subject: fmt::Arguments<'_>, files: &[File<'_>]) {
-    let shown = |(path, from): &File<'_>| match from {
-        Some(from) => format!("{path:?} ({from})"),
+fn warn_overlapping_files(out: &mut Warnings, subject: fmt::Arguments<'_>, files: &[File<'_>]) {
+    let describe = |(path, origin): &File<'_>| match origin {
+        Some(origin) => format!("{path:?} ({origin})"),
         None => format!("{path:?}"),
     };
-    let below = |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.starts_with('/'));
+    let is_nested = |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.starts_with('/'));
     for (index, file) in files.iter().enumerate().filter(|(_, (path, _))| !path.is_empty()) {
         if out.0.len() >= MAX_WARNINGS {
             return;
         }
         for other in &files[..index.min(MAX_WARNINGS)] {
-            if file.0 == other.0 || !other.0.is_empty() && (below(file.0, other.0) || below(other.0, file.0)) {
-                out.0.push(format!("{subject}: overlapping paths: {} with {}", shown(file), shown(other)));
+            if file.0 == other.0 || !other.0.is_empty() && (is_nested(file.0, other.0) || is_nested(other.0, file.0)) {
+                out.0.push(format!("{subject}: overlapping paths: {} with {}", describe(file), describe(other)));
             }
         }
     }
@@ -326,12 +333,15 @@ fn duplicates(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
 }
 
 /// Warns about fractional bytes, which usually mean a mistaken unit.
-pub fn bytes(out: &mut Warnings, at: &Path<'_>, amounts: &Value) {
+pub fn fractional_bytes(out: &mut Warnings, field_path: &Path<'_>, amounts: &Value) {
     for key in ["memory", "ephemeral-storage", "storage"] {
         let Some(value) = amounts.get(key) else { continue };
         if Quantity::from_value(value).is_ok_and(|amount| !amount.is_whole()) {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            out.warn(&at.key(key), format_args!("fractional byte value {value:?} is invalid, must be an integer"));
+            out.warn(
+                &field_path.key(key),
+                format_args!("fractional byte value {value:?} is invalid, must be an integer"),
+            );
         }
     }
 }
@@ -364,24 +374,24 @@ fn is_fully_reachable(host_ip: &str) -> bool {
 fn ports(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
     let mut seen: HashMap<(i64, &str), Vec<SeenPort<'_>>> = HashMap::new();
     let mut port_names: HashMap<&str, String> = HashMap::new();
-    let mut named = Vec::new();
-    let on_host = is_true(spec, "hostNetwork");
+    let mut name_warnings = Vec::new();
+    let host_network = is_true(spec, "hostNetwork");
     for (list, index, container) in containers(spec) {
         let list = path.child(list);
-        let container_at = list.index(index);
-        let list = container_at.child("ports");
+        let container_path = list.index(index);
+        let list = container_path.child("ports");
         for (index, port) in items(container, "ports").iter().enumerate() {
             if out.0.len() >= MAX_WARNINGS {
                 return;
             }
-            let at = list.index(index);
+            let field_path = list.index(index);
             let (ip, number) = (str_field(port, "hostIP"), int(port, "hostPort").unwrap_or_default());
             if !ip.is_empty() && number == 0 {
-                out.warn(&at, "hostIP set without hostPort");
+                out.warn(&field_path, "hostIP set without hostPort");
             }
-            if number != 0 && !ip.is_empty() && !on_host && !is_fully_reachable(ip) {
+            if number != 0 && !ip.is_empty() && !host_network && !is_fully_reachable(ip) {
                 out.warn(
-                    &at.child("hostIP"),
+                    &field_path.child("hostIP"),
                     "a host port on the IPv6 loopback address only accepts connections from another address of the node",
                 );
             }
@@ -390,27 +400,27 @@ fn ports(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
             let others = seen.entry(key).or_default();
             for (field, other_ip, other_number) in others.iter() {
                 if (ip, number) == (*other_ip, *other_number) {
-                    out.warn(&at, format_args!("duplicate port definition with {field}"));
+                    out.warn(&field_path, format_args!("duplicate port definition with {field}"));
                 } else if number == 0 || *other_number == 0 {
-                    out.warn(&at, format_args!("overlapping port definition with {field}"));
+                    out.warn(&field_path, format_args!("overlapping port definition with {field}"));
                 } else if number == *other_number && ip.is_empty() != other_ip.is_empty() {
-                    out.warn(&at, format_args!("dangerously ambiguous port definition with {field}"));
+                    out.warn(&field_path, format_args!("dangerously ambiguous port definition with {field}"));
                 }
             }
             if others.len() < MAX_WARNINGS {
-                others.push((at.to_string(), ip, number));
+                others.push((field_path.to_string(), ip, number));
             }
             let Some(name) = non_empty_str(port, "name") else { continue };
             match port_names.get(name) {
-                Some(other) => named.push(format!(
-                    "{at}: duplicate port name {name:?} with {other}, services and probes that select ports by name will \
+                Some(other) => name_warnings.push(format!(
+                    "{field_path}: duplicate port name {name:?} with {other}, services and probes that select ports by name will \
                      use {other}"
                 )),
-                None => drop(port_names.insert(name, at.to_string())),
+                None => drop(port_names.insert(name, field_path.to_string())),
             }
         }
     }
-    out.0.extend(named);
+    out.0.extend(name_warnings);
 }
 
 #[cfg(test)]
@@ -472,16 +482,18 @@ mod tests {
             "spec.containers[0].ports[0]: duplicate port name \"http\" with spec.initContainers[0].ports[0], services and probes that select ports by name will use spec.initContainers[0].ports[0]",
         ];
         let found = pod(&object);
-        let mut left: Vec<&String> = found.iter().collect();
-        for want in expected {
-            let at = left.iter().position(|warning| warning.starts_with(want));
-            let at = at.unwrap_or_else(|| panic!("missing warning: {want}\nof {found:#?}"));
-            left.remove(at);
+        let mut unmatched: Vec<&String> = found.iter().collect();
+        for prefix in expected {
+            let position = unmatched.iter().position(|warning| warning.starts_with(prefix));
+            let position = position.unwrap_or_else(|| panic!("missing warning: {prefix}\nof {found:#?}"));
+            unmatched.remove(position);
         }
-        assert_eq!(left, Vec::<&String>::new());
-        let of_template = template(&Path::root("spec.template"), &object);
+        assert_eq!(unmatched, Vec::<&String>::new());
+        let template_warnings = template(&Path::root("spec.template"), &object);
         assert!(
-            of_template.iter().any(|warning| warning.starts_with("spec.template.spec.containers[0].env[1]: hides"))
+            template_warnings
+                .iter()
+                .any(|warning| warning.starts_with("spec.template.spec.containers[0].env[1]: hides"))
         );
         assert_eq!(
             pod(&json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "c"}]}})),

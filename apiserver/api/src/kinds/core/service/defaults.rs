@@ -40,9 +40,9 @@ pub fn service(object: &mut Value) {
     } else if matches!(str_field(spec, "internalTrafficPolicy"), "Cluster" | "Local") {
         unset(spec, "internalTrafficPolicy");
     }
-    let is_balanced = str_field(spec, "type") == LOAD_BALANCER;
+    let is_load_balancer = str_field(spec, "type") == LOAD_BALANCER;
     let balancer = object.get_mut("status").and_then(|status| status.get_mut("loadBalancer"));
-    for entry in balancer.into_iter().filter(|_| is_balanced).flat_map(|balancer| items_mut(balancer, "ingress")) {
+    for entry in balancer.into_iter().filter(|_| is_load_balancer).flat_map(|balancer| items_mut(balancer, "ingress")) {
         if !str_field(entry, "ip").is_empty() {
             set_default(entry, "ipMode", "VIP");
         }
@@ -50,9 +50,9 @@ pub fn service(object: &mut Value) {
 }
 
 /// Defaults `clusterIPs` from `clusterIP`.
-pub fn addresses(spec: &mut Value) {
-    if let Some(single) = non_empty_str(spec, "clusterIP").filter(|_| items(spec, "clusterIPs").is_empty()) {
-        spec["clusterIPs"] = json!([single]);
+pub fn default_cluster_ips(spec: &mut Value) {
+    if let Some(cluster_ip) = non_empty_str(spec, "clusterIP").filter(|_| items(spec, "clusterIPs").is_empty()) {
+        spec["clusterIPs"] = json!([cluster_ip]);
     }
 }
 
@@ -71,40 +71,40 @@ pub fn carry_over(new: &mut Value, old: &Value) {
         {
             unset(new, "clusterIPs");
         }
-        addresses(new);
+        default_cluster_ips(new);
         for key in ["clusterIP", "clusterIPs"] {
             if str_field(new, key).is_empty() && items(new, key).is_empty() {
                 copy_field(new, old, key);
             }
         }
-        let of_one_family = str_field(new, "ipFamilyPolicy") == "SingleStack";
+        let is_single_stack = str_field(new, "ipFamilyPolicy") == "SingleStack";
         // Only the primary IP was sent: keep the secondary too.
-        if !of_one_family
+        if !is_single_stack
             && str_field(new, "clusterIP") == str_field(old, "clusterIP")
             && items(new, "clusterIPs").len() == 1
         {
             copy_field(new, old, "clusterIPs");
         }
-        if of_one_family {
+        if is_single_stack {
             // Switching to `SingleStack` with unchanged lists keeps their first entries.
             for key in ["ipFamilies", "clusterIPs"] {
                 if new.get(key) == old.get(key) {
-                    new.get_mut(key).and_then(Value::as_array_mut).into_iter().for_each(|all| all.truncate(1));
+                    new.get_mut(key).and_then(Value::as_array_mut).into_iter().for_each(|values| values.truncate(1));
                 }
             }
         }
     }
-    if gets_node_ports(old) && gets_node_ports(new) {
+    if allocates_node_ports(old) && allocates_node_ports(new) {
         keep_node_ports(new, old);
     }
     if has_health_check(old) && has_health_check(new) && int(new, "healthCheckNodePort").unwrap_or_default() == 0 {
         copy_field(new, old, "healthCheckNodePort");
     }
-    drop_of_old_type(new, old);
+    drop_old_type_fields(new, old);
 }
 
 /// Returns whether node ports are allocated automatically.
-fn gets_node_ports(spec: &Value) -> bool {
+fn allocates_node_ports(spec: &Value) -> bool {
     match str_field(spec, "type") {
         NODE_PORT => true,
         LOAD_BALANCER => spec.get("allocateLoadBalancerNodePorts") != Some(&Value::Bool(false)),
@@ -116,8 +116,9 @@ fn gets_node_ports(spec: &Value) -> bool {
 fn keep_node_ports(new: &mut Value, old: &Value) {
     let mut taken = node_ports(new);
     for port in items_mut(new, "ports").iter_mut().filter(|port| int(port, "nodePort").unwrap_or_default() == 0) {
-        let before = items(old, "ports").iter().find(|before| str_field(before, "name") == str_field(port, "name"));
-        let number = before.and_then(|before| int(before, "nodePort"));
+        let old_port =
+            items(old, "ports").iter().find(|old_port| str_field(old_port, "name") == str_field(port, "name"));
+        let number = old_port.and_then(|old_port| int(old_port, "nodePort"));
         if let Some(number) = number.filter(|number| *number != 0 && taken.insert(*number)) {
             port["nodePort"] = number.into();
         }
@@ -129,7 +130,7 @@ fn node_ports(spec: &Value) -> BTreeSet<i64> {
 }
 
 /// Drops unchanged fields of the old type, which clients send along when they change only the type.
-fn drop_of_old_type(new: &mut Value, old: &Value) {
+fn drop_old_type_fields(new: &mut Value, old: &Value) {
     let unchanged = |new: &Value, key: &str| new.get(key) == old.get(key);
     if has_cluster_ip(old) && !has_cluster_ip(new) && unchanged(new, "clusterIP") {
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
@@ -207,9 +208,9 @@ mod tests {
         new["spec"]["externalTrafficPolicy"] = "Cluster".into();
         carry_over(&mut new, &old);
         assert_eq!(new["spec"].get("healthCheckNodePort"), None);
-        for gets_others in [true, false] {
+        for allocates in [true, false] {
             let mut old = old.clone();
-            old["spec"]["allocateLoadBalancerNodePorts"] = gets_others.into();
+            old["spec"]["allocateLoadBalancerNodePorts"] = allocates.into();
             let mut new = old.clone();
             unset(&mut new["spec"], "healthCheckNodePort");
             carry_over(&mut new, &old);
@@ -219,7 +220,7 @@ mod tests {
 
     #[test]
     fn node_ports_are_kept_by_name() {
-        let port = |name: &str, port: u64, node_port: u64| json!({"name": name, "port": port, "nodePort": node_port});
+        let port = |to_external_name: &str, port: u64, node_port: u64| json!({"name": to_external_name, "port": port, "nodePort": node_port});
         let spec = |ports: [Value; 2]| json!({"spec": {"type": "NodePort", "ports": ports}});
         let old = spec([port("a", 81, 30001), port("b", 82, 30002)]);
         for (input, expected) in [
@@ -229,8 +230,9 @@ mod tests {
         ] {
             let mut new = spec(input);
             carry_over(&mut new, &old);
-            let kept = items(&new["spec"], "ports").iter().map(|port| port["nodePort"].as_u64().unwrap_or_default());
-            assert_eq!(kept.collect::<Vec<_>>(), expected, "{new}");
+            let node_ports =
+                items(&new["spec"], "ports").iter().map(|port| port["nodePort"].as_u64().unwrap_or_default());
+            assert_eq!(node_ports.collect::<Vec<_>>(), expected, "{new}");
         }
     }
 
@@ -252,31 +254,31 @@ mod tests {
     }
 
     #[test]
-    fn updates_keep_what_was_allocated() {
+    fn updates_keep_allocated_values() {
         let old = json!({"spec": {"type": "NodePort", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9"],
             "externalTrafficPolicy": "Cluster", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30080}]}});
         let mut replaced = json!({"spec": {"type": "NodePort", "externalTrafficPolicy": "Cluster",
             "ports": [{"port": 80, "protocol": "TCP"}]}});
         carry_over(&mut replaced, &old);
         assert_eq!(replaced, old);
-        let mut inward = old.clone();
-        inward["spec"]["type"] = "ClusterIP".into();
-        carry_over(&mut inward, &old);
+        let mut to_cluster_ip = old.clone();
+        to_cluster_ip["spec"]["type"] = "ClusterIP".into();
+        carry_over(&mut to_cluster_ip, &old);
         assert_eq!(
-            inward,
+            to_cluster_ip,
             json!({"spec": {"type": "ClusterIP", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9"],
                 "ports": [{"port": 80, "protocol": "TCP"}]}})
         );
         let old_dual = json!({"spec": {"type": "ClusterIP", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9", "fd00::9"],
             "ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]}});
-        let mut single = old_dual.clone();
-        single["spec"]["ipFamilyPolicy"] = "SingleStack".into();
-        carry_over(&mut single, &old_dual);
-        assert_eq!(single["spec"]["clusterIPs"], json!(["10.96.0.9"]));
-        assert_eq!(single["spec"]["ipFamilies"], json!(["IPv4"]));
-        let mut name = old.clone();
-        name["spec"]["type"] = "ExternalName".into();
-        carry_over(&mut name, &old);
-        assert_eq!(name["spec"].get("clusterIP"), None);
+        let mut cluster_ip = old_dual.clone();
+        cluster_ip["spec"]["ipFamilyPolicy"] = "SingleStack".into();
+        carry_over(&mut cluster_ip, &old_dual);
+        assert_eq!(cluster_ip["spec"]["clusterIPs"], json!(["10.96.0.9"]));
+        assert_eq!(cluster_ip["spec"]["ipFamilies"], json!(["IPv4"]));
+        let mut to_external_name = old.clone();
+        to_external_name["spec"]["type"] = "ExternalName".into();
+        carry_over(&mut to_external_name, &old);
+        assert_eq!(to_external_name["spec"].get("clusterIP"), None);
     }
 }

@@ -14,8 +14,8 @@ use crate::{
     validation::field::{Errors, Path, items, object_mut, set_default, str_field},
 };
 
-const SINGLE: &str = "SingleStack";
-const REQUIRE: &str = "RequireDualStack";
+const SINGLE_STACK: &str = "SingleStack";
+const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 
 /// Fills in the IP families, or returns errors if the request is invalid or the cluster cannot satisfy it. Runs before
 /// all other validation.
@@ -26,27 +26,27 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, cluster: Dual<
     if str_field(spec, "type") == EXTERNAL_NAME {
         return errors.0;
     }
-    defaults::addresses(spec);
+    defaults::default_cluster_ips(spec);
     // A change of the cluster's families does not alter existing services.
     const FAMILY_FIELDS: [&str; 3] = ["ipFamilies", "ipFamilyPolicy", "clusterIPs"];
     let is_unchanged = |old: &Value| FAMILY_FIELDS.iter().all(|key| old.get(key) == spec.get(key));
     if !items(spec, "ipFamilies").is_empty() && old.and_then(|old| old.get("spec")).is_some_and(is_unchanged) {
         return errors.0;
     }
-    validate::addresses(&mut errors, &path, spec);
+    validate::validate_cluster_ips(&mut errors, &path, spec);
     if !errors.0.is_empty() {
         return errors.0;
     }
     // External endpoints may be of any family.
     let is_external = is_headless_without_selector(spec);
-    set_default(spec, "ipFamilyPolicy", if is_external { REQUIRE } else { SINGLE });
-    let is_single = str_field(spec, "ipFamilyPolicy") == SINGLE;
-    for several in ["ipFamilies", "clusterIPs"].iter().filter(|list| is_single && items(spec, list).len() > 1) {
-        let detail = format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple `{several}` are specified");
-        errors.invalid_str(&path.child("ipFamilyPolicy"), SINGLE, &detail);
+    set_default(spec, "ipFamilyPolicy", if is_external { REQUIRE_DUAL_STACK } else { SINGLE_STACK });
+    let is_single = str_field(spec, "ipFamilyPolicy") == SINGLE_STACK;
+    for field in ["ipFamilies", "clusterIPs"].iter().filter(|list| is_single && items(spec, list).len() > 1) {
+        let detail = format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple `{field}` are specified");
+        errors.invalid_str(&path.child("ipFamilyPolicy"), SINGLE_STACK, &detail);
     }
-    let named = items(spec, "ipFamilies").iter().filter_map(|name| Family::parse(name.as_str()?));
-    let mut families: Vec<Family> = named.collect();
+    let requested = items(spec, "ipFamilies").iter().filter_map(|name| Family::parse(name.as_str()?));
+    let mut families: Vec<Family> = requested.collect();
     let ip_families = items(spec, "clusterIPs").iter().filter_map(|ip| ip.as_str()?.parse().ok()).map(Family::of);
     for (index, family) in ip_families.enumerate().skip(families.len()) {
         if cluster.get(family).is_none() {
@@ -58,11 +58,11 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, cluster: Dual<
     if !errors.0.is_empty() {
         return errors.0;
     }
-    let has_both = cluster.families().count() > 1;
+    let is_dual_stack = cluster.families().count() > 1;
     if !is_external {
-        if str_field(spec, "ipFamilyPolicy") == REQUIRE && !has_both {
+        if str_field(spec, "ipFamilyPolicy") == REQUIRE_DUAL_STACK && !is_dual_stack {
             let detail = "this cluster is not configured for dual-stack services";
-            errors.invalid_str(&path.child("ipFamilyPolicy"), REQUIRE, detail);
+            errors.invalid_str(&path.child("ipFamilyPolicy"), REQUIRE_DUAL_STACK, detail);
         }
         for (index, family) in families.iter().enumerate().filter(|(_, family)| cluster.get(**family).is_none()) {
             let list = path.child("ipFamilies");
@@ -75,8 +75,10 @@ pub fn init_ip_families(service: &mut Value, old: Option<&Value>, cluster: Dual<
     if families.is_empty() {
         families.push(cluster.families().next().unwrap_or(Family::V4));
     }
-    if let ([only], true) = (&families[..], str_field(spec, "ipFamilyPolicy") != SINGLE && (has_both || is_external)) {
-        families.push(only.other());
+    if let ([single_family], true) =
+        (&families[..], str_field(spec, "ipFamilyPolicy") != SINGLE_STACK && (is_dual_stack || is_external))
+    {
+        families.push(single_family.other());
     }
     spec["ipFamilies"] = families.iter().map(|family| json!(family.name())).collect();
     errors.0
@@ -88,8 +90,8 @@ mod tests {
     use crate::kinds::core::service::kind;
 
     const V4: &str = "10.96.0.0/16";
-    const PREFER: &str = "PreferDualStack";
-    const BOTH: &str = "10.96.0.0/16,fd00::/112";
+    const PREFER_DUAL_STACK: &str = "PreferDualStack";
+    const DUAL_STACK: &str = "10.96.0.0/16,fd00::/112";
     const V6_FIRST: &str = "fd00::/112,10.96.0.0/16";
 
     /// Returns the policy and families, or the invalid fields.
@@ -107,13 +109,14 @@ mod tests {
     fn defaults_families_from_spec_and_cluster() {
         let (v4, v6) = (r#"["IPv4"]"#, r#"["IPv6"]"#);
         let (both, v6_first) = (r#"["IPv4","IPv6"]"#, r#"["IPv6","IPv4"]"#);
-        let (prefer, require) = (json!({"ipFamilyPolicy": PREFER}), json!({"ipFamilyPolicy": REQUIRE}));
+        let (prefer, require) =
+            (json!({"ipFamilyPolicy": PREFER_DUAL_STACK}), json!({"ipFamilyPolicy": REQUIRE_DUAL_STACK}));
         let headless = json!({"clusterIP": "None"});
         let table = [
             (json!({}), V4, format!("SingleStack {v4}")),
-            (json!({}), BOTH, format!("SingleStack {v4}")),
+            (json!({}), DUAL_STACK, format!("SingleStack {v4}")),
             (json!({}), V6_FIRST, format!("SingleStack {v6}")),
-            (json!({"ipFamilies": ["IPv6"]}), BOTH, format!("SingleStack {v6}")),
+            (json!({"ipFamilies": ["IPv6"]}), DUAL_STACK, format!("SingleStack {v6}")),
             (json!({"ipFamilies": ["IPv6"]}), V4, "spec.ipFamilies[0]".into()),
             // Invalid requests are reported before the cluster's families are checked.
             (json!({"ipFamilies": ["IPv5"], "clusterIP": "fd00::7"}), V4, "spec.ipFamilies[0]".into()),
@@ -125,26 +128,34 @@ mod tests {
                 "spec.ipFamilyPolicy spec.clusterIPs[1]".into(),
             ),
             (json!({"ipFamilies": ["IPv4", "IPv6"]}), V4, "spec.ipFamilyPolicy".into()),
-            (json!({"clusterIP": "fd00::7"}), BOTH, format!("SingleStack {v6}")),
+            (json!({"clusterIP": "fd00::7"}), DUAL_STACK, format!("SingleStack {v6}")),
             (json!({"clusterIP": "fd00::7"}), V4, "spec.clusterIPs[0]".into()),
             (prefer.clone(), V4, format!("PreferDualStack {v4}")),
-            (prefer.clone(), BOTH, format!("PreferDualStack {both}")),
+            (prefer.clone(), DUAL_STACK, format!("PreferDualStack {both}")),
             (prefer, V6_FIRST, format!("PreferDualStack {v6_first}")),
             (require.clone(), V4, "spec.ipFamilyPolicy".into()),
-            (require.clone(), BOTH, format!("RequireDualStack {both}")),
-            (json!({"ipFamilyPolicy": REQUIRE, "ipFamilies": ["IPv6"]}), BOTH, format!("RequireDualStack {v6_first}")),
-            (json!({"clusterIP": "fd00::7", "ipFamilyPolicy": REQUIRE}), BOTH, format!("RequireDualStack {v6_first}")),
+            (require.clone(), DUAL_STACK, format!("RequireDualStack {both}")),
+            (
+                json!({"ipFamilyPolicy": REQUIRE_DUAL_STACK, "ipFamilies": ["IPv6"]}),
+                DUAL_STACK,
+                format!("RequireDualStack {v6_first}"),
+            ),
+            (
+                json!({"clusterIP": "fd00::7", "ipFamilyPolicy": REQUIRE_DUAL_STACK}),
+                DUAL_STACK,
+                format!("RequireDualStack {v6_first}"),
+            ),
             // A headless service without a selector may have any family.
             (headless.clone(), V4, format!("RequireDualStack {both}")),
-            (json!({"clusterIP": "None", "ipFamilyPolicy": SINGLE}), V4, format!("SingleStack {v4}")),
+            (json!({"clusterIP": "None", "ipFamilyPolicy": SINGLE_STACK}), V4, format!("SingleStack {v4}")),
             (json!({"clusterIP": "None", "ipFamilies": ["IPv6"]}), V4, format!("RequireDualStack {v6_first}")),
-            (json!({"clusterIP": "None", "selector": {"a": "b"}}), BOTH, format!("SingleStack {v4}")),
+            (json!({"clusterIP": "None", "selector": {"a": "b"}}), DUAL_STACK, format!("SingleStack {v4}")),
             (
-                json!({"clusterIP": "None", "selector": {"a": "b"}, "ipFamilyPolicy": REQUIRE}),
+                json!({"clusterIP": "None", "selector": {"a": "b"}, "ipFamilyPolicy": REQUIRE_DUAL_STACK}),
                 V4,
                 "spec.ipFamilyPolicy".into(),
             ),
-            (json!({"type": "ExternalName"}), BOTH, " null".into()),
+            (json!({"type": "ExternalName"}), DUAL_STACK, " null".into()),
         ];
         for (spec, cluster, expected) in table {
             assert_eq!(resolved(&spec, None, cluster), expected, "{spec} {cluster}");
@@ -153,10 +164,10 @@ mod tests {
 
     #[test]
     fn new_cluster_family_leaves_services_unchanged() {
-        let old = json!({"ipFamilyPolicy": PREFER, "ipFamilies": ["IPv4"], "clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7"]});
-        assert_eq!(resolved(&old, Some(old.clone()), BOTH), r#"PreferDualStack ["IPv4"]"#);
+        let old = json!({"ipFamilyPolicy": PREFER_DUAL_STACK, "ipFamilies": ["IPv4"], "clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7"]});
+        assert_eq!(resolved(&old, Some(old.clone()), DUAL_STACK), r#"PreferDualStack ["IPv4"]"#);
         let mut updated = old.clone();
-        updated["ipFamilyPolicy"] = REQUIRE.into();
-        assert_eq!(resolved(&updated, Some(old), BOTH), r#"RequireDualStack ["IPv4","IPv6"]"#);
+        updated["ipFamilyPolicy"] = REQUIRE_DUAL_STACK.into();
+        assert_eq!(resolved(&updated, Some(old), DUAL_STACK), r#"RequireDualStack ["IPv4","IPv6"]"#);
     }
 }

@@ -38,15 +38,15 @@ fn cluster_ip(spec: &Value) -> String {
 }
 
 fn external_ips(object: &Value, spec: &Value) -> String {
-    let fixed: Vec<&str> = items(spec, "externalIPs").iter().filter_map(Value::as_str).collect();
+    let spec_ips: Vec<&str> = items(spec, "externalIPs").iter().filter_map(Value::as_str).collect();
     match str_field(spec, "type") {
         "ExternalName" => printer::text_or_none(spec, "externalName"),
         "LoadBalancer" => {
-            let mut all = printer::balancer_addresses(object);
-            all.extend(fixed);
-            if all.is_empty() { "<pending>".to_owned() } else { all.join(",") }
+            let mut addresses = printer::balancer_addresses(object);
+            addresses.extend(spec_ips);
+            if addresses.is_empty() { "<pending>".to_owned() } else { addresses.join(",") }
         }
-        _ => printer::or_none(fixed.join(",")),
+        _ => printer::or_none(spec_ips.join(",")),
     }
 }
 
@@ -56,7 +56,7 @@ fn ports(spec: &Value) -> String {
         let number = int(port, "port").unwrap_or_default();
         let protocol = str_field(port, "protocol");
         match int(port, "nodePort") {
-            Some(node) if node > 0 => format!("{number}:{node}/{protocol}"),
+            Some(node_port) if node_port > 0 => format!("{number}:{node_port}/{protocol}"),
             _ => format!("{number}/{protocol}"),
         }
     });

@@ -21,19 +21,19 @@ pub fn service(errors: &mut Errors, object: &Value) {
     let path = Path::root("spec");
     let spec = object.get("spec").unwrap_or(&Value::Null);
     match str_field(spec, "type") {
-        EXTERNAL_NAME => external_name(errors, &path, spec),
+        EXTERNAL_NAME => validate_external_name(errors, &path, spec),
         kind @ (NODE_PORT | LOAD_BALANCER) if str_field(spec, "clusterIP") == HEADLESS => {
             let detail = format!("may not be set to 'None' for {kind} services");
             errors.invalid_str(&path.child("clusterIPs").index(0), HEADLESS, &detail);
         }
         _ => {}
     }
-    ports(errors, &path, spec);
-    policies(errors, &path, spec);
-    source_ranges_annotation(errors, object);
+    validate_ports(errors, &path, spec);
+    validate_policies(errors, &path, spec);
+    validate_source_ranges_annotation(errors, object);
 }
 
-fn external_name(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+fn validate_external_name(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let is_set = |key: &str| spec.get(key).is_some_and(|value| value.as_array().is_none_or(|list| !list.is_empty()));
     for key in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
         // `clusterIP` is reported as `clusterIPs`.
@@ -41,18 +41,18 @@ fn external_name(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             errors.forbidden(&path.child(key), "may not be set for ExternalName services");
         }
     }
-    let at = path.child("externalName");
+    let field_path = path.child("externalName");
     match non_empty_str(spec, "externalName") {
-        None => errors.required(&at, ""),
+        None => errors.required(&field_path, ""),
         Some(name) => {
             let name = name.strip_suffix('.').unwrap_or(name);
-            errors.invalid_each(&at, name, names::dns1123_subdomain(name));
+            errors.invalid_each(&field_path, name, names::dns1123_subdomain(name));
         }
     }
 }
 
 /// Validates the requested cluster IPs and families, independently of the cluster's configuration.
-pub fn addresses(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+pub fn validate_cluster_ips(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let policy = spec.get("ipFamilyPolicy").and_then(Value::as_str);
     errors.one_of(&path.child("ipFamilyPolicy"), policy, &["SingleStack", "PreferDualStack", "RequireDualStack"]);
     let (list, families) = (path.child("ipFamilies"), items(spec, "ipFamilies"));
@@ -63,9 +63,9 @@ pub fn addresses(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             errors.duplicate(&list.index(index), family);
         }
     }
-    let (list, all) = (path.child("clusterIPs"), items(spec, "clusterIPs"));
-    let cluster_ips: Vec<&str> = all.iter().filter_map(Value::as_str).collect();
-    let reject = |errors: &mut Errors, detail| errors.invalid(&list, &all.to_vec().into(), detail);
+    let (list, raw_ips) = (path.child("clusterIPs"), items(spec, "clusterIPs"));
+    let cluster_ips: Vec<&str> = raw_ips.iter().filter_map(Value::as_str).collect();
+    let reject = |errors: &mut Errors, detail| errors.invalid(&list, &raw_ips.to_vec().into(), detail);
     if cluster_ips.first().is_some_and(|first| Some(*first) != non_empty_str(spec, "clusterIP")) {
         reject(errors, "must begin with `clusterIP`");
     }
@@ -86,8 +86,8 @@ pub fn addresses(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         reject(errors, "may hold one address of each family");
     }
     // An unknown family is reported at its own index.
-    let named = families.iter().map(|name| Family::parse(name.as_str()?));
-    for (index, (family, ip)) in named.zip(&ips).enumerate() {
+    let declared_families = families.iter().map(|name| Family::parse(name.as_str()?));
+    for (index, (family, ip)) in declared_families.zip(&ips).enumerate() {
         if let Some(family) = family.filter(|family| family != ip) {
             let detail = format!("is an {} address, but `ipFamilies[{index}]` is {}", ip.name(), family.name());
             errors.invalid_str(&list.index(index), cluster_ips[index], &detail);
@@ -95,7 +95,7 @@ pub fn addresses(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
 }
 
-fn ports(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+fn validate_ports(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let list = path.child("ports");
     let ports = items(spec, "ports");
     let headless = str_field(spec, "clusterIP") == HEADLESS;
@@ -104,56 +104,56 @@ fn ports(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
     let mut numbers = HashSet::new();
     for (index, port) in ports.iter().enumerate() {
-        let at = list.index(index);
+        let field_path = list.index(index);
         if ports.len() > 1 && str_field(port, "name").is_empty() {
-            errors.required(&at.child("name"), "");
+            errors.required(&field_path.child("name"), "");
         }
         let (number, protocol) = (int(port, "port").unwrap_or_default(), str_field(port, "protocol"));
         if !numbers.insert((number, protocol)) {
-            errors.duplicate(&at, &serde_json::json!({"port": number, "protocol": protocol}));
+            errors.duplicate(&field_path, &serde_json::json!({"port": number, "protocol": protocol}));
         }
-        target_port(errors, &at.child("targetPort"), port);
+        validate_target_port(errors, &field_path.child("targetPort"), port);
         if str_field(spec, "type") == CLUSTER_IP && int(port, "nodePort").unwrap_or_default() != 0 {
-            errors.forbidden(&at.child("nodePort"), "may not be used when `type` is 'ClusterIP'");
+            errors.forbidden(&field_path.child("nodePort"), "may not be used when `type` is 'ClusterIP'");
         }
     }
 }
 
-fn target_port(errors: &mut Errors, at: &Path<'_>, port: &Value) {
+fn validate_target_port(errors: &mut Errors, field_path: &Path<'_>, port: &Value) {
     match port.get("targetPort") {
-        Some(Value::String(name)) => errors.invalid_each(at, name, names::port_name(name)),
+        Some(Value::String(name)) => errors.invalid_each(field_path, name, names::port_name(name)),
         other => {
             let number = other.and_then(Value::as_i64).unwrap_or_default();
             for message in names::port_number(number) {
-                errors.invalid(at, &number.into(), &message);
+                errors.invalid(field_path, &number.into(), &message);
             }
         }
     }
 }
 
-fn policies(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
-    let at = path.child("externalTrafficPolicy");
+fn validate_policies(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    let field_path = path.child("externalTrafficPolicy");
     let policy = non_empty_str(spec, "externalTrafficPolicy");
     match policy {
         Some(policy) if !externally_accessible(spec) => {
-            errors.invalid_str(&at, policy, "may only be set for externally-accessible services");
+            errors.invalid_str(&field_path, policy, "may only be set for externally-accessible services");
         }
-        _ => errors.one_of(&at, policy, &["Cluster", "Local"]),
+        _ => errors.one_of(&field_path, policy, &["Cluster", "Local"]),
     }
-    let balancer = str_field(spec, "type") == LOAD_BALANCER;
-    let (at, port) = (path.child("healthCheckNodePort"), int(spec, "healthCheckNodePort").unwrap_or_default());
+    let is_load_balancer = str_field(spec, "type") == LOAD_BALANCER;
+    let (field_path, port) = (path.child("healthCheckNodePort"), int(spec, "healthCheckNodePort").unwrap_or_default());
     if port != 0 && !has_health_check(spec) {
         let detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-        errors.invalid(&at, &port.into(), detail);
+        errors.invalid(&field_path, &port.into(), detail);
     } else if port != 0 {
-        names::port_number(port).iter().for_each(|message| errors.invalid(&at, &port.into(), message));
+        names::port_number(port).iter().for_each(|message| errors.invalid(&field_path, &port.into(), message));
     }
-    sources(errors, &path.child("LoadBalancerSourceRanges"), spec);
-    if let Some(class) = spec.get("loadBalancerClass").and_then(Value::as_str).filter(|_| balancer) {
+    validate_source_ranges(errors, &path.child("LoadBalancerSourceRanges"), spec);
+    if let Some(class) = spec.get("loadBalancerClass").and_then(Value::as_str).filter(|_| is_load_balancer) {
         errors.invalid_each(&path.child("loadBalancerClass"), class, names::qualified_name(class));
     }
     for key in ["loadBalancerClass", "allocateLoadBalancerNodePorts"] {
-        if !balancer && spec.get(key).is_some() {
+        if !is_load_balancer && spec.get(key).is_some() {
             errors.forbidden(&path.child(key), "may only be used when `type` is 'LoadBalancer'");
         }
     }
@@ -165,7 +165,7 @@ pub fn has_health_check(spec: &Value) -> bool {
 }
 
 /// Validates `loadBalancerSourceRanges`. Kubernetes capitalizes the field path.
-fn sources(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
+fn validate_source_ranges(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
     let ranges = items(spec, "loadBalancerSourceRanges");
     if !ranges.is_empty() && str_field(spec, "type") != LOAD_BALANCER {
         errors.forbidden(list, "may only be used when `type` is 'LoadBalancer'");
@@ -176,19 +176,19 @@ fn sources(errors: &mut Errors, list: &Path<'_>, spec: &Value) {
     }
 }
 
-fn source_ranges_annotation(errors: &mut Errors, service: &Value) {
+fn validate_source_ranges_annotation(errors: &mut Errors, service: &Value) {
     let Some(ranges) = meta::annotation(service, SOURCE_RANGES_ANNOTATION) else { return };
     if !items(&service["spec"], "loadBalancerSourceRanges").is_empty() {
         return;
     }
     let annotations = Path::root("metadata.annotations");
-    let at = annotations.key(SOURCE_RANGES_ANNOTATION);
+    let field_path = annotations.key(SOURCE_RANGES_ANNOTATION);
     if str_field(&service["spec"], "type") != LOAD_BALANCER {
-        errors.forbidden(&at, "may only be set on a Service of type LoadBalancer");
+        errors.forbidden(&field_path, "may only be set on a Service of type LoadBalancer");
     }
     if !ranges.trim().is_empty() {
         for network in ranges.split(',').map(str::trim) {
-            errors.invalid_each(&at, network, names::cidr(network));
+            errors.invalid_each(&field_path, network, names::cidr(network));
         }
     }
 }
@@ -198,8 +198,8 @@ pub fn update(errors: &mut Errors, new: &Value, old: &Value) {
     let path = Path::root("spec");
     let (new, old) = (new.get("spec").unwrap_or(&Value::Null), old.get("spec").unwrap_or(&Value::Null));
     if [new, old].iter().all(|spec| str_field(spec, "type") == LOAD_BALANCER) {
-        let at = path.child("loadBalancerClass");
-        errors.immutable(&at, new.get("loadBalancerClass"), old.get("loadBalancerClass"));
+        let field_path = path.child("loadBalancerClass");
+        errors.immutable(&field_path, new.get("loadBalancerClass"), old.get("loadBalancerClass"));
     }
     let port = |spec: &Value| int(spec, "healthCheckNodePort").unwrap_or_default();
     if has_health_check(new) && has_health_check(old) && port(new) != port(old) {
@@ -232,7 +232,7 @@ pub fn warnings(object: &Value) -> Vec<String> {
     let headless = str_field(spec, "clusterIP") == HEADLESS && matches!(str_field(spec, "type"), "" | "ClusterIP");
     let external_ips = !items(spec, "externalIPs").is_empty();
     let mut out = Vec::new();
-    let mut warn_if = |applies: bool, what: &str| out.extend(applies.then(|| what.to_owned()));
+    let mut warn_if = |applies: bool, message: &str| out.extend(applies.then(|| message.to_owned()));
     warn_if(
         object["metadata"]["annotations"].get(TOPOLOGY_HINTS).is_some(),
         "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead",
@@ -242,15 +242,15 @@ pub fn warnings(object: &Value) -> Vec<String> {
         "spec.loadBalancerIP is ignored for headless services",
     );
     warn_if(headless && external_ips, "spec.externalIPs is ignored for headless services");
-    let affine = non_empty_str(spec, "sessionAffinity").is_some_and(|affinity| affinity != "None");
-    warn_if(headless && affine, "spec.SessionAffinity is ignored for headless services");
+    let has_affinity = non_empty_str(spec, "sessionAffinity").is_some_and(|affinity| affinity != "None");
+    warn_if(headless && has_affinity, "spec.SessionAffinity is ignored for headless services");
     warn_if(
         external_ips && !headless && !external_name,
         "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
     );
     warn_if(external_ips && external_name, "spec.externalIPs is ignored when spec.type is \"ExternalName\"");
-    let named = non_empty_str(spec, "externalName").is_some();
-    warn_if(named && !external_name, "spec.externalName is ignored when spec.type is not \"ExternalName\"");
+    let has_external_name = non_empty_str(spec, "externalName").is_some();
+    warn_if(has_external_name && !external_name, "spec.externalName is ignored when spec.type is not \"ExternalName\"");
     warn_if(
         str_field(spec, "trafficDistribution") == "PreferClose",
         "spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"",
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn services_are_checked() {
+    fn validates_services() {
         let table = [
             (json!({"ports": [{"port": 80, "targetPort": "http"}]}), ""),
             (json!({"clusterIP": "None"}), ""),
@@ -331,7 +331,7 @@ mod tests {
         for (ips, families, expected) in table {
             let spec = json!({"clusterIP": ips[0], "clusterIPs": ips, "ipFamilies": families});
             let mut errors = Errors::new();
-            addresses(&mut errors, &Path::root("spec"), &spec);
+            validate_cluster_ips(&mut errors, &Path::root("spec"), &spec);
             let fields: Vec<&str> = errors.0.iter().map(|cause| &*cause.field).collect();
             assert_eq!(fields.join(" "), expected, "{ips} {families}");
         }
