@@ -38,6 +38,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Per thread and address. A limit below the request concurrency would close connections after each burst, only to
 /// reopen them for the next.
 const MAX_IDLE_CONNECTIONS: usize = 320;
+/// How long a connection may take to become idle after its response was dropped, before it is closed.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Per HTTP/2 connection. Many backends allow no more, and further requests would queue.
 const MAX_H2_STREAMS: usize = 100;
 const H2_PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -155,7 +157,7 @@ impl Drop for PooledConnection {
             // The bodies of auth, mirror and retried responses are dropped unread.
             let (pool, key) = (Arc::clone(&self.pool), self.key);
             runtime.spawn(async move {
-                if connection.wait_until_idle().await.is_ok() {
+                if matches!(timeout(DRAIN_TIMEOUT, connection.wait_until_idle()).await, Ok(Ok(()))) {
                     pool.put_idle(key, connection);
                 }
             });
