@@ -62,6 +62,9 @@ pub(super) enum RegistryError {
     CredentialsRequired,
     #[error("pull access denied: it does not exist, or the credentials do not grant access to it")]
     CredentialsRejected,
+    /// Any other error status. Some registries deny access with a 400 or 500, and rate limits depend on the account.
+    #[error("{0}")]
+    Status(String),
     #[error("{0}")]
     Other(String),
 }
@@ -280,13 +283,13 @@ impl Registry {
         let summary = format!("the registry returned {status}");
         // Do not disclose the body of a redirect target.
         if response.url().host_str() != self.base.host_str() {
-            return RegistryError::Other(summary);
+            return RegistryError::Status(summary);
         }
         let text = timeout(self.timeouts.document, read_prefix(response, MAX_ERROR_BYTES)).await.unwrap_or_default();
         let entries = super::go_json::from_slice::<Errors>(&text).unwrap_or_default().errors;
         match entries.first().map(|entry| printable(&entry.message)).filter(|m| !m.is_empty()) {
-            Some(message) => RegistryError::Other(format!("{summary}: {message}")),
-            None => RegistryError::Other(summary),
+            Some(message) => RegistryError::Status(format!("{summary}: {message}")),
+            None => RegistryError::Status(summary),
         }
     }
 }

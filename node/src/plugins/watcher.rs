@@ -29,9 +29,8 @@ pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A plugin that times out is retried.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a pass waits for registrations before it publishes the drivers. Publishing after each one would briefly
-/// remove the others from the CSINode whenever the agent restarts.
-const PUBLISH_WAIT: Duration = Duration::from_secs(1);
+/// How long a pass waits for registrations before it makes the finished ones available.
+const PASS_WAIT: Duration = Duration::from_secs(1);
 const REGISTRY: &str = "/var/lib/kubelet/plugins_registry";
 
 /// A registered plugin.
@@ -63,6 +62,7 @@ impl PluginWatcher {
         let mut registered: HashMap<Socket, RegisteredPlugin> = HashMap::new();
         // Each socket registers in its own task, so that a plugin that hangs does not delay the others.
         let (mut tasks, mut pending) = (JoinSet::new(), HashSet::new());
+        let started = Instant::now();
         loop {
             heartbeat.beat();
             let present = sockets(&self.kubelet.resolve(Path::new(REGISTRY))).unwrap_or_default();
@@ -72,7 +72,7 @@ impl PluginWatcher {
                     tasks.spawn(async move { (plugins.try_register(&socket.path).await, socket) });
                 }
             }
-            let deadline = Instant::now() + PUBLISH_WAIT;
+            let deadline = Instant::now() + PASS_WAIT;
             while let Ok(Some(joined)) = timeout_at(deadline, tasks.join_next()).await {
                 let (plugin, socket) = match joined.map_err(JoinError::try_into_panic) {
                     Ok(finished) => finished,
@@ -84,12 +84,16 @@ impl PluginWatcher {
                 registered.extend(plugin.map(|plugin| (socket, plugin)));
             }
             registered.retain(|socket, _| present.contains(socket));
-            self.publish(&registered).await;
+            self.set_drivers(&registered).await;
+            // After a restart, the CSINode must not lose a driver that is still registering.
+            if pending.is_empty() || started.elapsed() >= REGISTER_TIMEOUT {
+                self.storage.publish(&self.client, &self.node).await;
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn publish(&self, registered: &HashMap<Socket, RegisteredPlugin>) {
+    async fn set_drivers(&self, registered: &HashMap<Socket, RegisteredPlugin>) {
         let (mut storage, mut devices) = (Vec::new(), Vec::new());
         for plugin in registered.values() {
             match plugin {
@@ -98,7 +102,7 @@ impl PluginWatcher {
                 RegisteredPlugin::Unsupported => {}
             }
         }
-        self.storage.set_drivers(storage, &self.client, &self.node).await;
+        self.storage.set_drivers(storage);
         self.devices.set_drivers(devices, &self.client, &self.node).await;
     }
 

@@ -75,9 +75,13 @@ impl Drivers {
     }
 
     /// Replaces the set of drivers and publishes it.
-    pub async fn set_drivers(&self, drivers: Vec<Driver>, client: &Client, node: &str) {
-        let registered: BTreeMap<String, Driver> =
-            drivers.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
+    pub fn set_drivers(&self, drivers: Vec<Driver>) {
+        *lock(&self.registered) = drivers.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
+    }
+
+    /// Writes the registered drivers to the CSINode, unless it has them already.
+    pub async fn publish(&self, client: &Client, node: &str) {
+        let registered = lock(&self.registered).clone();
         // The CSINode is deleted with the Node and undone by a restore. Both give the Node another resource version.
         let version = match registered.is_empty() {
             true => None,
@@ -92,7 +96,6 @@ impl Drivers {
                 }
             }
         }
-        *lock(&self.registered) = registered;
     }
 }
 

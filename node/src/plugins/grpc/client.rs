@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use percent_encoding::percent_decode;
 use prost::Message;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -154,6 +155,11 @@ impl tower::Service<Request<Body>> for Transport {
 fn prepare_status(headers: &mut HeaderMap) {
     // tonic panics if the details are not base64, and any probed container can send them.
     headers.remove(Status::GRPC_STATUS_DETAILS);
+    // tonic would replace the code, and log a warning, for a message that is not UTF-8.
+    let is_utf8 = |message: &HeaderValue| percent_decode(message.as_bytes()).decode_utf8().is_ok();
+    if !headers.get(Status::GRPC_MESSAGE).is_none_or(is_utf8) {
+        headers.remove(Status::GRPC_MESSAGE);
+    }
     headers.insert(FROM_PEER, HeaderValue::from_static("true"));
 }
 
