@@ -165,10 +165,7 @@ fn authorize_create<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'
 /// Nothing has been written at this point.
 fn stage_timeout(stage: &str) -> Status {
     let timeout_message = format!("request did not complete within {} s", WRITE_TIMEOUT.as_secs());
-    Status::new(
-        Reason::Timeout,
-        format!("Timeout: {timeout_message}: timed out waiting for webhooks in the {stage:?} stage"),
-    )
+    Status::new(Reason::Timeout, format!("Timeout: {timeout_message}: timed out in the {stage:?} stage"))
 }
 
 impl Change<'_> {

@@ -212,9 +212,9 @@ fn read(db: &sled::Db) -> Result<Option<StateImage>, String> {
         return Err("checksum mismatch in the base record".to_owned());
     }
     let mut input = Reader { data: Bytes::copy_from_slice(&data[..split]) };
-    let base = snapshot::read_base(&mut input).map_err(|error| error.to_string())?;
-    let expected = (|| Ok((input.varint()?, input.varint()?)))()
-        .map_err(|error: crate::command::DecodeError| error.to_string())?;
+    let undecodable = |error: crate::command::DecodeError| format!("cannot decode the base record: {error}");
+    let base = snapshot::read_base(&mut input).map_err(undecodable)?;
+    let expected = (input.varint().map_err(undecodable)?, input.varint().map_err(undecodable)?);
     let (mut map, mut found) = (Map::default(), (0u64, 0u64));
     for row in db.scan_prefix([KEY_PREFIX]) {
         let (_, data) = row.map_err(|error| error.to_string())?;

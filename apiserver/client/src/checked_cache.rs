@@ -31,7 +31,7 @@ impl Client {
 }
 
 impl<K: Cached> CheckedCache<K> {
-    /// Returns the cache if it has synced. It takes no lock, and a synced cache stays synced.
+    /// Returns the cache if it has synced. A synced cache stays synced.
     pub fn read(&self) -> Result<&Cache<K>, NotSynced> {
         self.informer().check_synced().map(|()| &*self.0)
     }

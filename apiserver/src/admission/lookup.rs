@@ -27,7 +27,9 @@ pub fn get_cached(storage: &Storage, snapshot: &PlainSnapshot<'_>, key: &[u8]) -
 
 fn parsed(storage: &Storage, kv: &KeyValue) -> Result<Arc<Value>, Status> {
     let found = Some(storage.parse_cache.of(kv)).filter(|found| !found.is_null());
-    found.ok_or_else(|| Status::internal("failed to decode an object that the pod references"))
+    found.ok_or_else(|| {
+        Status::internal(format!("failed to decode the stored object {}", String::from_utf8_lossy(&kv.key)))
+    })
 }
 
 /// Gets an object, retrying with a consistent read in case the local replica lags.

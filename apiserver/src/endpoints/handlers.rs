@@ -168,7 +168,11 @@ fn settings(app: &App) -> serde_json::Value {
     let has_user_authenticator =
         !app.authn.oidc_issuers.current().is_empty() || app.authn.token_webhook.current().is_configured();
     json!({
+        "userAuthentication": has_user_authenticator,
+        "eventRateLimit": has_event_rate_limit,
+        // The same values under their deprecated names, which older commands read.
         "knowsPeople": has_user_authenticator,
+        "limitsEvents": has_event_rate_limit,
         "audit": app.audit.describe(),
         "limitsEvents": !plugins.event_rate_limits.is_empty(),
         "podSecurity": plugins.pod_security.defaults.enforce.to_string(),

@@ -63,10 +63,6 @@ pub fn start(builder: &mut ControllerBuilder<'_>, graph: Arc<Mutex<Graph>>, subs
     builder.run(Arc::new(EventLimitController { events }), event_limit_triggers);
 }
 
-fn is_event(kind: &Kind) -> bool {
-    kind.plural == "events" && kind.schema.crd_schema.is_none()
-}
-
 /// The kinds being watched.
 #[derive(Default)]
 struct WatchedKinds {
@@ -151,7 +147,7 @@ impl MetadataWatcher {
                 };
                 let kinds_removed = watched.stop_removed(&kinds);
                 let mut added = watched.start_watches(&kinds, start_watch);
-                added.retain(|kind| !is_event(kind));
+                added.retain(|kind| !kind.is_event());
                 lock(&self.graph).set_catalog(kinds, &added);
                 // Objects of a removed kind no longer block deletions or count against quotas.
                 if kinds_removed && watched.unsynced.is_empty() {
@@ -172,13 +168,13 @@ impl MetadataWatcher {
             self.notify_namespace(kind, &event).await;
             self.notify_quotas(kind, &event).await;
             self.notify_account(kind, &event).await;
-            if is_event(kind) {
+            if kind.is_event() {
                 self.track_event(&event).await;
             }
             let listed = matches!(event, MetadataEvent::Listed(_));
             let is_first_list =
                 (listed || matches!(event, MetadataEvent::ListFailed)) && watched.unsynced.remove(&kind.resource());
-            let touched = if is_event(kind) && !is_first_list { Vec::new() } else { self.update_graph(kind, event) };
+            let touched = if kind.is_event() && !is_first_list { Vec::new() } else { self.update_graph(kind, event) };
             self.notify_crd(kind).await;
             // Until every kind has synced, an unseen owner means nothing. A kind that cannot be listed does not block
             // the others, because the collector queries the API server for unknown owners. Once it can be listed,
@@ -196,7 +192,7 @@ impl MetadataWatcher {
 
     fn update_graph(&self, kind: &Arc<Kind>, event: MetadataEvent) -> Vec<String> {
         // Events neither own objects nor have owners.
-        let event = if is_event(kind) { MetadataEvent::Listed(Vec::new()) } else { event };
+        let event = if kind.is_event() { MetadataEvent::Listed(Vec::new()) } else { event };
         lock(&self.graph).apply(kind, event)
     }
 
@@ -240,7 +236,7 @@ impl MetadataWatcher {
     /// Enqueues the quotas of a deleted object's namespace.
     async fn notify_quotas(&self, kind: &Kind, event: &MetadataEvent) {
         let requests = match event {
-            _ if is_event(kind) => return,
+            _ if kind.is_event() => return,
             MetadataEvent::Deleted(metadata) => {
                 let quotas = self.caches.quotas_in(&metadata.namespace).unwrap_or_default().into_iter();
                 quotas.map(|quota| Enqueue::Key(quota, "an object was deleted")).collect()

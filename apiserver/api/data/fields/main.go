@@ -374,7 +374,7 @@ func (g *gen) field(f *ast.Field) (number int, line string) {
 		facts += " " + v[0]
 	}
 	if doc["unionDiscriminator"] != nil {
-		facts += " chooses"
+		facts += " discriminator"
 	}
 	facts += g.rules(f, doc)
 	return number, fmt.Sprintf("%d %s %s%s", number, name, t, facts)
@@ -393,8 +393,8 @@ func (g *gen) message(name string) (string, []string) {
 	head, lines, numbers := name, map[int]string{}, []int{}
 	for _, f := range s.Fields.List {
 		if number, line := g.field(f); number != 0 {
-			if d.tags["union"] != nil && !strings.Contains(line, " chooses") {
-				line += " chosen"
+			if d.tags["union"] != nil && !strings.Contains(line, " discriminator") {
+				line += " union-member"
 			}
 			lines[number] = line
 			numbers = append(numbers, number)

@@ -99,7 +99,7 @@ impl HasIpFamily for IpAddr {
 /// One value, or one per family. The first is of the cluster's primary family, which single-stack clients use.
 /// Invariant: `second` is of the other family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String", bound = "T: OfFamily")]
+#[serde(try_from = "String", into = "String", bound = "T: HasIpFamily")]
 pub struct Dual<T> {
     first: T,
     second: Option<T>,
