@@ -47,7 +47,7 @@ impl Input {
     pub fn reject(self, error: &Error) {
         match self {
             Input::Propose(proposed) => proposed.waiter.reply(Err(error.clone())),
-            Input::Change { reply_to: reply_to, .. } => drop(reply_to.send(Err(error.clone()))),
+            Input::Change { reply_to, .. } => drop(reply_to.send(Err(error.clone()))),
             Input::Read(reader) => drop(reader.send(Err(error.clone()))),
             Input::Stop(Some(done)) => drop(done.send(Ok(()))),
             Input::Message(_)

@@ -27,7 +27,7 @@ impl Shared {
         let (membership, stop_reason) = (watch::Sender::new(Membership::default()), watch::Sender::new(None));
         let gauges = Gauges::default();
         gauges.set_usage(&state);
-        Shared { state: RwLock::new(state), hub, gauges, membership, stop_reason: stop_reason }
+        Shared { state: RwLock::new(state), hub, gauges, membership, stop_reason }
     }
 
     // Poisoning is ignored: a panic stops the store, and until then readers see the last state.

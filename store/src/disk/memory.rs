@@ -172,7 +172,7 @@ impl File for MemoryFile {
             return Ok(());
         }
         let contents = inner.contents(self.inode);
-        let Contents { current: current, durable, unsynced } = contents;
+        let Contents { current, durable, unsynced } = contents;
         // Copy only the written ranges: segments are large and syncs frequent.
         durable.resize(current.len(), 0);
         for (offset, bytes) in unsynced.drain(..) {

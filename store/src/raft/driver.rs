@@ -509,7 +509,7 @@ impl Driver {
         // Learners count too: they do not vote, but need retransmissions.
         let single = self.is_single();
         let is_sole_leader = is_leader && single && self.applied >= raft.raft_log.committed;
-        self.shared.gauges.set_role(Role { leader: self.leader, term: raft.term, is_sole_leader: is_sole_leader });
+        self.shared.gauges.set_role(Role { leader: self.leader, term: raft.term, is_sole_leader });
         self.publish_membership();
         // A member that discovers peers while replaying its log cannot wait to be elected before it opens.
         if (is_sole_leader || !single)

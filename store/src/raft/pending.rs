@@ -66,7 +66,7 @@ impl Proposals {
     pub fn expire(&mut self, now: Duration) {
         while self.waiting.front().is_some_and(|first| first.as_ref().is_none_or(|first| first.deadline <= now)) {
             self.first += 1;
-            if let Some(Some(PendingProposal { waiter: Waiter { operation, reply_to: reply_to, .. }, .. })) =
+            if let Some(Some(PendingProposal { waiter: Waiter { operation, reply_to, .. }, .. })) =
                 self.waiting.pop_front()
             {
                 let _ = reply_to.send(Err(Error::Timeout { operation, waited: PROPOSAL_TIMEOUT }));
@@ -76,7 +76,7 @@ impl Proposals {
 
     pub fn fail_all(&mut self, error: impl Fn(&'static str) -> Error) {
         self.first += self.waiting.len() as u64;
-        for PendingProposal { waiter: Waiter { operation, reply_to: reply_to, .. }, .. } in
+        for PendingProposal { waiter: Waiter { operation, reply_to, .. }, .. } in
             self.waiting.drain(..).flatten()
         {
             let _ = reply_to.send(Err(error(operation)));
@@ -185,7 +185,7 @@ mod tests {
 
     fn propose(proposals: &mut Proposals, now: u64) -> (u64, oneshot::Receiver<Result<CommandOutput, Error>>) {
         let (reply_to, receiver) = oneshot::channel();
-        let waiter = Waiter { operation: "test", reply_to: reply_to, permit: None };
+        let waiter = Waiter { operation: "test", reply_to, permit: None };
         (proposals.add(Duration::from_secs(now), waiter), receiver)
     }
 

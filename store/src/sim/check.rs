@@ -134,7 +134,7 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
                 let (revision, is_write) = (result.revision, changed(result));
                 ordered.push(OrderedOperation {
                     operation: &record.operation,
-                    started: started,
+                    started,
                     ended,
                     revision,
                     is_write,
@@ -150,7 +150,7 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
                 if *linearizable {
                     ordered.push(OrderedOperation {
                         operation: &record.operation,
-                        started: started,
+                        started,
                         ended,
                         revision: *revision,
                         is_write: false,
@@ -196,8 +196,8 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
         let (record, _) = unknown[write_index];
         let (operation, started) = (&record.operation, record.started);
         ordered.push(OrderedOperation {
-            operation: operation,
-            started: started,
+            operation,
+            started,
             ended: None,
             revision: batch.revision,
             is_write: true,
@@ -296,7 +296,7 @@ fn check_real_time_order(mut ordered: Vec<OrderedOperation<'_>>) -> Result<(), S
     ends.sort_unstable();
     ordered.sort_unstable_by_key(|p| p.started);
     let (mut ends, mut max_acknowledged) = (ends.into_iter().peekable(), 0);
-    for OrderedOperation { operation: operation, started: started, revision, is_write, .. } in ordered {
+    for OrderedOperation { operation, started, revision, is_write, .. } in ordered {
         while let Some((_, ended)) = ends.next_if(|(moment, _)| *moment < started) {
             max_acknowledged = max_acknowledged.max(ended);
         }
@@ -357,12 +357,12 @@ mod tests {
 
     fn write_record(started: Moment, ended: Option<Moment>, txn: &Txn, result: &TxnResult) -> Record {
         let outcome = ended.map(|ended| (ended, Outcome::Txn(result.clone())));
-        Record { started: started, operation: Operation::Txn(txn.clone()), outcome }
+        Record { started, operation: Operation::Txn(txn.clone()), outcome }
     }
 
     fn read(started: Moment, ended: Moment, revision: Revision, items: Vec<Arc<KeyValue>>) -> Record {
         let outcome = Some((ended, Outcome::Seen { revision, items }));
-        Record { started: started, operation: Operation::Read { linearizable: true }, outcome }
+        Record { started, operation: Operation::Read { linearizable: true }, outcome }
     }
 
     #[test]

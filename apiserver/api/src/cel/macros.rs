@@ -76,7 +76,7 @@ fn expanded_macro<'e>(comprehension: &'e ComprehensionExpr) -> Option<MacroCall<
         name: &comprehension.iter_var,
         second_name: None,
         filter,
-        body: body,
+        body,
     })
 }
 
@@ -109,5 +109,5 @@ fn macro_of_call<'e>(call: &'e CallExpr) -> Option<MacroCall<'e>> {
         }
         _ => return None,
     };
-    Some(MacroCall { kind, target: target, name: name(first)?, second_name, filter, body: body })
+    Some(MacroCall { kind, target, name: name(first)?, second_name, filter, body })
 }

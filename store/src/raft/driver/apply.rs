@@ -46,7 +46,7 @@ impl Driver {
         let now = self.now().as_millis() as u64;
         let shared = self.shared.clone();
         let mut state = shared.state_mut();
-        for Decoded { position, id, payload: payload } in decoded {
+        for Decoded { position, id, payload } in decoded {
             match payload {
                 Payload::Empty => state.skip(position),
                 Payload::Members(members) => {
