@@ -82,7 +82,7 @@ pub fn pods(config: &Config, ranges: &Ranges) -> Result<Dual<Cidr>, Error> {
     let pods = networks("cluster-cidr", &config.cluster_cidr)?;
     let reject = |problem| Err(Error::Flag { flag: "cluster-cidr", value: config.cluster_cidr.clone(), problem });
     if !pods.families().eq(ranges.services.families()) {
-        reject("must have a range for each family of addresses that --service-cidr has, in the same order")
+        reject("must have the same IP families as --service-cidr, in the same order")
     } else if pods.iter().any(|pods| ranges.services.iter().any(|services| services.overlaps(pods))) {
         reject("must not overlap --service-cidr")
     } else if pods.get(Family::V6).is_some_and(|pods| pods.prefix() >= Family::V6.node_prefix_len()) {
@@ -99,7 +99,7 @@ pub fn advertised(config: &Config, ranges: &Ranges) -> Result<IpAddr, Error> {
         return Ok(address);
     }
     let flag = if config.advertise_address.is_some() { "advertise-address" } else { "bind" };
-    let problem = "must be an address of the family that the first range of --service-cidr has";
+    let problem = "must be in the primary IP family, which is that of the first --service-cidr range";
     Err(Error::Flag { flag, value: address.to_string(), problem })
 }
 

@@ -9,29 +9,29 @@ pub enum Error {
     #[error("cannot {action} {}: check that the directory exists, is on a disk with free space, and belongs to this user, or choose another with --data-dir", path.display())]
     File { action: &'static str, path: PathBuf, source: std::io::Error },
 
-    #[error("{} is damaged ({what}): restore it from a backup, or remove it to generate a new one", path.display())]
-    Damaged { path: PathBuf, what: String },
+    #[error("{} is damaged ({problem}): restore it from a backup, or remove it to generate a new one", path.display())]
+    Damaged { path: PathBuf, problem: String },
 
-    #[error("{} {what}: the cluster's encrypted data is unreadable without it, so restore it from another server or from a snapshot", path.display())]
-    EncryptionKey { path: PathBuf, what: &'static str },
+    #[error("{} {problem}: the cluster's encrypted data is unreadable without it, so restore it from another server or from a snapshot", path.display())]
+    EncryptionKey { path: PathBuf, problem: &'static str },
 
-    #[error("cannot read the encryption keys in the store: {what}")]
-    Encryption { what: String },
+    #[error("cannot read the encryption keys in the store: {problem}")]
+    Encryption { problem: String },
 
     #[error("cannot issue a certificate for {subject}")]
     Issue { subject: String, source: rcgen::Error },
 
-    #[error("cannot set up TLS: {what}")]
-    Tls { what: String },
+    #[error("cannot set up TLS: {problem}")]
+    Tls { problem: String },
 
-    #[error("--token {what}")]
-    Token { what: String },
+    #[error("--token {problem}")]
+    Token { problem: String },
 
     #[error("--{flag} {value}: {problem}")]
     Flag { flag: &'static str, value: String, problem: &'static str },
 
-    #[error("--{flag} {}: {what}", path.display())]
-    Settings { flag: &'static str, path: PathBuf, what: String },
+    #[error("--{flag} {}: {problem}", path.display())]
+    Settings { flag: &'static str, path: PathBuf, problem: String },
 
     #[error("cannot listen on {address} (choose a free port and an address of this machine with --bind)")]
     Listen { address: SocketAddr, source: std::io::Error },
@@ -39,11 +39,11 @@ pub enum Error {
     #[error("cannot start a background thread")]
     Thread { source: std::io::Error },
 
-    #[error("cannot create the bootstrap object {object}: {what}")]
-    Bootstrap { object: String, what: String },
+    #[error("cannot create the bootstrap object {object}: {problem}")]
+    Bootstrap { object: String, problem: String },
 
-    #[error("{server} responded: {what}")]
-    AddressRejected { server: String, what: String },
+    #[error("{server} responded: {problem}")]
+    AddressRejected { server: String, problem: String },
 
     #[error("the cluster has been restored or recovered without this server: it can rejoin through {url}")]
     Superseded { url: String },

@@ -203,7 +203,7 @@ impl Server {
             );
         }
         let failed =
-            |status: api::meta::status::Status| Error::Bootstrap { object: "definitions".into(), what: status.message };
+            |status: api::meta::status::Status| Error::Bootstrap { object: "definitions".into(), problem: status.message };
         let crd_watcher =
             crd_watch::start(server.app.storage.store.clone(), server.app.kinds.clone()).map_err(failed)?;
         server.tasks.spawn(crd_watcher.run().boxed());

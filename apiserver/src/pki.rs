@@ -188,12 +188,12 @@ impl Pki {
 
         let (ca_pem, ca) = load_ca(&tls, inputs.now)?;
         let ca_der =
-            parse_certificate(&ca_pem).map_err(|problem| Error::Damaged { path: tls.join("ca.crt"), what: problem })?;
+            parse_certificate(&ca_pem).map_err(|problem| Error::Damaged { path: tls.join("ca.crt"), problem })?;
         let ca_hash = hex::encode(&Sha256::digest(&ca_der));
 
         let ca_key = tls.join("ca.key");
         let derived = Derived::of(&read(&ca_key)?.unwrap_or_default());
-        let derived = derived.map_err(|problem| Error::Damaged { path: ca_key, what: problem })?;
+        let derived = derived.map_err(|problem| Error::Damaged { path: ca_key, problem })?;
         let issue = |source| Error::Issue { subject: "the kubelet serving CA".into(), source };
         let kubelet_ca = derived.kubelet_serving_ca().map_err(issue)?;
         let issue = |source| Error::Issue { subject: "the front-proxy CA".into(), source };
@@ -238,7 +238,7 @@ impl Pki {
     }
 
     fn listener_config(&self, clients: ClientAuthMode) -> Result<rustls::ServerConfig, Error> {
-        let tls = |e: &dyn std::fmt::Display| Error::Tls { what: e.to_string() };
+        let tls = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.ca_der.clone()).map_err(|e| tls(&e))?;
@@ -280,7 +280,7 @@ impl Pki {
         &self,
         trusted: impl IntoIterator<Item = &'a CertificateDer<'static>>,
     ) -> Result<Arc<rustls::ClientConfig>, Error> {
-        let tls = |e: &dyn std::fmt::Display| Error::Tls { what: e.to_string() };
+        let tls = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
         let mut roots = rustls::RootCertStore::empty();
         for root in trusted {
             roots.add(root.clone()).map_err(|e| tls(&e))?;
@@ -403,14 +403,14 @@ fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
 
 fn load_ca(tls: &Path, now: i64) -> Result<(String, Issuer<'static, KeyPair>), Error> {
     let (certificate, key) = (tls.join("ca.crt"), tls.join("ca.key"));
-    let damaged = |path: &Path, e: rcgen::Error| Error::Damaged { path: path.to_owned(), what: e.to_string() };
+    let damaged = |path: &Path, e: rcgen::Error| Error::Damaged { path: path.to_owned(), problem: e.to_string() };
     if let Some(key_pem) = read(&key)? {
         let pair = KeyPair::from_pem(&key_pem).map_err(|e| damaged(&key, e))?;
         if let Some(pem) = read(&certificate)? {
             let issuer = Issuer::from_ca_cert_pem(&pem, pair).map_err(|e| damaged(&certificate, e))?;
             return Ok((pem, issuer));
         }
-        return Err(Error::Damaged { path: certificate, what: "it is missing while ca.key exists".into() });
+        return Err(Error::Damaged { path: certificate, problem: "it is missing while ca.key exists".into() });
     }
     let issue = |source| Error::Issue { subject: "the cluster's certificate authority".into(), source };
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue)?;
@@ -501,7 +501,7 @@ fn token_key(tls: &Path) -> Result<TokenKey, Error> {
             pem
         }
     };
-    TokenKey::from_pem(&pem).map_err(|problem| Error::Damaged { path, what: problem })
+    TokenKey::from_pem(&pem).map_err(|problem| Error::Damaged { path, problem })
 }
 
 /// Returns the requested token, else the one on disk, else a new one, and writes it.
@@ -511,7 +511,7 @@ fn token(path: &Path, ca_hash: &str, flag_value: Option<&str>) -> Result<JoinTok
         (Some(flag_value), _) => parse_token_flag(flag_value, ca_hash)?,
         (None, Some(text)) => match text.trim().split('.').collect::<Vec<_>>()[..] {
             ["m8s1", _, secret] if !secret.is_empty() => secret.to_owned(),
-            _ => return Err(Error::Damaged { path: path.to_owned(), what: "the file contains no token".into() }),
+            _ => return Err(Error::Damaged { path: path.to_owned(), problem: "the file contains no token".into() }),
         },
         (None, None) => hex::encode(&util::random::bytes::<16>()),
     };
@@ -536,7 +536,7 @@ pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
     let ca = read(&path)?
         .map(|pem| parse_certificate(&pem))
         .transpose()
-        .map_err(|problem| Error::Damaged { path, what: problem })?;
+        .map_err(|problem| Error::Damaged { path, problem })?;
     let secret = parse_token_flag(flag_value, &ca.map(|der| hex::encode(&Sha256::digest(&der))).unwrap_or_default())?;
     let server_token = read(&data_dir.join(SERVER_TOKEN))?.unwrap_or_default();
     if server_token.trim().rsplit('.').next() == Some(secret.as_str()) {
@@ -548,12 +548,12 @@ pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
 fn server_token_for_agents() -> Error {
     let problem = "is the server token, which gives access to all of the cluster's keys. Without --join, --token sets the \
                 agents' join token: add --join, or omit --token";
-    Error::Token { what: problem.to_owned() }
+    Error::Token { problem.to_owned() }
 }
 
 /// A full token must match this cluster's CA; a value without dots is the bare secret.
 fn parse_token_flag(flag_value: &str, ca_hash: &str) -> Result<String, Error> {
-    let reject = |problem: &str| Error::Token { what: problem.to_owned() };
+    let reject = |problem: &str| Error::Token { problem.to_owned() };
     let secret = match flag_value.split('.').collect::<Vec<_>>()[..] {
         [secret] => secret,
         ["m8s1", hash, secret] if hash == ca_hash => secret,

@@ -214,7 +214,7 @@ async fn an_image_is_pulled_through_a_mirror_and_runs() {
     assert!(log.contains("from the top layer101"), "{log}");
     // An image in use survives removal and garbage collection.
     let refused = runtime.images().remove(&image.id).unwrap_err();
-    assert_eq!(refused, ImageError::InUse { image: image.id.clone(), by: vec!["default/pod".into()] });
+    assert_eq!(refused, ImageError::InUse { image: image.id.clone(), pods: vec!["default/pod".into()] });
     runtime.images().gc(&BTreeSet::new(), Collect::Unused).unwrap();
     assert_eq!(layers_in(&dir.path().join("data")), 2);
     runtime.remove_sandbox(uid).await.unwrap();

@@ -166,12 +166,13 @@ impl PeerSelector<'_> {
     pub fn matches(
         &self,
         policy_namespace: &str,
-        (namespace, labels): (&str, Option<&Labels>),
+        namespace: &str,
+        namespace_labels: Option<&Labels>,
         pod: Option<&Labels>,
     ) -> bool {
         let namespace_matches = match &self.namespaces {
             None => namespace == policy_namespace,
-            Some(selector) => selector.matches(labels),
+            Some(selector) => selector.matches(namespace_labels),
         };
         namespace_matches && self.pods.matches(pod)
     }
@@ -226,9 +227,7 @@ mod tests {
         let (ab, cd) = (labels("a", "b"), labels("c", "d"));
         let found = |peer_selector: &PeerSelector<'_>| {
             let pods = [("n", None, Some(&ab)), ("n", None, None), ("m", None, Some(&ab)), ("m", Some(&cd), None)];
-            pods.map(|(namespace, namespace_labels, pod)| {
-                peer_selector.matches("n", (namespace, namespace_labels), pod)
-            })
+            pods.map(|(namespace, namespace_labels, pod)| peer_selector.matches("n", namespace, namespace_labels, pod))
         };
         let selectors: Vec<(String, [bool; 4], Vec<PortName<'_>>)> = peer_selectors(&policy)
             .iter()

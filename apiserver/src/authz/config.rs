@@ -217,7 +217,7 @@ impl Webhook {
             let reason = format!("the authorizer {:?} failed", self.name);
             if self.fail_closed { Decision::Deny(reason) } else { Decision::None(reason) }
         };
-        match self.matches(&spec) {
+        match matches_conditions(&self.conditions, &spec) {
             Ok(true) => {}
             Ok(false) => return Decision::None(String::new()),
             Err(reason) => return failed(reason),
@@ -237,12 +237,19 @@ impl Webhook {
     }
 }
 
-impl Webhook {
-    fn matches(&self, request: &Value) -> Result<bool, String> {
+/// Evaluates a webhook's `matchConditions`.
+fn matches_conditions(conditions: &[Program], request: &Value) -> Result<bool, String> {
         let activation = Activation::new([("request", request)]);
-        let results = self.conditions.iter().map(|condition| activation.eval_bool(condition));
-        results.reduce(|first, second| Ok(first? && second?)).unwrap_or(Ok(true))
-    }
+        let mut outcome = Ok(true);
+        for condition in conditions {
+            match activation.eval_bool(condition) {
+                Ok(true) => {}
+                // A false condition takes precedence over an error, as in Kubernetes.
+                Ok(false) => return Ok(false),
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+        outcome
 }
 
 fn parse_decision(status: &Value) -> Decision {
@@ -273,6 +280,17 @@ fn spec(identity: &Identity, access: &Attributes<'_>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn false_match_condition_takes_precedence_over_an_error() {
+        let evaluate = |expressions: [&str; 2]| {
+            let conditions = expressions.map(|expression| Program::parse(expression).unwrap());
+            matches_conditions(&conditions, &serde_json::json!({"user": "a"}))
+        };
+        assert_eq!(evaluate(["request.user == 'a'", "true"]), Ok(true));
+        assert_eq!(evaluate(["request.missing == 'a'", "false"]), Ok(false));
+        assert!(evaluate(["request.missing == 'a'", "true"]).is_err());
+    }
 
     #[test]
     fn errors_name_the_invalid_field() {

@@ -68,25 +68,33 @@ fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
 /// Lists what the caller must be authorized for to impersonate `target`.
 fn required_permissions(target: &Identity) -> Vec<Attributes<'_>> {
     let user = match account(&target.user) {
-        Some((namespace, name)) => permission("", "serviceaccounts", "", namespace, name),
-        None => permission("", "users", "", "", &target.user),
+        Some((namespace, name)) => Impersonated { resource: "serviceaccounts", namespace, name, ..Default::default() },
+        None => Impersonated { resource: "users", name: &target.user, ..Default::default() },
     };
-    let groups = target.groups.iter().map(|group| permission("", "groups", "", "", group));
-    let uid = (!target.uid.is_empty()).then(|| permission(AUTHENTICATION_GROUP, "uids", "", "", &target.uid));
+    let groups = target.groups.iter().map(|name| Impersonated { resource: "groups", name, ..Default::default() });
+    let detail = Impersonated { group: AUTHENTICATION_GROUP, ..Default::default() };
+    let uid = (!target.uid.is_empty()).then_some(Impersonated { resource: "uids", name: &target.uid, ..detail });
     let extra = target.extra.iter().flat_map(|(key, values)| {
-        values.iter().map(|value| permission(AUTHENTICATION_GROUP, "userextras", key, "", value))
+        values.iter().map(move |name| Impersonated { resource: "userextras", subresource: key, name, ..detail })
     });
-    [user].into_iter().chain(groups).chain(uid).chain(extra).collect()
+    [user].into_iter().chain(groups).chain(uid).chain(extra).map(Impersonated::attributes).collect()
 }
 
-fn permission<'a>(
+/// One part of an identity, as the object of the `impersonate` verb.
+#[derive(Clone, Copy, Default)]
+struct Impersonated<'a> {
     group: &'a str,
     resource: &'a str,
     subresource: &'a str,
     namespace: &'a str,
     name: &'a str,
-) -> Attributes<'a> {
-    Attributes::Resource { verb: "impersonate", group, version: "", resource, subresource, namespace, name }
+}
+
+impl<'a> Impersonated<'a> {
+    fn attributes(self) -> Attributes<'a> {
+        let Impersonated { group, resource, subresource, namespace, name } = self;
+        Attributes::Resource { verb: "impersonate", group, version: "", resource, subresource, namespace, name }
+    }
 }
 
 /// Adds the groups that such a user always has.

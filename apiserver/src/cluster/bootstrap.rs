@@ -52,7 +52,7 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
     let mut log_throttle = LogThrottle::default();
     loop {
         let bootstrap_error =
-            |store_error: store::Error| Error::Bootstrap { object: "store".into(), what: store_error.to_string() };
+            |store_error: store::Error| Error::Bootstrap { object: "store".into(), problem: store_error.to_string() };
         let result = match app.storage.store.read_barrier().await {
             Ok(()) => try_bootstrap(app, advertised).await,
             Err(fatal @ (store::Error::Fatal { .. } | store::Error::Closed)) => return Err(bootstrap_error(fatal)),
@@ -60,7 +60,7 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
         };
         match result {
             // A single server has no peers to wait for.
-            Err(Error::Bootstrap { what, .. }) if app.storage.store.raw().membership().borrow().ids().count() != 1 => {
+            Err(Error::Bootstrap { problem, .. }) if app.storage.store.raw().membership().borrow().ids().count() != 1 => {
                 let error_detail = if was_contacted(&app.storage.store) {
                     None
                 } else {
@@ -68,7 +68,7 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
                 };
                 if log_throttle.is_due(LOG_INTERVAL) {
                     match (was_contacted(&app.storage.store), error_detail) {
-                        (true, _) => tracing::warn!(what, "waiting for a majority of the cluster's servers"),
+                        (true, _) => tracing::warn!(problem, "waiting for a majority of the cluster's servers"),
                         (false, error_detail) => tracing::warn!(
                             error_detail,
                             "no peer has contacted this server at {}: if that address is unreachable, start \
@@ -86,7 +86,7 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
 
 async fn try_bootstrap(app: &App, advertised: Advertised) -> Result<(), Error> {
     let announced = members::announce(&app.cluster).await;
-    announced.map_err(|status| Error::Bootstrap { object: "this server".into(), what: status.message })?;
+    announced.map_err(|status| Error::Bootstrap { object: "this server".into(), problem: status.message })?;
     app.storage.store.initialize(&app.cluster.data_dir).await?;
     // Fails if the store is full; the key rotation loop retries.
     let _ = app.authn.signing_keys.initialize(clock::seconds()).await;
@@ -197,7 +197,7 @@ fn check_service_cidr(storage: &Storage, network: &Network) -> Result<(), Error>
     let find = |kind: &Arc<Kind>, namespace: &str| {
         let failed = |status: Status| Error::Bootstrap {
             object: format!("{} kubernetes", kind.resource()),
-            what: status.message,
+            problem: status.message,
         };
         storage.find(kind, namespace, "kubernetes").map_err(failed)
     };
@@ -212,9 +212,9 @@ fn check_service_cidr(storage: &Storage, network: &Network) -> Result<(), Error>
     if address.is_none_or(|address| address == ranges.api_server()) && is_compatible(&networks, ranges.services) {
         return Ok(());
     }
-    let what = "differs from the service CIDR stored in this data directory; use the original value. Only a range of a \
+    let problem = "differs from the service CIDR stored in this data directory; use the original value. Only a range of a \
                 second family may be added";
-    Err(Error::Flag { flag: "service-cidr", value: ranges.services.to_string(), problem: what })
+    Err(Error::Flag { flag: "service-cidr", value: ranges.services.to_string(), problem })
 }
 
 /// Whether the configured ranges equal the stored ones or add a second family. Pure.
@@ -316,7 +316,7 @@ fn write(kind: &Arc<Kind>, verb: Verb, namespace: &str, value: Value) -> Write {
 }
 
 fn fail(kind: &Kind, object: &Value, status: Status) -> Error {
-    Error::Bootstrap { object: format!("{} {}", kind.resource(), api::meta::name(object)), what: status.message }
+    Error::Bootstrap { object: format!("{} {}", kind.resource(), api::meta::name(object)), problem: status.message }
 }
 
 async fn ensure(app: &App, group: &str, plural: &str, namespace: &str, value: Value) -> Result<(), Error> {

@@ -208,7 +208,7 @@ pub async fn report_address(cluster: &ClusterState) -> Result<Option<String>, Er
         match raft_transport::post(cluster, server, Method::PUT, &path, body.clone()).await {
             Ok(_) => return Ok(None),
             Err(status) if matches!(status.reason, Reason::Gone | Reason::BadRequest) => {
-                return Err(Error::AddressRejected { server: server.clone(), what: status.message });
+                return Err(Error::AddressRejected { server: server.clone(), problem: status.message });
             }
             Err(status) => last_error = Some(status.message),
         }

@@ -165,6 +165,7 @@ async fn dispatch(call: RequestContext) -> Result<Response<Body>, Status> {
 /// Reports security-relevant settings, for `minik8s check`.
 fn settings(app: &App) -> serde_json::Value {
     let plugins = app.admission.plugin_config.current();
+    let has_event_rate_limit = !plugins.event_rate_limits.is_empty();
     let has_user_authenticator =
         !app.authn.oidc_issuers.current().is_empty() || app.authn.token_webhook.current().is_configured();
     json!({
@@ -174,7 +175,6 @@ fn settings(app: &App) -> serde_json::Value {
         "knowsPeople": has_user_authenticator,
         "limitsEvents": has_event_rate_limit,
         "audit": app.audit.describe(),
-        "limitsEvents": !plugins.event_rate_limits.is_empty(),
         "podSecurity": plugins.pod_security.defaults.enforce.to_string(),
         "etcd": app.cluster.etcd_urls,
     })

@@ -20,8 +20,8 @@ impl Config {
         config::advertised(self, &ranges)?;
         encryption::resources(&self.encrypt)?;
         if let Some(name) = self.tls_sans.iter().find(|name| !name.is_ascii()) {
-            let what = "must be an IP address or a DNS name in ASCII";
-            return Err(Error::Flag { flag: "tls-san", value: name.clone(), problem: what });
+            let problem = "must be an IP address or a DNS name in ASCII";
+            return Err(Error::Flag { flag: "tls-san", value: name.clone(), problem });
         }
         if let Some(token) = &self.token {
             pki::check_token(&self.data_dir, token)?;

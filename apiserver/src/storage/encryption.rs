@@ -108,7 +108,7 @@ impl EncryptedStore {
         let kek = match self.kek.get() {
             Some(kek) => kek,
             None if has_record => {
-                return Err(Error::EncryptionKey { path: self.key_file.clone(), what: "is missing" });
+                return Err(Error::EncryptionKey { path: self.key_file.clone(), problem: "is missing" });
             }
             None => {
                 let key = key_file::generate(data_dir)?;
@@ -122,10 +122,10 @@ impl EncryptedStore {
         let kv = snapshot
             .get(record)
             .ok_or_else(|| retryable("the record has not been replicated to this server yet".into()))?;
-        let record = parse_record(kv).map_err(|detail| Error::Encryption { what: detail })?;
+        let record = parse_record(kv).map_err(|detail| Error::Encryption { problem: detail })?;
         if record.unwrap(kek).is_none() {
             let detail = "is not the key that encrypted the keys in the store";
-            return Err(Error::EncryptionKey { path: self.key_file.clone(), what: detail });
+            return Err(Error::EncryptionKey { path: self.key_file.clone(), problem: detail });
         }
         Ok(())
     }
@@ -283,7 +283,7 @@ async fn create_first_key(store: &Store, snapshot: &Snapshot, kek: &Key) -> Resu
     if let Some(kv) = values.find(|kv| envelope::form(&kv.value) != Form::Plain) {
         let key = String::from_utf8_lossy(&kv.key);
         let detail = format!("{} is gone, and {key} is encrypted; restore a snapshot", keys::ENCRYPTION);
-        return Err(Error::Encryption { what: detail });
+        return Err(Error::Encryption { problem: detail });
     }
     let key = util::random::bytes();
     let record = Record::first(kek, &key_material(&key, snapshot.revision()));
@@ -293,7 +293,7 @@ async fn create_first_key(store: &Store, snapshot: &Snapshot, kek: &Key) -> Resu
 
 /// An error that bootstrap retries in a multi-server cluster.
 fn retryable(detail: String) -> Error {
-    Error::Bootstrap { object: keys::ENCRYPTION.into(), what: detail }
+    Error::Bootstrap { object: keys::ENCRYPTION.into(), problem: detail }
 }
 
 fn key_material(key: &[u8; KEY_LEN], since: Revision) -> KeyMaterial<'_> {

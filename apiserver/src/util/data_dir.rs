@@ -25,7 +25,7 @@ pub const ENCRYPTION_KEY: &str = "tls/encryption.key";
 pub fn shared_files(data_dir: &Path) -> Result<BTreeMap<String, String>, Error> {
     let read_entry = |name: &str| {
         let path = data_dir.join(name);
-        let missing = || Error::Damaged { path: path.clone(), what: "it is missing".into() };
+        let missing = || Error::Damaged { path: path.clone(), problem: "it is missing".into() };
         Ok((name.to_owned(), read(&path)?.ok_or_else(missing)?))
     };
     SHARED.into_iter().map(read_entry).collect()

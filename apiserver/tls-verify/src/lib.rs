@@ -98,19 +98,24 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(bundle) = &self.bundle else { return Ok(ServerCertVerified::assertion()) };
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        if bundle.certificates.iter().any(|trusted| trusted == leaf) {
-            verify_validity_period(leaf, now)?;
+        let parsed = ParsedCertificate::try_from(leaf);
+        let parsed = if bundle.certificates.iter().any(|trusted| trusted == leaf) {
+            verify_trusted_leaf(leaf, now)?;
+            parsed?
         } else {
-            let algorithms = self.algorithms.all;
-            match verify_server_cert_signed_by_trust_anchor(&parsed, &bundle.roots, intermediates, now, algorithms) {
-                // webpki rejects a CA certificate as a leaf before it checks the issuer.
+            let verified = parsed.and_then(|parsed| {
+                let algorithms = self.algorithms.all;
+                verify_server_cert_signed_by_trust_anchor(&parsed, &bundle.roots, intermediates, now, algorithms)?;
+                Ok(parsed)
+            });
+            match verified {
+                // webpki rejects a CA or X.509 v1 certificate as a leaf before it checks the issuer.
                 Err(Error::InvalidCertificate(CertificateError::Other(_))) if is_self_signed(leaf) => {
                     return Err(CertificateError::UnknownIssuer.into());
                 }
                 verified => verified?,
             }
-        }
+        };
         match &self.names {
             None => verify_server_name(&parsed, server_name)?,
             Some(names) if names.iter().any(|name| has_name(leaf, &parsed, name)) => {}
@@ -151,7 +156,8 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-fn verify_validity_period(certificate: &[u8], now: UnixTime) -> Result<(), CertificateError> {
+/// Checks the validity period and the purpose of a certificate that needs no issuer.
+fn verify_trusted_leaf(certificate: &[u8], now: UnixTime) -> Result<(), CertificateError> {
     let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if now < parsed.validity().not_before.timestamp() {
@@ -160,7 +166,10 @@ fn verify_validity_period(certificate: &[u8], now: UnixTime) -> Result<(), Certi
     if now > parsed.validity().not_after.timestamp() {
         return Err(CertificateError::Expired);
     }
-    Ok(())
+    match parsed.extended_key_usage().map_err(|_| CertificateError::BadEncoding)? {
+        Some(usage) if !usage.value.server_auth && !usage.value.any => Err(CertificateError::InvalidPurpose),
+        _ => Ok(()),
+    }
 }
 
 fn is_self_signed(certificate: &[u8]) -> bool {

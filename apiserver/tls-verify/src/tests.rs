@@ -1,6 +1,9 @@
 use std::time::Duration;
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType,
+    date_time_ymd,
+};
 
 use super::*;
 
@@ -50,6 +53,15 @@ fn accepts_a_ca_certificate_as_leaf_only_if_it_is_in_the_bundle() {
     assert_eq!(verify(&verifier, trusted.der(), "webhook", NOW - YEAR), Err(CertificateError::NotValidYet.into()));
     assert_eq!(verify(&verifier, trusted.der(), "webhook", NOW + YEAR), Err(CertificateError::Expired.into()));
     assert_eq!(verify(&verifier, untrusted.der(), "webhook", NOW), Err(CertificateError::UnknownIssuer.into()));
+}
+
+#[test]
+fn rejects_a_client_certificate_that_is_in_the_bundle() {
+    let mut params = CertificateParams::new(["client".to_owned()]).unwrap();
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+    let client = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let verifier = Verifier::new(bundle(&client.pem()));
+    assert_eq!(verify(&verifier, client.der(), "client", NOW), Err(CertificateError::InvalidPurpose.into()));
 }
 
 #[test]

@@ -60,14 +60,19 @@ fn policies_selecting(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>,
         return Ok(Vec::new());
     }
     let namespace = caches.namespaces.read()?.get("", &change.key.namespace);
-    let pod_namespace = (&*change.key.namespace, namespace.as_ref().and_then(|item| item.metadata.labels.as_ref()));
+    let namespace_labels = namespace.as_ref().and_then(|namespace| namespace.metadata.labels.as_ref());
     let selects_pod = |policy: &Arc<NetworkPolicy>| {
         let selectors = network_policy::peer_selectors(policy);
         let mut pods = change.old.iter().chain(&change.new);
         pods.any(|pod| {
-            selectors
-                .iter()
-                .any(|item| item.matches(object::namespace(&**policy), pod_namespace, pod.metadata.labels.as_ref()))
+            selectors.iter().any(|selector| {
+                selector.matches(
+                    object::namespace(&**policy),
+                    &change.key.namespace,
+                    namespace_labels,
+                    pod.metadata.labels.as_ref(),
+                )
+            })
         })
     };
     let policies = caches.network_policies.read()?.list();

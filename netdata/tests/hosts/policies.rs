@@ -26,10 +26,13 @@ fn slices(scenario: &PolicyScenario) -> Vec<Value> {
             "uid": meta["uid"], "controller": true});
         for peer in peer_selectors(&typed) {
             let is_selected = |endpoint: &&PolicyPeer| {
-                let peer_namespace =
-                    endpoint.namespace.map(|namespace| (namespace, scenario.namespaces.get(namespace)));
-                peer_namespace.is_some_and(|peer_namespace| {
-                    peer.matches(policy_namespace, peer_namespace, Some(&endpoint.labels))
+                endpoint.namespace.is_some_and(|namespace| {
+                    peer.matches(
+                        policy_namespace,
+                        namespace,
+                        scenario.namespaces.get(namespace),
+                        Some(&endpoint.labels),
+                    )
                 })
             };
             let mut endpoint_groups = BTreeMap::<_, Vec<Value>>::new();

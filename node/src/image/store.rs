@@ -125,7 +125,7 @@ impl ImageStore {
             let users: BTreeSet<String> =
                 leases.into_iter().filter(|u| loses_last_name(&u.image)).map(|u| u.holder).collect();
             if !users.is_empty() {
-                return Err(ImageError::InUse { image: name.to_owned(), by: users.into_iter().collect() });
+                return Err(ImageError::InUse { image: name.to_owned(), pods: users.into_iter().collect() });
             }
             index.images = kept;
             Ok(!removed.is_empty())

@@ -109,7 +109,7 @@ pub enum ImageError {
     Unpack { image: String, layer: String, message: String },
     /// Containers still use the image to be removed.
     #[error("image \"{image}\" is in use by {}: delete these pods first", some(.by))]
-    InUse { image: String, by: Vec<String> },
+    InUse { image: String, pods: Vec<String> },
     #[error("{operation} {path}: {message}")]
     Store { operation: &'static str, path: String, message: String },
 }

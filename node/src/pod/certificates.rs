@@ -29,6 +29,7 @@ const DEFAULT_EXPIRATION_SECONDS: i32 = 86_400;
 const SIGNER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The initial poll interval; it doubles.
 const POLL_MIN: Duration = Duration::from_millis(100);
+const POLL_MAX: Duration = Duration::from_secs(5);
 
 pub type Certificates = HashMap<String, Result<Arc<IssuedCertificate>, String>>;
 
@@ -151,7 +152,7 @@ async fn certificate(
                 return result;
             }
             tokio::time::sleep(backoff).await;
-            backoff *= 2;
+            backoff = POLL_MAX.min(backoff * 2);
         }
     };
     let timeout_error =

@@ -76,9 +76,7 @@ impl Proposals {
 
     pub fn fail_all(&mut self, error: impl Fn(&'static str) -> Error) {
         self.first += self.waiting.len() as u64;
-        for PendingProposal { waiter: Waiter { operation, reply_to, .. }, .. } in
-            self.waiting.drain(..).flatten()
-        {
+        for PendingProposal { waiter: Waiter { operation, reply_to, .. }, .. } in self.waiting.drain(..).flatten() {
             let _ = reply_to.send(Err(error(operation)));
         }
     }

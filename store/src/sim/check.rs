@@ -132,13 +132,7 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
         match (&record.operation, record.outcome.as_ref().map(|(_, outcome)| outcome)) {
             (Operation::Txn(txn), Some(Outcome::Txn(result))) => {
                 let (revision, is_write) = (result.revision, changed(result));
-                ordered.push(OrderedOperation {
-                    operation: &record.operation,
-                    started,
-                    ended,
-                    revision,
-                    is_write,
-                });
+                ordered.push(OrderedOperation { operation: &record.operation, started, ended, revision, is_write });
                 match is_write {
                     true => writes.entry(revision).or_default().push((txn, result)),
                     false => reads.entry(revision).or_default().push(record),
@@ -195,13 +189,7 @@ pub fn history(archive: &Archive, records: &[Record]) -> Result<(), String> {
     for (batch, write_index) in match_unacknowledged_writes(&unexplained)? {
         let (record, _) = unknown[write_index];
         let (operation, started) = (&record.operation, record.started);
-        ordered.push(OrderedOperation {
-            operation,
-            started,
-            ended: None,
-            revision: batch.revision,
-            is_write: true,
-        });
+        ordered.push(OrderedOperation { operation, started, ended: None, revision: batch.revision, is_write: true });
     }
     check_real_time_order(ordered)
 }

@@ -42,7 +42,7 @@ pub async fn reconcile_until_done(app: Arc<App>) {
 /// Creates missing roles in one transaction and repairs the others.
 pub async fn reconcile_once(app: &App) -> Result<(), Error> {
     let (mut txn, state) = (Txn::default(), app.storage.store.snapshot());
-    let failed = |status: Status| Error::Bootstrap { object: "roles".into(), what: status.message };
+    let failed = |status: Status| Error::Bootstrap { object: "roles".into(), problem: status.message };
     let now = clock::seconds();
     for DefaultObject { plural, namespace, mut object } in table() {
         let kind = kind_of(GROUP, plural);

@@ -19,7 +19,7 @@ pub fn read(data_dir: &Path) -> Result<Option<[u8; KEY_LEN]>, Error> {
     let Some(text) = data_dir::read(&path)? else { return Ok(None) };
     match BASE64_STANDARD.decode(text.trim()).ok().and_then(|bytes| bytes.try_into().ok()) {
         Some(key) => Ok(Some(key)),
-        None => Err(Error::EncryptionKey { path, what: "holds no key" }),
+        None => Err(Error::EncryptionKey { path, problem: "holds no key" }),
     }
 }
 

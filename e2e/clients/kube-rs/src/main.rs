@@ -37,7 +37,7 @@ impl std::fmt::Display for ReconcileError {
 
 impl std::error::Error for ReconcileError {}
 
-fn failed(error: impl std::fmt::Display) -> ReconcileError {
+fn reconcile_error(error: impl std::fmt::Display) -> ReconcileError {
     ReconcileError(error.to_string())
 }
 
@@ -50,8 +50,8 @@ struct ReconcileContext {
 /// Applies a shop's Deployment, or finalizes a deleted shop.
 async fn reconcile(shop: Arc<ConfigMap>, context: Arc<ReconcileContext>) -> Result<Action, ReconcileError> {
     let shops: Api<ConfigMap> = Api::default_namespaced(context.client.clone());
-    let turn = finalizer(&shops, "shops.example.com/closing", shop, |turn| async {
-        match turn {
+    let finalized = finalizer(&shops, "shops.example.com/closing", shop, |event| async {
+        match event {
             FinalizerEvent::Apply(shop) => {
                 let deployments: Api<Deployment> = Api::default_namespaced(context.client.clone());
                 let name = shop.name_any();
@@ -63,7 +63,7 @@ async fn reconcile(shop: Arc<ConfigMap>, context: Arc<ReconcileContext>) -> Resu
                         "spec": {"terminationGracePeriodSeconds": 0, "containers": [{"name": "till", "image": "busybox",
                             "command": ["sh", "-c", "echo open; exec sleep 3600"]}]}}}});
                 let params = PatchParams::apply("shops");
-                deployments.patch(&name, &params, &Patch::Apply(config)).await.map_err(failed)?;
+                deployments.patch(&name, &params, &Patch::Apply(config)).await.map_err(reconcile_error)?;
             }
             FinalizerEvent::Cleanup(shop) => {
                 let event = Event {
@@ -73,12 +73,12 @@ async fn reconcile(shop: Arc<ConfigMap>, context: Arc<ReconcileContext>) -> Resu
                     action: "Close".into(),
                     secondary: None,
                 };
-                context.recorder.publish(&event, &shop.object_ref(&())).await.map_err(failed)?;
+                context.recorder.publish(&event, &shop.object_ref(&())).await.map_err(reconcile_error)?;
             }
         }
         Ok(Action::await_change())
     });
-    turn.await.map_err(|error: kube::runtime::finalizer::Error<ReconcileError>| failed(error))
+    finalized.await.map_err(|error: kube::runtime::finalizer::Error<ReconcileError>| reconcile_error(error))
 }
 
 #[tokio::main]
@@ -91,15 +91,15 @@ async fn main() -> Result<()> {
     let controller = Controller::new(shops.clone(), watcher::Config::default().labels("shop=yes"))
         .owns(deployments.clone(), watcher::Config::default())
         .run(reconcile, |_, _, _| Action::requeue(Duration::from_millis(100)), context);
-    tokio::spawn(controller.for_each(async |done| {
-        if let Err(error) = done {
+    tokio::spawn(controller.for_each(async |result| {
+        if let Err(error) = result {
             eprintln!("{error}: {error:?}");
         }
     }));
-    timeout(TIMEOUT, customer(client, shops, deployments)).await?
+    timeout(TIMEOUT, exercise_controller(client, shops, deployments)).await?
 }
 
-async fn customer(client: Client, shops: Api<ConfigMap>, deployments: Api<Deployment>) -> Result<()> {
+async fn exercise_controller(client: Client, shops: Api<ConfigMap>, deployments: Api<Deployment>) -> Result<()> {
     let shop: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "corner", "labels": {"shop": "yes"}}}))?;
     let shop = shops.create(&PostParams::default(), &shop).await?;
     await_condition(deployments.clone(), "corner", conditions::is_deployment_completed()).await?;
@@ -110,10 +110,10 @@ async fn customer(client: Client, shops: Api<ConfigMap>, deployments: Api<Deploy
     let log = pods.logs(&pod, &LogParams::default()).await?;
     ensure!(log == "open\n", "{log:?}");
     let mut process = pods.exec(&pod, ["sh", "-c", "echo $((6 * 7)); exit 3"], &AttachParams::default()).await?;
-    let (mut said, status) = (String::new(), process.take_status().context("a status")?);
-    process.stdout().context("an output")?.read_to_string(&mut said).await?;
+    let (mut stdout, status) = (String::new(), process.take_status().context("a status")?);
+    process.stdout().context("an output")?.read_to_string(&mut stdout).await?;
     let status = status.await.context("an exit status")?;
-    ensure!(said == "42\n" && status.reason.as_deref() == Some("NonZeroExitCode"), "{said:?} {status:?}");
+    ensure!(stdout == "42\n" && status.reason.as_deref() == Some("NonZeroExitCode"), "{stdout:?} {status:?}");
     println!("served");
 
     // The controller re-creates a deleted Deployment.
@@ -125,11 +125,11 @@ async fn customer(client: Client, shops: Api<ConfigMap>, deployments: Api<Deploy
     shops.delete("corner", &DeleteParams::default()).await?;
     await_condition(shops, "corner", conditions::is_deleted(&shop)).await?;
     await_condition(deployments.clone(), "corner", conditions::is_deleted(&deployment)).await?;
-    let told: Api<EventObject> = Api::default_namespaced(client);
-    let told: Vec<EventObject> = told.list(&ListParams::default().fields("reason=Closed")).await?.items;
-    ensure!(told.len() == 1, "{told:?}");
-    let seen = watcher::watcher(deployments, watcher::Config::default()).take(1).try_collect::<Vec<_>>().await?;
-    ensure!(seen.len() == 1, "the watch delivered no event");
+    let events: Api<EventObject> = Api::default_namespaced(client);
+    let closed_events: Vec<EventObject> = events.list(&ListParams::default().fields("reason=Closed")).await?.items;
+    ensure!(closed_events.len() == 1, "{closed_events:?}");
+    let watch_events = watcher::watcher(deployments, watcher::Config::default()).take(1).try_collect::<Vec<_>>().await?;
+    ensure!(watch_events.len() == 1, "the watch delivered no event");
     println!("closed");
     Ok(())
 }

@@ -47,7 +47,7 @@ fn keeps_layers_leased_by_a_container() {
     let other = open(tmp.path());
     for name in ["web", web.id.as_str()] {
         let error = other.remove(name).unwrap_err();
-        assert_eq!(error, ImageError::InUse { image: name.to_owned(), by: vec!["default/web".to_owned()] });
+        assert_eq!(error, ImageError::InUse { image: name.to_owned(), pods: vec!["default/web".to_owned()] });
         assert!(error.to_string().contains("in use by default/web: delete these pods first"), "{error}");
     }
     other.gc(&BTreeSet::new(), Collect::Unused).unwrap();

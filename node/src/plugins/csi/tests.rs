@@ -189,7 +189,8 @@ async fn fs_group_is_applied_once_per_mount() {
     let mount = async || {
         let drivers = Drivers::new(kubelet.clone());
         let driver = Driver::probe("memory", kubelet.resolve(Path::new(socket))).await.expect("a driver");
-        drivers.set_drivers(vec![driver], &client, "node").await;
+        drivers.set_drivers(vec![driver]);
+        drivers.publish(&client, "node").await;
         mount_volumes(&client, &drivers, &pod, &sources, terminating.clone()).await.expect("mounted");
         let meta = fs::metadata(&mount_dir).expect("a directory");
         (meta.gid(), meta.mode() & 0o7777, fake_driver.calls().contains("NodePublishVolume"))

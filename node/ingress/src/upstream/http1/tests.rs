@@ -127,6 +127,15 @@ async fn early_response_finishes_request_and_closes_connection() {
 }
 
 #[tokio::test]
+async fn announced_request_trailers_are_dropped() {
+    let (mut client, listener) = proxy().await;
+    send(&mut client, "PUT / HTTP/1.1|trailer: x-real-ip|transfer-encoding: chunked||1|a|0|x-real-ip: 10.0.0.1||")
+        .await;
+    let mut backend = accept(&listener).await;
+    expect_text(&mut backend, "PUT / HTTP/1.1|transfer-encoding: chunked||1|a|0||").await;
+}
+
+#[tokio::test]
 async fn request_continues_while_response_is_unread() {
     let (mut client, listener) = proxy().await;
     send(&mut client, "PUT / HTTP/1.1|content-length: 2||a").await;
