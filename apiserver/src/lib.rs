@@ -202,8 +202,10 @@ impl Server {
                 "pods cannot reach the server at {ip}: this machine has no network, or was given that address"
             );
         }
-        let failed =
-            |status: api::meta::status::Status| Error::Bootstrap { object: "definitions".into(), problem: status.message };
+        let failed = |status: api::meta::status::Status| Error::Bootstrap {
+            object: "definitions".into(),
+            problem: status.message,
+        };
         let crd_watcher =
             crd_watch::start(server.app.storage.store.clone(), server.app.kinds.clone()).map_err(failed)?;
         server.tasks.spawn(crd_watcher.run().boxed());

@@ -218,8 +218,8 @@ impl Pki {
             ca_der,
             ca,
             derived,
-            kubelet_ca: kubelet_ca,
-            front_proxy_ca: front_proxy_ca,
+            kubelet_ca,
+            front_proxy_ca,
             server,
             node_client,
             service_accounts,
@@ -548,12 +548,12 @@ pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
 fn server_token_for_agents() -> Error {
     let problem = "is the server token, which gives access to all of the cluster's keys. Without --join, --token sets the \
                 agents' join token: add --join, or omit --token";
-    Error::Token { problem.to_owned() }
+    Error::Token { problem: problem.to_owned() }
 }
 
 /// A full token must match this cluster's CA; a value without dots is the bare secret.
 fn parse_token_flag(flag_value: &str, ca_hash: &str) -> Result<String, Error> {
-    let reject = |problem: &str| Error::Token { problem.to_owned() };
+    let reject = |problem: &str| Error::Token { problem: problem.to_owned() };
     let secret = match flag_value.split('.').collect::<Vec<_>>()[..] {
         [secret] => secret,
         ["m8s1", hash, secret] if hash == ca_hash => secret,

@@ -461,8 +461,7 @@ impl Netdata {
         };
         let own_addresses = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
         let local_networks = RouteSyncer::local_links(&self.links).await?;
-        let host =
-            Host { host_ips: own_addresses, local_networks: local_networks, node_ips: self.config.node_ips, pods };
+        let host = Host { host_ips: own_addresses, local_networks, node_ips: self.config.node_ips, pods };
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let addresses = Arc::clone(&self.addresses);
         let run_trace = move || {

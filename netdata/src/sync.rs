@@ -232,7 +232,7 @@ impl ServiceProxy {
             tokio::pin!(debounce);
             loop {
                 tokio::select! {
-                    () = &mut gathered => break,
+                    () = &mut debounce => break,
                     is_open = self.next_event(&mut state, &mut changes) => if !is_open { return },
                 }
             }
@@ -284,7 +284,7 @@ impl ServiceProxy {
         }
         let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pods, routes };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
-        Tracer { network: network, ruleset, index, nodes: &nodes, evaluate, find_listeners }.trace(query)
+        Tracer { network, ruleset, index, nodes: &nodes, evaluate, find_listeners }.trace(query)
     }
 
     fn subscribe(&self) -> Changes {
@@ -463,7 +463,7 @@ impl ServiceProxy {
         state.retry = (state.retry * 2).min(MAX_BACKOFF);
     }
 
-    #[tracing::instrument(name = "sync", level = "debug", skip_all, fields(services = applied.dirty.len()))]
+    #[tracing::instrument(name = "sync", level = "debug", skip_all, fields(services = state.dirty.len()))]
     async fn apply(&self, state: &mut SyncState) -> Result<()> {
         let changes = self.plan(state);
         match state.table_state {

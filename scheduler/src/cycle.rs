@@ -50,7 +50,7 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
     for slot in Cursor(nominated.unwrap_or(cursor.0)).slots_from_here(slots.len()) {
         let node = &slots[slot];
         let Some(facts) = &node.facts else { continue };
-        let candidate = Candidate { slot: slot, node, facts, inter_pod: &inter_pod };
+        let candidate = Candidate { slot, node, facts, inter_pod: &inter_pod };
         match filter::check(pod, &candidate) {
             Ok(()) => {
                 feasible.push(candidate);

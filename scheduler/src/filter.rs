@@ -109,7 +109,7 @@ fn devices(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rej
     checked.map_err(|message| Remedy::Pods.reject(message))
 }
 
-fn volume_restrictions(_: &PodInfo, Candidate { inter_pod: inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
+fn volume_restrictions(_: &PodInfo, Candidate { inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
     const IN_USE_MESSAGE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already \
         in-use by another pod";
     Remedy::Pods.reject_unless(!inter_pod.volume_in_use, IN_USE_MESSAGE)
@@ -164,7 +164,7 @@ fn insufficient_resources<'a>(
     }))
 }
 
-fn spread(_: &PodInfo, Candidate { facts, inter_pod: inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
+fn spread(_: &PodInfo, Candidate { facts, inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
     inter_pod.spread(facts).try_for_each(|within_skew| match within_skew {
         Some(within_skew) => {
             Remedy::Pods.reject_unless(within_skew, "node(s) didn't match pod topology spread constraints")
@@ -175,7 +175,7 @@ fn spread(_: &PodInfo, Candidate { facts, inter_pod: inter_pod, .. }: &Candidate
     })
 }
 
-fn inter_pod_affinity(_: &PodInfo, Candidate { facts, inter_pod: inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
+fn inter_pod_affinity(_: &PodInfo, Candidate { facts, inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
     Remedy::Pods.reject_unless(inter_pod.satisfies_affinity(facts), "node(s) didn't match pod affinity rules")?;
     Remedy::Pods
         .reject_unless(inter_pod.satisfies_anti_affinity(facts), "node(s) didn't match pod anti-affinity rules")?;

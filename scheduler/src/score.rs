@@ -159,7 +159,7 @@ fn images(pod: &PodInfo, candidates: &[Candidate]) -> Vec<i64> {
     const MIN_IMAGE_BYTES: i64 = 23 << 20;
     const MAX_IMAGE_BYTES: i64 = 1000 << 20;
     let containers = pod.images().count() as i64;
-    let score_node = |Candidate { slot, inter_pod: inter_pod, .. }: &Candidate| {
+    let score_node = |Candidate { slot, inter_pod, .. }: &Candidate| {
         let sizes =
             inter_pod.images.iter().filter_map(|(share, sizes)| Some((*sizes.get(slot)? as f64 * share) as i64));
         100 * (sizes.fold(0, i64::saturating_add).clamp(MIN_IMAGE_BYTES, MAX_IMAGE_BYTES * containers)

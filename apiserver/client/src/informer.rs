@@ -409,7 +409,7 @@ async fn list_and_watch(
 ) -> Result<()> {
     let kind = &shared.kind;
     if !listed {
-        let Pages { list, undecodable: undecodable } = list(client, kind, params, heartbeat).await?;
+        let Pages { list, undecodable } = list(client, kind, params, heartbeat).await?;
         for failure in shared.replace(list.items, &undecodable, list.revision) {
             decode_errors::report(client, kind, failure);
         }

@@ -239,17 +239,17 @@ impl Webhook {
 
 /// Evaluates a webhook's `matchConditions`.
 fn matches_conditions(conditions: &[Program], request: &Value) -> Result<bool, String> {
-        let activation = Activation::new([("request", request)]);
-        let mut outcome = Ok(true);
-        for condition in conditions {
-            match activation.eval_bool(condition) {
-                Ok(true) => {}
-                // A false condition takes precedence over an error, as in Kubernetes.
-                Ok(false) => return Ok(false),
-                Err(error) => outcome = outcome.and(Err(error)),
-            }
+    let activation = Activation::new([("request", request)]);
+    let mut outcome = Ok(true);
+    for condition in conditions {
+        match activation.eval_bool(condition) {
+            Ok(true) => {}
+            // A false condition takes precedence over an error, as in Kubernetes.
+            Ok(false) => return Ok(false),
+            Err(error) => outcome = outcome.and(Err(error)),
         }
-        outcome
+    }
+    outcome
 }
 
 fn parse_decision(status: &Value) -> Decision {

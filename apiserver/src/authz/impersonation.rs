@@ -128,6 +128,15 @@ mod tests {
         headers.insert("impersonate-uid", "7".parse().unwrap());
         headers.insert("impersonate-extra-acme.com%2fproject", "x".parse().unwrap());
         let target = parse_headers(&headers).unwrap().unwrap();
+        let permission = |group, resource, subresource, namespace, name| Attributes::Resource {
+            verb: "impersonate",
+            group,
+            version: "",
+            resource,
+            subresource,
+            namespace,
+            name,
+        };
         let expected = [
             permission("", "users", "", "", "eve"),
             permission("", "groups", "", "", "g"),

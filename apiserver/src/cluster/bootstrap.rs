@@ -60,7 +60,9 @@ pub async fn initialize(app: &App, advertised: Advertised) -> Result<(), Error> 
         };
         match result {
             // A single server has no peers to wait for.
-            Err(Error::Bootstrap { problem, .. }) if app.storage.store.raw().membership().borrow().ids().count() != 1 => {
+            Err(Error::Bootstrap { problem, .. })
+                if app.storage.store.raw().membership().borrow().ids().count() != 1 =>
+            {
                 let error_detail = if was_contacted(&app.storage.store) {
                     None
                 } else {

@@ -90,5 +90,5 @@ fn open_link(app: &Arc<App>, id: u64, url: String) -> Link {
     let outbox = dial::Outbox { queue, bytes: queued_bytes.clone() };
     tasks.spawn_on(dial::messages(app.clone(), id, urls.clone(), outbox), &app.cluster.raft_thread.runtime);
     tasks.spawn(dial::snapshots(app.clone(), id, urls, outgoing));
-    Link { messages, queued_bytes: queued_bytes, snapshots, url, _tasks: tasks }
+    Link { messages, queued_bytes, snapshots, url, _tasks: tasks }
 }

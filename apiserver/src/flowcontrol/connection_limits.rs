@@ -92,7 +92,7 @@ impl ConnectionLimiter {
         }
         let close = self.table().connections.get(&id)?.close.clone();
         let (authenticated, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
-        Some(Arc::new(ConnectionSlot { limiter: self.clone(), id, close, authenticated: authenticated, requests }))
+        Some(Arc::new(ConnectionSlot { limiter: self.clone(), id, close, authenticated, requests }))
     }
 
     /// Evicts one idle or handshaking unauthenticated connection, if any.

@@ -432,7 +432,7 @@ mod tests {
     #[test]
     fn seats_are_divided_by_shares() {
         let plan = Plan::new([level("a", 30, 33, 1), level("b", 10, 0, 1)].into_iter(), 100);
-        let quota = |reserved, nominal| SeatQuota { reserved: reserved, nominal, max: 100 };
+        let quota = |reserved, nominal| SeatQuota { reserved, nominal, max: 100 };
         assert_eq!((plan.quota("a"), plan.quota("b"), plan.lendable), (quota(50, 75), quota(25, 25), 25));
     }
 

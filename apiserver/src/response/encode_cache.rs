@@ -96,7 +96,7 @@ impl ListCache {
             entries.retain(|entry| entry.strong_count() > 0);
             let existing = entries.iter().filter_map(Weak::upgrade).find(|entry| entry.matches(&items));
             existing.unwrap_or_else(|| {
-                let new = Arc::new(Items { items: items, encoded: OnceLock::new() });
+                let new = Arc::new(Items { items, encoded: OnceLock::new() });
                 entries.push(Arc::downgrade(&new));
                 new
             })

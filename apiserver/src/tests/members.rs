@@ -110,7 +110,7 @@ async fn all_servers_are_advertised_to_agents() {
 #[tokio::test]
 async fn partitioned_server_ends_watches() {
     let cluster = Cluster::start().await;
-    let uri = &format!("{MAPS}?watch=true");
+    let uri = &format!("{CONFIG_MAPS}?watch=true");
     let mut watch = cluster.watch(uri).await;
     cluster.server.app.cluster.partitioned.send_replace(true);
     assert!(watch.next().await.is_none());

@@ -113,7 +113,7 @@ async fn some_kinds_allow_create_on_update() {
     ] {
         assert_eq!(cluster.call("PUT", ROLE, role(name, version)).await.code, code, "{name} {version}");
     }
-    let missing = cluster.call("PUT", &format!("{MAPS}/a"), config_map("a", "1")).await;
+    let missing = cluster.call("PUT", &format!("{CONFIG_MAPS}/a"), config_map("a", "1")).await;
     assert_eq!(missing.code, 404, "other kinds do not allow create on update");
 }
 

@@ -84,7 +84,9 @@ impl<S: ConfigFile> Reloadable<S> {
         let file = Reloadable { path, contents: Mutex::default(), current: watch::Sender::new(Arc::default()) };
         match file.reload() {
             Ok(_) => Ok(file),
-            Err(message) => Err(Error::Settings { flag: S::FLAG, path: file.path.unwrap_or_default(), problem: message }),
+            Err(message) => {
+                Err(Error::Settings { flag: S::FLAG, path: file.path.unwrap_or_default(), problem: message })
+            }
         }
     }
 

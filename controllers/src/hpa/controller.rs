@@ -93,15 +93,8 @@ impl Controller for HpaController {
             Err(message) => Err(message),
         };
         let mut history = take_history().unwrap_or_default();
-        let input = Input {
-            hpa: &autoscaler,
-            target,
-            pods: &pods,
-            selector_error,
-            usage: resource_usage,
-            custom_metrics: custom_metrics,
-            now,
-        };
+        let input =
+            Input { hpa: &autoscaler, target, pods: &pods, selector_error, usage: resource_usage, custom_metrics, now };
         let plan = hpa::plan(&input, &mut history);
         lock(&self.histories).insert(item.key.clone(), history);
         Ok(plan)

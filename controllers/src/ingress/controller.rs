@@ -61,7 +61,7 @@ impl Controller for IngressController {
         let services = &self.caches.services.read()?.list_in(&item.key.namespace);
         Ok(ingress::plan(
             &ingress,
-            &ingress::IngressContext { ingresses, classes: &classes, services, addresses, port_owner: port_owner },
+            &ingress::IngressContext { ingresses, classes: &classes, services, addresses, port_owner },
         ))
     }
 }

@@ -155,14 +155,7 @@ impl Controller for NodeLifecycleController {
         // The zone check scans all nodes, and matters only for unhealthy ones.
         let is_healthy = !is_unresponsive && node::readiness(&node) == "True";
         let drain = if is_healthy { Drain::Now } else { self.drain(&node, now)? };
-        Ok(lifecycle::plan(&lifecycle::Input {
-            node: &node,
-            last_heartbeat: last_heartbeat,
-            grace,
-            drain,
-            pods: &pods,
-            now,
-        }))
+        Ok(lifecycle::plan(&lifecycle::Input { node: &node, last_heartbeat, grace, drain, pods: &pods, now }))
     }
 }
 

@@ -72,7 +72,7 @@ impl Cache {
         let Ok(bytes) = response.to_vec() else { return };
         self.old.take(query);
         self.new.take(query);
-        self.insert(query.into(), CacheEntry { response: bytes.into(), stored_at: now, ttl: ttl });
+        self.insert(query.into(), CacheEntry { response: bytes.into(), stored_at: now, ttl });
     }
 
     pub fn len(&self) -> usize {

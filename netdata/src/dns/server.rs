@@ -231,7 +231,7 @@ impl RequestHandler for Handler {
         let empty_queries = if is_uncompressed { None } else { Queries::read(&mut BinDecoder::new(&[]), 0).ok() };
         let builder = MessageResponseBuilder::new(empty_queries.as_ref().unwrap_or(&request.queries), edns.as_ref());
         let response = builder.build(metadata, &reply.answers, &reply.authorities, &[], &reply.additionals);
-        match out.send_response(response).await {
+        match responder.send_response(response).await {
             Ok(info) => info,
             Err(error) => {
                 tracing::debug!(%error, "failed to send DNS response");

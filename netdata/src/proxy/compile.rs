@@ -210,7 +210,7 @@ fn select_endpoints(
         let is_local = endpoint.node() == Some(&*config.node_name);
         let [nodes, zones] = endpoint.hints();
         let hints = [HintMatch::of(nodes, Some(&config.node_name)), HintMatch::of(zones, zone)];
-        candidates.insert(Candidate { address, is_local: is_local, hints });
+        candidates.insert(Candidate { address, is_local, hints });
     }
     SelectedEndpoints {
         ready_local: ready

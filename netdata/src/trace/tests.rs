@@ -89,7 +89,7 @@ impl Fixture {
             }
             let policy_key = Key::new("n", "shy");
             let allowed_by = (packet.from == ip("10.244.1.9")).then(|| policy_key.clone());
-            PolicyVerdict { selecting: BTreeSet::from([policy_key]), allowed_by: allowed_by }
+            PolicyVerdict { selecting: BTreeSet::from([policy_key]), allowed_by }
         };
         let find_listeners = |packet: &Packet| match (packet.to.ip(), packet.to.port()) {
             (to, _) if to == ip("10.244.1.200") => Listeners::NoPod,

@@ -108,7 +108,7 @@ pub enum ImageError {
     #[error("image \"{image}\": unpack layer {layer}: {message}")]
     Unpack { image: String, layer: String, message: String },
     /// Containers still use the image to be removed.
-    #[error("image \"{image}\" is in use by {}: delete these pods first", some(.by))]
+    #[error("image \"{image}\" is in use by {}: delete these pods first", some(.pods))]
     InUse { image: String, pods: Vec<String> },
     #[error("{operation} {path}: {message}")]
     Store { operation: &'static str, path: String, message: String },

@@ -262,8 +262,8 @@ fn any_rules() -> impl Strategy<Value = Option<Rules>> {
     let rules = rules.prop_map(|(frontends, local, external, allocated)| Rules {
         frontends,
         local,
-        external: external,
-        allocated: allocated,
+        external,
+        allocated,
         ..Rules::default()
     });
     proptest::option::weighted(0.8, rules)
