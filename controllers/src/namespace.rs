@@ -239,7 +239,7 @@ mod tests {
         let (pods, maps) = (&Resource::of::<Pod>(), &Resource::of::<ConfigMap>());
         let terminating = namespace(true);
         let run = |namespace: &Namespace, remaining: &[RemainingObjects]| {
-            plan(&Input { namespace, remaining: remaining, discovery_errors: &[], now: at(0) })
+            plan(&Input { namespace, remaining, discovery_errors: &[], now: at(0) })
         };
         assert_eq!(run(&namespace(false), &[remaining_objects(pods, false, None)]), Plan::nothing());
         assert_eq!(

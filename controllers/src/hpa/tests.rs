@@ -73,7 +73,7 @@ fn reconcile_with_metrics(
         pods: &pods,
         selector_error: None,
         usage: Ok(used),
-        custom_metrics: custom_metrics,
+        custom_metrics,
         now: at(now),
     };
     let plan = plan(&input, history);

@@ -183,14 +183,7 @@ fn reconcile_deployment(caches: &SimCaches, deployment: &Deployment, failure: Op
     let pods: Vec<Arc<Pod>> = sets.iter().flat_map(pods_of_set).collect();
     let same_name_set = caches.get::<ReplicaSet>(&Key::new(NAMESPACE, deployment::new_name(deployment)));
     let same_name_set = same_name_set.as_deref();
-    deployment::plan(&deployment::Input {
-        deployment,
-        sets: &sets,
-        same_name_set: same_name_set,
-        pods: &pods,
-        failure,
-        now,
-    })
+    deployment::plan(&deployment::Input { deployment, sets: &sets, same_name_set, pods: &pods, failure, now })
 }
 
 fn reconcile_job(caches: &SimCaches, key: &Key, failure: Option<&str>, now: Timestamp) -> Plan {

@@ -106,9 +106,7 @@ pub fn announcement(ip: IpAddr, own_mac: Mac) -> Packet {
 }
 
 /// Encodes an advertisement: magic, sender, kind, address count (short frames are padded), and IPv6-mapped addresses.
-pub fn encode_advertisement(
-    Advertisement { from, kind: kind, addresses }: &Advertisement,
-) -> impl Iterator<Item = Packet> {
+pub fn encode_advertisement(Advertisement { from, kind, addresses }: &Advertisement) -> impl Iterator<Item = Packet> {
     addresses.chunks(MAX_ADDRESSES_PER_PACKET).map(move |addresses| {
         let mut bytes = [&MAGIC[..], &from.0.to_be_bytes(), &[*kind as u8, addresses.len() as u8]].concat();
         bytes.extend(addresses.iter().flat_map(|ip| match ip {

@@ -141,7 +141,7 @@ impl Registry {
         let path = format!("blobs/{digest}");
         let response = self.get(&path, None).await?;
         let stall = StallDetector::new(self.timeouts.progress, Instant::now());
-        Ok(Blob { registry: self, path, response, stall: stall, size, received: 0, resumed_at: 0, skip: 0 })
+        Ok(Blob { registry: self, path, response, stall, size, received: 0, resumed_at: 0, skip: 0 })
     }
 
     /// Sends a GET, retrying once with credentials if challenged.

@@ -31,7 +31,7 @@ pub struct PodAllocation {
 /// Adopts the latest objects except for unallocated resource changes. Returns the indexes of pods that want a resize.
 pub fn refresh(allocations: &mut [PodAllocation]) -> Vec<usize> {
     let mut resizing = Vec::new();
-    for (index, PodAllocation { desired: desired, allocated: allocated }) in allocations.iter_mut().enumerate() {
+    for (index, PodAllocation { desired, allocated }) in allocations.iter_mut().enumerate() {
         let is_allocated = has_same_resources(desired, allocated);
         if !is_allocated {
             resizing.push(index);
@@ -172,7 +172,7 @@ mod tests {
             [("cpu".to_owned(), Quantity(cpus.to_string())), ("pods".to_owned(), Quantity("9".to_owned()))];
         let resizing = refresh(allocations);
         admit_resizes(allocations, resizing, &allocatable.into());
-        let show = |PodAllocation { allocated: allocated, .. }: &PodAllocation| {
+        let show = |PodAllocation { allocated, .. }: &PodAllocation| {
             let cpu =
                 &allocated.spec.as_ref().expect("a spec").containers[0].resources.as_ref().expect("resources").requests;
             let marker = if pending(allocated).is_some() { "?" } else { "" };

@@ -241,7 +241,7 @@ impl Manager {
         let resizing = allocation::refresh(&mut allocations);
         self.start_new(new, &mut allocations);
         allocation::admit_resizes(&mut allocations, resizing, &self.context.node.allocatable);
-        for PodAllocation { allocated: allocated, .. } in &allocations {
+        for PodAllocation { allocated, .. } in &allocations {
             if let Some(handle) = allocated.metadata.uid.as_ref().and_then(|uid| self.workers.get(uid)) {
                 handle.update(allocated);
             }

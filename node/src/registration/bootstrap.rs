@@ -259,7 +259,7 @@ fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Tok
         let alternatives = serving.subject_alternative_name().ok().flatten();
         alternatives.is_some_and(|names| names.value.general_names.contains(&node_ip_san))
     });
-    let Lifetime { from, renew_at: renew_at, end } = lifetime(&certificate);
+    let Lifetime { from, renew_at, end } = lifetime(&certificate);
     // Without a token, an aging certificate is kept and rotated. One that is not yet valid came from a fast clock, and
     // servers reject it.
     let now = now.as_second();

@@ -268,7 +268,7 @@ mod tests {
             ("10.0.0.1:9/sctp", TracePeer::Address(v4), 9, Protocol::Sctp),
             ("[fd00::1]:80", TracePeer::Address(v6), 80, Protocol::Tcp),
         ] {
-            assert_eq!(trace_destination(text), Ok(TraceDestination { peer: peer, port, protocol }), "{text}");
+            assert_eq!(trace_destination(text), Ok(TraceDestination { peer, port, protocol }), "{text}");
         }
         for text in
             ["shop/web", "shop/web:", "shop/web:0", "shop/web:http", "a b:80", "a/b/c:80", "shop/web:80/icmp", ":80"]
