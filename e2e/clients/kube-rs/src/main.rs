@@ -128,7 +128,8 @@ async fn exercise_controller(client: Client, shops: Api<ConfigMap>, deployments:
     let events: Api<EventObject> = Api::default_namespaced(client);
     let closed_events: Vec<EventObject> = events.list(&ListParams::default().fields("reason=Closed")).await?.items;
     ensure!(closed_events.len() == 1, "{closed_events:?}");
-    let watch_events = watcher::watcher(deployments, watcher::Config::default()).take(1).try_collect::<Vec<_>>().await?;
+    let watch_events =
+        watcher::watcher(deployments, watcher::Config::default()).take(1).try_collect::<Vec<_>>().await?;
     ensure!(watch_events.len() == 1, "the watch delivered no event");
     println!("closed");
     Ok(())
